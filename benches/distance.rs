@@ -65,15 +65,19 @@ async fn measure() {
     let nodes = env_number("DISTANCE_NODES", 2) as usize;
     let delay = Duration::from_micros(ms * 1000 / 2);
     let mut cluster = Cluster::start_behind_relay(nodes, CONFIG, delay).await;
-    let (client, reader) = (cluster.client().await, cluster.client().await);
+    let client = cluster.client().await;
+    let reader = cluster.client().await;
     client.put("small", "value").await.unwrap();
     println!("{nodes} nodes, {ms} ms round-trip time");
     show("heartbeat rounds, idle", &read_latencies(&reader, seconds / 2).await);
 
-    let (stop, bytes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let bytes = Arc::new(AtomicU64::new(0));
     let loads: Vec<_> = (0..TASKS)
         .map(|task| {
-            let (client, stop, bytes) = (client.clone(), Arc::clone(&stop), Arc::clone(&bytes));
+            let client = client.clone();
+            let stop = Arc::clone(&stop);
+            let bytes = Arc::clone(&bytes);
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     client.put(format!("key {task}"), vec![7; VALUE_BYTES]).await.unwrap();
@@ -83,7 +87,8 @@ async fn measure() {
         })
         .collect();
     tokio::time::sleep(WARM_UP).await;
-    let (started, before) = (Instant::now(), bytes.load(Ordering::Relaxed));
+    let started = Instant::now();
+    let before = bytes.load(Ordering::Relaxed);
     let under_load = read_latencies(&reader, seconds).await;
     let done = bytes.load(Ordering::Relaxed) - before;
     println!("put: {:.1} MB/s", done as f64 / started.elapsed().as_secs_f64() / 1e6);

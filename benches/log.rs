@@ -66,7 +66,8 @@ fn append(log: &mut OpenedLog, count: usize, bytes: usize) {
 /// Total bytes written so far to the block device that stores `dir`.
 fn device_bytes(dir: &Path) -> Option<u64> {
     let device = fs::metadata(dir).ok()?.dev();
-    let (major, minor) = (libc::major(device), libc::minor(device));
+    let major = libc::major(device);
+    let minor = libc::minor(device);
     let stat = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
     Some(stat.split_whitespace().nth(6)?.parse::<u64>().ok()? * 512)
 }
@@ -113,7 +114,8 @@ fn appends(dir: &Path, count: usize) {
     }
     let bare_p50 = subjects[0].micros.value_at_quantile(0.5) as f64;
     for Subject { name, micros, device_bytes, .. } in &subjects {
-        let (p50, p99) = (micros.value_at_quantile(0.5), micros.value_at_quantile(0.99));
+        let p50 = micros.value_at_quantile(0.5);
+        let p99 = micros.value_at_quantile(0.99);
         let appended = (micros.len() * BODY_BYTES as u64) as f64;
         let written = device_bytes.map_or_else(
             || "unknown".to_owned(),
@@ -142,7 +144,8 @@ fn recovery(dir: &Path, mebibytes: usize) {
     log.writer.idle().unwrap();
     drop(log);
     println!("recovery of a {mebibytes} MiB WAL with {last} entries");
-    let (mut best_read, mut best_open) = (f64::MAX, f64::MAX);
+    let mut best_read = f64::MAX;
+    let mut best_open = f64::MAX;
     let mut bytes = 0;
     for _ in 0..3 {
         (bytes, best_read) = read_all(&path, best_read);

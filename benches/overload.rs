@@ -117,7 +117,8 @@ async fn main() {
             stats.report(&format!("closed loop, {clients} clients"), elapsed, &memory(&cluster));
         best = if rate > best.0 { (rate, clients) } else { best };
     }
-    let (rate, clients) = (2.0 * best.0, best.1);
+    let rate = 2.0 * best.0;
+    let clients = best.1;
     let mut rates = Vec::new();
     for _ in 0..rounds {
         let elapsed = closed_loop(clients, duration, &connections, &stats).await;
@@ -150,11 +151,13 @@ async fn closed_loop(
     connections: &[Client],
     stats: &Arc<Stats>,
 ) -> Duration {
-    let (started, stop) = (Instant::now(), Arc::new(AtomicBool::new(false)));
+    let started = Instant::now();
+    let stop = Arc::new(AtomicBool::new(false));
     let mut tasks = JoinSet::new();
     for client in 0..clients {
         let client = connections[client % CONNECTIONS].clone();
-        let (stats, stop) = (Arc::clone(stats), Arc::clone(&stop));
+        let stats = Arc::clone(stats);
+        let stop = Arc::clone(&stop);
         tasks.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 stats.put(&client).await;
@@ -175,11 +178,13 @@ async fn open_loop(
     connections: &[Client],
     stats: &Arc<Stats>,
 ) -> (u64, Duration) {
-    let (started, next) = (Instant::now(), Arc::new(AtomicU64::new(0)));
+    let started = Instant::now();
+    let next = Arc::new(AtomicU64::new(0));
     let mut tasks = JoinSet::new();
     for task in 0..IN_FLIGHT_MAX {
         let client = connections[task % CONNECTIONS].clone();
-        let (stats, next) = (Arc::clone(stats), Arc::clone(&next));
+        let stats = Arc::clone(stats);
+        let next = Arc::clone(&next);
         tasks.spawn(async move {
             let mut dropped = 0;
             loop {

@@ -65,7 +65,8 @@ fn env_number(variable: &str, default: u64) -> u64 {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let (clients, rate) = (env_number("SOAK_CLIENTS", 64), env_number("SOAK_RATE", 0));
+    let clients = env_number("SOAK_CLIENTS", 64);
+    let rate = env_number("SOAK_RATE", 0);
     let load = Load {
         clients,
         every: (rate > 0).then(|| Duration::from_secs_f64(clients as f64 / rate as f64)),
@@ -78,9 +79,10 @@ async fn main() {
         "{:>6} {:>8} {:>8} {:>8} {:>8} {:>8}  each node's memory (MiB), descriptors, disk (MiB)",
         "s", "op/s", "p50 ms", "p99 ms", "p99.9 ms", "errors"
     );
-    let (started, step) =
-        (Instant::now(), Duration::from_secs(env_number("SOAK_SECONDS", 60)) / LINES);
-    let (mut kill, mut backup) = (Timer::new("SOAK_KILL", 20), Timer::new("SOAK_BACKUP", 15));
+    let started = Instant::now();
+    let step = Duration::from_secs(env_number("SOAK_SECONDS", 60)) / LINES;
+    let mut kill = Timer::new("SOAK_KILL", 20);
+    let mut backup = Timer::new("SOAK_BACKUP", 15);
     let mut kills = 0;
     for line in 1..=LINES {
         let mut usage = PeakUsage::new(&cluster);
@@ -118,7 +120,8 @@ async fn start(cluster: &Cluster, load: Load) -> (Stats, JoinSet<()>) {
     for _ in 0..CONNECTIONS {
         connections.push(cluster.client_for(endpoints.clone(), Duration::from_secs(10)).await);
     }
-    let (stats, mut tasks) = (Stats::new(), JoinSet::new());
+    let stats = Stats::new();
+    let mut tasks = JoinSet::new();
     let mut filling = JoinSet::new();
     for client in 0..load.clients {
         let connection = connections[client as usize % CONNECTIONS].clone();
@@ -165,7 +168,8 @@ fn report(stats: &Stats, at: Duration, step: Duration, usage: &PeakUsage) {
 
 /// Saves and verifies a backup in the background, while the clients continue.
 fn save_backup(cluster: &Cluster, stats: &Stats) {
-    let (mut command, stats) = (Command::new(env!("CARGO_BIN_EXE_quicraft")), stats.clone());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quicraft"));
+    let stats = stats.clone();
     clear_env(&mut command);
     command.args(["snapshot", "save", "soak.snap", "--overwrite"]).current_dir(cluster.path(""));
     std::thread::spawn(move || {

@@ -109,8 +109,10 @@ async fn measure<F>(
 /// Runs the well-behaved clients for `duration`, while sampling the leader's memory.
 async fn run_clients(cluster: &mut Cluster, leader: usize, duration: Duration) -> FloodResult {
     let stop = Arc::new(AtomicBool::new(false));
-    let (client, reader) = (cluster.client().await, cluster.client().await);
-    let (started, id) = (Instant::now(), leader as u64 + 1);
+    let client = cluster.client().await;
+    let reader = cluster.client().await;
+    let started = Instant::now();
+    let id = leader as u64 + 1;
     let mut tasks = JoinSet::new();
     for number in 0..CLIENTS {
         tasks.spawn(run_client(
@@ -129,7 +131,8 @@ async fn run_clients(cluster: &mut Cluster, leader: usize, duration: Duration) -
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     stop.store(true, Ordering::Relaxed);
-    let (mut latencies, mut errors) = (super::histogram(), 0);
+    let mut latencies = super::histogram();
+    let mut errors = 0;
     for (client_latencies, failures) in tasks.join_all().await {
         latencies.add(client_latencies).unwrap();
         errors += failures;
@@ -146,7 +149,8 @@ async fn run_client(
     key: String,
     stop: Arc<AtomicBool>,
 ) -> (Histogram<u64>, usize) {
-    let (mut latencies, mut errors) = (super::histogram(), 0);
+    let mut latencies = super::histogram();
+    let mut errors = 0;
     while !stop.load(Ordering::Relaxed) {
         let started = Instant::now();
         let done = match writes {

@@ -20,7 +20,8 @@ pub(crate) async fn transfers(client: Client, number: u64, pause: Option<Duratio
         if let Some(pause) = pause {
             tokio::time::sleep(pause).await;
         }
-        let (from, to) = ((seq * 7 + number) % ACCOUNTS, (seq * 13 + number * 3 + 1) % ACCOUNTS);
+        let from = (seq * 7 + number) % ACCOUNTS;
+        let to = (seq * 13 + number * 3 + 1) % ACCOUNTS;
         if from != to
             && let Err(error) = transfer(&client, &account(from), &account(to), seq % 5).await
         {
@@ -30,7 +31,8 @@ pub(crate) async fn transfers(client: Client, number: u64, pause: Option<Duratio
 }
 
 async fn transfer(client: &Client, from: &str, to: &str, amount: u64) -> Result<(), Error> {
-    let (payer, payee) = (balance(client, from).await?, balance(client, to).await?);
+    let payer = balance(client, from).await?;
+    let payee = balance(client, to).await?;
     if payer.0 >= amount {
         let left = (payer.0 - amount).to_string();
         client

@@ -132,8 +132,10 @@ pub(crate) fn under_load(live_bytes: usize, value_bytes: usize) {
             writer.put();
         }
         let without = writer.take_latencies();
-        let (started, bytes) = (Instant::now(), checkpoint(&mut writer));
-        let (elapsed, with) = (started.elapsed(), writer.take_latencies());
+        let started = Instant::now();
+        let bytes = checkpoint(&mut writer);
+        let elapsed = started.elapsed();
+        let with = writer.take_latencies();
         shared.done.store(true, Ordering::Relaxed);
         report(bytes, elapsed, &writer, [&without, &with]);
     });
@@ -149,8 +151,9 @@ pub(crate) fn under_load(live_bytes: usize, value_bytes: usize) {
 
 /// Prints the latencies without and with a checkpoint.
 fn report(bytes: u64, elapsed: Duration, writer: &Writer, latencies: [&Histogram<u64>; 2]) {
-    let (puts_per_second, batch, value_bytes) =
-        (writer.puts_per_second, writer.batch, writer.value.len());
+    let puts_per_second = writer.puts_per_second;
+    let batch = writer.batch;
+    let value_bytes = writer.value.len();
     let [without, with] = latencies;
     let us = |histogram: &Histogram<u64>, quantile| {
         histogram.value_at_quantile(quantile) as f64 / 1000.0
@@ -271,7 +274,8 @@ pub(crate) fn overwrites() {
 pub(crate) fn history(value_bytes: usize) {
     const VERSIONS: u64 = 10_000;
     let mut loaded = BenchStore::new();
-    let (value, empty) = (vec![7; value_bytes], loaded.store.bytes());
+    let value = vec![7; value_bytes];
+    let empty = loaded.store.bytes();
     (0..VERSIONS).for_each(|_| loaded.put(&key(0), &value));
     let used = loaded.store.bytes() - empty;
     loaded.compact();

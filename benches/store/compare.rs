@@ -93,7 +93,8 @@ fn measure_store(order: &[u64]) -> Times {
     let mut random = BenchStore::new();
     let insert = time(keys, || random.put_all(order.iter().copied(), &value));
     let scan_all = |store: &Store| {
-        let (reader, at) = (store.reader(), store.revision());
+        let reader = store.reader();
+        let at = store.revision();
         time(keys, || {
             let sum: usize = reader.scan(Range::ALL, at).map(|row| row.value.len()).sum();
             assert_eq!(black_box(sum), keys * VALUE_BYTES);

@@ -35,7 +35,8 @@ impl BenchStore {
     pub(crate) fn put(&mut self, key: &[u8], value: &[u8]) {
         self.seq += 1;
         let op = Op::Put { key, value };
-        let (session, seq) = (self.session, self.seq);
+        let session = self.session;
+        let seq = self.seq;
         let command = Command::Write { session, seq, acked_below: seq, op };
         self.store.apply(self.store.applied_index().next(), OWNER, &command);
     }
@@ -49,7 +50,9 @@ impl BenchStore {
                 .iter()
                 .map(|key| {
                     self.seq += 1;
-                    let (session, seq, op) = (self.session, self.seq, Op::Put { key, value });
+                    let session = self.session;
+                    let seq = self.seq;
+                    let op = Op::Put { key, value };
                     Command::Write { session, seq, acked_below: seq, op }
                 })
                 .collect();

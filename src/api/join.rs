@@ -31,11 +31,13 @@ pub(super) fn bind(settings: &Settings) -> Option<Port> {
 /// Starts accepting enrollment requests.
 pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Running> {
     let acceptors = Arc::new(Acceptors::new(&[ALPN], ClientAuth::Off));
-    let (limiter, refusals) = (TcpLimiter::for_http(), Arc::new(RejectionLog::default()));
+    let limiter = TcpLimiter::for_http();
+    let refusals = Arc::new(RejectionLog::default());
     service.issuer.open();
     let acquire = move || limiter.acquire();
     port.serve(("join", 1), acquire, move |stream, _| {
-        let (acceptors, service) = (Arc::clone(&acceptors), Arc::clone(&service));
+        let acceptors = Arc::clone(&acceptors);
+        let service = Arc::clone(&service);
         let refusals = Arc::clone(&refusals);
         async move { timeout(CONNECTION_TIMEOUT, serve(stream, &acceptors, &service, &refusals)).await? }
     })

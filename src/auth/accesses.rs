@@ -97,7 +97,8 @@ mod tests {
         let operand = Operand::Version(0);
         let compare = Compare { keys: some("compared"), relation: Relation::Equal, operand };
         let put = |key: &'static str, previous| {
-            let (value, lease) = (NewValue::Set(b""), NewLease::None);
+            let value = NewValue::Set(b"");
+            let lease = NewLease::None;
             Step::Put { key: key.as_bytes(), value, lease, previous }
         };
         let steps = vec![

@@ -131,7 +131,8 @@ mod tests {
         let verbs = [Status, Read, Write, Session, Compact, Join, Manage];
         let allowed =
             |who: &Principal| verbs.map(|verb| authorize(who, &[Access::key(verb, b"k")]).is_ok());
-        let (yes, no) = (true, false);
+        let yes = true;
+        let no = false;
         assert_eq!(allowed(&Principal::ADMIN), [yes; 7]);
         assert_eq!(allowed(&Principal::READ_WRITE), [yes, yes, yes, yes, yes, no, no]);
         assert_eq!(allowed(&Principal::READ_ONLY), [yes, yes, no, no, no, no, no]);

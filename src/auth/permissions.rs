@@ -102,7 +102,8 @@ mod tests {
     use super::*;
 
     fn permission(kind: &str, range: KeyRange<'_>) -> Permission {
-        let (reads, writes) = (kind.contains('r'), kind.contains('w'));
+        let reads = kind.contains('r');
+        let writes = kind.contains('w');
         Permission { reads, writes, keys: range.into() }
     }
 

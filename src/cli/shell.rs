@@ -111,7 +111,8 @@ fn run_script<'a>(
                     return Err(failure);
                 }
                 if args.stop || stops_script(&failure) {
-                    let (location, cause) = (format!("line {number}"), Box::new(failure));
+                    let location = format!("line {number}");
+                    let cause = Box::new(failure);
                     let rest = "the remaining lines were not run".to_owned();
                     return Err(Failure::At { location, cause, rest });
                 }
@@ -144,7 +145,8 @@ async fn run_command(
         DataCommand::Txn(args) if args.is_stdin() => args,
         other => return other.run(client, output).await,
     };
-    let (mut script, mut first_error) = (Script::new(), None);
+    let mut script = Script::new();
+    let mut first_error = None;
     loop {
         let line = next_line(last).await?;
         match line.trim_ascii() {

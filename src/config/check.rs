@@ -21,7 +21,8 @@ pub(super) fn check(config: &Config, machine: Machine) -> Result<(), Error> {
     refuse(same, config.origin(first_given(config, "client_listen", "peer_listen")), || {
         format!("client_listen and peer_listen are both {}; they must differ", settings.peer_listen)
     })?;
-    let (heartbeat, election) = (settings.heartbeat, settings.election_timeout);
+    let heartbeat = settings.heartbeat;
+    let election = settings.election_timeout;
     let show = |time: Duration| humantime::format_duration(time).to_string();
     let least = heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN);
     let key = first_given(config, "election_timeout", "heartbeat");

@@ -50,7 +50,8 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<(Member, usize)>, Err
     let mut nodes = Vec::new();
     for (i, Pair { ip, port, line }) in pairs {
         let missing = |key: &str| syntax(path, line, format!("node{i}{key} is missing"));
-        let (ip, port) = (ip.ok_or_else(|| missing("ip"))?, port.ok_or_else(|| missing("port"))?);
+        let ip = ip.ok_or_else(|| missing("ip"))?;
+        let port = port.ok_or_else(|| missing("port"))?;
         let host = if ip.parse::<Ipv6Addr>().is_ok() { format!("[{ip}]") } else { ip };
         check_address(&format!("{host}:{port}"))
             .map_err(|why| syntax(path, line, format!("cannot connect to {host}: {why}")))?;
@@ -62,7 +63,8 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<(Member, usize)>, Err
 /// Parses one line, or returns the reason it is invalid.
 fn read_line(pairs: &mut BTreeMap<u16, Pair>, number: usize, line: &str) -> Result<(), String> {
     let (key, value) = line.split_once('=').ok_or(FORM)?;
-    let (key, value) = (key.trim(), value.trim());
+    let key = key.trim();
+    let value = value.trim();
     let rest = key.strip_prefix("node").ok_or(FORM)?;
     let (digits, what) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).ok_or(FORM)?);
     let node = digits.parse().map_err(|_| FORM)?;

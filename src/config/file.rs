@@ -19,7 +19,8 @@ pub(super) fn read(config: &mut Config, path: &Path, text: &str) -> Result<(), E
         reason: error.message().lines().collect::<Vec<_>>().join("; "),
     })?;
     for (key, value) in reader.in_order(document.get_ref()) {
-        let (name, origin) = (key.get_ref(), reader.origin(key.span()));
+        let name = key.get_ref();
+        let origin = reader.origin(key.span());
         if name == "members" {
             let members = reader.members(value)?.into_iter();
             (config.settings.members, config.member_origins) = members.unzip();
@@ -119,7 +120,8 @@ impl Reader<'_> {
     ) -> Result<T, Error> {
         let key_text = || format!("members.{key}");
         let Some(value) = table.get(key) else {
-            let (origin, allowed) = (origin.clone(), form.allowed());
+            let origin = origin.clone();
+            let allowed = form.allowed();
             return Err(Error::Missing { origin, key: key_text(), allowed });
         };
         let text = self.scalar(&key_text(), value)?;

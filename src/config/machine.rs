@@ -166,7 +166,8 @@ impl Machine {
 fn group_limit(groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let limits = groups.lines().flat_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (fields.next().unwrap_or(""), fields.next().unwrap_or("/"));
+        let controllers = fields.next().unwrap_or("");
+        let path = fields.next().unwrap_or("/");
         let (mount, names) = match controllers {
             "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..]),
             _ if controllers.split(',').any(|one| one == "memory") => {
@@ -274,7 +275,8 @@ mod tests {
         for (gib, percent) in [(1_u64, 56), (2, 58), (4, 67), (8, 78), (10, 80), (64, 80)] {
             let info = format!("MemTotal: {} kB\n", gib << 20);
             let machine = machine(&[("/proc/meminfo", &info)], &[]);
-            let (bytes, all) = (machine.store_bytes(), gib << 30);
+            let bytes = machine.store_bytes();
+            let all = gib << 30;
             assert_eq!((bytes * 100 + all / 2) / all, percent, "{gib} GiB");
             assert!(machine.warnings(bytes, 1 << 20).is_empty(), "{gib} GiB");
             assert!((bytes + bytes / 6..=all / 100 * 94).contains(&machine.split_bytes(bytes)));

@@ -26,10 +26,12 @@ fn values(config: &Config) -> (&Settings, LevelFilter, Option<u64>, Option<u64>)
 
 #[test]
 fn the_sample_explains_all_keys_and_has_their_defaults() {
-    let (of_sample, defaults) = (parse(keys::SAMPLE).unwrap(), parse("").unwrap());
+    let of_sample = parse(keys::SAMPLE).unwrap();
+    let defaults = parse("").unwrap();
     assert_eq!(values(&of_sample), values(&defaults));
     for key in &KEYS {
-        let (about, value) = (key.about(), print::toml(&key.field.show(&defaults)));
+        let about = key.about();
+        let value = print::toml(&key.field.show(&defaults));
         assert!(about.ends_with('.') && !about.contains(['\n', '#']), "{about}");
         let entry = format!("\n{} = {value}\n", key.name);
         assert!(keys::SAMPLE.contains(&entry), "the sample lacks {entry}");
@@ -227,7 +229,8 @@ fn flags_override_variables_override_the_file() {
 #[test]
 fn a_member_list_may_come_from_a_conf_file() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, conf) = (dir.path().join("node.toml"), dir.path().join("test.conf"));
+    let path = dir.path().join("node.toml");
+    let conf = dir.path().join("test.conf");
     std::fs::write(&path, "").unwrap();
     std::fs::write(
         &conf,

@@ -5,7 +5,9 @@ use std::time::Duration;
 /// Parses a duration such as `"5s"`, `"1h 30m"` or `"1.5 days"`; `None` if invalid or too long.
 pub fn parse_time(text: &str) -> Option<Duration> {
     // `humantime` panics if the sum overflows, so parse each component separately.
-    let (mut sum, mut start, mut has_unit) = (Duration::ZERO, 0, false);
+    let mut sum = Duration::ZERO;
+    let mut start = 0;
+    let mut has_unit = false;
     for (at, letter) in text.char_indices() {
         if has_unit && letter.is_ascii_digit() {
             sum = sum.checked_add(humantime::parse_duration(&text[start..at]).ok()?)?;

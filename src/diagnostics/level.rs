@@ -117,7 +117,8 @@ mod tests {
         let (_layer, level) = Level::new(LevelFilter::INFO);
         let shown = || level.filter.with_current(Targets::default_level).unwrap();
         let to = |filter: LevelFilter| level.change(Targets::new().with_default(filter));
-        let (older, newer) = (to(LevelFilter::TRACE), to(LevelFilter::DEBUG));
+        let older = to(LevelFilter::TRACE);
+        let newer = to(LevelFilter::DEBUG);
         assert!(!level.restore(older, Duration::ZERO));
         assert_eq!(shown(), Some(LevelFilter::DEBUG));
         assert!(level.restore(newer, Duration::ZERO));

@@ -47,7 +47,8 @@ pub(super) struct WarningLayer<F> {
 impl Warnings {
     /// The warnings that are at most this old, oldest first.
     pub(super) fn last(&self, time: Duration) -> Vec<Warning> {
-        let (now_ms, entries) = (now_ms(), self.0.lock());
+        let now_ms = now_ms();
+        let entries = self.0.lock();
         let ages = entries.iter().map(|one| (one.at.elapsed(), one));
         let recent = ages.filter(|(age, _)| *age <= time);
         let warning = |(age, one): (Duration, &Entry)| Warning {
@@ -58,7 +59,8 @@ impl Warnings {
     }
 
     fn add(&self, callsite: Identifier, text: String) {
-        let (at, mut entries) = (Instant::now(), self.0.lock());
+        let at = Instant::now();
+        let mut entries = self.0.lock();
         let is_repeated =
             |earlier: &&Entry| earlier.callsite == callsite && at.duration_since(earlier.at) < EACH;
         if entries.iter().filter(is_repeated).count() >= EACH_MAX {

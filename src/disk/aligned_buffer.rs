@@ -56,7 +56,9 @@ mod tests {
     #[test]
     fn output_is_block_aligned_and_the_partial_block_is_retained() {
         let mut blocks = AlignedBuffer::default();
-        let (mut file, mut at, mut wanted) = (Vec::new(), 0, Vec::new());
+        let mut file = Vec::new();
+        let mut at = 0;
+        let mut wanted = Vec::new();
         for length in [1, 0, 63, 4032, 1, 4096, 70_000, 5, 200_000, 4091] {
             let bytes: Vec<u8> = (0..length).map(|i| (i % 251) as u8 + 1).collect();
             wanted.extend_from_slice(&bytes);

@@ -57,7 +57,8 @@ mod tests {
     #[test]
     fn only_successful_reads_count_bytes() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, path) = (CountedDisk::default(), dir.path().join("file"));
+        let disk = CountedDisk::default();
+        let path = dir.path().join("file");
         disk.announce(&|| 10);
         let file = disk.create(&path).unwrap();
         file.write_at(0, b"0123456789").unwrap();

@@ -39,7 +39,8 @@ impl OsMap {
         let is_in_place = writable && IN_PLACE.contains(&system);
         let in_place = is_in_place.then(|| file.try_clone()).transpose();
         let in_place = in_place.map_err(|e| Error::from_io("map", path, e))?;
-        let (memory, in_place) = (Handle::new(memory), in_place.map(Handle::new));
+        let memory = Handle::new(memory);
+        let in_place = in_place.map(Handle::new);
         Ok(OsMap { memory, writable, in_place, path: path.to_owned() })
     }
 

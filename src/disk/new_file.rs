@@ -212,7 +212,8 @@ mod tests {
     #[test]
     fn a_replaced_file_stays_intact_for_readers_and_hard_links() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, other) = (dir.path().join("x"), dir.path().join("y"));
+        let path = dir.path().join("x");
+        let other = dir.path().join("y");
         let long = vec![7; LARGE_BYTES as usize];
         write_new(&path, 0o600, false, &long).unwrap();
         let reader = File::open(&path).unwrap();

@@ -93,7 +93,8 @@ impl<M: RealDisk> Disk for M {
     fn sync_dir(&self, path: &Path) -> Result<()> {
         // Even ENOSPC is fatal here: unlike data, directory entries cannot be rewritten elsewhere.
         let failed = |source| {
-            let (op, path) = ("sync directory", path.to_owned());
+            let op = "sync directory";
+            let path = path.to_owned();
             Error::Io { op, path, source: Arc::new(source) }
         };
         let synced = fs::File::open(path).and_then(|dir| dir.sync_all()).map_err(failed);
@@ -174,7 +175,8 @@ impl OsFile {
 
     /// Wraps an open file. `path` is used in error messages.
     pub(super) fn new(file: fs::File, path: &Path) -> OsFile {
-        let (file, direct) = (Handle::new(file), OnceLock::new());
+        let file = Handle::new(file);
+        let direct = OnceLock::new();
         OsFile { file, path: path.to_owned(), direct, counters: None }
     }
 
@@ -343,13 +345,15 @@ mod tests {
         file.allocate(length as u64, access).expect("allocate");
         assert_eq!(file.bytes().expect("stat"), length as u64);
         let map = file.map(access).expect("map");
-        let (mut mapped, mut read) = (vec![1; length], vec![1; length]);
+        let mut mapped = vec![1; length];
+        let mut read = vec![1; length];
         map.read_at(0, &mut mapped);
         assert!(mapped.iter().all(|&byte| byte == 0));
         let bytes: Vec<u8> = (0..5 * BLOCK_BYTES).map(|i| (i % 251) as u8).collect();
         let mut blocks = AlignedBuffer::default();
         blocks.extend(&bytes);
-        let (start, unaligned) = (3 * BLOCK_BYTES, [&[0][..], &bytes].concat());
+        let start = 3 * BLOCK_BYTES;
+        let unaligned = [&[0][..], &bytes].concat();
         let written = if is_aligned { blocks.padded() } else { &unaligned[1..] };
         file.write_durable(start as u64, written).expect("write");
         map.read_at(0, &mut mapped);

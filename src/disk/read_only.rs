@@ -106,7 +106,8 @@ mod tests {
     #[test]
     fn links_are_followed_and_nothing_is_written() {
         let dir = tempfile::tempdir().unwrap();
-        let (real, link) = (dir.path().join("real"), dir.path().join("link"));
+        let real = dir.path().join("real");
+        let link = dir.path().join("link");
         fs::write(&real, "bytes").unwrap();
         symlink(&real, &link).unwrap();
         symlink("nowhere", dir.path().join("dangling")).unwrap();
@@ -124,7 +125,8 @@ mod tests {
     #[test]
     fn a_running_node_keeps_readers_out_and_readers_do_not_keep_each_other_out() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, disk) = (dir.path().join("LOCK"), ReadDisk::default());
+        let path = dir.path().join("LOCK");
+        let disk = ReadDisk::default();
         drop(disk.lock(&path).unwrap());
         assert!(!path.exists());
         let node = OsDisk.lock(&path).unwrap();

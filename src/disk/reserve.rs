@@ -43,7 +43,8 @@ impl Reserve {
             Err(error) => return Err(error),
         };
         let bytes = bytes_max.min(disk.space(dir)?.size_bytes / DISK_DIVISOR);
-        let (bytes, dir) = (bytes / UNIT_BYTES * UNIT_BYTES, dir.to_owned());
+        let bytes = bytes / UNIT_BYTES * UNIT_BYTES;
+        let dir = dir.to_owned();
         Ok(Reserve { disk, dir, bytes, state: Mutex::new(State { reserved, is_lent: false }) })
     }
 

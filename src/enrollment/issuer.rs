@@ -157,7 +157,8 @@ pub fn check_clock(request: &Request) -> Result<(), String> {
         return Ok(());
     }
     let minutes = difference.as_secs() / 60;
-    let (hours, minutes) = (minutes / 60, minutes % 60);
+    let hours = minutes / 60;
+    let minutes = minutes % 60;
     Err(format!(
         "this machine's clock is {hours} h {minutes} min {way} the node's: synchronize it with \
          NTP, and run the same command again"
@@ -185,7 +186,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let key = NewKey::load_or_generate(dir.path()).unwrap();
         let hosts = vec!["10.0.0.2".to_owned()];
-        let (name, host_name) = (name.map(str::to_owned), Some("localhost.".to_owned()));
+        let name = name.map(str::to_owned);
+        let host_name = Some("localhost.".to_owned());
         let request =
             Request { name, host_name, hosts, ..Request::new(&token, key.public.clone()) };
         (dir, key, request)

@@ -19,7 +19,8 @@ impl Issuer {
         credentials: &Credentials,
         step: &AuthorityStep,
     ) -> Result<Authorities, String> {
-        let (dir, name) = (&self.certs, credentials.identity().name());
+        let dir = &self.certs;
+        let name = credentials.identity().name();
         let done = match step {
             AuthorityStep::Status => Ok(()),
             AuthorityStep::Trust { certificate } => trust(dir, certificate),
@@ -42,7 +43,8 @@ impl Issuer {
         let signer = signer_certificate(&self.certs).ok();
         let signer = signer.and_then(|der| Certificate::parse(&der).ok());
         let signs_since_s = signer.map(|signer| seconds(signer.issued_at()));
-        let (trusted, life_s) = (trusted.collect(), self.lifetime.as_secs());
+        let trusted = trusted.collect();
+        let life_s = self.lifetime.as_secs();
         Ok(Authorities { trusted, own, signs_since_s, life_s, revoked: Vec::new() })
     }
 }

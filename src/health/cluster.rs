@@ -51,7 +51,8 @@ fn missing(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
     if missing.is_empty() {
         return None;
     }
-    let (quorum_size, takes_writes) = (quorum.size(), quorum.takes_writes());
+    let quorum_size = quorum.size();
+    let takes_writes = quorum.takes_writes();
     // Unresponsive voters may be healthy, with only the observer's side being partitioned.
     let silent =
         missing.iter().filter(|voter| voter.report.is_err() && !facts.is_closed(voter)).count();
@@ -87,7 +88,8 @@ fn missing(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
         Some(_) => format!("{} is repairing its WAL", text::part(&voter.member.name)),
         None => text::part(&voter.member.name),
     };
-    let (count, all) = (missing.len(), quorum.voters.len());
+    let count = missing.len();
+    let all = quorum.voters.len();
     let list = missing.iter().map(state).collect::<Vec<_>>().join(", ");
     let text = match name {
         Name::MajorityDown => {
@@ -128,7 +130,8 @@ fn learners_down(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
 /// Findings for members that are reachable from other members but not from the observer.
 fn unreachable(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
     let is_apart = |seen: &&MemberView| seen.report.is_err() && facts.is_reached_by_peer(seen);
-    let (mut explained, mut apart) = (Vec::new(), Vec::new());
+    let mut explained = Vec::new();
+    let mut apart = Vec::new();
     for seen in facts.members.iter().filter(is_apart) {
         match expired(facts, seen) {
             Some(finding) => explained.push(finding),
@@ -138,7 +141,8 @@ fn unreachable(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
     if apart.is_empty() {
         return explained;
     }
-    let (list, effect) = (names(apart.iter().copied()), write_effect(quorum));
+    let list = names(apart.iter().copied());
+    let effect = write_effect(quorum);
     let text = format!(
         "{} cannot be reached from here, only from other members: {effect}",
         list.join(", ")
@@ -186,7 +190,8 @@ fn partitioned(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
         if !is_apart || !quorum.takes_writes() {
             return None;
         }
-        let (name, peers) = (text::part(&seen.member.name), || report.peers.iter().flatten());
+        let name = text::part(&seen.member.name);
+        let peers = || report.peers.iter().flatten();
         let what = match peers().any(|peer| peer.is_reached) {
             true => "has no leader",
             false => "cannot reach any other member",

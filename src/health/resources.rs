@@ -57,7 +57,8 @@ fn full_disks(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
         Writes::Succeed => (Severity::Warning, "new data will soon be blocked"),
         Writes::Refused | Writes::Wait => (Severity::Bad, "new data is blocked"),
     };
-    let (count, names) = (full.len(), names(full));
+    let count = full.len();
+    let names = names(full);
     let of = if count == 1 { "disk is" } else { "disks are" };
     let text = format!("{count} {of} full ({}): {effect}", names.join(", "));
     let location = on_machine(&names[0]);
@@ -65,7 +66,8 @@ fn full_disks(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
 }
 
 fn store(name: &str, report: &Report) -> Option<Finding> {
-    let (bytes, max) = (report.status.store_bytes, report.store_bytes_max);
+    let bytes = report.status.store_bytes;
+    let max = report.store_bytes_max;
     let names = vec![name.to_owned()];
     let advice = "Delete keys, or raise store_max";
     let next = |found| with_command(found, "quicraft scan --count", "anywhere");
@@ -86,7 +88,8 @@ fn store(name: &str, report: &Report) -> Option<Finding> {
 }
 
 fn disk(name: &str, report: &Report) -> Option<Finding> {
-    let (free, all) = (report.disk_free_bytes?, report.disk_bytes?);
+    let free = report.disk_free_bytes?;
+    let all = report.disk_bytes?;
     if free >= DISK_BYTES_MIN || free >= all / 10 || report.status.is_disk_full {
         return None;
     }

@@ -18,7 +18,8 @@ pub(super) fn start(facts: &Facts, down: &MemberView, found: Finding) -> Finding
         starts.next().map(|start| Start { by: start.by.clone(), ..Start::default() })
     };
     let start = facts.responding().find_map(reported).or_else(others).unwrap_or_default();
-    let (name, is_closed) = (shell_quote(&down.member.name), facts.is_closed(down));
+    let name = shell_quote(&down.member.name);
+    let is_closed = facts.is_closed(down);
     let words = start.words.iter().map(|it| shell_quote(it));
     let line = |first: &str| {
         std::iter::once(first.to_owned()).chain(words.clone()).collect::<Vec<_>>().join(" ")
@@ -35,7 +36,8 @@ pub(super) fn start(facts: &Facts, down: &MemberView, found: Finding) -> Finding
             with_command(found, command, &format!("{location}{dir}"))
         }
         ("cluster", false) => {
-            let (kill, start) = ("quicraft cluster kill", "quicraft cluster start");
+            let kill = "quicraft cluster kill";
+            let start = "quicraft cluster start";
             let [kill, start] = [kill, start].map(|it| line(&format!("{it} {name}")));
             with_command(found, format!("{kill} && {start}"), &format!("{location}{dir}"))
         }

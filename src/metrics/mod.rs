@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn a_counter_adds_up_and_a_gauge_is_replaced() {
-        let (counter, gauge) = (Counter::default(), Gauge::default());
+        let counter = Counter::default();
+        let gauge = Gauge::default();
         counter.add(2);
         counter.add_shared(3);
         gauge.set(7);

@@ -88,7 +88,8 @@ pub fn load(
 
 /// The SHA-256 of the first `content` bytes of a file, and whether the next 32 bytes match it.
 fn digest(file: &dyn File, content: u64) -> Result<(Digest, bool), Error> {
-    let (mut hash, mut block) = (Context::new(&SHA256), vec![0; BLOCK_BYTES]);
+    let mut hash = Context::new(&SHA256);
+    let mut block = vec![0; BLOCK_BYTES];
     let mut offset = 0;
     while offset < content {
         let block = &mut block[..(content - offset).min(BLOCK_BYTES as u64) as usize];
@@ -96,7 +97,8 @@ fn digest(file: &dyn File, content: u64) -> Result<(Digest, bool), Error> {
         hash.update(block);
         offset += block.len() as u64;
     }
-    let (digest, mut end) = (hash.finish(), [0; SHA256_OUTPUT_LEN]);
+    let digest = hash.finish();
+    let mut end = [0; SHA256_OUTPUT_LEN];
     if file.bytes()? >= content + end.len() as u64 {
         file.read_at(content, &mut end)?;
     }

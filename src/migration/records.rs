@@ -96,7 +96,8 @@ impl RevisionKey {
         let (revision, rest) = bytes.split_first_chunk()?;
         let (sub, rest) = rest.strip_prefix(b"_")?.split_first_chunk()?;
         let is_tombstone = rest == b"t";
-        let (revision, sub) = (Revision(u64::from_be_bytes(*revision)), u64::from_be_bytes(*sub));
+        let revision = Revision(u64::from_be_bytes(*revision));
+        let sub = u64::from_be_bytes(*sub);
         (is_tombstone || rest.is_empty()).then_some(RevisionKey { revision, sub, is_tombstone })
     }
 }

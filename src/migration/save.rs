@@ -130,7 +130,8 @@ impl Snapshot {
     }
 
     fn keys<W: Write>(&self, file: &mut Writer<W>) -> io::Result<()> {
-        let (mut last, mut sub) = (None, 0);
+        let mut last = None;
+        let mut sub = 0;
         self.history.each(|revision, key, now| {
             sub = if last == Some(revision) { sub + 1 } else { 0 };
             last = Some(revision);

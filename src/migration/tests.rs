@@ -63,7 +63,8 @@ fn loaded(bytes: &[u8]) -> Result<(Store, ImportSummary), Error> {
 }
 
 fn loaded_with(bytes: &[u8], skip_hash_check: bool) -> Result<(Store, ImportSummary), Error> {
-    let (disk, path) = (MemDisk::new(), Path::new("/etcd.db"));
+    let disk = MemDisk::new();
+    let path = Path::new("/etcd.db");
     disk.create(path).unwrap().write_at(0, bytes).unwrap();
     load(&disk, path, skip_hash_check)
 }
@@ -154,7 +155,8 @@ fn an_expired_lease_is_exported_with_the_minimum_ttl() {
 #[test]
 fn users_and_roles_are_exported() {
     let mut store = Store::new(OPTIONS).unwrap();
-    let (name, role) = ("ann".to_owned(), "reader".to_owned());
+    let name = "ann".to_owned();
+    let role = "reader".to_owned();
     let permission = Permission { reads: true, writes: true, keys: KeyRange::ALL.into() };
     for op in [
         UsersOp::AddUser { name: name.clone(), password: None },
@@ -182,7 +184,8 @@ fn earlier_versions_are_listed_in_ordered_batches() {
         put(&mut store, &[number * 7 % 20], b"", NewLease::None);
     }
     let history = History { reader: store.reader(), oldest: Revision(15), newest: Revision(21) };
-    let (mut last, mut revisions) = (None, Vec::new());
+    let mut last = None;
+    let mut revisions = Vec::new();
     loop {
         let next = history.earlier(last, 3);
         assert!(next.len() <= 3);
@@ -265,7 +268,8 @@ fn file_of(changes: &[(RevisionKey, KeyValue)]) -> Vec<u8> {
         }
         file.finish().unwrap()
     };
-    let (layout, mut bytes) = (write(&mut io::sink(), Layout::default()), Vec::new());
+    let layout = write(&mut io::sink(), Layout::default());
+    let mut bytes = Vec::new();
     write(&mut bytes, layout);
     let checksum = digest(&SHA256, &bytes);
     bytes.extend(checksum.as_ref());

@@ -152,7 +152,8 @@ impl Admission {
         if let (Some(own), Some(theirs)) = (self.bootstrap(), &hello.bootstrap)
             && own != theirs
         {
-            let (theirs, own) = (theirs.to_string(), own.to_string());
+            let theirs = theirs.to_string();
+            let own = own.to_string();
             return Err(PeerRejection::BootstrapMismatch { theirs, own });
         }
         if hello.to == NodeId(0) {
@@ -173,7 +174,8 @@ impl Admission {
                 let membership = self.roster().membership_of(hello.from);
                 let known = membership.and_then(|membership| membership.name_of(hello.from));
                 let is_named = known.is_none_or(|known| known == name);
-                let (supported, level) = (hello.level, self.level);
+                let supported = hello.level;
+                let level = self.level;
                 match is_named {
                     true if supported < level => Err(PeerRejection::TooOld { supported, level }),
                     true => Ok(state),

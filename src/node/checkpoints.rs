@@ -123,7 +123,8 @@ impl Node {
         let needs_resharding = !self.snapshots.is_due_again && self.store.needs_resharding();
         let should_compact = needs_resharding || self.should_compact() && self.may_compact();
         let is_for_growth = is_long || should_compact || self.is_store_full();
-        let (left, compactions) = (self.store.shards(), self.store.compactions());
+        let left = self.store.shards();
+        let compactions = self.store.compactions();
         let round = Round { is_for_growth, needs_file, left, compactions };
         (needs_file || should_compact).then_some(round)
     }
@@ -135,7 +136,8 @@ impl Node {
 
     /// The next compaction of the round, if there is one.
     fn next_compaction(&mut self) -> Option<CompactionJob> {
-        let (is_full, squeezes) = (self.is_store_full(), self.is_nearly_full());
+        let is_full = self.is_store_full();
+        let squeezes = self.is_nearly_full();
         let round = self.snapshots.round.as_mut()?;
         round.left = round.left.checked_sub(1)?;
         let Round { is_for_growth, compactions, .. } = *round;
@@ -217,7 +219,8 @@ impl Node {
     /// The amount of log that triggers a snapshot. A snapshot's cost grows with the store, so this
     /// is 2 × the store size, capped at what a restart can replay quickly.
     fn snapshot_interval(&self) -> u64 {
-        let (least, store_bytes) = (self.settings.snapshot_log_bytes, self.snapshots.store_bytes);
+        let least = self.settings.snapshot_log_bytes;
+        let store_bytes = self.snapshots.store_bytes;
         store_bytes.saturating_mul(2).clamp(least, least.saturating_mul(SNAPSHOT_LOG_MAX))
     }
 
@@ -340,9 +343,11 @@ impl Node {
             self.comparison.forget();
             self.abandon_proposals();
             self.log.purge(at.index.next());
-            let (compacting, writing) = (self.snapshots.compacting, self.snapshots.writing);
+            let compacting = self.snapshots.compacting;
+            let writing = self.snapshots.writing;
             let wanted = std::mem::take(&mut self.snapshots.wanted);
-            let (store_bytes, oldest) = (self.store.bytes(), self.store.oldest());
+            let store_bytes = self.store.bytes();
+            let oldest = self.store.oldest();
             let compacted = std::mem::take(&mut self.snapshots.compacted);
             self.snapshots = Snapshots {
                 compacted,

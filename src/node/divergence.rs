@@ -72,7 +72,8 @@ impl StateComparison {
     }
 
     fn compare(&mut self, index: Index, id: NodeId, members: &Membership) -> Option<Divergence> {
-        let (&own, others) = (self.own.get(&index)?, self.others.get(&index)?);
+        let &own = self.own.get(&index)?;
+        let others = self.others.get(&index)?;
         if others.values().all(|&hash| hash == own) {
             return None;
         }
@@ -116,7 +117,8 @@ mod tests {
 
     #[test]
     fn equal_hashes_report_no_divergence() {
-        let (mut agreement, members) = (StateComparison::default(), members(3));
+        let mut agreement = StateComparison::default();
+        let members = members(3);
         assert_eq!(agreement.on_peer_hash(NodeId(2), at(5, 7), ME, &members), None);
         assert_eq!(agreement.on_applied(at(5, 7), ME, &members), None);
         assert_eq!(agreement.on_peer_hash(NodeId(3), at(5, 7), ME, &members), None);
@@ -124,7 +126,8 @@ mod tests {
 
     #[test]
     fn only_the_diverged_node_stops() {
-        let (mut agreement, members) = (StateComparison::default(), members(3));
+        let mut agreement = StateComparison::default();
+        let members = members(3);
         agreement.on_applied(at(5, 666), ME, &members);
         let first = agreement.on_peer_hash(NodeId(2), at(5, 7), ME, &members);
         assert!(!first.expect("a divergence is reported").stops);
@@ -138,14 +141,16 @@ mod tests {
 
     #[test]
     fn of_two_that_differ_both_stop() {
-        let (mut agreement, members) = (StateComparison::default(), members(2));
+        let mut agreement = StateComparison::default();
+        let members = members(2);
         agreement.on_applied(at(5, 1), ME, &members);
         assert!(agreement.on_peer_hash(NodeId(2), at(5, 2), ME, &members).expect("reported").stops);
     }
 
     #[test]
     fn only_voters_count_toward_the_majority() {
-        let (mut agreement, members) = (StateComparison::default(), members(3));
+        let mut agreement = StateComparison::default();
+        let members = members(3);
         agreement.on_applied(at(5, 1), ME, &members);
         for unknown in 4..9 {
             let divergence = agreement.on_peer_hash(NodeId(unknown), at(5, 2), ME, &members);
@@ -155,7 +160,8 @@ mod tests {
 
     #[test]
     fn the_stored_hashes_are_bounded() {
-        let (mut agreement, members) = (StateComparison::default(), members(3));
+        let mut agreement = StateComparison::default();
+        let members = members(3);
         for index in 0..10_000 {
             agreement.on_applied(at(index, 1), ME, &members);
             agreement.on_peer_hash(NodeId(2), at(index + 100_000, 1), ME, &members);

@@ -61,7 +61,8 @@ impl Node {
     /// Whether the transferee directly follows this node in ID order. Without this check the
     /// fastest voter would be chosen every time, and leadership would never rotate.
     fn is_next(&self, transferee: NodeId) -> bool {
-        let (own, voters) = (self.raft.id(), &self.raft.membership().voters);
+        let own = self.raft.id();
+        let voters = &self.raft.membership().voters;
         voters.iter().find(|&&id| id > own).or(voters.first()) == Some(&transferee)
     }
 }

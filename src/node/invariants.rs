@@ -13,7 +13,8 @@ impl Node {
         let applied = self.store.applied_index();
         let commit_index = self.raft.hard_state().commit_index;
         assert!(applied <= commit_index, "applied {applied} exceeds committed {commit_index}");
-        let (logged, known) = (self.log.last_index(), self.raft.last_index());
+        let logged = self.log.last_index();
+        let known = self.raft.last_index();
         assert_eq!(logged, known, "the WAL and the Raft core end at different entries");
         let (base, _) = self.log.base();
         assert!(base <= applied, "the log base {base} exceeds the applied index {applied}");

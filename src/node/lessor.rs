@@ -158,7 +158,9 @@ impl Lessor {
         store: &Store,
         granted: &BTreeSet<LeaseId>,
     ) -> Vec<Command<'static>> {
-        let (mut ids, mut left_ms, mut keys) = (Vec::new(), Vec::new(), 0);
+        let mut ids = Vec::new();
+        let mut left_ms = Vec::new();
+        let mut keys = 0;
         for _ in 0..CHECKS_PER_TURN_MAX {
             let is_full = ids.len() + left_ms.len() >= BATCH_LEASES_MAX || keys >= BATCH_KEYS_MAX;
             if is_full || !self.is_due() {
@@ -285,7 +287,8 @@ impl Node {
 
 /// One page of a lease's keys, also limited in bytes because the reply shares a stream.
 fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
-    let (mut keys, mut bytes) = (lease.keys.after(after).peekable(), 0);
+    let mut keys = lease.keys.after(after).peekable();
+    let mut bytes = 0;
     let mut page = Vec::new();
     while page.len() < LEASE_PAGE_MAX
         && bytes < SCAN_PAGE_BYTES

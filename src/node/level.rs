@@ -25,7 +25,8 @@ impl Node {
 
     /// The command that raises the cluster's level, if it can be raised now.
     pub(super) fn raise(&self) -> Option<Command<'static>> {
-        let (own, level) = (self.settings.levels.highest, self.store.level());
+        let own = self.settings.levels.highest;
+        let level = self.store.level();
         let may_raise = own > level && self.raft.role() == RoleKind::Leader;
         if !may_raise || !self.knows_level() || self.raft.membership().is_bootstrapping() {
             return None;
@@ -41,7 +42,8 @@ impl Node {
 
     /// Checks that the cluster's feature level allows the command.
     pub(super) fn check_level(&self, command: &Command<'_>) -> Result<(), Refusal> {
-        let (needed, level) = ((self.settings.levels.needed)(command), self.store.level());
+        let needed = (self.settings.levels.needed)(command);
+        let level = self.store.level();
         if needed <= level {
             return Ok(());
         }

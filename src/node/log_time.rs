@@ -56,7 +56,8 @@ impl LogTime {
             return Some(wall_ms.max(1));
         }
         let elapsed = self.now_ms - self.known_at_ms?;
-        let (on, slew) = (self.entry_ms.saturating_add(elapsed), elapsed / SLEW_DIVISOR);
+        let on = self.entry_ms.saturating_add(elapsed);
+        let slew = elapsed / SLEW_DIVISOR;
         (elapsed >= CLOCK_EVERY_MS).then(|| wall_ms.clamp(on - slew, on.saturating_add(slew)))
     }
 }
@@ -90,7 +91,8 @@ impl Node {
     /// The oldest revision to retain, by count and by age. Under memory pressure only the current
     /// revision is retained.
     pub(super) fn retention_floor(&self, now_ms: u64) -> Revision {
-        let (newest, retention) = (self.store.revision(), self.settings.retention);
+        let newest = self.store.revision();
+        let retention = self.settings.retention;
         if self.is_under_pressure() {
             return newest;
         }

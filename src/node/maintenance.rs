@@ -37,7 +37,8 @@ impl Node {
         if self.store.oldest() <= self.snapshots.oldest {
             return self.has_left_dead() && self.may_squeeze();
         }
-        let (bytes, max) = (self.store.bytes(), self.arena_bytes_max());
+        let bytes = self.store.bytes();
+        let max = self.arena_bytes_max();
         let before = self.snapshots.store_bytes;
         let free = max.saturating_sub(before);
         let copied = before.min(self.store.copied_bytes(false));
@@ -52,7 +53,8 @@ impl Node {
     /// Whether to reclaim memory although the store is not growing: 25% of it is dead, and half of
     /// the revisions since the last round have been compacted.
     fn has_compacted_history(&self) -> bool {
-        let (oldest, newest) = (self.store.oldest().0, self.store.revision().0);
+        let oldest = self.store.oldest().0;
+        let newest = self.store.revision().0;
         let has_ended = oldest - self.snapshots.oldest.0 >= newest - oldest;
         let is_much = || self.store.dead_bytes() >= (self.store.bytes() / 4).max(RECLAIM_BYTES_MIN);
         self.snapshots.age_ticks >= RECLAIM_TICKS && has_ended && is_much()

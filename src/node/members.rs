@@ -124,7 +124,8 @@ impl Node {
     /// node is the leader. Choosing by match index could make two nodes with full disks pick each
     /// other forever, so that a third node with space would never become leader.
     pub(super) fn next_transferee(&self) -> Option<NodeId> {
-        let (own, committed) = (self.raft.id(), self.raft.hard_state().commit_index);
+        let own = self.raft.id();
+        let committed = self.raft.hard_state().commit_index;
         let mut candidates = self.raft.followers();
         let voters = &self.raft.membership().voters;
         candidates.retain(|&(id, match_index, is_alive)| {

@@ -269,7 +269,8 @@ impl Node {
         if entries.is_empty() {
             return Ok(Vec::new());
         }
-        let (first, last) = (prev_log_index.next(), prev_log_index.plus(entries.len() as u64));
+        let first = prev_log_index.next();
+        let last = prev_log_index.plus(entries.len() as u64);
         self.log.read(first, last, usize::MAX)
     }
 
@@ -322,7 +323,8 @@ impl Node {
 
     /// The entries that a peer requested to repair its WAL, if this node has them.
     pub fn fetch(&self, want: &FetchEntries) -> Option<Batch> {
-        let (FetchEntries { first, last, anchor }, log) = (*want, &self.log);
+        let FetchEntries { first, last, anchor } = *want;
+        let log = &self.log;
         let is_here = log.term(anchor.0) == Some(anchor.1) && first >= log.first_index();
         if !is_here || first > last || last > anchor.0 {
             return None;

@@ -126,7 +126,8 @@ fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
                 drop(opened);
                 return open_above(options, Index(0));
             }
-            let (reached, log_base) = (self::covered(&found).0, opened.recovered.base.0);
+            let reached = self::covered(&found).0;
+            let log_base = opened.recovered.base.0;
             match covers(&options.dir, reached, &found.corrupt, log_base) {
                 Err(gap) => {
                     drop(found);
@@ -243,7 +244,8 @@ fn ready(
     let promised_ms = promise.given_ms();
     let restored = Restored { hard_state, base, membership, promised_ms };
     let raft = Raft::new(options.raft, restored, entries);
-    let (store_bytes, oldest) = (store.bytes(), store.oldest());
+    let store_bytes = store.bytes();
+    let oldest = store.oldest();
     let snapshots = Snapshots { newest, log_bytes, store_bytes, oldest, ..Snapshots::default() };
     let node = assemble(options.settings, raft, log, store, snapshots, next_read);
     Ok(Opened { node, writer, notes, promise })

@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn the_record_is_as_long_as_the_longest_promise_that_may_still_hold() {
-        let (memory, dir) = (MemDisk::new(), Path::new("/data"));
+        let memory = MemDisk::new();
+        let dir = Path::new("/data");
         let disk: Arc<dyn Disk> = Arc::new(memory.clone());
         disk.create_dir(dir).unwrap();
         let open = |own_ms| {

@@ -100,7 +100,8 @@ impl Node {
 
     /// A read view of the currently applied state.
     pub fn read_view(&self) -> ReadView {
-        let (at, users) = (self.store.revision(), Arc::clone(self.store.users()));
+        let at = self.store.revision();
+        let users = Arc::clone(self.store.users());
         ReadView { reader: self.store.reader(), at, users }
     }
 

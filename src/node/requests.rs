@@ -105,7 +105,8 @@ impl Node {
         let writes = renewals.map(|(responder, id)| {
             let mut command = Vec::new();
             proto::encode(&Command::RenewLease { id }, &mut command);
-            let (owner, growth) = (Principal::CLUSTER, Growth::default());
+            let owner = Principal::CLUSTER;
+            let growth = Growth::default();
             PendingWrite { responder, owner, command: command.into(), growth, grants: vec![id] }
         });
         writes.collect()

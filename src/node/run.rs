@@ -115,12 +115,14 @@ impl Threads {
         notifier: Notifier,
         metrics: &Arc<Metrics>,
     ) -> std::io::Result<Threads> {
-        let (sync, checkpoint) = (WorkQueue::new(), WorkQueue::new());
+        let sync = WorkQueue::new();
+        let checkpoint = WorkQueue::new();
         let reports = Arc::new(Mutex::new(Reports::default()));
         let cancel = Arc::new(AtomicBool::new(false));
         let mut handles = Vec::new();
-        let (queue, report, notify) =
-            (Arc::clone(&sync), Arc::clone(&reports), Arc::clone(&notifier));
+        let queue = Arc::clone(&sync);
+        let report = Arc::clone(&reports);
+        let notify = Arc::clone(&notifier);
         let counts = Arc::clone(metrics);
         handles.push(spawn("sync", move || {
             run_sync(writer, &queue, &report, &notify, &counts.log);
@@ -204,7 +206,8 @@ fn run_sync(
     counts: &Log,
 ) {
     while let Some(work) = queue.take(IDLE) {
-        let (has_work, started_ns) = (!work.is_empty(), clock_ns());
+        let has_work = !work.is_empty();
+        let started_ns = clock_ns();
         // No request waits for a commit index record, so it needs no notification.
         let is_note = |(_, record): &(Ordinal, Record)| matches!(record, Record::Committed { .. });
         let is_noting = has_work && work.iter().all(is_note);
@@ -312,7 +315,8 @@ impl Checkpointer {
             return self.report(|reports| reports.checkpoints.push(None));
         }
         let index = job.at.index;
-        let (cluster, dir) = (self.cluster, self.dir.clone());
+        let cluster = self.cluster;
+        let dir = self.dir.clone();
         let is_short_lived = job.is_for_growth && self.spare_memory.is_wanted();
         let pace = Pace { is_short_lived, ..self.pace.clone() };
         let mut meanwhile = || queue.waiting().into_iter().for_each(|job| self.work(job, queue));

@@ -8,7 +8,8 @@ use crate::wal::DiskSpace;
 
 /// The status of a node that has applied nothing and does not vote.
 pub(super) fn blank(settings: &Settings, id: NodeId) -> Status {
-    let (name, cluster) = (settings.name.clone(), settings.cluster.clone());
+    let name = settings.name.clone();
+    let cluster = settings.cluster.clone();
     let version = env!("QUICRAFT_VERSION").to_owned();
     let level_supported = settings.levels.highest;
     Status { node_id: id.0, name, cluster, version, level_supported, ..Status::default() }

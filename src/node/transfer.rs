@@ -41,8 +41,9 @@ impl Transfer {
         let has_space = || header.bytes - incoming.bytes() <= dir.available_bytes();
         // Files from an interrupted transfer could be reused, but are removed if space is short.
         if !has_space() && !dir.remove_unused().map(|()| has_space())? {
-            let (op, path, full) =
-                ("receive a snapshot in", dir.path().to_owned(), SpaceLimit::Disk);
+            let op = "receive a snapshot in";
+            let path = dir.path().to_owned();
+            let full = SpaceLimit::Disk;
             return Err(disk::Error::NoSpace { op, path, full }.into());
         }
         Ok(Transfer { header, incoming })

@@ -112,7 +112,8 @@ impl Node {
             if keys.to == End::One {
                 return Ok(1);
             }
-            let (mut scan, mut found) = (rows.scan(Range::of(keys), self.store.revision()), 0);
+            let mut scan = rows.scan(Range::of(keys), self.store.revision());
+            let mut found = 0;
             // Tombstones count as visits too.
             while left > 0 && matches!(scan.next_within(&mut left), Ok(Some(_))) {
                 found += 1;

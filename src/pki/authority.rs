@@ -93,7 +93,8 @@ impl Authority {
     /// [`Error`] if the name is invalid, a CA already exists, or the files cannot be written.
     pub fn create(dir: &Path, cluster_name: &str) -> Result<Authority, Error> {
         check_name(cluster_name)?;
-        let (certificate_path, key_path) = (dir.join("ca.crt"), dir.join("ca.key"));
+        let certificate_path = dir.join("ca.crt");
+        let key_path = dir.join("ca.key");
         let hint = ": this directory already belongs to a cluster; choose another with --certs";
         refuse_existing(&[&certificate_path, &key_path], hint)?;
         let mut made = DirBuilder::new();
@@ -117,7 +118,8 @@ impl Authority {
 
     /// Loads a CA from the given certificate and key files in `dir`.
     pub(super) fn load_from(dir: &Path, certificate: &str, key: &str) -> Result<Authority, Error> {
-        let (certificate_path, key_path) = (dir.join(certificate), dir.join(key));
+        let certificate_path = dir.join(certificate);
+        let key_path = dir.join(key);
         let certificates = read_certificates(&certificate_path, HINT)?;
         check_private(
             &key_path,
@@ -137,7 +139,9 @@ impl Authority {
         };
         let allows_signer = !forbids_intermediates(der);
         let issuer = Issuer::from_ca_cert_der(der, key).map_err(issue_error)?;
-        let (dir, not_after, chain) = (dir.to_owned(), certificate.not_after, String::new());
+        let dir = dir.to_owned();
+        let not_after = certificate.not_after;
+        let chain = String::new();
         let certificate = der.clone();
         Ok(Authority { dir, cluster, not_after, issuer, chain, certificate, allows_signer })
     }
@@ -179,8 +183,8 @@ impl Authority {
     ) -> Result<PathBuf, Error> {
         let name = identity.name();
         check_leaf_name(name)?;
-        let (certificate_path, key_path) =
-            (self.dir.join(format!("{name}.crt")), self.dir.join(format!("{name}.key")));
+        let certificate_path = self.dir.join(format!("{name}.crt"));
+        let key_path = self.dir.join(format!("{name}.key"));
         if !overwrite {
             let hint = ": choose another name, or replace it with --overwrite";
             refuse_existing(&[&certificate_path, &key_path], hint)?;

@@ -132,7 +132,8 @@ impl Certificate {
         if !rest.is_empty() {
             return Err(Problem::Encoding);
         }
-        let (mut uris, mut hosts) = (Vec::new(), Vec::new());
+        let mut uris = Vec::new();
+        let mut hosts = Vec::new();
         for name in names.iter().flat_map(|names| &names.value.general_names) {
             match name {
                 GeneralName::URI(uri) => uris.push(*uri),

@@ -82,7 +82,8 @@ impl Credentials {
         certificate: impl AsRef<[u8]>,
         key: impl AsRef<[u8]>,
     ) -> Result<Credentials, Error> {
-        let (authorities, certificate) = (authorities.as_ref(), certificate.as_ref());
+        let authorities = authorities.as_ref();
+        let certificate = certificate.as_ref();
         Files::in_memory().parse(authorities, certificate, key.as_ref(), Vec::new())
     }
 
@@ -116,7 +117,8 @@ impl Credentials {
         }
         let secret = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
         let key = Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?);
-        let (trust, left_out) = (Trust::new(store, Vec::new())?, Vec::new());
+        let trust = Trust::new(store, Vec::new())?;
+        let left_out = Vec::new();
         Ok(Credentials { identity, certificate, authorities, left_out, trust, key, secret })
     }
 
@@ -261,7 +263,9 @@ impl Files<'_> {
         found: impl Iterator<Item = Option<CertificateDer<'static>>>,
     ) -> Result<(Vec<CertificateDer<'static>>, Vec<String>), Error> {
         let path = self.authorities;
-        let (mut good, mut left_out, mut first) = (Vec::new(), Vec::new(), None);
+        let mut good = Vec::new();
+        let mut left_out = Vec::new();
+        let mut first = None;
         for (position, der) in (1..).zip(found) {
             let damaged =
                 || Error::Certificate { path: path.to_owned(), problem: Problem::Encoding };

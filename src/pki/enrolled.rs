@@ -103,7 +103,8 @@ impl Enrolled {
         let identity = credentials.identity();
         let authorities = dir.join("ca.crt");
         if identity.name() != self.name {
-            let (path, authority) = (dir.join(format!("{}.crt", self.name)), authorities);
+            let path = dir.join(format!("{}.crt", self.name));
+            let authority = authorities;
             return Err(Error::Foreign { path, authority, left_out: String::new() });
         }
         if authorities.symlink_metadata().is_ok() && !belongs_to(&authorities, &identity.cluster) {

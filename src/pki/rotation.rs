@@ -69,7 +69,8 @@ fn id_of(der: &[u8]) -> String {
 /// # Errors
 /// [`Error`] if it is not a valid CA of this cluster, or if the file cannot be written.
 pub(crate) fn trust(dir: &Path, authority: &str) -> Result<(), Error> {
-    let (path, given) = (dir.join(AUTHORITIES), Path::new("<authority>"));
+    let path = dir.join(AUTHORITIES);
+    let given = Path::new("<authority>");
     let new = parse_certificates(given, authority.as_bytes())?;
     let [new] = &new[..] else {
         return Err(Error::Pem { path: given.into(), what: "CA certificate" });
@@ -137,8 +138,8 @@ pub(crate) fn use_signer(
     let made = SystemTime::now().max(old.certificate().issued_at());
     let terms = Terms { issued_at: made, lifetime, renews: old.certificate().is_auto_renewed() };
     let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
-    let (authorities, key) =
-        (read(&dir.join(AUTHORITIES), HINT)?, read(&dir.join(format!("{name}.key")), HINT)?);
+    let authorities = read(&dir.join(AUTHORITIES), HINT)?;
+    let key = read(&dir.join(format!("{name}.key")), HINT)?;
     Credentials::from_pem(authorities, &own, key)?;
     for (from, to) in [(next, signer::CERTIFICATE), (next_key, signer::KEY)] {
         fs::rename(dir.join(from), dir.join(to)).map_err(Error::io("replace", &dir.join(to)))?;
@@ -190,7 +191,8 @@ pub(crate) fn newest_signer(dir: &Path) -> Result<(String, [String; 2]), Error> 
 /// [`Error`] if the files cannot be renamed.
 pub(crate) fn promote_next(dir: &Path) -> Result<(), Error> {
     let [certificate, key] = NEXT.map(|file| dir.join(file));
-    let (own, old) = (dir.join("ca.key"), dir.join("ca.key.old"));
+    let own = dir.join("ca.key");
+    let old = dir.join("ca.key.old");
     if !key.exists() {
         return Ok(());
     }

@@ -60,7 +60,8 @@ impl Authority {
                  CA: pass an empty directory with --certs";
             return Err(Error::Make(reason.to_owned()));
         }
-        let (key, title) = (new_key()?, format!("{} signer", self.cluster()));
+        let key = new_key()?;
+        let title = format!("{} signer", self.cluster());
         let mut params = params(vec![], &authority_uri(self.cluster()), &title)?;
         set_validity(&mut params, self.not_after);
         params.serial_number = Some(serial_number(SystemTime::now(), false)?);

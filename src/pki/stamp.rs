@@ -17,7 +17,8 @@ type File = (i64, i64, u64, u64);
 impl Stamp {
     /// Reads the current metadata of the files.
     pub fn of(dir: &Path, name: &str) -> Stamp {
-        let (certificate, key) = (format!("{name}.crt"), format!("{name}.key"));
+        let certificate = format!("{name}.crt");
+        let key = format!("{name}.key");
         Stamp(["ca.crt", REVOCATION_LISTS, &certificate, &key].map(|file| {
             let found = fs::metadata(dir.join(file)).ok()?;
             Some((found.mtime(), found.mtime_nsec(), found.ino(), found.len()))

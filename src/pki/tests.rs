@@ -42,7 +42,8 @@ fn what_is_issued_loads_as_issued() {
 
 #[test]
 fn two_clusters_of_one_name_differ() {
-    let ((_one, one), (_two, two)) = (cluster(), cluster());
+    let (_one, one) = cluster();
+    let (_two, two) = cluster();
     assert_ne!(one.cluster(), two.cluster());
 }
 
@@ -159,7 +160,8 @@ fn a_key_of_another_certificate_is_refused() {
 
 #[test]
 fn a_certificate_from_another_ca_is_rejected() {
-    let ((one, _), (two, _)) = (cluster(), cluster());
+    let (one, _) = cluster();
+    let (two, _) = cluster();
     fs::copy(two.path().join("ca.crt"), one.path().join("ca.crt")).unwrap();
     assert!(matches!(Credentials::load(one.path(), "n1"), Err(Error::Foreign { .. })));
     fs::copy(one.path().join("n1.crt"), one.path().join("ca.crt")).unwrap();

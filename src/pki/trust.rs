@@ -33,7 +33,8 @@ impl Trust {
         authorities: RootCertStore,
         lists: Vec<CertificateRevocationListDer<'static>>,
     ) -> Result<Trust, rustls::Error> {
-        let (authorities, provider) = (Arc::new(authorities), Arc::new(default_provider()));
+        let authorities = Arc::new(authorities);
+        let provider = Arc::new(default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider)
             .with_crls(lists.clone())
             // A CA need not have a revocation list.

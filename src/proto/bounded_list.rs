@@ -25,7 +25,8 @@ impl<'de, T: Deserialize<'de> + Operations> Visitor<'de> for BoundedList<T> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
-        let (mut all, mut operations) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut operations = 0;
         while let Some(next) = list.next_element::<T>()? {
             operations += next.operations();
             if operations > TXN_OPERATIONS_TOTAL_MAX {

@@ -359,7 +359,8 @@ mod tests {
 
     #[test]
     fn internal_commands_must_be_owned_by_the_cluster() {
-        let (clock, compact) = (Command::Clock { now_ms: 1 }, Command::Compact { below: 1 });
+        let clock = Command::Clock { now_ms: 1 };
+        let compact = Command::Compact { below: 1 };
         for command in [clock, compact, Command::RaiseLevel { to: Level(2) }] {
             assert!(decode_entry(&entry(Principal::CLUSTER, &command)).is_ok());
             assert!(decode_entry(&entry(Principal(1), &command)).is_err(), "{command:?}");

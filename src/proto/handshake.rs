@@ -53,7 +53,8 @@ impl Versions {
 
     /// The highest version that both ranges contain.
     pub fn common(self, other: Versions) -> Option<u16> {
-        let (min, max) = (self.min.max(other.min), self.max.min(other.max));
+        let min = self.min.max(other.min);
+        let max = self.max.min(other.max);
         (min <= max).then_some(max)
     }
 

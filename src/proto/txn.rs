@@ -214,7 +214,8 @@ impl<'a> Txn<'a> {
         if depth > TXN_DEPTH_MAX {
             return Err(TxnError::TooDeep);
         }
-        let (mut at, mut count) = (branch.start, 0);
+        let mut at = branch.start;
+        let mut count = 0;
         while at < branch.end {
             count += 1;
             let mut next = at + 1;

@@ -175,7 +175,8 @@ mod tests {
     #[test]
     fn a_close_reason_is_escaped_and_truncated() {
         let close = |reason: &[u8]| {
-            let (error_code, reason) = (3_u32.into(), reason.to_vec().into());
+            let error_code = 3_u32.into();
+            let reason = reason.to_vec().into();
             let close = quinn::ApplicationClose { error_code, reason };
             explain(&ConnectionError::ApplicationClosed(close)).to_string()
         };

@@ -213,7 +213,8 @@ mod tests {
     #[test]
     fn a_child_counts_in_its_parent_and_light_users_are_not_blocked() {
         let node = Meter::new(1000);
-        let (greedy, modest) = (Meter::child_of(&node, 1600), Meter::child_of(&node, 1600));
+        let greedy = Meter::child_of(&node, 1600);
+        let modest = Meter::child_of(&node, 1600);
         greedy.add(1000);
         assert_eq!(node.bytes(), 1000);
         assert!(greedy.is_full() && !modest.is_full());
@@ -245,8 +246,8 @@ mod tests {
     async fn light_users_wait_once_the_root_is_overloaded() {
         let node = Meter::new(100);
         let principal = Meter::child_of(&node, 1_000_000);
-        let (greedy, modest) =
-            (Meter::child_of(&principal, 1_000_000), Meter::child_of(&principal, 1_000_000));
+        let greedy = Meter::child_of(&principal, 1_000_000);
+        let modest = Meter::child_of(&principal, 1_000_000);
         greedy.add(799);
         assert!(!modest.is_full() && !modest.is_overloaded());
         let overloaded = tokio::spawn({

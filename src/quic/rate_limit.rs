@@ -190,9 +190,11 @@ mod tests {
 
     #[tokio::test]
     async fn dropping_a_datagram_keeps_the_rest_of_its_batch() {
-        let (rate_limit, mut generator) = (rate_limit(), HashedConnectionIdGenerator::from_key(7));
+        let rate_limit = rate_limit();
+        let mut generator = HashedConnectionIdGenerator::from_key(7);
         let own = packet(0xc0, &generator.generate_cid());
-        let (first, data) = (packet(0xc0, &[1; 20]), packet(0x40, &[2; 8]));
+        let first = packet(0xc0, &[1; 20]);
+        let data = packet(0x40, &[2; 8]);
         let mut together = [&first[..], &data, &first, &own, &data[..700]].concat();
         let all = together.clone();
         assert_eq!(
@@ -219,7 +221,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_initial_packets_are_limited() {
-        let (rate_limit, mut generator) = (rate_limit(), HashedConnectionIdGenerator::from_key(7));
+        let rate_limit = rate_limit();
+        let mut generator = HashedConnectionIdGenerator::from_key(7);
         let own = generator.generate_cid();
         let origin = |datagram: &[u8]| rate_limit.initial_id(datagram);
         assert_eq!(origin(&packet(0xc3, &[1; 20])), Some(IdOrigin::Them));

@@ -219,7 +219,8 @@ impl FrameWriter {
         if queue.queued_bytes >= shared.limit_bytes {
             return Err(PushError::Full);
         }
-        let (was_empty, before) = (queue.is_empty(), queue.queued_bytes);
+        let was_empty = queue.is_empty();
+        let before = queue.queued_bytes;
         push(&mut queue);
         let must_wake = was_empty && !queue.is_empty();
         if let Some(meter) = &shared.meter {
@@ -260,7 +261,8 @@ impl WriterDriver {
             }
             if self.shared.take(&mut batch) {
                 while !batch.is_empty() {
-                    let (chunks, start) = (batch.make_contiguous(), Instant::now());
+                    let chunks = batch.make_contiguous();
+                    let start = Instant::now();
                     let written = tokio::select! {
                         biased;
                         written = guard.stream.write_chunks(chunks) => written,

@@ -136,7 +136,8 @@ impl Raft {
         if next.has_quorum(&heard) {
             return Ok(());
         }
-        let (heard, voters) = (next.voters.intersection(&heard).count(), next.voters.len());
+        let heard = next.voters.intersection(&heard).count();
+        let voters = next.voters.len();
         Err(ChangeRefused::NoQuorum { heard, voters })
     }
 
@@ -149,7 +150,8 @@ impl Raft {
     /// Appends a membership entry without replicating it.
     pub(super) fn append_membership_entry(&mut self, membership: Membership) -> Index {
         assert!(membership.is_sane(), "{membership:?}");
-        let (term, body) = (self.hard.term, membership.encode());
+        let term = self.hard.term;
+        let body = membership.encode();
         let bytes = u32::try_from(body.len()).expect("an encoded membership is smaller than 4 GiB");
         let meta = EntryMeta { term, bytes, payload: Payload::Membership(membership) };
         let index = self.log.append(meta);

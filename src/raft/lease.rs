@@ -45,7 +45,8 @@ impl Raft {
     /// Ticks for which a restarted node must not vote. It may have made a lease promise just before
     /// the restart, under the current settings or different ones.
     pub(super) fn restored_promise_ticks(&self, promised_ms: u64, members: &Membership) -> u32 {
-        let (own, initial) = (self.config.id, members.bootstrap.members.keys());
+        let own = self.config.id;
+        let initial = members.bootstrap.members.keys();
         let was_always_alone = initial.eq([&own]) && members.last_id == own.0;
         if members.is_bootstrapping() || was_always_alone {
             return 0;
@@ -57,7 +58,8 @@ impl Raft {
 
     /// Records when a heartbeat round was sent.
     pub(super) fn on_round_sent(&mut self, round: u64) {
-        let (now_ms, has_leases) = (self.now_ms, self.config.has_leases);
+        let now_ms = self.now_ms;
+        let has_leases = self.config.has_leases;
         if let Role::Leader(leader) = &mut self.role
             && has_leases
         {

@@ -166,7 +166,8 @@ impl Log {
         assert!(prev >= self.base && prev <= self.last_index(), "{prev} is not in the log");
         let start = (prev.0 - self.base.0) as usize;
         let mut run = self.runs.partition_point(|&(first, _)| first <= prev.next());
-        let (mut metas, mut bytes) = (Vec::new(), 0);
+        let mut metas = Vec::new();
+        let mut bytes = 0;
         let mut index = prev;
         for shape in self.entries.range(start..) {
             index = index.next();

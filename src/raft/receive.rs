@@ -25,7 +25,8 @@ impl Raft {
         {
             peer.on_heard(self.config.election_ticks);
         }
-        let (from, term) = (message.from, message.term);
+        let from = message.from;
+        let term = message.term;
         match message.body {
             Body::RequestVote { .. } => self.on_request_vote(&message),
             Body::VoteReply { pre, granted } => self.on_vote_reply(&message, pre, granted),

@@ -147,7 +147,8 @@ impl Activity {
 
     /// The progress of the current recovery, or `None` if the node is not recovering.
     pub fn progress(&self) -> Option<Progress> {
-        let (phase, state) = (self.phase(), self.state.lock());
+        let phase = self.phase();
+        let state = self.state.lock();
         let took = Duration::from_millis(clock_ms().saturating_sub(state.since_ms));
         let (before, last) = state.replay;
         match phase {

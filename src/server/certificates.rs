@@ -88,7 +88,8 @@ impl Watcher {
     /// Renews the node's certificate when due, if the intermediate CA's key is available. A later
     /// poll picks up the new file.
     async fn renew(&mut self) {
-        let (current, certs) = (self.keyring.current(), &self.settings.certs);
+        let current = self.keyring.current();
+        let certs = &self.settings.certs;
         let is_due = current.certificate().renewal_in().is_zero();
         if !is_due || Instant::now() < self.next_renewal || !has_signer(certs) {
             return;
@@ -122,7 +123,8 @@ impl Watcher {
 
     fn apply(&self, new: Credentials) -> Result<(), String> {
         let old = self.keyring.current();
-        let (ours, theirs) = (&old.identity().cluster, &new.identity().cluster);
+        let ours = &old.identity().cluster;
+        let theirs = &new.identity().cluster;
         if ours != theirs {
             return Err(format!(
                 "they belong to cluster {theirs}, but this node belongs to {ours}"

@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn the_file_round_trips_and_malformed_content_is_rejected() {
-        let (disk, data) = (MemDisk::new(), Path::new("/data/n4"));
+        let disk = MemDisk::new();
+        let data = Path::new("/data/n4");
         assert_eq!(Joined::read(&disk, data).unwrap(), None);
         let known = |name: &str| KnownMember {
             name: name.to_owned(),

@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn a_token_expires_after_an_hour_or_is_evicted_by_newer_ones() {
-        let (tokens, start) = (Tokens::default(), Instant::now());
+        let tokens = Tokens::default();
+        let start = Instant::now();
         let client = |name| Identity::client("demo-00c0ffee", name, Role::ReadOnly);
         let first = tokens.issue(client("ann"), None, start).unwrap();
         let other_token = tokens.issue(client("bob"), None, start).unwrap();

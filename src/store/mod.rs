@@ -79,7 +79,9 @@ pub struct Options {
 impl Options {
     /// Returns options with the default shard and chunk sizes.
     pub const fn new(arena_bytes: u64, hash_seed: u64) -> Options {
-        let (shard_bytes, split_bytes_max, chunk_bytes) = (SHARD_BYTES, u64::MAX, CHUNK_BYTES);
+        let shard_bytes = SHARD_BYTES;
+        let split_bytes_max = u64::MAX;
+        let chunk_bytes = CHUNK_BYTES;
         Options { arena_bytes, hash_seed, shard_bytes, split_bytes_max, chunk_bytes }
     }
 }
@@ -107,7 +109,8 @@ pub struct Store {
 impl Store {
     /// Creates an empty store at index 0 and revision 1.
     pub fn new(options: Options) -> Result<Store, Error> {
-        let (revision, history) = (Revision::default(), History::default());
+        let revision = Revision::default();
+        let history = History::default();
         let mut space = Keyspace::new(options.arena_bytes, options.hash_seed, history.oldest())?;
         space.publish(revision);
         Ok(Store {

@@ -217,7 +217,8 @@ struct ClientVerifier {
 
 impl ClientVerifier {
     fn new(kind: PortKind, credentials: &Credentials) -> ClientVerifier {
-        let (trust, cluster) = (credentials.trust.clone(), credentials.identity().cluster.clone());
+        let trust = credentials.trust.clone();
+        let cluster = credentials.identity().cluster.clone();
         ClientVerifier {
             trust,
             kind,
@@ -328,7 +329,8 @@ impl ServerVerifier {
         require_node(&identity)?;
         let Some(expected) = &self.node_name else { return Ok(()) };
         if identity.name() != expected {
-            let (expected, found) = (expected.clone(), identity.name().to_owned());
+            let expected = expected.clone();
+            let found = identity.name().to_owned();
             return Err(Rejection::WrongNode { expected, found });
         }
         let parsed = ParsedCertificate::try_from(end_entity).map_err(chain_rejection)?;

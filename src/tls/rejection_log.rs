@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn repeats_are_logged_once_a_minute_with_a_count() {
-        let (rejections, start) = (RejectionLog::default(), Instant::now());
+        let rejections = RejectionLog::default();
+        let start = Instant::now();
         let say = |text: &str, seconds| {
             let text = format!("{text} with id {seconds}");
             rejections.line(text[..2].to_owned(), text, start + Duration::from_secs(seconds))
@@ -80,7 +81,8 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded() {
-        let (rejections, now) = (RejectionLog::default(), Instant::now());
+        let rejections = RejectionLog::default();
+        let now = Instant::now();
         for number in 0..10_000 {
             rejections.line(number.to_string(), String::new(), now);
         }

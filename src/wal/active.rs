@@ -95,7 +95,8 @@ impl ActiveSegment {
 
     /// Removes and decodes the buffered records, so they can be rewritten to another segment.
     pub(super) fn take_unwritten(&mut self) -> Vec<TailRecord> {
-        let (mut records, mut offset) = (Vec::new(), self.end);
+        let mut records = Vec::new();
+        let mut offset = self.end;
         let buffer = std::mem::take(&mut self.buffer);
         let mut rest = &buffer[..];
         while let Some((header, after)) = rest.split_first_chunk() {

@@ -227,7 +227,8 @@ impl BatchBuilder {
     /// As [`BatchBuilder::new`].
     pub fn with_capacity(first: Index, entries: usize, bytes: usize) -> BatchBuilder {
         assert!(first.0 > 0, "log indexes start at 1");
-        let (buffer, ends) = (Vec::with_capacity(bytes), Vec::with_capacity(entries));
+        let buffer = Vec::with_capacity(bytes);
+        let ends = Vec::with_capacity(entries);
         BatchBuilder { first, buffer, ends }
     }
 

@@ -122,7 +122,8 @@ fn dump_segment(segment: &Segment, visit: &mut dyn FnMut(Item)) {
             continue;
         };
         let body = segment.codec.unmask(masked, head.body_bytes as usize);
-        let (index, term) = (head.index, head.term);
+        let index = head.index;
+        let term = head.term;
         let content = match (head.kind, EntryKind::from_u8(head.flags)) {
             (Kind::Entry, Some(kind)) => RecordContent::Entry { index, term, kind, body },
             (Kind::Entry, None) => RecordContent::Other("entry of unknown kind", index, term),
@@ -135,7 +136,8 @@ fn dump_segment(segment: &Segment, visit: &mut dyn FnMut(Item)) {
             (Kind::Reset, _) => RecordContent::Other("reset to", index, term),
             (Kind::Position, _) => RecordContent::Other("position", index, term),
         };
-        let (ordinal, durable) = (head.ordinal, head.durable);
+        let ordinal = head.ordinal;
+        let durable = head.durable;
         visit(Item::Record { offset: offset as u64, ordinal, durable, content });
         offset += head.record_bytes();
     }

@@ -104,7 +104,8 @@ impl UnreadSegment {
     pub(super) fn position(&self) -> Result<Option<Index>, Error> {
         let length = self.length.min(SEGMENT_HEADER_BYTES + PREAMBLE_BYTES);
         let (bytes, has_unreadable) = read(&*self.file, length, Vec::new())?;
-        let (path, header) = (self.path.clone(), self.header);
+        let path = self.path.clone();
+        let header = self.header;
         let codec = Codec::new(header.salt);
         let preamble = Segment { path, header, codec, bytes, has_unreadable };
         let mut offset = SEGMENT_HEADER_BYTES;
@@ -139,7 +140,8 @@ impl UnreadSegment {
     /// Memory-maps the segment for later entry reads.
     pub(super) fn map(&self) -> Result<SegmentMap, Error> {
         let map = self.file.map(Access::Read)?;
-        let (seq, path) = (self.header.seq, self.path.as_path().into());
+        let seq = self.header.seq;
+        let path = self.path.as_path().into();
         Ok(SegmentMap { seq, path, codec: Codec::new(self.header.salt), map })
     }
 }

@@ -269,7 +269,8 @@ impl MarkFile {
         }
         mark.generation += 1;
         // Rewrite the commit hint, since its earlier write may have failed on a full disk.
-        let (hint, mut is_hint_written) = (self.committed.filter(|_| self.is_hint_dirty), true);
+        let hint = self.committed.filter(|_| self.is_hint_dirty);
+        let mut is_hint_written = true;
         let overwritten = self.file.take().map(|file| {
             file.write_at(mark.slot_offset() as u64, &mark.encode())?;
             match hint.map_or(Ok(()), |at| write_hint(&*file, at)) {

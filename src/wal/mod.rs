@@ -147,7 +147,8 @@ impl Options {
         let _ =
             aws_lc_rs::rand::SecureRandom::fill(&aws_lc_rs::rand::SystemRandom::new(), &mut seed);
         let salt_seed = u64::from_le_bytes(seed);
-        let (segment_bytes, prepare_on_thread) = (SEGMENT_BYTES, true);
+        let segment_bytes = SEGMENT_BYTES;
+        let prepare_on_thread = true;
         Options {
             segment_bytes,
             io,

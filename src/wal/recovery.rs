@@ -108,7 +108,8 @@ pub fn open_above(
 
 /// Scans the segments that are not skipped, and checks the hard state against the mark.
 fn scan_segments(log_dir: &LogDir, mark: Mark, last_seq: u32, skip: Skip) -> Result<Scan, Error> {
-    let (LogDir { disk, dir, .. }, first_seq) = (log_dir, skip.first_seq);
+    let LogDir { disk, dir, .. } = log_dir;
+    let first_seq = skip.first_seq;
     // Ignore open errors here: the scan reports them.
     let length = |seq| disk.open(&segment_path(dir, seq))?.bytes();
     disk.announce(&|| (first_seq..=last_seq).filter_map(|seq| length(seq).ok()).sum());
@@ -135,7 +136,8 @@ fn open_writer(
     mut scan: Scan,
     stray: Option<String>,
 ) -> Result<OpenedLog, Error> {
-    let (LogDir { disk, dir, identity }, hard) = (&log_dir, last_hard(&scan));
+    let LogDir { disk, dir, identity } = &log_dir;
+    let hard = last_hard(&scan);
     let is_new = scan.segments.is_empty();
     let mut notes: Vec<String> = stray.into_iter().chain(scan.torn.take()).collect();
     notes.extend(mark.is_none().then(|| lost_mark_message(dir)));

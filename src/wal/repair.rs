@@ -135,7 +135,8 @@ impl CorruptLog {
     /// # Errors
     /// [`UnexpectedEntries`] if the batch does not match a gap.
     pub fn supply(&mut self, batch: Batch) -> Result<(), UnexpectedEntries> {
-        let (first, last) = (batch.first_index(), batch.last_index());
+        let first = batch.first_index();
+        let last = batch.last_index();
         let position =
             self.replay.gaps.iter().position(|gap| gap.first == first).ok_or(UnexpectedEntries)?;
         let gap = &mut self.replay.gaps[position];

@@ -120,7 +120,8 @@ impl Replay {
             Kind::Entry => {
                 self.prepare_append(head.index)?;
                 let kind = EntryKind::from_u8(head.flags).ok_or("unknown entry kind")?;
-                let (index, term) = (head.index, head.term);
+                let index = head.index;
+                let term = head.term;
                 let meta = EntryMeta { index, term, kind, body_bytes: head.body_bytes };
                 self.slots.push_back(Slot::Intact(meta, location));
                 self.anchor((index, term));

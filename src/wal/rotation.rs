@@ -22,11 +22,13 @@ impl Writer {
     }
 
     pub(super) fn write_mark(&mut self) -> Result<bool, Error> {
-        let (durable, hard, incarnation) =
-            (self.durable, self.unsynced.synced.hard, self.incarnation);
+        let durable = self.durable;
+        let hard = self.unsynced.synced.hard;
+        let incarnation = self.incarnation;
         let first = self.segments.front().map_or(1, |segment| segment.seq);
         let last = self.segments.back().map_or(0, |segment| segment.seq);
-        let (disk, dir) = (&*self.log_dir.disk, &*self.log_dir.dir);
+        let disk = &*self.log_dir.disk;
+        let dir = &*self.log_dir.dir;
         let change = |mark: &mut Mark| {
             mark.incarnation = incarnation;
             mark.durable = durable;
@@ -41,7 +43,8 @@ impl Writer {
 
     /// Writes a changed term or vote to the mark file. Returns false if the disk is full.
     pub(super) fn mark_vote(&mut self) -> Result<bool, Error> {
-        let (mark, hard) = (self.mark.mark(), self.hard);
+        let mark = self.mark.mark();
+        let hard = self.hard;
         Ok((mark.term, mark.voted_for) == (hard.term, hard.voted_for) || self.sync_mark()?)
     }
 
@@ -105,7 +108,9 @@ impl Writer {
         self.unsynced.carried = tail;
         // Keep the first segment small, so that zeroing it does not delay startup.
         let usual = self.options.segment_bytes.min(FIRST_SEGMENT_BYTES_MAX);
-        let (op, path, full) = ("create a segment in", self.log_dir.dir.clone(), SpaceLimit::Disk);
+        let op = "create a segment in";
+        let path = self.log_dir.dir.clone();
+        let full = SpaceLimit::Disk;
         let no_space = Error::NoSpace { op, path, full };
         let Some(moved) = self.create_segment(self.needed_bytes(0), usual, 0)? else {
             return Err(no_space);
@@ -250,7 +255,8 @@ impl Writer {
     }
 
     fn spec(&self, bytes: u64) -> SegmentSpec {
-        let (seq, io) = (self.next_seq, self.options.io);
+        let seq = self.next_seq;
+        let io = self.options.io;
         let bytes = bytes.next_multiple_of(BLOCK_BYTES as u64);
         SegmentSpec { log_dir: self.log_dir.clone(), seq, bytes, io }
     }

@@ -238,7 +238,8 @@ impl Scan {
         let heads = segment.headers_after(SEGMENT_HEADER_BYTES, self.ordinal);
         let attested = heads.map(|(_, head)| head.durable).max().unwrap_or(0);
         self.durable = self.durable.max(attested);
-        let (start, corruptions) = ((self.ordinal, self.crc), self.corruptions.len());
+        let start = (self.ordinal, self.crc);
+        let corruptions = self.corruptions.len();
         let mut offset = SEGMENT_HEADER_BYTES;
         let mut is_preamble = true;
         while self.ordinal < self.durable {
@@ -264,7 +265,8 @@ impl Scan {
 
     /// Collects the valid records that are not known to be durable. Returns the offset after them.
     fn take_tail(&mut self, segment: &Segment, mut offset: usize) -> usize {
-        let (mut ordinal, mut crc) = (self.ordinal, self.crc);
+        let mut ordinal = self.ordinal;
+        let mut crc = self.crc;
         while let Some((head, masked)) = segment.record(offset)
             && head.ordinal == ordinal + 1
             && crc.is_none_or(|crc| crc == head.prev_crc)
@@ -335,7 +337,8 @@ impl Scan {
             .headers_after(offset + BLOCK_BYTES, self.ordinal + 1)
             .find(|(_, head)| head.ordinal <= end);
         let last = next.map_or(end, |(_, head)| head.ordinal - 1);
-        let (first, end_is_known) = (self.ordinal + 1, last < u64::MAX);
+        let first = self.ordinal + 1;
+        let end_is_known = last < u64::MAX;
         let last = if end_is_known { last } else { first };
         let reason = match first == last {
             true => format!("record {first} is missing or corrupt"),

@@ -66,7 +66,8 @@ impl Hub {
         let Some(changes) = reader.changes_until(before.next(), at) else {
             return state.wake_all(before);
         };
-        let (mut taken, mut left) = (Vec::new(), ADVANCE_CHANGES_MAX);
+        let mut taken = Vec::new();
+        let mut left = ADVANCE_CHANGES_MAX;
         for change in changes {
             if left == 0 {
                 return state.wake_all(Revision(change.revision().0 - 1));

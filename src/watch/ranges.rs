@@ -305,7 +305,8 @@ mod tests {
 
     #[test]
     fn a_key_takes_the_waiting_ranges_that_contain_it() {
-        let (mut random, mut ranges) = (Random(5), Ranges::new(7));
+        let mut random = Random(5);
+        let mut ranges = Ranges::new(7);
         let mut model: BTreeMap<u32, (Keys, bool)> = BTreeMap::new();
         let mut found = 0;
         for _ in 0..60_000 {
@@ -313,7 +314,8 @@ mod tests {
             let known = model.keys().nth(number).copied();
             match (random.below(8), known) {
                 (0 | 1, _) if model.len() < 200 => {
-                    let (from, to) = (random.key(), random.key());
+                    let from = random.key();
+                    let to = random.key();
                     let to = match random.below(3) {
                         0 => End::One,
                         1 => End::Open,
@@ -340,7 +342,8 @@ mod tests {
                     assert_eq!(taken, all);
                 }
                 _ => {
-                    let (key, mut taken) = (random.key(), Vec::new());
+                    let key = random.key();
+                    let mut taken = Vec::new();
                     ranges.take(&key, &mut taken);
                     let hit = model.iter_mut().filter(|(_, (keys, is_waiting))| {
                         *is_waiting && keys.range().contains(&key)
@@ -358,7 +361,8 @@ mod tests {
             );
         }
         assert!(found > 10_000, "{found}");
-        let (mut taken, mut none) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut none = Vec::new();
         ranges.take_all(&mut taken);
         assert_eq!(taken.len(), model.values().filter(|(_, is_waiting)| *is_waiting).count());
         ranges.take(b"", &mut none);

@@ -63,7 +63,8 @@ impl World {
     fn change(&mut self, keys: &[(Vec<u8>, Option<Vec<u8>>)]) {
         let steps = keys.iter().map(|(key, value)| match value {
             Some(value) => {
-                let (value, lease) = (NewValue::Set(value), NewLease::None);
+                let value = NewValue::Set(value);
+                let lease = NewLease::None;
                 Step::Put { key, value, lease, previous: false }
             }
             None => Step::Delete { keys: KeyRange::key(key), previous: false },
@@ -95,7 +96,8 @@ impl World {
 
     fn transact(&mut self, txn: Txn<'_>) {
         self.seq += 1;
-        let (session, seq) = (self.session, self.seq);
+        let session = self.session;
+        let seq = self.seq;
         let command = Command::Write { session, seq, acked_below: seq, op: Op::Transact(txn) };
         let index = self.store.applied_index().next();
         let outcome = self.store.apply(index, Principal(1), &command);
@@ -153,7 +155,8 @@ impl Client {
         world: &World,
         random: &mut Random,
     ) -> Client {
-        let (oldest, newest) = (world.store.oldest().0, world.store.revision().0);
+        let oldest = world.store.oldest().0;
+        let newest = world.store.revision().0;
         let from = Revision(oldest + random.below(newest - oldest + 5));
         let keys = (random.key(), (random.below(3) > 0).then(|| random.key()));
         let kinds = match random.below(8) {
@@ -187,7 +190,8 @@ impl Client {
 
     /// Reads once, up to revision `at`. Returns false if the needed history is compacted.
     fn read(&mut self, world: &World, at: Revision) -> bool {
-        let (reader, oldest) = (world.store.reader(), world.store.oldest());
+        let reader = world.store.reader();
+        let oldest = world.store.oldest();
         let batch = match self.watcher.read(&reader, at) {
             Ok(batch) => batch,
             Err(compacted) => {
@@ -228,14 +232,17 @@ fn range((from, to): &(Vec<u8>, Option<Vec<u8>>)) -> KeyRange<'_> {
 
 fn to_model(change: &Change<'_>) -> ModelChange {
     let value = |found: crate::store::Versioned<'_>| found.value.to_vec();
-    let (now, before) = (change.now().map(value), change.before().map(value));
+    let now = change.now().map(value);
+    let before = change.before().map(value);
     ModelChange { revision: change.revision(), key: change.key().to_vec(), now, before }
 }
 
 #[test]
 fn each_watcher_sees_each_change_to_its_keys_once_and_in_order() {
-    let (mut random, mut world) = (Random(11), World::new());
-    let (hub, notifier) = (Arc::new(Hub::new(5)), Arc::new(Notifier::default()));
+    let mut random = Random(11);
+    let mut world = World::new();
+    let hub = Arc::new(Hub::new(5));
+    let notifier = Arc::new(Notifier::default());
     let mut clients: BTreeMap<u64, Client> = BTreeMap::new();
     let (mut compacted, mut notifications, mut quiet) = (0, 0, 0);
     let mut before = Revision(1);
@@ -304,8 +311,10 @@ fn client(
     keys: [&[u8]; 2],
     kinds: ChangeKinds,
 ) -> Client {
-    let (from, to) = (keys[0].to_vec(), (!keys[1].is_empty()).then(|| keys[1].to_vec()));
-    let (keys, from) = ((from, to), Revision(1));
+    let from = keys[0].to_vec();
+    let to = (!keys[1].is_empty()).then(|| keys[1].to_vec());
+    let keys = (from, to);
+    let from = Revision(1);
     let spec = WatchSpec { keys: range(&keys), from, kinds, previous: false };
     let watcher = Watcher::new(hub, &spec, Arc::clone(notifier), 0);
     let until = Revision(0);
@@ -328,8 +337,9 @@ fn read_all(client: &mut Client, world: &World) -> (usize, usize) {
 
 #[test]
 fn a_large_revision_is_split_into_flagged_fragments() {
-    let (hub, notifier, mut world) =
-        (Arc::new(Hub::new(5)), Arc::new(Notifier::default()), World::new());
+    let hub = Arc::new(Hub::new(5));
+    let notifier = Arc::new(Notifier::default());
+    let mut world = World::new();
     let keys: Vec<Vec<u8>> = (0..20_000).map(|key| format!("{key:05}").into_bytes()).collect();
     for keys in keys.chunks(100) {
         let keys: Vec<_> = keys.iter().map(|key| (key.clone(), Some(Vec::new()))).collect();
@@ -361,8 +371,9 @@ fn a_large_revision_is_split_into_flagged_fragments() {
 
 #[test]
 fn a_watch_of_a_rarely_changed_key_does_not_read_through_all_changes() {
-    let (hub, notifier, mut world) =
-        (Arc::new(Hub::new(5)), Arc::new(Notifier::default()), World::new());
+    let hub = Arc::new(Hub::new(5));
+    let notifier = Arc::new(Notifier::default());
+    let mut world = World::new();
     for number in 0..60_000_u32 {
         let key = if number % 20_000 == 7 { b"rare".to_vec() } else { vec![number as u8] };
         world.change(&[(key, Some(Vec::new()))]);
@@ -376,8 +387,9 @@ fn a_watch_of_a_rarely_changed_key_does_not_read_through_all_changes() {
 
 #[test]
 fn the_hub_reports_the_lag_of_the_slowest_watcher() {
-    let (hub, notifier, mut world) =
-        (Arc::new(Hub::new(5)), Arc::new(Notifier::default()), World::new());
+    let hub = Arc::new(Hub::new(5));
+    let notifier = Arc::new(Notifier::default());
+    let mut world = World::new();
     let put = |world: &mut World, key: &[u8], times| {
         for _ in 0..times {
             world.change(&[(key.to_vec(), Some(Vec::new()))]);

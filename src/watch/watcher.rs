@@ -132,8 +132,12 @@ impl Watcher {
         from: impl Iterator<Item = Change<'a>>,
         at: Revision,
     ) -> ChangeBatch<'a> {
-        let (mut changes, mut bytes, mut steps) = (Vec::new(), 0, STEPS_MAX);
-        let (keys, before, mut cursor) = (self.keys.range(), self.cursor, self.cursor);
+        let mut changes = Vec::new();
+        let mut bytes = 0;
+        let mut steps = STEPS_MAX;
+        let keys = self.keys.range();
+        let before = self.cursor;
+        let mut cursor = self.cursor;
         let mut hit_limit = false;
         for change in from {
             let revision = change.revision();

@@ -96,7 +96,8 @@ async fn the_fragments_of_a_large_revision_are_not_interleaved() {
     let watch = format!("create_request: {{{keys} fragment: true}}");
     let request = format!("{watch}; {watch}");
     let mut responses = client.open_stream("Watch/Watch", &request).await.unwrap();
-    let (mut events, mut unfinished) = (0, None);
+    let mut events = 0;
+    let mut unfinished = None;
     while events < 2 * KEYS {
         let response = next(&mut responses).await;
         let is_second = response.contains("watch_id:1");

@@ -127,7 +127,8 @@ async fn a_client_that_does_not_read_does_not_block_other_clients() {
     assert!(long.starts_with("RangeResponse"));
     drop(unread);
     // The stalled watch has not missed any event.
-    let (mut body, mut bytes) = (watch.into_body(), 0);
+    let mut body = watch.into_body();
+    let mut bytes = 0;
     while bytes < 24 << 20 {
         let frame = timeout(TIMEOUT, body.frame()).await.expect("the watch timed out");
         bytes += frame.unwrap().unwrap().data_ref().map_or(0, |data| data.len());

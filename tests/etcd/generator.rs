@@ -100,7 +100,8 @@ impl Generator {
         if !is_in_txn {
             return self.keys() + &previous;
         }
-        let (from, to) = (*self.rng.pick(KEYS), *self.rng.pick(ENDS));
+        let from = *self.rng.pick(KEYS);
+        let to = *self.rng.pick(ENDS);
         let mut text = format!("key: \"{}\"", from.escape_ascii());
         if to > from && self.rng.coin() {
             text += &format!(" range_end: \"{}\"", to.escape_ascii());

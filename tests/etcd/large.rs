@@ -28,7 +28,9 @@ async fn populate(server: Server, rows: usize, bytes: usize) -> (Server, Connect
 /// takes the revision of a list from that message, and fails if the message has no rows.
 async fn summarize_stream(client: &mut Connection, request: &str) -> String {
     let mut response = client.open_stream("KV/RangeStream", request).await.unwrap();
-    let (mut keys, mut empty, mut last) = (Vec::new(), 0, String::new());
+    let mut keys = Vec::new();
+    let mut empty = 0;
+    let mut last = String::new();
     while let Some(message) = response.next().await.unwrap() {
         let Value::Message(mut part) = field(&message, "range_response") else { panic!() };
         let rows = field(&part, "kvs");

@@ -55,7 +55,8 @@ async fn random_requests_get_the_responses_of_a_running_etcd() {
     let all = number("REQUESTS").unwrap_or(100_000) as usize;
     for (seed, sent) in (first..).zip((0..all).step_by(REQUESTS)) {
         let requests = REQUESTS.min(all - sent);
-        let (node, etcd) = (Server::start_node().await, Server::start_etcd(&program).await);
+        let node = Server::start_node().await;
+        let etcd = Server::start_etcd(&program).await;
         let (ours, theirs) = tokio::join!(run(&node, seed, requests), run(&etcd, seed, requests));
         if let Some(at) = (0..ours.len()).find(|&at| ours[at] != theirs[at]) {
             let before = ours[at.saturating_sub(5)..at].join("\n");

@@ -71,8 +71,10 @@ impl Connection {
 
     /// Returns another client that shares this client's connection.
     pub(crate) fn share(&self) -> Connection {
-        let (sender, authority) = (self.sender.clone(), self.authority.clone());
-        let (token, timeout) = (self.token.clone(), self.timeout.clone());
+        let sender = self.sender.clone();
+        let authority = self.authority.clone();
+        let token = self.token.clone();
+        let timeout = self.timeout.clone();
         Connection { sender, authority, token, timeout, ..*self }
     }
 

@@ -36,7 +36,8 @@ impl Server {
     }
 
     pub(crate) async fn start_etcd(program: &OsStr) -> Server {
-        let (address, dir) = (free_address(), tempfile::tempdir().unwrap());
+        let address = free_address();
+        let dir = tempfile::tempdir().unwrap();
         let [client, peer] = [address, free_address()].map(|at| format!("http://{at}"));
         let mut command = Command::new(program);
         command.arg("--data-dir").arg(dir.path());

@@ -121,7 +121,8 @@ async fn a_member_can_be_removed_through_a_follower() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string()]);
     }
     let leader = cluster.leader().await;
-    let (follower, gone) = ((leader + 1) % 3, (leader + 2) % 3);
+    let follower = (leader + 1) % 3;
+    let gone = (leader + 2) % 3;
     let mut admin =
         Connection::from_stream(dial(&cluster, addresses[follower], "client", "h2").await).await;
     let members = admin.call("Cluster/MemberList", "linearizable: true").await.unwrap();

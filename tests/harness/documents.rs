@@ -141,7 +141,8 @@ pub fn without_numbers(line: &str) -> String {
 
 /// Whether an output line matches the line in a document.
 fn line_matches(actual: &str, expected: &str) -> bool {
-    let (actual, expected) = (without_numbers(actual), without_numbers(expected));
+    let actual = without_numbers(actual);
+    let expected = without_numbers(expected);
     let Some((prefix, suffix)) = expected.split_once('…') else { return actual == expected };
     actual.len() >= prefix.len() + suffix.len()
         && actual.starts_with(prefix)
@@ -194,7 +195,8 @@ pub fn run_sample(dir: &Path, transcript: &[&str]) {
         let words = |line: Option<&str>| -> Vec<String> {
             line.unwrap_or_default().split_whitespace().map(without_numbers).collect()
         };
-        let (actual, documented) = (words(output.lines().next()), words(expected.first().copied()));
+        let actual = words(output.lines().next());
+        let documented = words(expected.first().copied());
         assert_eq!(
             actual, documented,
             "{command}: the first line differs from the document: {output}"

@@ -43,7 +43,8 @@ impl HostileClient {
 
     /// Opens another connection to the node.
     pub async fn connect(&self) -> Result<Connection, quicraft::quic::Error> {
-        let (endpoint, credentials) = (&self.endpoint, &self.credentials);
+        let endpoint = &self.endpoint;
+        let credentials = &self.credentials;
         dial(endpoint, self.address, &self.name, credentials, PortKind::Client).await
     }
 
@@ -51,7 +52,8 @@ impl HostileClient {
     /// use the later streams, because the first stream of a connection is shared between requests.
     /// Writes run in the background, because they block once the node stops reading.
     pub async fn flood(&self, connections: usize, streams: usize, requests: &[u8]) -> Flood {
-        let (mut flood, requests) = (Flood::default(), Arc::<[u8]>::from(requests));
+        let mut flood = Flood::default();
+        let requests = Arc::<[u8]>::from(requests);
         for _ in 0..connections {
             let connection = self.connect().await.unwrap();
             for _ in 0..streams {
@@ -125,7 +127,8 @@ pub async fn initial_packets(hostile: &HostileClient, count: usize) -> Vec<Vec<u
     sink.set_nonblocking(true).unwrap();
     let sink = tokio::net::UdpSocket::from_std(sink).unwrap();
     let address = sink.local_addr().unwrap();
-    let (mut packets, mut last) = (Vec::new(), Vec::new());
+    let mut packets = Vec::new();
+    let mut last = Vec::new();
     for _ in 0..count {
         let mut packet = vec![0; 2000];
         let dialled =
@@ -159,7 +162,8 @@ pub struct DatagramFlood {
 
 impl DatagramFlood {
     pub fn start(port: &str, datagrams: Vec<Vec<u8>>) -> DatagramFlood {
-        let (stop, port) = (Arc::new(AtomicBool::new(false)), port.to_owned());
+        let stop = Arc::new(AtomicBool::new(false));
+        let port = port.to_owned();
         let thread = std::thread::spawn({
             let stop = Arc::clone(&stop);
             move || {

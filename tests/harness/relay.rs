@@ -42,7 +42,8 @@ impl Relay {
         let (loss_percent, packets) = Default::default();
         let state =
             Arc::new(State { ports: ports.to_vec(), cuts, loss_percent, packets, delay, stopped });
-        let (mut front_ports, mut threads) = (Vec::new(), Vec::new());
+        let mut front_ports = Vec::new();
+        let mut threads = Vec::new();
         for to in 0..n {
             let front = Arc::new(socket());
             front_ports.push(front.local_addr().unwrap().port());
@@ -54,7 +55,8 @@ impl Relay {
                 threads.extend(thread);
                 let (return_link, thread) = new_link(&state, &front, ports[from]);
                 threads.extend(thread);
-                let (state, back) = (Arc::clone(&state), Arc::clone(back));
+                let state = Arc::clone(&state);
+                let back = Arc::clone(back);
                 threads.push(thread::spawn(move || {
                     state.forward(&back, |_| Some((to, from, &return_link)));
                 }));
@@ -151,7 +153,9 @@ fn new_link(
     socket: &Arc<UdpSocket>,
     port: u16,
 ) -> (Link, Option<JoinHandle<()>>) {
-    let (socket, to, delay) = (Arc::clone(socket), local(port), state.delay);
+    let socket = Arc::clone(socket);
+    let to = local(port);
+    let delay = state.delay;
     if delay.is_zero() {
         return (Link { socket, to, delay, queue: None }, None);
     }

@@ -48,7 +48,8 @@ impl Workload {
         let stop = Arc::new(AtomicBool::new(false));
         let acknowledged = Arc::new(AtomicU64::new(0));
         let start = |(c, client)| {
-            let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));
+            let stop = Arc::clone(&stop);
+            let acknowledged = Arc::clone(&acknowledged);
             tokio::spawn(write(client, c, keys, stop, acknowledged))
         };
         let tasks = (0..).zip(clients).map(start).collect();
@@ -99,7 +100,8 @@ async fn write(
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        let (key, value) = (format!("key/{c}/{k:08}"), format!("value {k} of {c}"));
+        let key = format!("key/{c}/{k:08}");
+        let value = format!("value {k} of {c}");
         let acked = client.put(&key, &value).await.is_ok();
         acknowledged.fetch_add(u64::from(acked), Ordering::Relaxed);
         history.puts.push((key, value, acked));

@@ -298,7 +298,8 @@ impl Cluster {
     }
 
     fn deliver(&mut self, message: Message, batches: Vec<Batch>) {
-        let (from, to) = (message.from.0 as usize - 1, message.to.0 as usize - 1);
+        let from = message.from.0 as usize - 1;
+        let to = message.to.0 as usize - 1;
         let is_cut = self.isolated == Some(from) || self.isolated == Some(to);
         if is_cut || self.cells.get(to).is_none_or(|cell| cell.running.is_none()) {
             return;

@@ -314,8 +314,8 @@ fn a_leader_with_a_hung_disk_limits_its_unsynced_writes() {
         |a: &&Option<Response>| matches!(a, Some(Response::Outcome(Outcome::Written { .. })));
     let is_busy =
         |a: &&Option<Response>| matches!(a, Some(Response::Refused(Refusal::Busy { .. })));
-    let (done, busy) =
-        (responses.iter().filter(is_done).count(), responses.iter().filter(is_busy).count());
+    let done = responses.iter().filter(is_done).count();
+    let busy = responses.iter().filter(is_busy).count();
     assert!((60..70).contains(&done) && done + busy == 80, "{done} applied, {busy} held back");
     // After an election timeout, another node is the leader.
     cluster.run(20);

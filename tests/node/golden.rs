@@ -42,7 +42,8 @@ fn make() {
     let request = cluster.send(leader, RequestBody::Manage { manage: learner, client: None });
     assert_eq!(cluster.wait(leader, request), Response::Other);
     for seq in 1..LAST {
-        let (key, value) = (format!("key{:02}", seq % 20), format!("value {seq}"));
+        let key = format!("key{:02}", seq % 20);
+        let value = format!("value {seq}");
         cluster.write(leader, &put(SESSION, seq, &key, &value));
         if seq == 40 {
             let saved = cluster.send(leader, RequestBody::Snapshot);
@@ -52,7 +53,8 @@ fn make() {
     cluster.write(leader, &append(SESSION, LAST, "key00", " and more"));
     cluster.write(leader, &ONCE);
     let status = cluster.status(leader);
-    let (snapshot, applied) = (status.snapshot_index, status.applied_index);
+    let snapshot = status.snapshot_index;
+    let applied = status.applied_index;
     assert!(0 < snapshot && snapshot < applied, "{snapshot} of {applied}");
 
     let _ = fs::remove_dir_all(golden());

@@ -23,7 +23,8 @@ impl Cluster {
     fn grant(&mut self, node: usize) {
         let granted = self.once(node, Op::GrantLease { id: ID, ttl_s: TTL_S });
         assert_eq!(granted, Outcome::LeaseGranted { ttl_s: TTL_S });
-        let (value, lease) = (NewValue::Set(b"v"), NewLease::Attach(ID));
+        let value = NewValue::Set(b"v");
+        let lease = NewLease::Attach(ID);
         let steps = vec![Step::Put { key: b"k", value, lease, previous: false }];
         let put = self.once(node, Op::Transact(Txn { steps }));
         assert!(matches!(put, Outcome::Transacted { has_changed: true, .. }));
@@ -137,7 +138,8 @@ fn a_transaction_does_not_visit_the_same_keys_hundreds_of_times() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
     let keys: Vec<String> = (0..2000).map(|number| format!("key{number}")).collect();
-    let (value, lease) = (NewValue::Set(b""), NewLease::None);
+    let value = NewValue::Set(b"");
+    let lease = NewLease::None;
     for keys in keys.chunks(100) {
         let keys = keys.iter().map(String::as_bytes);
         let steps = keys.map(|key| Step::Put { key, value, lease, previous: false }).collect();

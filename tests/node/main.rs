@@ -190,8 +190,8 @@ fn appends_to_a_large_value_are_limited_by_store_capacity() {
         |a: &&Option<Response>| matches!(a, Some(Response::Outcome(Outcome::Written { .. })));
     let is_busy =
         |a: &&Option<Response>| matches!(a, Some(Response::Refused(Refusal::Busy { .. })));
-    let (done, busy) =
-        (responses.iter().filter(is_done).count(), responses.iter().filter(is_busy).count());
+    let done = responses.iter().filter(is_done).count();
+    let busy = responses.iter().filter(is_busy).count();
     assert!(done > 100 && busy > 100 && done + busy == 398, "{done} applied, {busy} held back");
     let request = cluster.send_write(leader, &append(session, 1000, "long", "x"));
     cluster.run(20);
@@ -303,7 +303,8 @@ fn a_store_is_compacted_though_its_file_is_never_written_and_nothing_is_lost() {
         // Advance time, so that history is compacted periodically.
         cluster.now_ms += 20;
         let before = cluster.status(0).store_bytes;
-        let (key, value) = (format!("key{}", seq % 100), value_of(seq));
+        let key = format!("key{}", seq % 100);
+        let value = value_of(seq);
         let op = Op::Put { key: key.as_bytes(), value: value.as_bytes() };
         let command = Command::Write { session, seq, acked_below: seq, op };
         assert!(matches!(cluster.write(0, &command), Outcome::Written { .. }));

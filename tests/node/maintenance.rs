@@ -71,7 +71,8 @@ fn a_full_store_accepts_writes_soon_after_keys_are_deleted() {
     for (size, bytes, removed) in [(1, 20_000, 1), (3, 20_000, 2), (3, 200, 1), (1, 30, 20)] {
         let mut cluster = Cluster::with_limits(size, u64::MAX, 1 << 20);
         let leader = cluster.elect();
-        let (session, mut seq) = (cluster.open_session(leader), 0);
+        let session = cluster.open_session(leader);
+        let mut seq = 0;
         let keys = cluster.fill_store(leader, session, &mut seq, bytes);
         cluster.seconds_pass(5);
         for key in (0..keys).filter(|key| key % removed == 0) {
@@ -111,7 +112,8 @@ fn compacted_history_is_freed_without_further_writes() {
 fn a_store_full_of_live_keys_rejects_writes_and_keeps_its_history() {
     let mut cluster = Cluster::with_limits(1, u64::MAX, 1 << 20);
     let leader = cluster.elect();
-    let (session, mut seq) = (cluster.open_session(leader), 0);
+    let session = cluster.open_session(leader);
+    let mut seq = 0;
     cluster.fill_store(leader, session, &mut seq, 10_000);
     let before = cluster.status(leader);
     cluster.seconds_pass(30);
@@ -126,7 +128,8 @@ fn a_store_full_of_live_keys_rejects_writes_and_keeps_its_history() {
 fn a_store_full_of_retained_outcomes_recovers_within_a_minute() {
     let mut cluster = Cluster::with_limits(1, u64::MAX, 1 << 20);
     let leader = cluster.elect();
-    let (session, mut seq) = (cluster.open_session(leader), 0);
+    let session = cluster.open_session(leader);
+    let mut seq = 0;
     let is_refused = |cluster: &mut Cluster, id| {
         let request = cluster.send_write(leader, &once(id, Op::Put { key: b"k", value: b"v" }));
         matches!(cluster.wait(leader, request), Response::Refused(_))
@@ -147,7 +150,8 @@ fn a_store_full_of_retained_outcomes_recovers_within_a_minute() {
 fn a_failed_compaction_of_a_full_store_is_tried_again() {
     let mut cluster = Cluster::with_limits(1, u64::MAX, 1 << 20);
     let leader = cluster.elect();
-    let (session, mut seq) = (cluster.open_session(leader), 0);
+    let session = cluster.open_session(leader);
+    let mut seq = 0;
     let keys = cluster.fill_store(leader, session, &mut seq, 20_000);
     cluster.lost = Lost::Failed;
     for key in 0..keys {

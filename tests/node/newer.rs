@@ -40,7 +40,9 @@ fn append_unknown(cluster: &Cluster) -> quicraft::raft::Index {
     let identity = wal::identity(&*options.disk, &dir).unwrap();
     let opened = wal::open(disk(&cluster.cells[0].disk), &dir, identity, options.log).unwrap();
     let wal::OpenOutcome::Intact(opened) = opened else { panic!("the WAL is corrupt") };
-    let (mut log, mut writer, hard) = (opened.log, opened.writer, opened.recovered.hard_state);
+    let mut log = opened.log;
+    let mut writer = opened.writer;
+    let hard = opened.recovered.hard_state;
     let index = log.last_index().next();
     let mut batch = BatchBuilder::new(index);
     batch.push(hard.term, EntryKind::Command, &[&[0; 8][..], &[99, 1, 2, 3]].concat());
@@ -181,8 +183,8 @@ fn a_snapshot_keeps_the_level_and_an_older_node_does_not_start_from_it() {
         Err(error) => error,
     };
     assert!(refused.needs_newer());
-    let (text, line) =
-        (refused.to_string(), "needs feature level 2, this quicraft supports up to 1");
+    let text = refused.to_string();
+    let line = "needs feature level 2, this quicraft supports up to 1";
     assert!(text.contains(line), "{text}");
 }
 

@@ -84,7 +84,8 @@ fn another_client_neither_uses_nor_closes_a_session() {
 fn a_clock_that_is_days_ahead_expires_no_session_or_history() {
     let mut cluster = Cluster::new(3);
     let first = cluster.elect();
-    let (session, mut seq) = (cluster.open_session(first), 0);
+    let session = cluster.open_session(first);
+    let mut seq = 0;
     cluster.seconds(first, session, 10, &mut seq);
     let before = cluster.log_time_ms(first);
     cluster.ahead_ms = vec![5 * DAY_MS; 3];
@@ -103,7 +104,8 @@ fn a_clock_that_went_back_days_does_not_stop_the_logs_time() {
     let mut cluster = Cluster::new(3);
     cluster.ahead_ms = vec![5 * DAY_MS; 3];
     let first = cluster.elect();
-    let (session, mut seq) = (cluster.open_session(first), 0);
+    let session = cluster.open_session(first);
+    let mut seq = 0;
     cluster.seconds(first, session, 10, &mut seq);
     let before = cluster.log_time_ms(first);
     cluster.ahead_ms = vec![-5 * DAY_MS; 3];
@@ -131,7 +133,8 @@ fn the_first_clock_entry_is_the_wall_clocks() {
     let mut cluster = Cluster::new(1);
     cluster.ahead_ms = vec![i64::MIN];
     cluster.elect();
-    let (session, mut seq) = (cluster.open_session(0), 0);
+    let session = cluster.open_session(0);
+    let mut seq = 0;
     assert_eq!(cluster.log_time_ms(0), 1);
     cluster.seconds(0, session, 8, &mut seq);
     assert_eq!(cluster.log_time_ms(0), 1 + 7000);
@@ -141,7 +144,8 @@ fn the_first_clock_entry_is_the_wall_clocks() {
 fn log_time_converges_on_the_wall_clock() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
-    let (session, mut seq) = (cluster.open_session(0), 0);
+    let session = cluster.open_session(0);
+    let mut seq = 0;
     cluster.ahead_ms = vec![2000];
     cluster.seconds(0, session, 15, &mut seq);
     assert_eq!(cluster.log_time_ms(0), cluster.now_ms + 15 * 125);
@@ -154,7 +158,8 @@ fn idle_sessions_expire_while_the_wall_clock_stands_still() {
     let mut cluster = Cluster::new(1);
     cluster.elect();
     let idle = cluster.open_session(0);
-    let (session, mut seq) = (cluster.open_session(0), 0);
+    let session = cluster.open_session(0);
+    let mut seq = 0;
     for _ in 0..10 {
         cluster.now_ms += SESSION_IDLE_MS_MAX / 8;
         cluster.ahead_ms[0] -= (SESSION_IDLE_MS_MAX / 8) as i64;
@@ -171,7 +176,8 @@ fn idle_sessions_expire_while_the_wall_clock_stands_still() {
 fn log_time_continues_from_the_newest_clock_entry() {
     let mut cluster = Cluster::new(3);
     let first = cluster.elect();
-    let (session, mut seq) = (cluster.open_session(first), 0);
+    let session = cluster.open_session(first);
+    let mut seq = 0;
     cluster.seconds(first, session, 5, &mut seq);
     let late = (first + 1) % 3;
     cluster.crash(late);
@@ -182,7 +188,8 @@ fn log_time_continues_from_the_newest_clock_entry() {
     cluster.crash(first);
     let next = cluster.elect();
     cluster.seconds(next, session, 4, &mut seq);
-    let (moved, passed) = (cluster.log_time_ms(next) - before.0, cluster.now_ms - before.1);
+    let moved = cluster.log_time_ms(next) - before.0;
+    let passed = cluster.now_ms - before.1;
     assert!(moved <= passed && moved >= passed / 8 * 6, "{moved} of {passed} ms");
 }
 
@@ -192,8 +199,10 @@ fn log_time_continues_from_a_received_snapshot() {
     for restarts in [false, true] {
         let mut cluster = Cluster::with_snapshots_every(3, 20_000);
         let first = cluster.elect();
-        let (late, third) = ((first + 1) % 3, (first + 2) % 3);
-        let (session, mut seq) = (cluster.open_session(first), 0);
+        let late = (first + 1) % 3;
+        let third = (first + 2) % 3;
+        let session = cluster.open_session(first);
+        let mut seq = 0;
         cluster.seconds(first, session, 5, &mut seq);
         cluster.crash(late);
         cluster.now_ms += 100_000;

@@ -40,7 +40,8 @@ impl Deployment {
             let next = line(&nodes[number - 2].next, number);
             nodes.push(machines.start(number, &next));
         }
-        let (admin, laptop) = (machines.machine(1), machines.machine(9));
+        let admin = machines.machine(1);
+        let laptop = machines.machine(9);
         run_until(&admin, "quicraft member list", |list| voters(list) == 3);
         Deployment { machines, nodes, admin, laptop }
     }
@@ -71,7 +72,8 @@ async fn a_revoked_client_is_rejected_by_all_nodes_until_it_enrolls_again() {
     for name in ["app", "other"] {
         site.enroll(name);
     }
-    let (app, other) = (site.options("app"), site.options("other"));
+    let app = site.options("app");
+    let other = site.options("other");
     let names = run_until(&site.admin, "quicraft member list -o json", |_| true);
     let names: serde_json::Value = serde_json::from_str(&names).unwrap();
     let endpoint = client_endpoint().unwrap();
@@ -226,7 +228,8 @@ async fn no_request_fails_during_certificate_renewal_and_ca_rotation() {
         tokio::time::sleep(PAUSE).await;
     }
     stop.store(true, Ordering::Relaxed);
-    let (native, etcd) = (native.await.unwrap(), etcd.await.unwrap());
+    let native = native.await.unwrap();
+    let etcd = etcd.await.unwrap();
     assert!(native.as_ref().is_ok_and(|rounds| *rounds > 100), "{native:?}");
     assert!(etcd.as_ref().is_ok_and(|rounds| *rounds > 100), "{etcd:?}");
 

@@ -156,7 +156,8 @@ async fn removing_a_ca_closes_the_connections_that_depend_on_it() {
     let key = rcgen::KeyPair::generate().unwrap();
     let key_pem = key.serialize_pem();
     let authority = rcgen::CertifiedIssuer::self_signed(params, key).unwrap();
-    let (old, new) = (read("ca.crt"), authority.pem());
+    let old = read("ca.crt");
+    let new = authority.pem();
     let old_key = read("ca.key");
     replace(&certs.join("ca.key"), key_pem.as_bytes());
     {

@@ -338,7 +338,8 @@ async fn a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer() {
 #[tokio::test]
 async fn a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot() {
     let (cluster, _client) = with_purged_wal(1, "").await;
-    let (mut n2, mut n3) = (Joiner::prepare(&cluster, "n2"), Joiner::prepare(&cluster, "n3"));
+    let mut n2 = Joiner::prepare(&cluster, "n2");
+    let mut n3 = Joiner::prepare(&cluster, "n3");
     n2.spawn(&["--join", &cluster.endpoint(0)]);
     wait_for(&cluster, "n2", 2, "voter").await;
     n3.spawn(&["--join", &cluster.endpoint(0)]);

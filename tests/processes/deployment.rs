@@ -47,7 +47,8 @@ impl Machines {
         let machines = Machines { dir: tempfile::tempdir().unwrap(), ports: free_ports(count) };
         let dir = machines.path();
         run_transcript(dir, &blocks(OPERATE, "console")[0]);
-        let (config, endpoints) = (&blocks(OPERATE, "toml")[0], &blocks(OPERATE, "toml")[1]);
+        let config = &blocks(OPERATE, "toml")[0];
+        let endpoints = &blocks(OPERATE, "toml")[1];
         let lines = [line(OPERATE, "quicraft node --init"), "quicraft node"];
         assert!(blocks(OPERATE, "sh").contains(&vec![lines[1]]), "the page should start a node");
         let nodes = (1..=3).map(|number| machines.start(number, config, &lines)).collect();
@@ -119,7 +120,8 @@ fn three_machines_are_set_up_as_documented() {
         panic!("{transcripts:?}")
     };
     let files = blocks(OPERATE, "toml");
-    let (config, config_of_n4) = (&files[0], &files[2]);
+    let config = &files[0];
+    let config_of_n4 = &files[2];
 
     let (machines, _nodes) = Machines::bootstrap(4);
     let dir = machines.path();

@@ -28,7 +28,9 @@ fn raise_level(dir: &Path, to: Level) {
     let options = wal::Options { segment_bytes: 4 << 20, ..wal::Options::new(LogIo::Write) };
     let opened = wal::open(Arc::new(OsDisk), dir, identity, options).unwrap();
     let wal::OpenOutcome::Intact(opened) = opened else { panic!("the WAL is corrupt") };
-    let (mut log, mut writer, hard) = (opened.log, opened.writer, opened.recovered.hard_state);
+    let mut log = opened.log;
+    let mut writer = opened.writer;
+    let hard = opened.recovered.hard_state;
     let index = log.last_index().next();
     let mut body = Principal::CLUSTER.to_bytes().to_vec();
     encode(&Command::RaiseLevel { to }, &mut body);
@@ -53,7 +55,8 @@ async fn a_node_exits_if_its_wal_needs_a_newer_version() {
         cluster.spawn(0);
         assert_eq!(cluster.exit(0).await.code(), UPGRADE_REQUIRED, "{}", cluster.log(0));
     }
-    let (log, highest) = (cluster.log(0), Levels::OWN.highest);
+    let log = cluster.log(0);
+    let highest = Levels::OWN.highest;
     let line = format!("has feature level {needed}, this quicraft supports up to {highest}");
     assert!(log.contains(&line), "{log}");
 }

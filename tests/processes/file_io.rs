@@ -119,7 +119,8 @@ async fn concurrent_saves_do_not_interfere_and_an_interrupted_save_leaves_no_fil
     let cluster = Cluster::start_with(1, "transfer_rate = \"2MiB\"").await;
     // A save takes five seconds, so that even a busy machine can interrupt it midway.
     fill(&cluster.client().await, 200, 50_000).await;
-    let (out, args) = (cluster.path("out"), ["snapshot", "save", "out/x", "--overwrite"]);
+    let out = cluster.path("out");
+    let args = ["snapshot", "save", "out/x", "--overwrite"];
     fs::create_dir(&out).unwrap();
     fs::write(out.join("x.tmp"), "a user's own").unwrap();
     let saves: Vec<_> = (0..3).map(|_| command(&cluster, &args).spawn().unwrap()).collect();

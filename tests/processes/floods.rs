@@ -34,9 +34,11 @@ struct NormalClient {
 impl NormalClient {
     async fn start(cluster: &Cluster) -> NormalClient {
         let client = cluster.client().await;
-        let (rounds, stop) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicBool::new(false)));
+        let rounds = Arc::new(AtomicU64::new(0));
+        let stop = Arc::new(AtomicBool::new(false));
         let task = tokio::spawn({
-            let (rounds, stop) = (Arc::clone(&rounds), Arc::clone(&stop));
+            let rounds = Arc::clone(&rounds);
+            let stop = Arc::clone(&stop);
             async move {
                 while !stop.load(Ordering::Relaxed) {
                     let value = rounds.load(Ordering::Relaxed).to_string();
@@ -155,7 +157,8 @@ async fn a_client_that_reads_late_gets_every_response() {
     let (mut send, receive) = flood.streams.remove(1).await.unwrap();
     send.finish().unwrap();
     let mut reader = FrameReader::new(receive, 8 << 20);
-    let (mut frames, mut replies) = (Vec::new(), vec![0; 100]);
+    let mut frames = Vec::new();
+    let mut replies = vec![0; 100];
     while timeout(harness::WAIT_TIMEOUT, reader.read_batch(&mut frames)).await.unwrap().unwrap() {
         for frame in frames.drain(..) {
             match decode(&frame.body, "reply").unwrap() {

@@ -17,7 +17,8 @@ async fn any_node_serves_any_request() {
         let path = cluster.path(&format!("n{}.toml", i + 1));
         let mut text = fs::read_to_string(&path).unwrap();
         for j in 0..NODES {
-            let (real, bogus) = (cluster.endpoint(j), format!("127.0.0.1:{}", j + 1));
+            let real = cluster.endpoint(j);
+            let bogus = format!("127.0.0.1:{}", j + 1);
             text = text.replace(&format!("\nclient = {real:?}"), &format!("\nclient = {bogus:?}"));
         }
         fs::write(&path, text).unwrap();
@@ -96,7 +97,8 @@ async fn pinned_clients_write_exactly_once_across_leader_changes() {
 async fn pinned_clients_wait_for_a_partitioned_follower() {
     let mut cluster = Cluster::start_behind_relay(3, "", Duration::ZERO).await;
     let leader = cluster.leader().await;
-    let (isolated, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let isolated = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let load = pinned_workload(&cluster, &[isolated, other]).await;
     load.wait_for_more(200).await;
     for outage in [Duration::from_millis(200), Duration::from_secs(2)] {

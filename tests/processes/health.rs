@@ -109,7 +109,9 @@ async fn a_learner_is_not_ready() {
     let [client_address, peer_address] =
         [joiner.ports.0, joiner.ports.1].map(|port| format!("127.0.0.1:{port}"));
     let name = "n2".to_owned();
-    let (data, stays, rejoins) = (0, true, false);
+    let data = 0;
+    let stays = true;
+    let rejoins = false;
     let add = Manage::Add { name, peer_address, client_address, data, stays, rejoins };
     cluster.client().await.manage(&add).await.unwrap();
     joiner.spawn(&["--join", &cluster.endpoint(0), "--http-listen", &address.to_string()]);

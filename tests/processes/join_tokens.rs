@@ -55,7 +55,8 @@ impl Machines {
     /// # Errors
     /// Fails if the namespaces cannot be created, for example without root privileges.
     pub(crate) fn isolated(count: usize) -> Result<Machines, String> {
-        let (net, namespaces) = ("10.0.0".to_owned(), Namespaces::create(count, "10.0.0")?);
+        let net = "10.0.0".to_owned();
+        let namespaces = Namespaces::create(count, "10.0.0")?;
         Ok(Machines { net, namespaces: Some(namespaces), ..Machines::new() })
     }
 
@@ -158,7 +159,8 @@ fn three_commands_create_a_cluster_and_a_fourth_enrolls_a_client() {
 fn an_invalid_token_is_rejected_with_a_reason_and_changes_nothing() {
     let machines = Machines::new();
     let first = machines.start(1, blocks(PAGE, "sh")[0][0]);
-    let (admin, other) = (machines.machine(1), machines.machine(2));
+    let admin = machines.machine(1);
+    let other = machines.machine(2);
     let refused = |dir: &Path, line: &str, reason: &str| {
         let (ok, output) = run(dir, line);
         assert!(!ok && output.contains(reason), "{line}: {output}");

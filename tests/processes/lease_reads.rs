@@ -31,7 +31,8 @@ async fn a_partitioned_leader_serves_no_stale_read_despite_a_long_election_timeo
             (cluster.leader().await == 0).then_some(())
         })
         .await;
-        let (old, new) = (format!("{round} old"), format!("{round} new"));
+        let old = format!("{round} old");
+        let new = format!("{round} new");
         all.put("k", old.clone()).await.unwrap();
         let reader = pinned_client(&cluster, 0, Duration::from_millis(200)).await;
         let writer = pinned_client(&cluster, 1, WAIT_TIMEOUT).await;

@@ -39,7 +39,8 @@ pub(crate) async fn connect(
         PortKind::Peer => cluster.peer_endpoint(i),
     };
     let address = address.parse().unwrap();
-    let (endpoint, name) = (client_endpoint().unwrap(), format!("n{}", i + 1));
+    let endpoint = client_endpoint().unwrap();
+    let name = format!("n{}", i + 1);
     // Peer handshakes time out after one second, which a busy machine can exceed, so retry.
     until("a connection", async || {
         match dial(&endpoint, address, &name, &credentials, kind).await {
@@ -57,7 +58,8 @@ pub(crate) async fn exchange(connection: &Connection, bytes: &[u8]) -> Vec<Frame
     // The write fails if the node has already closed the connection, which is allowed.
     let _ = send.write_all(bytes).await;
     let _ = send.finish();
-    let (mut reader, mut frames) = (FrameReader::new(receive, 1 << 24), Vec::new());
+    let mut reader = FrameReader::new(receive, 1 << 24);
+    let mut frames = Vec::new();
     let read = async { while let Ok(true) = reader.read_batch(&mut frames).await {} };
     timeout(Duration::from_secs(5), read).await.expect("the node should respond or close");
     frames

@@ -42,7 +42,8 @@ async fn wait_for_key(cluster: &Cluster, id: u64, key: &str) -> Vec<u8> {
 async fn a_node_that_lost_its_data_cannot_vote_and_must_rejoin() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let (a, b) = ((leader + 1) % 3, (leader + 2) % 3);
+    let a = (leader + 1) % 3;
+    let b = (leader + 2) % 3;
     cluster.converge().await;
     cluster.kill9(b);
     let client = cluster.client().await;
@@ -55,7 +56,8 @@ async fn a_node_that_lost_its_data_cannot_vote_and_must_rejoin() {
     fs::remove_dir_all(cluster.path(&empty)).unwrap();
     let refused = run_until_exit(&mut cluster.node_command(a));
     let message = String::from_utf8(refused.stderr).unwrap();
-    let (rejoin, init) = (message.find("--rejoin"), message.find("--init"));
+    let rejoin = message.find("--rejoin");
+    let init = message.find("--init");
     assert!(rejoin.is_some() && rejoin < init, "--rejoin should come first: {message}");
 
     assert!(cluster.node_command(a).arg("--init").status().unwrap().success());
@@ -173,7 +175,9 @@ async fn impersonate(
             last_log_term: Term(term - 1),
             transfer: true,
         };
-        let (from, data, to) = (hello.from, hello.data, hello.to);
+        let from = hello.from;
+        let data = hello.data;
+        let to = hello.to;
         let message = Message { from, data, to, term: Term(term), body };
         encode_frame(&mut bytes, FrameKind::Raft, 0, |body| encode_message(&message, body));
     }
@@ -181,7 +185,8 @@ async fn impersonate(
     // The write fails if the node has already closed the connection, as it should.
     let _ = stream.write_all(&bytes).await;
     let forward = {
-        let (mut command, mut bytes) = (Vec::new(), Vec::new());
+        let mut command = Vec::new();
+        let mut bytes = Vec::new();
         encode(&Command::OpenSession, &mut command);
         let cluster = credentials.identity().cluster.clone();
         let client = format!("quicraft://{cluster}/client/client?role=admin");
@@ -255,7 +260,8 @@ async fn a_removed_node_is_fenced_on_both_ports_until_it_is_added_again() {
     // Open a connection to the client port with n4's certificate.
     let credentials = Credentials::load(&cluster.path("certs"), "n4").unwrap();
     let dial_client = async || {
-        let (endpoint, address) = (client_endpoint().unwrap(), cluster.endpoint(0));
+        let endpoint = client_endpoint().unwrap();
+        let address = cluster.endpoint(0);
         dial(&endpoint, address.parse().unwrap(), "n1", &credentials, PortKind::Client).await
     };
     let live = dial_client().await.unwrap();

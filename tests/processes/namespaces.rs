@@ -24,7 +24,8 @@ impl Namespaces {
         for number in 1..=count {
             let ns = namespaces.name_of(number);
             ip(&format!("netns add {ns}"))?;
-            let (port, peer) = (format!("port{number}"), format!("peer name eth0 netns {ns}"));
+            let port = format!("port{number}");
+            let peer = format!("peer name eth0 netns {ns}");
             ip(&format!("-n {hub} link add {port} type veth {peer}"))?;
             ip(&format!("-n {hub} link set {port} master bridge up"))?;
             ip(&format!("-n {ns} addr add {net}.{number}/24 dev eth0"))?;

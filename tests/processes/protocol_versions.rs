@@ -145,7 +145,8 @@ async fn rejected_nodes_and_clients_report_both_version_ranges() {
     let mut cluster = Cluster::start(3).await;
     assert_serving(&cluster, "before").await;
     cluster.kill9(2);
-    let (peer, client) = (cluster.peer_endpoint(2), cluster.endpoint(2));
+    let peer = cluster.peer_endpoint(2);
+    let client = cluster.endpoint(2);
     reject_all(&cluster, "n3", PortKind::Peer, &peer);
     let line = format!(
         "the other side speaks protocol versions {NEWER}, this side speaks {VERSIONS}: upgrade \

@@ -40,7 +40,8 @@ async fn victim(cluster: &Cluster) -> Client {
 
 async fn thief(cluster: &Cluster, i: usize) -> Connection {
     let credentials = Credentials::load(&cluster.path("certs"), THIEF).unwrap();
-    let (endpoint, name) = (client_endpoint().unwrap(), format!("n{}", i + 1));
+    let endpoint = client_endpoint().unwrap();
+    let name = format!("n{}", i + 1);
     let address = cluster.endpoint(i).parse().unwrap();
     dial(&endpoint, address, &name, &credentials, PortKind::Client).await.unwrap()
 }
@@ -58,7 +59,8 @@ async fn submit(
     }
     send.write_all(&bytes).await.unwrap();
     send.finish().unwrap();
-    let (mut reader, mut frames) = (FrameReader::new(receive, 1 << 20), Vec::new());
+    let mut reader = FrameReader::new(receive, 1 << 20);
+    let mut frames = Vec::new();
     let read = async { while let Ok(true) = reader.read_batch(&mut frames).await {} };
     timeout(Duration::from_secs(30), read).await.expect("no response from the node");
     assert_eq!(frames.len(), commands.len());
@@ -77,7 +79,8 @@ fn outcome(frame: &Frame) -> Option<Outcome> {
 /// Builds commands that use up the sequence numbers of the sessions `ids` and then close them.
 fn hijack_commands(ids: impl Iterator<Item = u64>, round: u64) -> Vec<Command<'static>> {
     let for_session = |id: u64| {
-        let (session, op) = (SessionId(id), Op::Put { key: b"stolen", value: b"x" });
+        let session = SessionId(id);
+        let op = Op::Put { key: b"stolen", value: b"x" };
         let writes = (1 + round * 4..6 + round * 4).map(move |seq| Command::Write {
             session,
             seq,
@@ -136,7 +139,8 @@ async fn a_session_flood_does_not_evict_sessions_of_other_clients() {
     client.put("second", "").await.unwrap();
     let session = client.session().unwrap();
     let connection = thief(&cluster, leader).await;
-    let (mut opened, mut oldest) = (0, None);
+    let mut opened = 0;
+    let mut oldest = None;
     let burst = vec![Command::OpenSession; BURST];
     while opened < FLOOD {
         // Unlike `Write`, `WriteAnywhere` still succeeds on this node after a leader change.

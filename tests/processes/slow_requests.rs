@@ -18,7 +18,8 @@ async fn sole_follower(cluster: &mut Cluster) -> usize {
     cluster.converge().await;
     let leader = cluster.leader().await;
     let mut followers = (0..3).filter(|&node| node != leader);
-    let (needed, killed) = (followers.next().unwrap(), followers.next().unwrap());
+    let needed = followers.next().unwrap();
+    let killed = followers.next().unwrap();
     cluster.kill9(killed);
     needed
 }
@@ -66,9 +67,10 @@ async fn a_lossy_network_is_not_blamed_on_a_disk() {
 async fn the_leader_reports_a_slow_follower_disk() {
     let mut cluster = Cluster::start_with(3, "election_timeout = \"3s\"\n").await;
     let follower = sole_follower(&mut cluster).await;
-    let (client, name) = (cluster.client().await, format!("n{}", follower + 1));
-    let (slow, persistent) =
-        (format!(" cause=disk at={name} "), format!("the disk of {name} is slow: syncs take"));
+    let client = cluster.client().await;
+    let name = format!("n{}", follower + 1);
+    let slow = format!(" cause=disk at={name} ");
+    let persistent = format!("the disk of {name} is slow: syncs take");
     let leader = cluster.leader().await;
     until("both log lines", async || {
         // Suspend the thread that writes and fsyncs the WAL.
@@ -90,7 +92,8 @@ async fn the_leader_reports_a_slow_follower_disk() {
 
 /// Starts a node with large values. Returns the cluster and its etcd and HTTP addresses.
 async fn node_with_large_values() -> (Cluster, SocketAddr, SocketAddr) {
-    let (etcd, http) = (free_address(), free_address());
+    let etcd = free_address();
+    let http = free_address();
     let extra = format!("etcd_listen = \"{etcd}\"\netcd_tls = \"off\"\nhttp_listen = \"{http}\"\n");
     let cluster = Cluster::start_with(1, &extra).await;
     let client = cluster.client().await;
@@ -147,7 +150,8 @@ async fn a_slow_client_is_reported_as_the_cause() {
 async fn a_slow_etcd_client_is_reported_as_the_cause() {
     let (cluster, etcd, _) = node_with_large_values().await;
     let post = |path: &str, body: &str| {
-        let (bytes, trailer) = (body.len(), "connection: close\r\n\r\n");
+        let bytes = body.len();
+        let trailer = "connection: close\r\n\r\n";
         format!(
             "POST /v3/kv/{path} HTTP/1.1\r\nhost: a\r\ncontent-length: {bytes}\r\n{trailer}{body}"
         )

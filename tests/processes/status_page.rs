@@ -47,7 +47,8 @@ impl Page {
 #[tokio::test]
 async fn any_node_reports_the_health_of_the_whole_cluster() {
     let mut cluster = Cluster::prepare(3, "");
-    let (address, etcd) = (free_address(), free_address());
+    let address = free_address();
+    let etcd = free_address();
     let [http_listen, etcd_listen] = [address, etcd].map(|address| address.to_string());
     let flags: [&str; 6] =
         ["--http-listen", &http_listen, "--etcd-listen", &etcd_listen, "--etcd-tls", "off"];

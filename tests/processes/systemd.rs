@@ -44,7 +44,8 @@ impl Service {
 
     /// Waits for a notification with a line that starts with `line`. Returns all those received.
     fn wait_for(&self, line: &str) -> Vec<String> {
-        let (deadline, mut received) = (Instant::now() + WAIT_TIMEOUT, Vec::new());
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let mut received = Vec::new();
         while Instant::now() < deadline {
             received.extend(self.next(WAIT_TIMEOUT));
             if received.last().is_some_and(|message| message.lines().any(|it| it.starts_with(line)))

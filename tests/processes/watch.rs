@@ -25,7 +25,8 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 /// Consumes a watch until the key `end` changes. Checks that no revision is missing, duplicated or
 /// split, and returns the resulting rows.
 async fn follow(watch: Watch) -> Result<Rows, Error> {
-    let (mut rows, mut newest) = (Rows::new(), 1);
+    let mut rows = Rows::new();
+    let mut newest = 1;
     let mut changes = watch.since(2).start().await?;
     loop {
         let revision = changes.next_revision().await?;
@@ -49,7 +50,8 @@ async fn follow(watch: Watch) -> Result<Rows, Error> {
 /// Writes until the task is aborted.
 async fn write(client: Client) {
     for number in 0_u64.. {
-        let (slot, value) = (number % 50, vec![number as u8; 16_000]);
+        let slot = number % 50;
+        let value = vec![number as u8; 16_000];
         let written = match number % 5 {
             0 => {
                 let put = |name: &str| key(format!("both/{name}{slot}")).put(&*value);

@@ -53,7 +53,8 @@ impl Checks {
         self.commitment(id, up, down);
         self.read_freshness(effects);
         assert!(effects.conflicts.is_empty(), "a correct peer conflicts with a commit");
-        let (log, raft) = (&node.log, &node.raft);
+        let log = &node.log;
+        let raft = &node.raft;
         assert_eq!(
             log.last_index().max(log.snapshot.0),
             raft.last_index(),

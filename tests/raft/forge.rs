@@ -12,7 +12,8 @@ pub(crate) fn forge(cluster: &mut Cluster, command: &Command) {
     else {
         unreachable!("dispatched by kind");
     };
-    let (index, index_term) = (Index(*index), Term(*index_term));
+    let index = Index(*index);
+    let index_term = Term(*index_term);
     let entry = EntryMeta { term: Term(*entry_term), bytes: 10, payload: Payload::Command };
     let body = match kind.as_str() {
         "append" => Body::AppendEntries {

@@ -31,7 +31,8 @@ fn request_replacement(cluster: &mut Cluster, owner: NodeId) -> String {
         client_address: format!("{host}:2"),
     };
     let contacts = (1..=3).map(|id| (NodeId(id), contact(NodeId(id), &format!("n{id}")))).collect();
-    let (contact, data) = (contact(owner, "copy"), DataId(8));
+    let contact = contact(owner, "copy");
+    let data = DataId(8);
     let change = Change::Add { contact, data, manual: false, rejoins: true };
     cluster.take_trace();
     cluster.step(N1, Event::ChangeMembers { change, contacts });

@@ -189,9 +189,11 @@ fn on_event(cluster: &mut Cluster, command: &Command) {
         }
         Command::ForgeSnapshot { from, to, term, index } => {
             let membership = cluster.node(to.0).raft.membership().clone();
-            let (term, index) = (Term(*term), Index(*index));
+            let term = Term(*term);
+            let index = Index(*index);
             let from = from.0;
-            let (data, index_term) = (DataId(from.0), term);
+            let data = DataId(from.0);
+            let index_term = term;
             let event = Event::SnapshotReceived { from, data, term, index, index_term, membership };
             cluster.step(to.0, event);
         }
@@ -206,7 +208,8 @@ fn on_event(cluster: &mut Cluster, command: &Command) {
                 peer_address: format!("{name}.{}:1", data.0),
                 client_address: format!("{name}.{}:2", data.0),
             };
-            let (stays, rejoins) = (*stays, *rejoins);
+            let stays = *stays;
+            let rejoins = *rejoins;
             change(cluster, *node, Change::Add { contact, data, manual: stays, rejoins });
         }
         Command::Promote { node, member } => change(cluster, *node, Change::Promote(member.0)),

@@ -22,7 +22,8 @@ pub(crate) struct Node {
 impl Node {
     /// Prepares a node without data.
     pub(crate) fn prepare() -> Node {
-        let (etcd, http) = (free_address(), free_address());
+        let etcd = free_address();
+        let http = free_address();
         let extra = format!(
             "segment = \"64KiB\"\netcd_listen = \"{etcd}\"\netcd_tls = \"off\"\n\
              http_listen = \"{http}\"\n"

@@ -155,7 +155,8 @@ impl World {
             return;
         }
         process.leaderless_ticks = 0;
-        let (id, data) = (process.node.core().id(), process.node.core().data());
+        let id = process.node.core().id();
+        let data = process.node.core().data();
         let memberships: Vec<MembershipAt> = (0..self.hosts.len())
             .filter(|&other| {
                 other != node
@@ -191,7 +192,8 @@ impl World {
         let Some((id, data, term)) = self.random_unknown_peer(node) else { return Ok(()) };
         let body = self.random_body();
         let now_ms = self.oracle.clock.now_us / 1000;
-        let (wall_ms, now_ms) = (self.hosts[node].wall_ms, self.hosts[node].monotonic_ms(now_ms));
+        let wall_ms = self.hosts[node].wall_ms;
+        let now_ms = self.hosts[node].monotonic_ms(now_ms);
         let Some(process) = &mut self.hosts[node].process else { return Ok(()) };
         let to = process.node.core().id();
         let message = Message { from: id, data, to, term, body };
@@ -262,7 +264,8 @@ impl World {
     }
 
     fn random_body(&mut self) -> Body {
-        let (index, term) = (Index(self.rng.below(50)), Term(self.rng.below(10)));
+        let index = Index(self.rng.below(50));
+        let term = Term(self.rng.below(10));
         match self.rng.below(11) {
             0 | 1 => Body::RequestVote {
                 pre: self.rng.coin(),

@@ -128,7 +128,8 @@ impl Client {
             });
             let what = record.map(|record| &records[record].what);
             let is_once = matches!(what, Some(Invocation::Write { seq: 0, .. }));
-            let (started_us, sent_us) = (now.us, now.us);
+            let started_us = now.us;
+            let sent_us = now.us;
             self.in_flight = Some(InFlight { record, is_once, tries: 0, started_us, sent_us });
         }
         let in_flight = self.in_flight.as_mut().expect("a request is in flight");
@@ -141,11 +142,15 @@ impl Client {
                 RequestBody::Lease { request: LeaseRequest::KeepAlive { id: *id }, client: None }
             }
             Some(Invocation::Write { session, seq: 0, op }) => {
-                let (id, born, op) = (*session, self.born, op.op());
+                let id = *session;
+                let born = self.born;
+                let op = op.op();
                 encoded(number, &Command::WriteOnce { id, since_index: born, op })
             }
             Some(Invocation::Write { session, seq, op }) => {
-                let (session, seq, op) = (SessionId(*session), *seq, op.op());
+                let session = SessionId(*session);
+                let seq = *seq;
+                let op = op.op();
                 encoded(number, &Command::Write { session, seq, acked_below: seq, op })
             }
         }

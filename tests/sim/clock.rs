@@ -40,7 +40,8 @@ impl LogClock {
         seen: &mut NodeClockState,
     ) -> Result<(), Violation> {
         let core = node.core();
-        let (last, term) = (core.last_index().0, core.hard_state().term);
+        let last = core.last_index().0;
+        let term = core.hard_state().term;
         let new = seen.last_index + 1..=last;
         seen.last_index = last;
         // A leader may propose and lose leadership in one turn. Its entry may be committed later.

@@ -90,7 +90,8 @@ impl<'s> Composer<'s> {
             true => self.run(steps, free, depth + 1),
             false => free,
         };
-        let (then, otherwise) = ((middle - at - 1) as u32, (steps.len() - middle) as u32);
+        let then = (middle - at - 1) as u32;
+        let otherwise = (steps.len() - middle) as u32;
         steps[at] = Step::If { compares, then, otherwise };
         first.start.max(second.start)..first.end.min(second.end)
     }

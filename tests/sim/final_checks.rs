@@ -137,7 +137,8 @@ impl World {
                 host.is_superseded
             ),
             Some(process) => {
-                let (core, applied) = (process.node.core(), process.node.applied().0);
+                let core = process.node.core();
+                let applied = process.node.applied().0;
                 format!(
                     "n{}: {:?} {:?} applied {applied} last {} durable {} members {:?} {:?}",
                     host.id + 1,
@@ -175,7 +176,8 @@ impl World {
             let host = &mut self.hosts[at];
             let Some(process) = &host.process else { continue };
             let summary = |node: &quicraft::node::Node| {
-                let (core, applied) = (node.core(), node.applied());
+                let core = node.core();
+                let applied = node.applied();
                 (core.hard_state(), core.last_index(), applied.0 <= core.last_index())
             };
             let before = summary(&process.node);

@@ -29,7 +29,8 @@ impl World {
         for Forward { to, responder, client, what } in forwards {
             self.coverage.count("forward: write forwarded");
             self.next_request += 1;
-            let (number, to_node) = (self.next_request, to.0 as usize - 1);
+            let number = self.next_request;
+            let to_node = to.0 as usize - 1;
             if let Some(process) = &mut self.hosts[from].process {
                 process.forwarded.insert(number, (to, responder));
             }

@@ -186,7 +186,9 @@ fn others(key: &[u8], model: &Model, plain: &HashSet<u64>) -> Vec<Operation> {
             Some(row) => Action::Put(row.value.clone()),
             None => Action::Delete,
         };
-        let (start, end, log_index) = (committed.moment, committed.moment, Some(committed.index));
+        let start = committed.moment;
+        let end = committed.moment;
+        let log_index = Some(committed.index);
         let operation = Operation { start, end, action, optional: false, log_index };
         (!plain.contains(&committed.index)).then_some(operation)
     };

@@ -367,8 +367,9 @@ pub(crate) fn bootstrap_config(options: &Options) -> Bootstrap {
 fn configured(options: &Options) -> BTreeMap<String, Contact> {
     let all = 1..=(options.nodes + JOINERS_MAX) as u64;
     let contact = |id: u64| {
-        let (name, peer_address, client_address) =
-            (format!("n{id}"), format!("n{id}:1"), format!("n{id}:2"));
+        let name = format!("n{id}");
+        let peer_address = format!("n{id}:1");
+        let client_address = format!("n{id}:2");
         (name.clone(), Contact { name, peer_address, client_address })
     };
     all.map(contact).collect()

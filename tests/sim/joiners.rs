@@ -71,7 +71,8 @@ impl JoinWorkload {
 
 /// Checks that each join token admitted only one machine, and that no name was assigned twice.
 pub(crate) fn check<'m>(machines: impl Iterator<Item = &'m JoinWorkload>) -> Result<(), Violation> {
-    let (mut by_token, mut by_name) = (BTreeMap::new(), BTreeMap::new());
+    let mut by_token = BTreeMap::new();
+    let mut by_name = BTreeMap::new();
     for (token, joiner) in machines.flat_map(|machine| &machine.admitted) {
         if *by_token.entry(token).or_insert(joiner) != joiner {
             return Err(format!("token {token:?} was redeemed twice, once by {joiner:?}"));

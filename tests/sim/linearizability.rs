@@ -96,7 +96,8 @@ pub(crate) fn check(operations: &[Operation], states_each: usize) -> Verdict {
     let budget = states_each * (operations.len() + 1);
     let mut seen = HashSet::new();
     let mut stack = vec![State { frontier: 0, skipped: Vec::new(), value: Value::None }];
-    let (gets, before) = (gets(&operations), before(&operations));
+    let gets = gets(&operations);
+    let before = before(&operations);
     while let Some(state) = stack.pop() {
         let mut next = state.next(&operations, &before);
         if state.is_end(&operations) {

@@ -91,7 +91,8 @@ impl Locker {
             LockRequest::Queue => {
                 // If no response arrives, start over with a new key.
                 self.state = LockState::None;
-                let (value, lease) = (NewValue::Set(b""), NewLease::Attach(self.lease));
+                let value = NewValue::Set(b"");
+                let lease = NewLease::Attach(self.lease);
                 let put = Step::Put { key: &self.key, value, lease, previous: false };
                 let first = Select { limit: 1, sort: Sort::CreateRevision, ..all() };
                 let steps = vec![put, Step::Select(first)];
@@ -106,7 +107,8 @@ impl Locker {
             LockRequest::KeepAlive => NextOp::Other(Invocation::KeepAlive { id: self.lease }),
             LockRequest::Write => {
                 let fence = self.fence.to_be_bytes();
-                let (value, lease) = (NewValue::Set(&fence), NewLease::None);
+                let value = NewValue::Set(&fence);
+                let lease = NewLease::None;
                 let put = Step::Put { key: GUARDED, value, lease, previous: false };
                 NextOp::write(&Op::Transact(Txn { steps: vec![self.if_mine(), put] }))
             }
@@ -198,7 +200,8 @@ impl Locker {
         }
         coverage.count("lock: acquired");
         self.state = LockState::Holding;
-        let (fence, until_us) = (self.fence, self.safe_until_us);
+        let fence = self.fence;
+        let until_us = self.safe_until_us;
         self.holdings.push(Holding { fence, from_us: now_us, until_us });
     }
 
@@ -206,7 +209,8 @@ impl Locker {
     fn lose(&mut self, now_us: u64) -> Result<(), Violation> {
         self.state = LockState::None;
         if now_us + SLACK_US < self.safe_until_us {
-            let (lease, until_us) = (self.lease, self.safe_until_us);
+            let lease = self.lease;
+            let until_us = self.safe_until_us;
             return Err(format!("lease {lease} expired before its deadline {until_us}"));
         }
         Ok(())
@@ -222,7 +226,8 @@ pub(crate) fn check<'l>(
     let mut holdings: Vec<_> = lockers.flat_map(|locker| &locker.holdings).collect();
     holdings.sort_by_key(|holding| holding.from_us);
     for pair in holdings.windows(2) {
-        let (one, next) = (pair[0], pair[1]);
+        let one = pair[0];
+        let next = pair[1];
         if next.from_us + SLACK_US < one.until_us || next.fence <= one.fence {
             return Err(format!("two clients held the lock: {one:?}, {next:?}"));
         }

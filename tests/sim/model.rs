@@ -114,7 +114,8 @@ impl Model {
         if self.state.own_leases() < own_leases {
             coverage.count("lease: revoked with its last key");
         }
-        let (revision, Committed { index, moment }) = (self.state.newest(), by);
+        let revision = self.state.newest();
+        let Committed { index, moment } = by;
         let written = Written { index, revision, moment, outcome, results };
         self.sessions.entry(session).or_default().insert(seq, written);
     }

@@ -115,7 +115,8 @@ impl World {
                 let free_bytes = self.rng.below(40_000);
                 let disk = &self.hosts[target].disk;
                 disk.set_capacity(Some(disk.used_bytes() + free_bytes));
-                let (node, until) = (target, self.rng.between(100_000, 1_000_000));
+                let node = target;
+                let until = self.rng.between(100_000, 1_000_000);
                 self.schedule(until, crate::event::Event::Free { node });
             }
             Fault::FailSync => {
@@ -255,7 +256,8 @@ impl World {
             }
             let sectors = bytes.len() as u64 / 512;
             if sectors > 1 {
-                let (from, to) = (rng.below(sectors) as usize, rng.below(sectors) as usize);
+                let from = rng.below(sectors) as usize;
+                let to = rng.below(sectors) as usize;
                 bytes.copy_within(from * 512..from * 512 + 512, to * 512);
             }
         });

@@ -14,7 +14,8 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new(net: Net, nodes: usize) -> Network {
-        let (cut, clogged_until) = (vec![vec![false; nodes]; nodes], vec![vec![0; nodes]; nodes]);
+        let cut = vec![vec![false; nodes]; nodes];
+        let clogged_until = vec![vec![0; nodes]; nodes];
         Network { net, cut, clogged_until }
     }
 

@@ -127,7 +127,8 @@ impl Options {
         let heartbeat_ticks = rng.between(1, 4) as u32;
         let election_ticks = heartbeat_ticks * 3 + rng.between(5, 20) as u32;
         let has_leases = rng.permille(300);
-        let (tuning, nodes_max) = (Tuning { election_ticks, has_leases }, nodes + JOINERS_MAX);
+        let tuning = Tuning { election_ticks, has_leases };
+        let nodes_max = nodes + JOINERS_MAX;
         let is_tuned = rng.coin();
         let tunings = (0..nodes_max).map(|_| tuning);
         let is_tight = rng.permille(150);

@@ -111,19 +111,20 @@ impl Oracle {
         }
         if applied.0 > seen.applied {
             seen.applied = applied.0;
-            let (revision, expected) =
-                (node.reader().latest(), self.model.state.revision_at(applied.0));
+            let revision = node.reader().latest();
+            let expected = self.model.state.revision_at(applied.0);
             if revision.0 != expected {
                 let n = at + 1;
                 return Err(format!("n{n}: revision {revision} at {applied}, not {expected}"));
             }
-            let (oldest, expected) =
-                (node.reader().oldest(), self.model.state.oldest_at(applied.0));
+            let oldest = node.reader().oldest();
+            let expected = self.model.state.oldest_at(applied.0);
             if oldest.0 != expected {
                 let n = at + 1;
                 return Err(format!("n{n}: oldest revision {oldest} at {applied}, not {expected}"));
             }
-            let (level, expected) = (node.level(), self.level.at(applied.0));
+            let level = node.level();
+            let expected = self.level.at(applied.0);
             if level != expected {
                 let n = at + 1;
                 return Err(format!("n{n}: feature level {level} at {applied}, not {expected}"));

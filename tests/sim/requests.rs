@@ -39,9 +39,11 @@ impl World {
                 client.born = self.oracle.committed();
             }
         }
-        let (keys, records) = (&self.keys, &mut self.records);
+        let keys = &self.keys;
+        let records = &mut self.records;
         let body = client.next_request(self.oracle.now(), number, keys, records, &mut self.rng);
-        let (target, is_local) = (client.target, client.is_local(records));
+        let target = client.target;
+        let is_local = client.is_local(records);
         let body = self.anywhere(number, body);
         let request = self.new_request(number);
         if is_local {
@@ -107,7 +109,8 @@ impl World {
             return Ok(());
         }
         self.oracle.moment += 1;
-        let (records, nodes) = (&mut self.records, self.hosts.len());
+        let records = &mut self.records;
+        let nodes = self.hosts.len();
         let next = client.on_reply(
             self.oracle.now(),
             response,

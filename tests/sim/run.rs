@@ -89,7 +89,8 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
         }
     }
     let start = Instant::now();
-    let (next, failed) = (AtomicU64::new(0), AtomicBool::new(false));
+    let next = AtomicU64::new(0);
+    let failed = AtomicBool::new(false);
     let totals = Mutex::new((Coverage::default(), 0_u64, 0_u64));
     std::thread::scope(|scope| {
         for _ in 0..arguments.threads.min(arguments.seeds) {

@@ -85,11 +85,13 @@ impl State {
     pub(crate) fn apply(&mut self, by: Committed, op: &Op<'_>) -> (Outcome, Vec<StepOutput>) {
         let outcome = match *op {
             Op::Put { key, value } => {
-                let (value, lease) = (NewValue::Set(value), NewLease::None);
+                let value = NewValue::Set(value);
+                let lease = NewLease::None;
                 self.one(by, key, &Step::Put { key, value, lease, previous: false })
             }
             Op::Append { key, value } => {
-                let (value, lease) = (NewValue::Append(value), NewLease::Keep);
+                let value = NewValue::Append(value);
+                let lease = NewLease::Keep;
                 self.one(by, key, &Step::Put { key, value, lease, previous: false })
             }
             Op::Delete { key } => {
@@ -114,7 +116,8 @@ impl State {
             }
             Op::Users(ref op) => self.enrol(op),
             Op::Compact { revision } => {
-                let (oldest, newest) = (self.oldest_at(u64::MAX), self.newest());
+                let oldest = self.oldest_at(u64::MAX);
+                let newest = self.newest();
                 if revision > newest {
                     Outcome::FutureRevision { newest }
                 } else if revision <= oldest && oldest > 1 {

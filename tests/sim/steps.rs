@@ -134,7 +134,8 @@ impl State {
                 }
             }
             Step::Select(Select { revision: Some(at), .. }) => {
-                let (oldest, newest) = (self.oldest_at(u64::MAX), self.newest());
+                let oldest = self.oldest_at(u64::MAX);
+                let newest = self.newest();
                 if at > newest {
                     return Some(Outcome::FutureRevision { newest });
                 }
@@ -194,7 +195,8 @@ impl State {
         if select.mode == ScanMode::Count {
             return StepOutput::Rows { rows: Vec::new(), count, more: false };
         }
-        let (revisions, creations) = (select.filter.revision, select.filter.create_revision);
+        let revisions = select.filter.revision;
+        let creations = select.filter.create_revision;
         rows.retain(|row| {
             (revisions.0..=revisions.1).contains(&row.revision)
                 && (creations.0..=creations.1).contains(&row.create_revision)

@@ -10,7 +10,8 @@ impl World {
     /// Starts writing the queued WAL records, unless a write is already in progress.
     pub(crate) fn write(&mut self, node: usize) {
         let host = &mut self.hosts[node];
-        let (sync_us, epoch) = (host.sync_us, host.epoch);
+        let sync_us = host.sync_us;
+        let epoch = host.epoch;
         let Some(process) = &mut host.process else { return };
         if process.writing.is_empty() && !process.work.is_empty() {
             process.writing = std::mem::take(&mut process.work);

@@ -88,7 +88,8 @@ impl World {
         let opened = newest.map_or(Ok(None), |(index, _)| Outgoing::open(&dir, index));
         let failure = opened.as_ref().err().map_or(SendResult::Lost, unreadable);
         let file = opened.ok().flatten();
-        let (term, data) = (node.term(), host.data());
+        let term = node.term();
+        let data = host.data();
         let chunks = self.rng.between(1, 4);
         let wait = self.rng.spread(50_000);
         self.next_request += 1;
@@ -160,8 +161,10 @@ impl Host {
         let started = match process.sender.replace(send.number) {
             Some(_) => Ok(started.expect("a transfer is in progress")),
             None => {
-                let (index, bytes) = (send.file.index(), send.file.bytes());
-                let (term, digest) = (send.term, send.file.digest());
+                let index = send.file.index();
+                let bytes = send.file.bytes();
+                let term = send.term;
+                let digest = send.file.digest();
                 let started =
                     Transfer::start(SnapshotHeader { term, index, bytes, digest }, started, &dir);
                 if started.as_ref().is_ok_and(|started| started.offset() > 0) {

@@ -69,7 +69,10 @@ pub(crate) fn check() -> Result<String, Violation> {
             row.seen.sort_unstable();
             let at = |share: usize| row.seen[(row.seen.len() - 1) * share / 100].0 as f64 / 1000.0;
             let most = row.seen.iter().map(|one| one.2).max().unwrap_or(0) as f64 / 1000.0;
-            let (name, work, p50, p99) = (layout.name, row.work, at(50), at(99));
+            let name = layout.name;
+            let work = row.work;
+            let p50 = at(50);
+            let p99 = at(99);
             table.push_str(&format!("{name:14} {work:26} {p50:9.2} {p99:9.2} {most:9.2}\n"));
             if let Some((us, least, most)) =
                 row.seen.iter().find(|(us, least, most)| us < least || us > most)
@@ -125,7 +128,8 @@ fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 5]) -> Result<(), Violat
         let trips = 8 * layout.distances.as_flattened().iter().max().copied().unwrap_or(0);
         // An election timeout lasts up to twice the configured value, and a split vote adds a
         // second one.
-        let (least, most) = (timeout / 2, 4 * timeout + trips + SLACK_US);
+        let least = timeout / 2;
+        let most = 4 * timeout + trips + SLACK_US;
         rows[3].seen.push((world.now - killed, least, most));
     }
     Ok(())

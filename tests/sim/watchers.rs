@@ -121,7 +121,8 @@ impl World {
         let Some(process) = host.process.as_mut().filter(|_| !self.watches.is_empty()) else {
             return Ok(());
         };
-        let (newest, watches) = (process.node.read_view(), &mut process.watches);
+        let newest = process.node.read_view();
+        let watches = &mut process.watches;
         watches.hub.advance(&newest.reader, newest.at);
         let notified = watches.notifier.take();
         let earlier = watches.earlier.replace(newest.clone());
@@ -164,7 +165,8 @@ impl World {
             kinds: ChangeKinds::All,
             previous: true,
         };
-        let (notifier, epoch) = (Arc::clone(&process.watches.notifier), host.epoch);
+        let notifier = Arc::clone(&process.watches.notifier);
+        let epoch = host.epoch;
         let watcher = Watcher::new(&process.watches.hub, &spec, notifier, number as u64);
         watch.connection = Some(Connection { node, epoch, watcher, has_changes: true });
         self.wake(node, 10);

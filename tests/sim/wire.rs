@@ -18,12 +18,14 @@ use crate::world::World;
 
 impl World {
     pub(crate) fn send(&mut self, message: &Message, batches: &[Batch]) {
-        let (from, to) = (message.from.0 as usize - 1, message.to.0 as usize - 1);
+        let from = message.from.0 as usize - 1;
+        let to = message.to.0 as usize - 1;
         if to >= self.hosts.len() {
             // The recipient was added to the cluster but has not started yet.
             return;
         }
-        let (now, rng) = (self.now, &mut self.rng);
+        let now = self.now;
+        let rng = &mut self.rng;
         let arrivals = self.network.arrivals((from, to), now, rng, &mut self.coverage);
         if arrivals.is_empty() {
             return;
@@ -35,10 +37,12 @@ impl World {
             bytes.extend_from_slice(&batch.bytes());
         }
         self.note(u64::from(crc32fast::hash(&bytes)));
-        let (bytes, hello) = (Bytes::from(bytes), self.hello(message));
+        let bytes = Bytes::from(bytes);
+        let hello = self.hello(message);
         let directory = self.hosts[to].directory;
         for at in arrivals {
-            let (hello, bytes) = (Arc::clone(&hello), bytes.clone());
+            let hello = Arc::clone(&hello);
+            let bytes = bytes.clone();
             self.schedule_at(at, Event::Deliver { to, directory, hello, bytes });
         }
     }

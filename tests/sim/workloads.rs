@@ -89,7 +89,8 @@ impl Workload {
 /// Creates all clients of a simulation.
 pub(crate) fn clients(options: &Options, rng: &mut Rng) -> Vec<Client> {
     let workload = |number: usize| {
-        let (has_leases, padding) = (options.has_leases, options.protocol.padding);
+        let has_leases = options.has_leases;
+        let padding = options.protocol.padding;
         let plain = RandomWorkload { has_leases, padding, ..RandomWorkload::default() };
         match number.checked_sub(options.clients) {
             None => Workload::RandomWorkload(plain),

@@ -198,7 +198,8 @@ impl World {
     }
 
     pub(crate) fn wake(&mut self, node: usize, delay: u64) {
-        let (epoch, paused_until) = (self.hosts[node].epoch, self.hosts[node].paused_until);
+        let epoch = self.hosts[node].epoch;
+        let paused_until = self.hosts[node].paused_until;
         let Some(process) = &mut self.hosts[node].process else { return };
         if !process.turn_is_due {
             process.turn_is_due = true;
@@ -214,10 +215,12 @@ impl World {
             return Ok(());
         }
         let now_ms = self.oracle.clock.now_us / 1000;
-        let (wall_ms, now_ms) = (self.hosts[at].wall_ms, self.hosts[at].monotonic_ms(now_ms));
+        let wall_ms = self.hosts[at].wall_ms;
+        let now_ms = self.hosts[at].monotonic_ms(now_ms);
         let Some(process) = self.hosts[at].alive(epoch) else { return Ok(()) };
         process.start_turn(wall_ms, now_ms, self.options.protocol.uncommitted_bytes_max);
-        let (mut output, has_ticked) = (Output::default(), process.input.ticks > 0);
+        let mut output = Output::default();
+        let has_ticked = process.input.ticks > 0;
         process.node.step_in(&mut process.input, &mut output);
         process.work.append(&mut output.log_work);
         let messages = std::mem::take(&mut output.messages);
@@ -278,7 +281,8 @@ impl World {
             return self.check_misconfigured(at);
         }
         let Some(process) = &mut self.hosts[at].process else { return Ok(()) };
-        let (node, seen) = (&process.node, &mut process.seen);
+        let node = &process.node;
+        let seen = &mut process.seen;
         self.oracle.clock.check(at, node, &mut seen.clock)?;
         let durable = node.core().durable_index().0;
         let newly_committed = self.oracle.committed() + 1..=node.core().hard_state().commit_index.0;

@@ -54,7 +54,8 @@ impl Deployment {
         nodes: (usize, usize),
         extra: &str,
     ) -> Deployment {
-        let (initial, all) = (nodes.0, nodes.0 + nodes.1);
+        let initial = nodes.0;
+        let all = nodes.0 + nodes.1;
         let mut cluster = Cluster::prepare_empty(all, "");
         let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
         let ports: Vec<u16> = (0..all).map(|i| port(cluster.peer_endpoint(i))).collect();
@@ -88,7 +89,8 @@ impl Deployment {
 
     /// Creates the directory and the `node.toml` of node `i`.
     fn create_node_dir(&self, i: usize, members: std::ops::Range<usize>, extra: &str) {
-        let (cluster, dir) = (&self.cluster, self.node_dir(i));
+        let cluster = &self.cluster;
+        let dir = self.node_dir(i);
         fs::create_dir(&dir).unwrap();
         std::os::unix::fs::symlink("../certs", dir.join("certs")).unwrap();
         // A 1 s election timeout avoids spurious elections on a busy machine.
@@ -107,7 +109,8 @@ impl Deployment {
         for member in members {
             let front = cluster.relay.as_ref().map(|relay| relay.front_ports[member]);
             let peer = front.map_or(cluster.peer_endpoint(member), |it| format!("127.0.0.1:{it}"));
-            let (id, client) = (member + 1, cluster.endpoint(member));
+            let id = member + 1;
+            let client = cluster.endpoint(member);
             text += &format!(
                 "\n[[members]]\nid = {id}\nname = \"n{id}\"\npeer = \"{peer}\"\nclient = \
                  \"{client}\"\n"

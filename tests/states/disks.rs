@@ -62,7 +62,8 @@ async fn disks_fill_up() {
 
     // Simulate another program that takes any space that the WALs free.
     let filler = deployment.keep_full();
-    let (started, mut rejected) = (Instant::now(), 0);
+    let started = Instant::now();
+    let mut rejected = 0;
     while rejected < 3 {
         assert!(started.elapsed() < REJECT_TIMEOUT, "writes were never rejected consistently");
         rejected = match write(&client, 200).await {

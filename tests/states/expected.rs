@@ -47,7 +47,8 @@ impl Deployment {
         let known: Vec<String> = known.iter().map(|i| self.cluster.endpoint(*i)).collect();
         let endpoints = known.join(",");
         let start = Instant::now();
-        let (mut agreed, mut rounds) = (None, 0);
+        let mut agreed = None;
+        let mut rounds = 0;
         let findings = loop {
             let reachable = self.reachable();
             let (findings, mismatches) = self.compare(&endpoints, &reachable, &state);
@@ -159,7 +160,8 @@ impl Deployment {
             writes,
             findings,
         ));
-        let (is_ready, expected) = (sources::is_ready(self.http[i]), expected_readiness(findings));
+        let is_ready = sources::is_ready(self.http[i]);
+        let expected = expected_readiness(findings);
         if expected.is_some_and(|expected| expected != is_ready) {
             mismatches.push(format!("/readyz of {node} reports ready={is_ready}"));
         }

@@ -53,7 +53,8 @@ pub(crate) fn status(deployment: &Deployment, endpoints: &str) -> (Report, Json)
 pub(crate) fn status_page(deployment: &Deployment, i: usize) -> Report {
     let line = format!("quicraft ui -o json --endpoints {}", deployment.cluster.endpoint(i));
     let login = parse(&deployment.exec(&deployment.cluster.path(""), &line));
-    let (address, token) = (deployment.http[i], login["token"].as_str().unwrap_or_default());
+    let address = deployment.http[i];
+    let token = login["token"].as_str().unwrap_or_default();
     let request = format!(
         "GET /api/v1/status HTTP/1.0\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n"
     );

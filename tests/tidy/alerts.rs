@@ -61,7 +61,8 @@ fn each_alert_has_a_runbook_with_the_standard_sections() {
     let value = |name: &str| -> Vec<&str> {
         rules.lines().filter_map(|line| line.trim().strip_prefix(name)).collect()
     };
-    let (alerts, links) = (value("- alert: "), value("runbook: "));
+    let alerts = value("- alert: ");
+    let links = value("runbook: ");
     assert_eq!(alerts.len(), links.len());
     let mut wrong = Vec::new();
     for (alert, link) in alerts.iter().zip(links) {

@@ -57,7 +57,8 @@ pub(crate) fn cycles(sources: &[Source]) -> BTreeSet<Vec<&str>> {
         let dir = format!("{}/", name.trim_end_matches(".rs"));
         names.iter().any(|other| other.starts_with(&dir))
     };
-    let (mut files, mut modules) = (BTreeMap::new(), BTreeMap::<&str, BTreeSet<&str>>::new());
+    let mut files = BTreeMap::new();
+    let mut modules = BTreeMap::<&str, BTreeSet<&str>>::new();
     for source in sources.iter().filter(|source| !is_mod_file(&source.name)) {
         let targets = imports.from(source);
         let from = parent_file(&source.name).unwrap_or(&source.name);
@@ -81,7 +82,8 @@ fn cycles_in<'a>(next: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> BTreeSet<Vec<&'
 }
 
 fn reachable<'a>(from: &str, next: &BTreeMap<&'a str, BTreeSet<&'a str>>) -> BTreeSet<&'a str> {
-    let (mut reached, mut pending) = (BTreeSet::new(), vec![from]);
+    let mut reached = BTreeSet::new();
+    let mut pending = vec![from];
     while let Some(name) = pending.pop() {
         for (other, _) in
             next.get(name).into_iter().flatten().filter_map(|to| next.get_key_value(to))

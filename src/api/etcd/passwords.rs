@@ -20,7 +20,8 @@ pub(super) struct Passwords {
 
 impl Passwords {
     pub(super) fn new() -> Passwords {
-        let (waiting, working) = (Semaphore::new(WAITING_MAX), Semaphore::new(WORKING_MAX));
+        let waiting = Semaphore::new(WAITING_MAX);
+        let working = Semaphore::new(WORKING_MAX);
         Passwords { waiting, working: Arc::new(working) }
     }
 
@@ -74,7 +75,8 @@ mod tests {
 
     #[tokio::test]
     async fn cancelled_work_keeps_its_permit() {
-        let (passwords, (end, ended)) = (Passwords::new(), mpsc::channel::<()>());
+        let passwords = Passwords::new();
+        let (end, ended) = mpsc::channel::<()>();
         let work = passwords.work(move || ended.recv());
         assert!(timeout(Duration::ZERO, work).await.is_err());
         assert_eq!(passwords.working.available_permits(), WORKING_MAX - 1);

@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn each_use_resets_the_ttl_of_a_token() {
         let tokens = Tokens::new(Duration::from_secs(10));
-        let (token, start) = (generate().unwrap(), Instant::now());
+        let token = generate().unwrap();
+        let start = Instant::now();
         let uses = |after_s| {
             tokens.touch_at(&token, token_digest(&token), start + Duration::from_secs(after_s))
         };

@@ -11,7 +11,8 @@ use crate::task;
 /// Serves Quicraft's own metrics, in the format that the scraper requests.
 pub(super) async fn native(site: &Site, headers: &HeaderMap) -> Response<Body> {
     let accept = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).map(str::to_owned);
-    let (activity, service) = (site.overview.activity().clone(), site.overview.service());
+    let activity = site.overview.activity().clone();
+    let service = site.overview.service();
     respond(move || metrics::native(&activity, service.as_deref()).render(accept.as_deref())).await
 }
 

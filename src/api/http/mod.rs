@@ -58,7 +58,8 @@ use crate::server::{Settings, TcpLimiter};
 /// If the address cannot be bound, or the thread cannot be started.
 pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<port::Running>> {
     let Some(address) = settings.http.listen else { return Ok(None) };
-    let (limiter, site) = (TcpLimiter::for_http(), Arc::clone(site));
+    let limiter = TcpLimiter::for_http();
+    let site = Arc::clone(site);
     // One dedicated thread is enough, and it responds however busy the other frontends are.
     let handler = move |stream, permit| connection::serve(stream, Arc::clone(&site), permit);
     Port::bind(address, "HTTP")?.serve(("http", 1), move || limiter.acquire(), handler).map(Some)

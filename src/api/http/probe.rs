@@ -44,7 +44,8 @@ pub(super) fn startupz(activity: &Activity) -> Response<Body> {
 
 /// Evaluates the checks and builds the probe response.
 fn respond(checks: &[Check], facts: &Facts, query: Query<'_>) -> Response<Body> {
-    let (mut lines, mut is_good) = (String::new(), true);
+    let mut lines = String::new();
+    let mut is_good = true;
     let is_excluded = |check: &Check| query.is("exclude", check.name());
     for check in checks.iter().copied() {
         let name = check.name();

@@ -38,7 +38,8 @@ impl Site {
     /// # Errors
     /// If the metrics token file cannot be loaded.
     pub fn new(settings: &Settings, overview: Arc<Overview>) -> Result<Site, pki::Error> {
-        let (dir, name) = (settings.certs.clone(), settings.name.clone());
+        let dir = settings.certs.clone();
+        let name = settings.name.clone();
         let files = Files { dir, name, read: Mutex::default() };
         let settings = settings.http.clone();
         let acceptors = || Acceptors::new(&[b"http/1.1"], ClientAuth::Optional);

@@ -26,8 +26,10 @@ pub(super) fn read(
     block: &[u8],
     bytes_max: usize,
 ) -> Result<RequestHeaders, DecodeError> {
-    let (mut pseudo, mut headers) = (PseudoHeaders::default(), HeaderMap::new());
-    let (mut bytes, mut is_malformed) = (0, false);
+    let mut pseudo = PseudoHeaders::default();
+    let mut headers = HeaderMap::new();
+    let mut bytes = 0;
+    let mut is_malformed = false;
     decoder.read(block, |field| {
         bytes += field.bytes();
         if bytes > bytes_max {

@@ -57,7 +57,8 @@ pub(super) fn decode(bits: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(bits.len() * 8 / 5);
     let mut rest = bits.iter();
     // The bit buffer, and the number of bits in it.
-    let (mut next, mut count) = (0_u64, 0_usize);
+    let mut next = 0_u64;
+    let mut count = 0_usize;
     loop {
         while count < LENGTH_MAX
             && let Some(byte) = rest.next()

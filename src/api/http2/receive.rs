@@ -30,7 +30,8 @@ impl Body for Incoming {
         if self.is_finished {
             return Poll::Ready(None);
         }
-        let (streams, id) = (Arc::clone(&self.streams), self.id);
+        let streams = Arc::clone(&self.streams);
+        let id = self.id;
         let polled = streams.lock().poll_data(id, &mut self.is_finished, context);
         polled.map_ok(Frame::data)
     }

@@ -52,7 +52,8 @@ impl State {
 
     /// Splits an oversized header block into HEADERS and CONTINUATION frames.
     fn split_headers(&mut self, stream: u32, fields: &[u8], flags: u8) {
-        let (mut kind, mut flags) = (frame::HEADERS, flags);
+        let mut kind = frame::HEADERS;
+        let mut flags = flags;
         let mut parts = fields.chunks(frame::PAYLOAD_BYTES_MAX).peekable();
         while let Some(part) = parts.next() {
             if parts.peek().is_none() {

@@ -90,7 +90,8 @@ async fn requests_of_any_size_are_served_concurrently() {
             // Some bodies exceed the window and the maximum frame size.
             let length =
                 [0, 1, 1000, 16_384, 40_000][number % 5] * if window < 100 { 1 } else { 3 };
-            let (client, body) = (client.clone(), Bytes::from(vec![number as u8; length]));
+            let client = client.clone();
+            let body = Bytes::from(vec![number as u8; length]);
             requests.spawn(async move {
                 assert_eq!(post(client, "/", body.clone()).await, (200, body))
             });
@@ -271,7 +272,8 @@ async fn reading_resumes_when_a_stalled_client_drains_its_responses() {
     sleep(Duration::from_millis(300)).await;
     assert!(!sending.is_finished(), "the server did not stop reading");
     let reading = tokio::spawn(async move {
-        let (mut payload, mut end) = (Vec::new(), [0; 8]);
+        let mut payload = Vec::new();
+        let mut end = [0; 8];
         while end != *b"the last" {
             let mut header = [0; frame::HEADER_BYTES];
             from.read_exact(&mut header).await.unwrap();

@@ -73,7 +73,8 @@ fn add_store(families: &mut Families, service: &Service, status: &Status) {
 
 /// Adds the peer metrics, labelled with the member IDs that `etcdctl member list` shows.
 fn add_peers(families: &mut Families, service: &Service, status: &Status) {
-    let (cluster, peers) = (cluster_id(&status.cluster), service.traffic.read());
+    let cluster = cluster_id(&status.cluster);
+    let peers = service.traffic.read();
     let mut add = |family, value: fn(&PeerTraffic) -> Value| {
         let id = |id| format!("{:x}", member_id(cluster, id));
         add_each(families, family, &peers, id, value);

@@ -45,7 +45,8 @@ fn add_disk(families: &mut Families, service: &Service, status: &Status) {
 }
 
 fn add_snapshots(families: &mut Families, service: &Service, status: &Status) {
-    let (checkpoints, events) = (&service.metrics.checkpoints, &service.metrics.turns.events);
+    let checkpoints = &service.metrics.checkpoints;
+    let events = &service.metrics.turns.events;
     families.set("quicraft_snapshot_index", status.snapshot_index);
     let succeeded_s = Some(checkpoints.succeeded_s.get()).filter(|&at_s| at_s > 0);
     families.set_known("quicraft_snapshot_last_success_timestamp_seconds", succeeded_s);

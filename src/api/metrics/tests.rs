@@ -48,7 +48,8 @@ fn the_document_lists_the_metrics_for_etcd_in_their_order() {
 #[test]
 fn names_follow_the_rules_of_prometheus() {
     for family in families().0 {
-        let (name, kind) = (family.name, family.kind.as_str());
+        let name = family.name;
+        let kind = family.kind.as_str();
         let is_own = name.starts_with("quicraft_") || name.starts_with("process_");
         assert!(is_own, "{name}");
         assert_eq!(name.ends_with("_total"), kind == "counter", "{name} is a {kind}");

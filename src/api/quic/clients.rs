@@ -19,7 +19,8 @@ use crate::task;
 pub(super) async fn accept(streams: Arc<Streams>, endpoint: Endpoint, keyring: Keyring) {
     while let Some(incoming) = endpoint.accept().await {
         let Some(admitted) = streams.service.gates.client.admit(incoming) else { continue };
-        let (streams, keyring) = (Arc::clone(&streams), keyring.clone());
+        let streams = Arc::clone(&streams);
+        let keyring = keyring.clone();
         task::spawn(async move {
             if let Some((connection, identity, _permit)) = admitted.accept().await {
                 let served = serve(&streams, connection.clone(), identity);
@@ -72,7 +73,8 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
 
 /// Handles a stream error, and closes the connection unless the client merely reset the stream.
 fn on_error(connection: &Connection, stream: &Stream, error: &quic::Error) {
-    let (client, refusals) = (&stream.caller.identity, &stream.service.gates.client.refusals);
+    let client = &stream.caller.identity;
+    let refusals = &stream.service.gates.client.refusals;
     let message = format!("disconnecting {client}: {error}");
     match error {
         // The client has reset this stream; its other streams are unaffected.
@@ -103,7 +105,8 @@ fn start(
     // Ignore the driver's error: the stream is closed, which the reader detects as well.
     task::spawn(driver.drive(send));
     let stream = streams.open(writer, is_shared, Arc::clone(caller), Arc::clone(limits));
-    let (streams, responding) = (Arc::clone(streams), Arc::clone(&stream));
+    let streams = Arc::clone(streams);
+    let responding = Arc::clone(&stream);
     task::spawn(async move {
         replies::run(&responding).await;
         streams.forget(&responding);

@@ -31,7 +31,8 @@ struct PendingGet {
 impl Gets {
     pub(super) fn add(&mut self, request_id: u64, get: &Get<'_>) {
         self.keys.extend_from_slice(get.key);
-        let (key_end, revision) = (self.keys.len(), get.revision);
+        let key_end = self.keys.len();
+        let revision = get.revision;
         self.requests.push(PendingGet { request_id, key_end, revision });
     }
 

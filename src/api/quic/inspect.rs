@@ -22,7 +22,8 @@ use crate::task;
 /// # Errors
 /// The rejection to send to the client.
 pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Result<(), Refusal> {
-    let (caller, service) = (Arc::clone(&stream.caller), Arc::clone(&stream.service));
+    let caller = Arc::clone(&stream.caller);
+    let service = Arc::clone(&stream.service);
     caller.authorize(&[accesses::of_inspect(&request)])?;
     let done = Reply::Managed { id: service.node_id() };
     match request {
@@ -48,12 +49,14 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
             stream.reply_directly(number, &done);
         }
         Inspect::DialBack { name, peer_address, client_address, nonce: shown } => {
-            let (who, addresses) = (&caller.identity.who, [&peer_address, &client_address]);
+            let who = &caller.identity.who;
+            let addresses = [&peer_address, &client_address];
             let checked = check_joining(&name, addresses, who);
             checked.map_err(|reason| Refusal::Invalid { reason })?;
             reply_later(number, stream, async move {
                 let addresses = (peer_address, client_address);
-                let (credentials, dials) = (service.credentials(), &service.dial_back);
+                let credentials = service.credentials();
+                let dials = &service.dial_back;
                 let found = dials.verify(&credentials, &name, addresses, shown).await;
                 found.map(Reply::Health).ok_or(Refusal::BUSY)
             });

@@ -42,7 +42,8 @@ pub(super) async fn serve(
             read = reader.read_batch(&mut frames) => read,
             () = stream.attention.notified() => continue,
         };
-        let (slow, client) = (&stream.service.slow_clients, &stream.caller.identity);
+        let slow = &stream.service.slow_clients;
+        let client = &stream.caller.identity;
         slow.waited(client, Awaited::Request, reader.take_waited());
         dispatcher.dispatch(&mut frames);
         let read = match dispatcher.other_versions {
@@ -78,12 +79,14 @@ impl Dispatcher {
     /// Handles the requests in these frames.
     pub(super) fn dispatch(&mut self, frames: &mut Vec<Frame>) {
         let stream = Arc::clone(&self.stream);
-        let (service, account) = (&stream.service, &stream.caller.account);
+        let service = &stream.service;
+        let account = &stream.caller.account;
         let capacity = stream.request_capacity();
         stream.add_pending(frames.len());
         let [mut linearizable, mut local] = [(); 2].map(|()| Gets::default());
         for (index, frame) in frames.drain(..).enumerate() {
-            let (request_id, op) = (frame.request_id, op(frame.kind));
+            let request_id = frame.request_id;
+            let op = op(frame.kind);
             let result = match frame.kind {
                 _ if index >= capacity => {
                     service.accounts.count_busy();
@@ -123,8 +126,10 @@ impl Dispatcher {
 
     /// Handles any request other than a get.
     fn request(&mut self, frame: Frame) -> Result<(), Refusal> {
-        let (number, stream) = (frame.request_id, &self.stream);
-        let (service, caller) = (&stream.service, &stream.caller);
+        let number = frame.request_id;
+        let stream = &self.stream;
+        let service = &stream.service;
+        let caller = &stream.caller;
         check_fence(service, &caller.identity)?;
         match frame.kind {
             FrameKind::Write | FrameKind::WriteAnywhere => {
@@ -207,7 +212,8 @@ fn start_streaming(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
     if !stream.reserve() {
         return Err(invalid("scans, watches and snapshots require a dedicated stream"));
     }
-    let (number, stream) = (frame.request_id, Arc::clone(stream));
+    let number = frame.request_id;
+    let stream = Arc::clone(stream);
     match frame.kind {
         // Copy the body, so that the scan does not keep a network buffer alive.
         FrameKind::Scan => task::spawn(scan::run(number, frame.body.to_vec(), stream)),

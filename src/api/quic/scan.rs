@@ -48,7 +48,8 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
         Err(refusal) => return Some(Reply::Refused(refusal)),
     };
     let mut cursor = Cursor { after: None, rows: 0, is_finished: false, more: false };
-    let (mut reader, mut has_started) = (Some(reader), false);
+    let mut reader = Some(reader);
+    let mut has_started = false;
     while !cursor.is_finished {
         // Yield between pages, so that a scan does not delay heartbeats.
         tokio::task::yield_now().await;
@@ -104,8 +105,11 @@ fn page<'r>(
         Some(after) => range.from = Bound::Excluded(after),
         None => {}
     }
-    let (mut page, mut bytes, mut scanned) = (Vec::new(), 0, 0);
-    let (mut found, mut steps) = (reader.scan(range, at), PAGE_STEPS_MAX);
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    let mut scanned = 0;
+    let mut found = reader.scan(range, at);
+    let mut steps = PAGE_STEPS_MAX;
     cursor.is_finished = true;
     loop {
         let row = match found.next_within(&mut steps) {

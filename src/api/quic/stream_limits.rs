@@ -24,7 +24,8 @@ pub(super) struct StreamPermit {
 
 impl StreamLimits {
     pub(super) fn new(connection: Connection) -> Arc<StreamLimits> {
-        let (watches, permitted) = (AtomicU32::new(0), AtomicU32::new(CLIENT_STREAMS_MAX));
+        let watches = AtomicU32::new(0);
+        let permitted = AtomicU32::new(CLIENT_STREAMS_MAX);
         Arc::new(StreamLimits { connection: Some(connection), watches, permitted })
     }
 

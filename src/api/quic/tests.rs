@@ -57,7 +57,8 @@ impl Frontend {
         let (writer, driver) = FrameWriter::metered(8 << 20, replies);
         let stream = self.streams.open(writer, is_shared, caller, Arc::default());
         let dispatcher = Dispatcher::new(Arc::clone(&stream));
-        let (streams, responding) = (Arc::clone(&self.streams), Arc::clone(&stream));
+        let streams = Arc::clone(&self.streams);
+        let responding = Arc::clone(&stream);
         tokio::spawn(async move {
             replies::run(&responding).await;
             streams.forget(&responding);
@@ -105,7 +106,8 @@ impl TestStream {
 }
 
 fn read_view(store: &Store) -> ReadView {
-    let (at, users) = (store.revision(), Arc::clone(store.users()));
+    let at = store.revision();
+    let users = Arc::clone(store.users());
     ReadView { reader: store.reader(), at, users }
 }
 
@@ -134,7 +136,8 @@ fn store_with_rows() -> Store {
 }
 
 fn put(store: &mut Store, seq: u64, key: &[u8], value: &[u8]) {
-    let (session, op) = (SessionId(1), Op::Put { key, value });
+    let session = SessionId(1);
+    let op = Op::Put { key, value };
     let command = Command::Write { session, seq, acked_below: seq, op };
     store.apply(store.applied_index().next(), OWNER, &command);
 }
@@ -251,7 +254,8 @@ async fn a_principal_at_its_limit_is_blocked_on_all_its_streams() {
 #[tokio::test]
 async fn an_unread_stream_is_reset_with_its_error_code() {
     let (frontend, _dir) = Frontend::new();
-    let (stuck, idle) = (frontend.open(true), frontend.open(true));
+    let stuck = frontend.open(true);
+    let idle = frontend.open(true);
     stuck.fill();
     let now = Instant::now();
     frontend.streams.reset_stalled(now);

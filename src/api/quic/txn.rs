@@ -26,7 +26,8 @@ use crate::store::{self, TxnOutcome};
 
 /// Handles a transaction request, which is an encoded command or a read-only [`Query`].
 pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
-    let (request_id, pending) = (frame.request_id, &stream.caller.account.deferred);
+    let request_id = frame.request_id;
+    let pending = &stream.caller.account.deferred;
     let result = if pending.is_full() {
         stream.service.accounts.count_busy();
         Err(Reply::Refused(Refusal::BUSY))
@@ -52,7 +53,8 @@ fn txn_of(frame: &Frame) -> Result<Txn<'_>, Malformed> {
 
 /// Runs the transaction and sends its results. A reply without results is returned as the error.
 async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static>> {
-    let (request_id, service) = (frame.request_id, &stream.service);
+    let request_id = frame.request_id;
+    let service = &stream.service;
     let applied = match frame.kind {
         FrameKind::Query => read(&frame.body, stream).await.map_err(Reply::Refused)?,
         _ => write(&frame, stream).await?,
@@ -141,7 +143,8 @@ fn check_revisions(txn: &Txn<'_>, view: &ReadView) -> Result<bool, Refusal> {
 
 /// Applies a transaction. The error is the reply to send instead of results.
 async fn write(frame: &Frame, stream: &Stream) -> Result<Applied, Reply<'static>> {
-    let (caller, service) = (&stream.caller, &stream.service);
+    let caller = &stream.caller;
+    let service = &stream.service;
     let anywhere = frame.kind == FrameKind::TransactAnywhere;
     let outcome = match service.write(caller, frame.body.clone(), anywhere).await {
         Response::Applied(outcome) => outcome,

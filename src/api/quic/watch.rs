@@ -35,7 +35,8 @@ pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
 
 /// Runs the watch. Returns `Ok` if the client disconnects.
 async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
-    let (number, service) = (frame.request_id, &stream.service);
+    let number = frame.request_id;
+    let service = &stream.service;
     let (mut subscription, previous) = {
         let watch: Watch<'_> = proto::decode(&frame.body, "watch")
             .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
@@ -45,7 +46,8 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
     let _permit = stream.limits.take();
     let begins = Reply::WatchStart { from: subscription.watching.from.0 };
     let mut is_open = stream.reply(number, &begins).is_ok();
-    let (mut reported, mut last) = (Revision(0), Instant::now());
+    let mut reported = Revision(0);
+    let mut last = Instant::now();
     while is_open {
         if stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_err() {
             break;
@@ -80,7 +82,8 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
 /// Appends a reply with these changes.
 fn encode_changes(buffer: &mut Vec<u8>, number: u64, batch: &ChangeBatch<'_>, previous: bool) {
     let changes = batch.changes.iter().map(|found| change(found, previous)).collect();
-    let (until, is_partial) = (batch.until.0, batch.is_fragment);
+    let until = batch.until.0;
+    let is_partial = batch.is_fragment;
     reply(buffer, number, &Reply::Changes { until, fragment: is_partial, changes });
 }
 

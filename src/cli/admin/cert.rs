@@ -207,7 +207,8 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
         }
         FileCommand::Init { cluster, dir: Dir { dir } } => {
             let authority = Authority::create(&dir, &cluster)?;
-            let (cluster, dir) = (authority.cluster(), dir.display());
+            let cluster = authority.cluster();
+            let dir = dir.display();
             let advice = format!(
                 "Created the CA of cluster {cluster} in {dir}, valid for {AUTHORITY_DAYS} \
                  days.\nKeep {dir}/ca.key secret and off the nodes: anyone who has it can join \

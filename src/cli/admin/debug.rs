@@ -104,7 +104,8 @@ impl Archive {
             bytes += content.len() as u64;
         }
         let staged = archive.into_inner().and_then(GzEncoder::finish).map_err(failed)?;
-        let (count, shown) = (files.len(), file.display().to_string());
+        let count = files.len();
+        let shown = file.display().to_string();
         let text = format!("{shown}: {count} files, {} uncompressed", human_bytes(bytes));
         let json = || json!({"file": shown, "files": count, "bytes": bytes});
         let summary = if target.is_stdout() { text } else { output.render(|| text, json) };

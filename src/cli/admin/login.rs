@@ -24,7 +24,8 @@ pub(crate) struct LoginArgs {
 
 /// Enrolls with the token, and saves the certificate and the cluster's endpoints.
 pub(crate) fn run(args: &LoginArgs) -> Result {
-    let (token, dir) = (parse_token(&args.token, JoinKind::Client)?, &args.dir.dir);
+    let token = parse_token(&args.token, JoinKind::Client)?;
+    let dir = &args.dir.dir;
     let key = NewKey::load_or_generate(dir)?;
     let request = Request::new(&token, key.public.clone());
     let Welcome { files, endpoints } =

@@ -97,7 +97,8 @@ impl ClientFlags {
     /// Checks that the CA and client certificates exist. The error must not suggest `cert init`,
     /// which would create a new CA that the cluster does not trust.
     fn check_certs(&self) -> Result {
-        let (dir, name) = (self.certs.display(), &self.name);
+        let dir = self.certs.display();
+        let name = &self.name;
         let is_missing = |file: &str| matches!(self.certs.join(file).try_exists(), Ok(false));
         if is_missing("ca.crt") {
             return Err(Failure::usage(format!(

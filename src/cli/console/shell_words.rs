@@ -52,7 +52,8 @@ fn escaped(rest: &mut impl Iterator<Item = u8>) -> Result<u8, String> {
         b'0' => 0,
         b'x' => {
             let mut digit = || rest.next().and_then(|byte| char::from(byte).to_digit(16));
-            let (high, low) = (digit(), digit());
+            let high = digit();
+            let low = digit();
             let byte = high.zip(low).map(|(high, low)| (high * 16 + low) as u8);
             byte.ok_or("\\x needs two hexadecimal digits")?
         }

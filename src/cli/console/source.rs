@@ -153,7 +153,8 @@ mod tests {
     }
 
     async fn lines(parts: Chunks) -> (Vec<String>, Option<io::ErrorKind>) {
-        let (mut lines, mut all) = (Lines::start(parts).unwrap(), Vec::new());
+        let mut lines = Lines::start(parts).unwrap();
+        let mut all = Vec::new();
         loop {
             match lines.next().await {
                 Ok(Some(line)) => all.push(String::from_utf8(line).unwrap()),

@@ -90,7 +90,8 @@ pub(crate) async fn write_rows(
     mut writer: Writer,
     mut line: impl FnMut(&mut Vec<u8>, &Row),
 ) -> Result {
-    let (mut bytes, mut rows) = (Vec::new(), 0);
+    let mut bytes = Vec::new();
+    let mut rows = 0;
     loop {
         match stream.next().await {
             Ok(Some(row)) => {

@@ -214,8 +214,8 @@ fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<Stri
         true => *usual,
         false => SocketAddr::new(listen_ip(host), usual.port()),
     };
-    let (client, peer) =
-        (listen("client_listen", client_listen), listen("peer_listen", peer_listen));
+    let client = listen("client_listen", client_listen);
+    let peer = listen("peer_listen", peer_listen);
     let member = Member {
         id,
         name: name.to_owned(),

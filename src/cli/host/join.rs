@@ -109,8 +109,8 @@ async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]
     let mut reported = None;
     let mut deadline = None;
     let tried = loop {
-        let (options, retry_deadline) =
-            (options(settings, endpoints.to_vec()), Instant::now() + JOIN_TIMEOUT);
+        let options = options(settings, endpoints.to_vec());
+        let retry_deadline = Instant::now() + JOIN_TIMEOUT;
         let result = retry_until(options, Some(retry_deadline), async |client: &Client| {
             client.dial_back(&request).await
         });
@@ -195,7 +195,8 @@ pub(crate) fn check_bootstrap(settings: &Settings) -> LocalBoxed<'_, Result> {
             Err(error @ ClientError::OtherCluster { .. }) => return Err(refused(error)),
             Err(_) => return Ok(()),
         };
-        let (members, leader) = (client.members(), client.leader());
+        let members = client.members();
+        let leader = client.leader();
         let is_formed = leader.is_some() || client.cluster_mark().bootstrap != 0;
         client.close().await;
         let others = members.iter().filter(|member| member.name != settings.name);

@@ -188,7 +188,8 @@ fn bind_failure(error: io::Error) -> Failure {
 }
 
 fn about(config: &Config) -> diagnostics::NodeInfo {
-    let (name, data) = (config.settings.name.clone(), config.settings.data.clone());
+    let name = config.settings.name.clone();
+    let data = config.settings.data.clone();
     diagnostics::NodeInfo { name, data, config: config.to_toml() + "\n" }
 }
 
@@ -239,7 +240,8 @@ fn run_with_restarts(
             task::spawn(join::watch_bootstrap(config.settings.clone(), Arc::clone(&overview)));
         }
         let rejoin = join::rejoin_callback(&config.settings);
-        let (mut restarts, mut port_tries) = (0, PORT_TRIES);
+        let mut restarts = 0;
+        let mut port_tries = PORT_TRIES;
         while restarts < RESTARTS_MAX {
             let mut open = None;
             let open_frontends = |service, endpoint, keyring| {

@@ -128,7 +128,8 @@ fn check(nodes: &[NodeHost], output: &Path) -> Result {
 
 /// Copies a certificate or key file. A key gets mode 0600.
 fn copy(from: &Path, to: &Path, file: &str) -> Result {
-    let (from, to) = (from.join(file), to.join(file));
+    let from = from.join(file);
+    let to = to.join(file);
     let content = fs::read(&from).map_err(Failure::io("read", &from))?;
     let mode = if file.ends_with(".key") { 0o600 } else { 0o644 };
     disk::write_new(&to, mode, false, &content).map_err(Failure::io("write", &to))

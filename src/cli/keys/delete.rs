@@ -45,7 +45,8 @@ pub(crate) async fn run(args: DelArgs, client: &Client, output: &Output) -> Resu
 
 async fn named(names: Vec<OsString>, prev: bool, client: &Client, output: &Output) -> Result {
     let is_one = names.len() == 1;
-    let (mut removed, mut missing) = (0, false);
+    let mut removed = 0;
+    let mut missing = false;
     for key in names.into_iter().map(OsString::into_vec) {
         let deleted = remove(&key, prev, client).await.map_err(|error| {
             let done =

@@ -111,7 +111,8 @@ pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -
     written.await.map_err(|failure| target.failure(failure))?;
     leased.report();
     let end = stream.finish().await?;
-    let (left_out, rows) = (leased.left_out, end.rows - leased.left_out);
+    let left_out = leased.left_out;
+    let rows = end.rows - leased.left_out;
     let is_stdout = target.is_stdout();
     target.publish()?;
     if is_stdout {
@@ -125,7 +126,8 @@ pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -
 /// Runs `quicraft import`. A failure reports the first line that was not written and how many were.
 pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -> Result {
     let mut lines = args.lines(!output.in_shell)?;
-    let (mut leased, mut checked) = (args.leased, 0_u64);
+    let mut leased = args.leased;
+    let mut checked = 0_u64;
     let mut writes = Writes::new(client);
     let mut number = 0;
     let bad = loop {
@@ -213,7 +215,8 @@ struct PendingWrite {
 
 impl Writes<'_> {
     fn new(client: &Client) -> Writes<'_> {
-        let (running, keys) = (JoinSet::new(), HashSet::new());
+        let running = JoinSet::new();
+        let keys = HashSet::new();
         Writes { client, running, bytes: 0, keys, started: 0, done: 0, failed: None }
     }
 
@@ -281,7 +284,8 @@ fn parse(line: &[u8]) -> Result<Line, String> {
     }
     let json: Json = serde_json::from_slice(line)
         .map_err(|error| format!("invalid JSON at byte {} of the line", error.column()))?;
-    let (key, value) = (bytes(&json, "key")?, bytes(&json, "value")?);
+    let key = bytes(&json, "key")?;
+    let value = bytes(&json, "value")?;
     if !key_is_valid(&key) {
         return Err(Error::KeyInvalid { bytes: key.len() }.to_string());
     }

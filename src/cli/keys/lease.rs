@@ -148,7 +148,8 @@ async fn revoke_unused(time: Duration, yes: bool, client: &Client, output: &Outp
     if !(yes || found.is_empty() || confirm::prompt(&format!("revoke {all} without keys")).await?) {
         found.clear();
     }
-    let (mut revocations, mut revoked) = (JoinSet::new(), 0);
+    let mut revocations = JoinSet::new();
+    let mut revoked = 0;
     loop {
         while revocations.len() < REVOCATIONS_MAX
             && let Some(LeaseInfo { id, .. }) = found.pop()

@@ -13,7 +13,8 @@ use crate::client::{Client, Status};
 /// Waits briefly for the node to apply its Raft log, and warns about entries that stay unapplied.
 pub(crate) async fn catch_up(client: &Client) -> Result {
     let mut status = client.local_status().await?;
-    let (wanted, started) = (status.last_log_index, Instant::now());
+    let wanted = status.last_log_index;
+    let started = Instant::now();
     while is_applying(&status, wanted) && started.elapsed() < TIMEOUT.min(client.timeout()) {
         sleep(POLL_INTERVAL).await;
         status = client.local_status().await?;

@@ -72,7 +72,8 @@ struct HoldArgs {
 pub(crate) fn lock(args: LockArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| {
         // A lock is an election whose value identifies the holder.
-        let (name, value) = (&args.lock, holder::this_process());
+        let name = &args.lock;
+        let value = holder::this_process();
         campaign(name, value.as_bytes(), args.now, &args.under, client, output).await
     })
 }
@@ -182,7 +183,8 @@ async fn run(
         ("LOCK_REVISION", Some(lock.fencing_revision().to_string().into())),
     ];
     let running = ChildCommand::start_under_lock(&under.command, &variables)?;
-    let (ended, lost) = (running.exited(), lock.lost());
+    let ended = running.exited();
+    let lost = lock.lost();
     tokio::pin!(ended, lost);
     let mut is_terminating = false;
     let reason = loop {

@@ -44,7 +44,8 @@ pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) ->
         let mut missing = find(ScanMode::Keys).await?;
         let count = missing.count().await?;
         missing.leased.report();
-        let (all, prefix) = (keys(count), terminal_text(&prefix));
+        let all = keys(count);
+        let prefix = terminal_text(&prefix);
         let action = || format!("restore {all} with prefix '{prefix}' from revision {revision}");
         if count == 0 || !confirm::prompt(&action()).await? {
             return report(0, missing.leased);
@@ -144,7 +145,8 @@ impl DeletedKeys {
 
     /// Returns the next batch of rows to restore in one transaction.
     async fn page(&mut self) -> Result<Vec<Row>, Error> {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         while page.len() < PAGE_KEYS && bytes < PAGE_BYTES {
             let Some(row) = self.next().await? else { break };
             bytes += row.key.len() + row.value.len();

@@ -218,7 +218,8 @@ async fn run_command(command: &[OsString], change: &Change, signals: &mut Signal
 /// while the executable is being replaced or memory is low.
 async fn start(command: &[OsString], change: &Change, report: impl Fn(&str)) -> ChildCommand {
     let input = change.now.as_ref().map_or(&[][..], |row| &row.value);
-    let (mut pause, mut reported) = (PAUSE_MIN, String::new());
+    let mut pause = PAUSE_MIN;
+    let mut reported = String::new();
     loop {
         let started = memfd_with(input)
             .map_err(Failure::from)

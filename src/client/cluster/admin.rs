@@ -26,7 +26,8 @@ impl Client {
     pub async fn current_members(&self) -> Result<Vec<MemberInfo>, Error> {
         let hello =
             |response| if let Response::Hello(hello) = response { Some(hello) } else { None };
-        let (kind, what) = (FrameKind::Hello, "a member list request");
+        let kind = FrameKind::Hello;
+        let what = "a member list request";
         let pending = async {
             loop {
                 let hello = self.request(kind, Target::Leader, &Hello::OWN, what, hello).await?;
@@ -108,7 +109,8 @@ impl Client {
     /// # Errors
     /// As [`Client::status`].
     pub async fn metrics(&self, node_id: u64) -> Result<Bytes, Error> {
-        let (request, what) = (Inspect::Metrics, "a metrics request");
+        let request = Inspect::Metrics;
+        let what = "a metrics request";
         self.inspect(node_id, &request, what, Response::only_file).await
     }
 

@@ -20,7 +20,8 @@ impl Client {
     pub(crate) async fn dial_back(&self, request: &Inspect) -> Result<Vec<Finding>, Error> {
         // Ensures that the leader is known and connected, through an endpoint if necessary.
         self.current_members().await?;
-        let (kind, what) = (FrameKind::Inspect, "a dial-back request");
+        let kind = FrameKind::Inspect;
+        let what = "a dial-back request";
         let findings = |response| match response {
             Response::Health(findings) => Some(findings),
             _ => None,

@@ -94,7 +94,8 @@ impl Client {
 
     /// Fetches the status of all nodes, along with each node's view of itself and its peers.
     pub async fn look_at_all(&self) -> Vec<Look> {
-        let (limit, started) = (self.timeout.min(STATUS_TIMEOUT), Instant::now());
+        let limit = self.timeout.min(STATUS_TIMEOUT);
+        let started = Instant::now();
         let reports = self.survey(limit, true).await;
         if started.elapsed() < limit / 4 {
             return reports;
@@ -137,7 +138,8 @@ impl Client {
     pub async fn health(&self) -> Vec<EndpointHealth> {
         let mut pending = JoinSet::new();
         for (index, address) in self.inner.routes.endpoints().into_iter().enumerate() {
-            let (routes, limit) = (Arc::clone(&self.inner.routes), self.timeout);
+            let routes = Arc::clone(&self.inner.routes);
+            let limit = self.timeout;
             pending.spawn(async move {
                 let checks = match inspect(&routes, &address, &Inspect::Health, limit).await {
                     Ok((_, Response::Health(checks))) => Ok(checks),
@@ -170,7 +172,8 @@ impl Client {
         let (pass, endpoint) = self.request_token(&Inspect::Pass).await?;
         let (host, is_remote) = host(&pass.address, &endpoint);
         let scheme = if pass.is_tls { "https" } else { "http" };
-        let (url, ttl) = (format!("{scheme}://{host}"), Duration::from_secs(pass.ttl_s.into()));
+        let url = format!("{scheme}://{host}");
+        let ttl = Duration::from_secs(pass.ttl_s.into());
         Ok(BrowserPass { url, token: pass.token, ttl, is_remote })
     }
 

@@ -19,7 +19,8 @@ impl Client {
             let routes = Arc::clone(&self.inner.routes);
             dials.spawn(async move { routes.link_to(endpoint, None).await });
         }
-        let (mut failures, mut is_reached) = (Vec::<DialError>::new(), false);
+        let mut failures = Vec::<DialError>::new();
+        let mut is_reached = false;
         let mut until = deadline;
         while let Ok(Some(result)) = timeout_at(until, dials.join_next()).await {
             match result {

@@ -64,7 +64,8 @@ impl DialError {
         address: impl Into<String>,
         reason: impl Into<String>,
     ) -> DialError {
-        let (address, reason) = (address.into(), reason.into());
+        let address = address.into();
+        let reason = reason.into();
         DialError { address, reason, ..DialError::default() }
     }
 
@@ -78,7 +79,8 @@ impl DialError {
     }
 
     pub(in crate::client) fn no_member(node_id: u64) -> DialError {
-        let (node, reason) = (format!("node {node_id}"), "not a member of the cluster");
+        let node = format!("node {node_id}");
+        let reason = "not a member of the cluster";
         DialError::mismatch(&node, reason, Mismatch::NoMember(node_id))
     }
 
@@ -166,7 +168,8 @@ impl DialError {
             quic::Error::Rejected {
                 rejection: Rejection::WrongNode { expected, found }, ..
             } => {
-                let (expected, found) = (format!("node {expected}"), format!("node {found}"));
+                let expected = format!("node {expected}");
+                let found = format!("node {found}");
                 return DialError::wrong_node(address, expected, found);
             }
             quic::Error::Rejected { rejection, .. } => (rejection.to_string(), true, false),

@@ -26,7 +26,8 @@ impl Files {
         let seen = Mutex::new(Stamp::of(certs, name));
         let credentials = Credentials::load(certs, name)
             .map_err(|error| Error::Credentials(error.to_string()))?;
-        let (certs, name) = (certs.to_owned(), name.to_owned());
+        let certs = certs.to_owned();
+        let name = name.to_owned();
         Ok((credentials, Files { certs, name, seen, renewing: WaitingMutex::default() }))
     }
 

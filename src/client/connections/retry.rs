@@ -179,7 +179,8 @@ async fn send(
         }
     };
     let rest = is_long.then(|| {
-        let (reader, is_watch) = (dedicated.into_reader(), kind == FrameKind::Watch);
+        let reader = dedicated.into_reader();
+        let is_watch = kind == FrameKind::Watch;
         let reader = if is_watch { reader.quiet() } else { reader };
         let _guard = is_watch.then(|| Routes::guard(link));
         Replies { reader, arrived, node_id, _guard }

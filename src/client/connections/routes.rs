@@ -53,7 +53,8 @@ impl Routes {
         is_pinned: bool,
     ) -> Arc<Routes> {
         let state = Mutex::new(State { endpoints, ..State::default() });
-        let (leader, leader_search) = (watch::Sender::new(None), Semaphore::new(1));
+        let leader = watch::Sender::new(None);
+        let leader_search = Semaphore::new(1);
         Arc::new(Routes { transport, is_pinned, leader, leader_search, state })
     }
 
@@ -112,7 +113,8 @@ impl Routes {
         self: &Arc<Self>,
         member: &MemberInfo,
     ) -> Result<Arc<Link>, DialError> {
-        let (address, name) = (member.client_address.clone(), Some(member.name.clone()));
+        let address = member.client_address.clone();
+        let name = Some(member.name.clone());
         let link = self.link_to(address, name).await?;
         link.verify_member(member).map(|()| link)
     }

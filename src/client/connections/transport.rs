@@ -101,7 +101,8 @@ impl Transport {
         name: Option<&str>,
     ) -> Result<Arc<Link>, DialError> {
         let failed = |error: &quic::Error| DialError::from_quic(address, error);
-        let (endpoint, credentials) = (&self.endpoint, self.credentials());
+        let endpoint = &self.endpoint;
+        let credentials = self.credentials();
         let connection = match name {
             Some(name) => quic::dial(endpoint, addr, name, &credentials, PortKind::Client).await,
             None => quic::dial_any(endpoint, addr, &credentials).await,
@@ -131,7 +132,8 @@ impl Transport {
         let node_name = node_name.name().to_owned();
         unfinished.0 = None;
         let link = Link::new(address.into(), node_name, hello, connection.clone(), writer);
-        let (own, keyring) = (Arc::clone(&link), self.keyring.clone());
+        let own = Arc::clone(&link);
+        let keyring = self.keyring.clone();
         let renewing = renewal::run(self.files.clone(), keyring.clone(), Arc::clone(&link));
         task::spawn(async move {
             tokio::select! {

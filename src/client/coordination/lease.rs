@@ -157,7 +157,8 @@ impl LeaseInner {
 impl Drop for LeaseInner {
     fn drop(&mut self) {
         if self.end() {
-            let (client, id) = (self.client.clone(), self.id);
+            let client = self.client.clone();
+            let id = self.id;
             let mut cleanup_tasks = self.client.inner.cleanup_tasks.lock();
             while cleanup_tasks.try_join_next().is_some() {}
             // If the revocation fails, the lease expires.

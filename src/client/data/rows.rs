@@ -81,7 +81,8 @@ impl Change {
     /// Converts a change from its wire format, sharing the frame's buffer.
     pub(in crate::client) fn from_wire(body: &Bytes, change: &WireChange<'_>) -> Change {
         let own = |row: &Option<WireRow<'_>>| row.as_ref().map(|row| owned_row(body, row));
-        let (now, before) = (own(&change.now), own(&change.before));
+        let now = own(&change.now);
+        let before = own(&change.before);
         Change { key: body.slice_ref(change.key), revision: change.revision, now, before }
     }
 }
@@ -89,6 +90,7 @@ impl Change {
 /// Converts a row from its wire format, sharing the frame's buffer.
 pub(in crate::client) fn owned_row(body: &Bytes, row: &WireRow<'_>) -> Row {
     let Meta { revision, create_revision, version, lease } = row.meta;
-    let (key, value) = (body.slice_ref(row.key), body.slice_ref(row.value));
+    let key = body.slice_ref(row.key);
+    let value = body.slice_ref(row.value);
     Row { key, value, revision, create_revision, version, lease }
 }

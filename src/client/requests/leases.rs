@@ -194,7 +194,8 @@ impl Leases<'_> {
         request: &LeaseRequest,
         take: impl FnOnce(Response) -> Option<T>,
     ) -> Result<T, Error> {
-        let (kind, what) = (FrameKind::Lease, "a lease request");
+        let kind = FrameKind::Lease;
+        let what = "a lease request";
         self.client.request(kind, Target::Leader, request, what, take).await
     }
 }

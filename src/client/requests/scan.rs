@@ -120,7 +120,8 @@ impl Client {
     fn start_scan(&self, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
         Box::pin(async move {
             let mut source = Source::start(self.clone(), request).await?;
-            let (rows, end) = (std::mem::take(&mut source.rows), source.end);
+            let rows = std::mem::take(&mut source.rows);
+            let end = source.end;
             Ok(ScanStream {
                 rows,
                 end,

@@ -63,7 +63,8 @@ impl Client {
     /// Starts a single-key write with conditions or options. Finish it with [`Write::put`],
     /// [`Write::append`] or [`Write::delete`].
     pub fn write(&self, key: impl Into<Vec<u8>>) -> Write<'_> {
-        let (key, conditions) = (key.into(), Vec::new());
+        let key = key.into();
+        let conditions = Vec::new();
         Write { client: self, key, conditions, lease: None, previous: false }
     }
 

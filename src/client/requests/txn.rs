@@ -87,7 +87,8 @@ impl Client {
     /// beforehand, and outlive their keys until they expire.
     async fn transact_with_leases(&self, txn: &Txn) -> Result<(Transacted, Vec<LeaseId>), Error> {
         loop {
-            let (mut wire, mut leases) = (txn.wire(), Vec::new());
+            let mut wire = txn.wire();
+            let mut leases = Vec::new();
             for lease in own_leases(&mut wire) {
                 if let NewLease::Own { id, ttl_s } = lease {
                     if *ttl_s == 0 {
@@ -111,7 +112,8 @@ impl Client {
 
     /// Fallback for clusters with an older member: grants the leases before the transaction.
     async fn transact_granting(&self, txn: &Txn) -> Result<(Transacted, Vec<LeaseId>), Error> {
-        let (mut wire, mut leases) = (txn.wire(), Vec::new());
+        let mut wire = txn.wire();
+        let mut leases = Vec::new();
         let mut granted = Ok(());
         for lease in own_leases(&mut wire) {
             if let NewLease::Own { ttl_s, .. } = lease {

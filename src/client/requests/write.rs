@@ -146,7 +146,8 @@ impl Client {
         // A random ID is unique among the few that the cluster remembers for this principal. `id`
         // and `born` must not change across retries: with a later `born`, the cluster could miss
         // that it has already applied the write and forgotten its ID.
-        let (id, born) = (random_u64(), self.inner.routes.applied_index());
+        let id = random_u64();
+        let born = self.inner.routes.applied_index();
         let op = write.op;
         let encode = |body: &mut Vec<u8>| {
             crate::proto::encode(

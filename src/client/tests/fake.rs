@@ -98,7 +98,8 @@ impl Cluster {
 
     /// Runs node `id` on an endpoint.
     pub(super) fn serve(&self, id: u64, endpoint: quinn::Endpoint) {
-        let (shared, members) = (Arc::clone(&self.shared), self.members.clone());
+        let shared = Arc::clone(&self.shared);
+        let members = self.members.clone();
         tokio::spawn(Node { id, shared, members }.serve(endpoint));
     }
 
@@ -321,7 +322,8 @@ impl Node {
             bootstrap: 1 + u64::from(is_standalone),
             ..ClusterFingerprint::default()
         };
-        let (node_id, value_bytes_max) = (self.id, 4 << 20);
+        let node_id = self.id;
+        let value_bytes_max = 4 << 20;
         HelloReply {
             version: 1,
             node_id,

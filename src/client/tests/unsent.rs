@@ -18,7 +18,8 @@ async fn count_unapplied(count: usize, bytes: usize) -> usize {
     let short_timeout = client.with_timeout(Duration::from_millis(300));
     let mut writes = JoinSet::new();
     for key in 0..count {
-        let (short_timeout, key) = (short_timeout.clone(), format!("key {key}"));
+        let short_timeout = short_timeout.clone();
+        let key = format!("key {key}");
         writes.spawn(async move {
             // The node may still read one batch, if it was already waiting for it.
             let error = short_timeout.put(&key, vec![7; bytes]).await.err()?;

@@ -82,7 +82,8 @@ impl Facts {
 
     /// Makes a follower lag behind n1.
     pub(super) fn lags(self, id: u64, left_ms: Option<u64>) -> Facts {
-        let (entries, for_ms) = (Some(41_000), 60_000);
+        let entries = Some(41_000);
+        let for_ms = 60_000;
         let behind = Behind { entries, for_ms, left_ms, ..Behind::default() };
         self.with(1, |report| {
             let peer = report.peers.iter_mut().flatten().find(|peer| peer.id == id);

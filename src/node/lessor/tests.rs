@@ -16,7 +16,8 @@ struct Cluster {
 impl Cluster {
     fn new() -> Cluster {
         let options = Options::new(64 << 20, 1);
-        let (store, lessor) = (Store::new(options).unwrap(), Lessor::default());
+        let store = Store::new(options).unwrap();
+        let lessor = Lessor::default();
         let mut cluster = Cluster { store, lessor, now_ms: 1000, entries: 0 };
         cluster.turn();
         cluster
@@ -41,7 +42,8 @@ impl Cluster {
         assert!(matches!(granted, Outcome::LeaseGranted { .. }), "{granted:?}");
         for key in 0..keys {
             let key = format!("{id}/{key}").into_bytes();
-            let (value, lease) = (NewValue::Set(b""), NewLease::Attach(LeaseId(id)));
+            let value = NewValue::Set(b"");
+            let lease = NewLease::Attach(LeaseId(id));
             let steps = vec![Step::Put { key: &key, value, lease, previous: false }];
             self.write(Op::Transact(Txn { steps }));
         }
@@ -122,7 +124,8 @@ fn leases_expire_neither_early_nor_late_across_leader_changes() {
             cluster.elect(gap_ms);
             holders.values_mut().for_each(|it| it.late_ms += CHECKPOINT_EVERY_MS + gap_ms + 1500);
         }
-        let (id, now_ms) = (round, cluster.now_ms);
+        let id = round;
+        let now_ms = cluster.now_ms;
         match below(8) {
             0 => {
                 let ttl_s = 2 + below(40) * below(40);
@@ -142,8 +145,8 @@ fn leases_expire_neither_early_nor_late_across_leader_changes() {
             _ => {}
         }
         holders.retain(|&id, Holder { ttl_ms, alive_ms, late_ms }| {
-            let (silent_ms, is_there) =
-                (now_ms - *alive_ms, cluster.store.lease(LeaseId(id)).is_some());
+            let silent_ms = now_ms - *alive_ms;
+            let is_there = cluster.store.lease(LeaseId(id)).is_some();
             assert!(is_there || silent_ms > *ttl_ms, "{id} expired at {silent_ms} of {ttl_ms} ms");
             let last_ms = *ttl_ms + *late_ms;
             assert!(!is_there || silent_ms <= last_ms, "{id} is there after {silent_ms} ms");
@@ -236,7 +239,8 @@ fn pages_of_keys_are_short_and_have_every_key_once() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 2500);
     let lease = cluster.store.lease(LeaseId(1)).unwrap();
-    let (mut all, mut pages) = (Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut pages = 0;
     loop {
         let after = all.last().map_or(&[][..], |key: &ByteBuf| &key[..]);
         let LeaseReply::Keys { keys, more } = page_of_keys(lease, after) else { panic!("no keys") };

@@ -81,7 +81,8 @@ pub fn restore(
         membership: encoded,
         ..meta
     })?;
-    let (index, term) = (written.index, written.term);
+    let index = written.index;
+    let term = written.term;
     // Write the WAL last: without it the directory counts as empty.
     log.reset(index, term);
     log.save_hard_state(HardState { term, voted_for: None, commit_index: index });

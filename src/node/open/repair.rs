@@ -107,7 +107,8 @@ pub(super) fn start_snapshot(
     opened: &wal::OpenedLog,
     gap: Error,
 ) -> Result<Opening, Error> {
-    let (dir, log_base) = (snapshots_dir(&options.disk, &options.dir), opened.recovered.base.0);
+    let dir = snapshots_dir(&options.disk, &options.dir);
+    let log_base = opened.recovered.base.0;
     let logged = memberships(&options.dir, &opened.log, &opened.recovered)?.pop_last();
     // Listing can fail here only if the directory is missing: other errors were reported earlier.
     let all = dir.list().unwrap_or_default();
@@ -197,7 +198,8 @@ impl Repair {
     pub fn peers(&self) -> BTreeMap<NodeId, Peer> {
         let peer = |(id, contact): (NodeId, &Contact)| {
             let data = self.membership.data.get(&id).copied();
-            let (name, addresses) = (contact.name.clone(), vec![contact.peer_address.clone()]);
+            let name = contact.name.clone();
+            let addresses = vec![contact.peer_address.clone()];
             (id, Peer { name, data, addresses })
         };
         self.others().map(peer).collect()
@@ -212,7 +214,8 @@ impl Repair {
     pub fn corruptions(&self) -> Vec<String> {
         let corruptions = self.log.iter().flat_map(CorruptLog::corruptions);
         let shards = self.snapshot.iter().map(|snapshot| {
-            let ((corrupt, all), index) = (snapshot.shards(), snapshot.meta().index);
+            let (corrupt, all) = snapshot.shards();
+            let index = snapshot.meta().index;
             format!("{corrupt} of {all} shards of the snapshot at index {index} are corrupt")
         });
         let all = self.lost.clone().into_iter().chain(shards);
@@ -245,7 +248,8 @@ impl Repair {
     /// For keys one negative response is enough, since all nodes compact their history at about the
     /// same time.
     fn is_given_up(&self) -> bool {
-        let (others, members) = (self.others().count(), self.others().count() + 1);
+        let others = self.others().count();
+        let members = self.others().count() + 1;
         let enough = if self.snapshot.is_some() { 1 } else { members / 2 + 1 };
         self.lacking.len() >= enough.min(others)
             && self.others().all(|(id, _)| self.tried.contains(&id))
@@ -359,7 +363,8 @@ impl Repair {
     /// If entries are still missing.
     pub fn finish(self) -> Result<Opening, Error> {
         if let Some(snapshot) = self.snapshot {
-            let (index, all) = (snapshot.meta().index, snapshot.shards().1);
+            let index = snapshot.meta().index;
+            let all = snapshot.shards().1;
             snapshot.write(&snapshots_dir(&self.options.disk, &self.options.dir))?;
             let note = format!(
                 "the snapshot at index {index} was repaired: {} of its {all} shards were fetched \

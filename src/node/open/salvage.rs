@@ -43,12 +43,14 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
     }
     let found = snapshots_dir(disk, dir).newest(STORE)?;
     let covered = found.loaded.as_ref().map(|(_, meta)| (meta.index, meta.term));
-    let (at, corrupt) = (covered.unwrap_or_default(), &found.corrupt[..]);
+    let at = covered.unwrap_or_default();
+    let corrupt = &found.corrupt[..];
     let mut store = match found.loaded {
         Some((store, _)) => store,
         None => Store::new(STORE)?,
     };
-    let (mut last, mut committed_revision) = (at, store.revision());
+    let mut last = at;
+    let mut committed_revision = store.revision();
     let report = wal::read(disk, &dir.join("wal"), covered, |report, meta, body| {
         covers(dir, at.0, corrupt, report.base.0)?;
         let (index, decoded) = decode_for_store(meta, body, &Levels::OWN);
@@ -56,7 +58,8 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
             DecodedEntry::Command(owner, command) => _ = store.apply(index, owner, &command),
             DecodedEntry::Nothing => store.advance(index),
             DecodedEntry::Raised(needed) => {
-                let (path, supported) = (dir.to_owned(), Levels::OWN.highest);
+                let path = dir.to_owned();
+                let supported = Levels::OWN.highest;
                 return Err(Error::LevelTooHigh {
                     path,
                     what: "data directory",

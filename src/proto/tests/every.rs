@@ -15,7 +15,9 @@ use serde::de::{
 
 /// Returns values of `T` that cover every enum variant.
 pub(super) fn every<T: Deserialize<'static>>() -> Vec<T> {
-    let (mut values, mut choices, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut values = Vec::new();
+    let mut choices = Vec::new();
+    let mut seen = BTreeSet::new();
     loop {
         let mut generator = Generator { choices, made: 0, last: 0, variants: Vec::new() };
         let value = T::deserialize(&mut generator).expect("the types accept any value");

@@ -3,7 +3,8 @@
 use super::*;
 
 fn put(key: &str) -> Step<'_> {
-    let (value, lease) = (NewValue::Set(b""), NewLease::None);
+    let value = NewValue::Set(b"");
+    let lease = NewLease::None;
     Step::Put { key: key.as_bytes(), value, lease, previous: false }
 }
 

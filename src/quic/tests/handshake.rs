@@ -87,7 +87,8 @@ impl rustls::client::ResolvesClientCert for Nobody {
 
 #[tokio::test]
 async fn clusters_with_the_same_name_but_different_cas_reject_each_other() {
-    let (ours, theirs) = (Cluster::new(), Cluster::new());
+    let ours = Cluster::new();
+    let theirs = Cluster::new();
     let port = open(PortKind::Peer, &theirs.credentials("n1"));
     let dialled = dial_port(&port, &ours.credentials("n2"), PortKind::Peer).await;
     assert_eq!(rejection(dialled), Rejection::ForeignAuthority);

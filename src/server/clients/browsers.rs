@@ -25,7 +25,8 @@ impl Service {
         let identity = Identity::client(&caller.identity.cluster, name, Role::ReadOnly);
         let revoked = self.revoked_before(&identity.who);
         let token = self.tokens.issue(identity, revoked, Instant::now())?;
-        let (is_tls, ttl_s) = (self.http.is_tls, TTL.as_secs() as u32);
+        let is_tls = self.http.is_tls;
+        let ttl_s = TTL.as_secs() as u32;
         Ok(Pass { is_tls, address: address.to_string(), token, ttl_s })
     }
 

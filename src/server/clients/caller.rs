@@ -31,7 +31,8 @@ impl Caller {
             Who::Client { role: Role::ReadOnly, .. } => auth::Principal::READ_ONLY,
         };
         let uri: Arc<str> = identity.to_string().into();
-        let (account, owner) = (accounts.of(&uri), identity.principal());
+        let account = accounts.of(&uri);
+        let owner = identity.principal();
         Caller { identity, certificate: None, account, uri, owner, principal }
     }
 

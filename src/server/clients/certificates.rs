@@ -36,7 +36,8 @@ impl Service {
         if revoked.is_some_and(|before| presented.is_issued_before(before)) {
             return Err(invalid("the certificate has been revoked"));
         }
-        let (service, who) = (Arc::clone(self), caller.identity.who.clone());
+        let service = Arc::clone(self);
+        let who = caller.identity.who.clone();
         let new =
             task::spawn_blocking(move || service.issuer.certify(who, &[], &public_key, issued_at));
         let new = new.await.map_err(|_| Refusal::Unknown)?.map_err(invalid)?;
@@ -89,7 +90,8 @@ impl Service {
                 users.enrollment.revocations.get(&owner).map(|known| known.before_ms + 1)
             });
             let before_ms = milliseconds(SystemTime::now()).max(known.unwrap_or_default());
-            let (owner, revocation) = (owner.clone(), Revocation { before_ms, until_ms });
+            let owner = owner.clone();
+            let revocation = Revocation { before_ms, until_ms };
             let op = Op::Users(UsersOp::RevokeCertificates { owner, revocation });
             let outcome = self.apply(caller, &op, Instant::now() + TIMEOUT).await?;
             if matches!(outcome, Outcome::UsersRefused(_)) {

@@ -72,8 +72,8 @@ impl Inbox {
     /// tick also flushes the gathered requests.
     pub(crate) fn take(&self, input: &mut Input) {
         // Take both out before the swap, or the swapped-in buffer would deliver them again.
-        let (ticks, transfer) =
-            (std::mem::take(&mut input.ticks), std::mem::take(&mut input.transfer));
+        let ticks = std::mem::take(&mut input.ticks);
+        let transfer = std::mem::take(&mut input.transfer);
         if let Some(queued) = &mut *self.queued.lock() {
             if ticks > 0 && !queued.gathered.is_empty() {
                 queued.admit();
@@ -262,7 +262,8 @@ mod tests {
         let many = || (0..PEER_MESSAGES_MAX).map(|_| (message(), None)).collect();
         inbox.receive(&mut many()).await;
         let before = submit();
-        let (mut more, mut later) = (many(), many());
+        let mut more = many();
+        let mut later = many();
         let held_back = inbox.receive(&mut more);
         let mut held_back = std::pin::pin!(held_back);
         tokio::select! {

@@ -39,7 +39,8 @@ impl Service {
         let credentials = self.credentials();
         let token = self.issuer.generate_token(joins, credentials.signer()).map_err(invalid)?;
         let signer = credentials.signer().map(token_digest).unwrap_or_default();
-        let (role, until_ms) = (role.map(|role| role.to_string()), wall_clock_ms() + INVITATION_MS);
+        let role = role.map(|role| role.to_string());
+        let until_ms = wall_clock_ms() + INVITATION_MS;
         let invitation = Invitation { name, role, signer, until_ms, joiner: None };
         let op = UsersOp::Invite {
             digest: token_digest(token.secret()),
@@ -83,7 +84,8 @@ impl Service {
         request: &Request,
         until: Instant,
     ) -> Result<(Who, Option<SystemTime>), String> {
-        let (digest, key) = (token_digest(request.secret), token_digest(&request.public_key));
+        let digest = token_digest(request.secret);
+        let key = token_digest(&request.public_key);
         let registrar = self.registrar();
         loop {
             // Another node may have issued the token.

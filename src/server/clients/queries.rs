@@ -30,7 +30,8 @@ impl Service {
     /// This node's current term, revision and leader.
     pub fn position(&self) -> Position {
         let published = self.published();
-        let (term, leader) = (published.status.term, published.status.leader);
+        let term = published.status.term;
+        let leader = published.status.leader;
         let newest = published.view.as_ref().map(|view| view.reader.latest().0);
         Position { term, leader, revision: newest.unwrap_or(published.status.revision) }
     }

@@ -33,7 +33,8 @@ impl Requests {
         anywhere: bool,
     ) {
         let authorized = authorize_command(caller, &command);
-        let (owner, bytes) = (caller.owner(), command.len());
+        let owner = caller.owner();
+        let bytes = command.len();
         let body = match anywhere {
             true => RequestBody::WriteAnywhere { owner, command, client: caller.uri() },
             false => RequestBody::Write { owner, command },

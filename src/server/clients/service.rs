@@ -141,7 +141,8 @@ impl Service {
         &self,
         add: impl FnOnce(&mut Requests, Responder),
     ) -> Response {
-        let (mut batch, (responder, response)) = (Requests::default(), Responder::oneshot());
+        let mut batch = Requests::default();
+        let (responder, response) = Responder::oneshot();
         add(&mut batch, responder);
         if self.inbox.gather(&mut batch.requests, batch.bytes) {
             let guard = FlushGuard(&self.inbox);

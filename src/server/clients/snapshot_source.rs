@@ -90,7 +90,8 @@ impl SnapshotReader {
     /// # Errors
     /// If the file cannot be read.
     pub async fn chunk(&mut self) -> Result<Vec<u8>, Error> {
-        let (offset, (ahead, from)) = (self.offset, &mut self.ahead);
+        let offset = self.offset;
+        let (ahead, from) = &mut self.ahead;
         if !(*from..*from + ahead.len() as u64).contains(&offset) {
             let file = Arc::clone(&self.file);
             let read = blocking(move || file.read(offset, AHEAD_BYTES)).await;

@@ -71,7 +71,8 @@ impl Service {
 
     /// Returns an operation that corrects one outdated replicated URL, if there is one.
     fn outdated_url(&self) -> Option<UsersOp> {
-        let (users, (members, leader, _)) = (self.users()?, self.members());
+        let users = self.users()?;
+        let (members, leader, _) = self.members();
         let members: Vec<u64> = members.iter().map(|member| self.url_number(member.id)).collect();
         let id = self.node_id();
         let own = self.url_number(id);

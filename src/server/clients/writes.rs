@@ -52,7 +52,8 @@ impl Service {
         command: Bytes,
         until: Instant,
     ) -> Result<Option<Outcome>, Refusal> {
-        let (mut may_be_applied, mut backoff) = (false, Backoff::default());
+        let mut may_be_applied = false;
+        let mut backoff = Backoff::default();
         loop {
             let response = timeout_at(until, self.write(caller, command.clone(), true)).await;
             let refusal = match response.unwrap_or(Response::Refused(Refusal::Unknown)) {

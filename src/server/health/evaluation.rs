@@ -156,8 +156,10 @@ mod tests {
     #[test]
     fn a_persistent_finding_is_logged_when_raised_and_when_resolved() {
         let started = Instant::now();
-        let (mut lines, mut logged) = (FindingLog::default(), Vec::new());
-        let (name, members) = ("voter_down".to_owned(), vec!["n3".to_owned()]);
+        let mut lines = FindingLog::default();
+        let mut logged = Vec::new();
+        let name = "voter_down".to_owned();
+        let members = vec!["n3".to_owned()];
         let finding = |text: &str| Finding {
             name: name.clone(),
             members: members.clone(),

@@ -28,7 +28,8 @@ impl Service {
 
     /// The active alarms, which need an operator's attention.
     pub fn alarms(&self) -> Alarms {
-        let (is_full, certificates) = (self.is_full(), self.status().certificates);
+        let is_full = self.is_full();
+        let certificates = self.status().certificates;
         let published = self.published();
         let raised = published.users.iter().flat_map(|users| &users.alarms);
         let has = |kind| raised.clone().any(|alarm| alarm.kind == kind);

@@ -59,7 +59,8 @@ impl Driver {
         // Skip missed ticks. After a pause, a burst of ticks would make a follower start an
         // election before reading the messages that arrived in the meantime.
         ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let (mut input, mut output) = (Input::default(), Output::default());
+        let mut input = Input::default();
+        let mut output = Output::default();
         let mut shutdown = std::pin::pin!(shutdown);
         let mut stop_deadline: Option<Instant> = None;
         loop {
@@ -151,9 +152,11 @@ impl Driver {
         self.timing.sending(&output.messages);
         self.links.send(output.messages.drain(..));
         for to in output.send_snapshots.drain(..) {
-            let (service, connection) = (Arc::clone(&self.service), self.links.connection(to));
+            let service = Arc::clone(&self.service);
+            let connection = self.links.connection(to);
             let newest = self.node.newest_snapshot().map(|at| at.index);
-            let (term, name) = (self.node.term(), self.node.name_of(to));
+            let term = self.node.term();
+            let name = self.node.name_of(to);
             let order = snapshots::SendRequest { to, name, term, newest };
             snapshots::send(service, connection, order);
         }
@@ -226,8 +229,10 @@ impl Driver {
     /// Publishes the state after this turn, and then wakes the watches.
     fn publish(&mut self) {
         self.node.refresh(&mut self.status);
-        let (view, numbers) = (self.node.read_view(), self.node.stats());
-        let (mut newest, mut users) = (Some(view.clone()), Some(Arc::clone(self.node.users())));
+        let view = self.node.read_view();
+        let numbers = self.node.stats();
+        let mut newest = Some(view.clone());
+        let mut users = Some(Arc::clone(self.node.users()));
         self.service.membership.set_revocations(&self.node.users().enrollment.revocations);
         {
             // Frontends and probes contend for this lock, so new values are built before taking it
@@ -272,7 +277,8 @@ impl Driver {
     /// While there is no leader, queries peers for the membership, since the local log may not
     /// include the leader. Also logs which initial members a new cluster is waiting for.
     fn check_leaderless(&mut self) {
-        let (now, leaderless) = (Instant::now(), &mut self.leaderless);
+        let now = Instant::now();
+        let leaderless = &mut self.leaderless;
         let has_leader = self.node.leader().is_some();
         if !has_leader || now >= leaderless.since + leaderless.timeout {
             // The etcd users may have changed in the meantime, also if this process was suspended.
@@ -284,8 +290,8 @@ impl Driver {
         }
         self.service.watches.set_leaderless(now >= leaderless.since + LEADERLESS_WATCH_TIMEOUT);
         let membership = self.node.core().membership();
-        let (is_blank, is_bootstrapping) =
-            (membership.members().is_empty(), membership.is_bootstrapping());
+        let is_blank = membership.members().is_empty();
+        let is_bootstrapping = membership.is_bootstrapping();
         let is_time = is_blank || now >= leaderless.since + leaderless.timeout;
         if is_time && now >= leaderless.next_discovery {
             leaderless.next_discovery = now + DISCOVERY_INTERVAL;

@@ -23,7 +23,8 @@ pub(crate) fn service(
     (admission, published): (Admission, Published),
     (snapshots, hash_seed): (Source, u64),
 ) -> Service {
-    let (metrics, membership) = (Arc::default(), Membership::new(admission));
+    let metrics = Arc::default();
+    let membership = Membership::new(admission);
     if let Some(users) = &published.users {
         membership.set_revocations(&users.enrollment.revocations);
     }

@@ -40,7 +40,8 @@ impl Notices {
     pub(crate) fn log_due(&mut self, node: &Node) {
         if self.recovering.is_some_and(|last| node.applied().0 >= last) {
             self.recovering = None;
-            let (index, keys) = (node.applied().0, node.status().keys);
+            let index = node.applied().0;
+            let keys = node.status().keys;
             let seconds = self.started.elapsed().as_secs_f64();
             tracing::info!("recovered {keys} keys at index {index} in {seconds:.1} s");
         }
@@ -52,7 +53,8 @@ impl Notices {
 
     /// Logs the number of dropped log lines, and retries later if this message is dropped too.
     fn log_lost_lines(&mut self) {
-        let (lost, (reported, tried)) = (LOG_LINES_LOST.get(), self.lost_lines);
+        let lost = LOG_LINES_LOST.get();
+        let (reported, tried) = self.lost_lines;
         if lost == reported || tried.elapsed() < LOST_LINES_INTERVAL {
             return;
         }

@@ -47,10 +47,12 @@ pub(crate) async fn run(
 ) -> Result<Ended, Error> {
     repair.corruptions().iter().for_each(|corruption| tracing::warn!("{corruption}"));
     links.follow(repair.peers());
-    let (started, mut ticker) = (Instant::now(), interval(TICK));
+    let started = Instant::now();
+    let mut ticker = interval(TICK);
     let mut pending: Option<(NodeId, Receiver<Received>)> = None;
     let mut replacement: Option<Replacement> = None;
-    let (mut next_log, mut logged) = (Instant::now(), BTreeSet::new());
+    let mut next_log = Instant::now();
+    let mut logged = BTreeSet::new();
     loop {
         tokio::select! {
             () = service.inbox.notifier.notified() => {}

@@ -53,9 +53,11 @@ pub async fn run(
     joining::finish_replacing(settings, &credentials)?;
     let mut options = open_options(settings, &credentials)?;
     options.disk = Arc::new(overview.activity().read());
-    let (own, data, cluster) =
-        (options.raft.id, node::data_id(&options)?, options.identity.cluster);
-    let (has_others, store_options) = (options.has_others, options.store);
+    let own = options.raft.id;
+    let data = node::data_id(&options)?;
+    let cluster = options.identity.cluster;
+    let has_others = options.has_others;
+    let store_options = options.store;
     let mut dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
     let gates = Gates::new();
@@ -80,7 +82,8 @@ pub async fn run(
         (Source { dir, rate: settings.transfer_rate }, store_options.hash_seed),
     ));
     overview.set_service(Some(Arc::clone(&service)));
-    let (revocations, endpoints) = (service.membership.revocations(), ports.by_kind());
+    let revocations = service.membership.revocations();
+    let endpoints = ports.by_kind();
     let watch = certificates::watch(settings, (keyring.clone(), seen), endpoints, revocations);
     let links = Links::new(LinkContext {
         endpoint: ports.peer.clone(),
@@ -186,7 +189,8 @@ fn driver(
         settings.peer_listen,
         env!("QUICRAFT_VERSION")
     );
-    let (applied, committed) = (node.applied().0, node.core().hard_state().commit_index);
+    let applied = node.applied().0;
+    let committed = node.core().hard_state().commit_index;
     service.activity.replay(applied, committed);
     let timeout = settings.election_timeout * 2;
     let slow_ns = u64::try_from(settings.slow_request.as_nanos()).unwrap_or(u64::MAX);

@@ -342,7 +342,8 @@ mod tests {
     #[test]
     fn an_account_is_per_principal_and_dropped_with_its_last_connection() {
         let accounts = Accounts::new();
-        let (first, second) = (accounts.of("a"), accounts.of("a"));
+        let first = accounts.of("a");
+        let second = accounts.of("a");
         first.charge_requests(REQUESTS_MAX - 1);
         assert_eq!(second.request_capacity(), 1);
         assert_eq!(accounts.of("b").request_capacity(), REQUESTS_MAX);

@@ -145,7 +145,8 @@ mod tests {
     #[test]
     fn responses_use_no_more_than_their_cpu_share() {
         let start = Moment::now();
-        let (mut share, mut now) = (Share::new(start), start);
+        let mut share = Share::new(start);
+        let mut now = start;
         while now.at < start.at + 1000 * MS {
             match share.start(now) {
                 Ok(()) => {
@@ -158,7 +159,8 @@ mod tests {
                 Err(until) => now.at = until,
             }
         }
-        let (busy, allowed) = (now.busy - start.busy, 1000 * MS / SHARE_DIVISOR);
+        let busy = now.busy - start.busy;
+        let allowed = 1000 * MS / SHARE_DIVISOR;
         assert!(busy >= allowed && busy <= allowed + MS, "{busy:?}");
     }
 

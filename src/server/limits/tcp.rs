@@ -169,8 +169,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_cannot_evict_another_clients_connection() {
-        let (limiter, accounts) = (TcpLimiter::for_etcd(), Accounts::new());
-        let (ann, bob) = (accounts.of("ann"), accounts.of("bob"));
+        let limiter = TcpLimiter::for_etcd();
+        let accounts = Accounts::new();
+        let ann = accounts.of("ann");
+        let bob = accounts.of("bob");
         let [own, other, newest] = [&ann, &bob, &ann].map(|account| {
             let permit = limiter.acquire().unwrap();
             assert!(permit.assign_to(account));

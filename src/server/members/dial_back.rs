@@ -52,7 +52,8 @@ impl JoinListener {
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime =
             runtime.map_err(|source| quic::Error::Bind { addr: settings.peer_listen, source })?;
-        let ((stop, stopped), (end, closed)) = (oneshot::channel(), oneshot::channel());
+        let (stop, stopped) = oneshot::channel();
+        let (end, closed) = oneshot::channel();
         let (opened, is_open) = oneshot::channel();
         let settings = settings.clone();
         thread::spawn(move || {

@@ -39,7 +39,8 @@ mod tests {
 
     #[test]
     fn the_two_newest_are_kept() {
-        let (disk, data) = (MemDisk::new(), Path::new("/data"));
+        let disk = MemDisk::new();
+        let data = Path::new("/data");
         for round in 1..=4_u8 {
             disk.create_dir(&data.join("wal")).unwrap();
             let file = disk.create(&data.join("wal/1.wal")).unwrap();

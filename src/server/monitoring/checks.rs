@@ -200,11 +200,13 @@ mod tests {
 
     #[tokio::test]
     async fn concurrent_probes_share_one_result_per_half_second() {
-        let (cache, probes) = (ProbeCache::default(), Arc::new(AtomicUsize::new(0)));
+        let cache = ProbeCache::default();
+        let probes = Arc::new(AtomicUsize::new(0));
         let good = Condition { quorum_read_ok: true, ..Condition::default() };
         let end = Arc::new(Notify::new());
         let probe = |now| {
-            let (probes, end) = (Arc::clone(&probes), Arc::clone(&end));
+            let probes = Arc::clone(&probes);
+            let end = Arc::clone(&end);
             cache.get_or_probe(now, || async move {
                 probes.fetch_add(1, Ordering::Relaxed);
                 end.notified().await;

@@ -64,7 +64,8 @@ impl Recorder {
             records.events.extend(found.into_iter().map(event));
         }
         records.before = Some(view);
-        let (leads, led_by) = (status.role == RoleName::Leader, status.leader);
+        let leads = status.role == RoleName::Leader;
+        let led_by = status.leader;
         let committed = std::mem::replace(&mut records.committed, status.commit_index);
         // The first sample has no baseline.
         let entries = if committed > 0 { status.commit_index.saturating_sub(committed) } else { 0 };
@@ -113,7 +114,8 @@ impl View {
 
 /// The events between two samples of the same node, each with a flag that marks warnings.
 fn changes(before: &View, now: &View, status: &Status) -> Vec<(bool, String)> {
-    let (own, term) = (text::part(&status.name), status.term);
+    let own = text::part(&status.name);
+    let term = status.term;
     let mut found = Vec::new();
     if before.role != now.role {
         match now.role {
@@ -171,7 +173,8 @@ mod tests {
     }
 
     fn member(id: u64, kind: MemberKind) -> MemberInfo {
-        let (client_address, peer_address) = (String::new(), String::new());
+        let client_address = String::new();
+        let peer_address = String::new();
         MemberInfo { id, name: format!("n{id}"), client_address, peer_address, kind }
     }
 
@@ -214,7 +217,8 @@ mod tests {
 
     #[test]
     fn the_oldest_samples_go_first() {
-        let (recorder, metrics) = (Recorder::default(), Metrics::default());
+        let recorder = Recorder::default();
+        let metrics = Metrics::default();
         let status = status(RoleName::Follower, true);
         for at_ms in 0..2 * SAMPLES_MAX as u64 {
             recorder.record((&status, &[]), (&metrics, ProcessLoad::default()), at_ms);

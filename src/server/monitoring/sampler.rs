@@ -27,7 +27,8 @@ impl Sampler {
         self.at_ms = at_ms;
         let before = std::mem::replace(&mut self.counts, now);
         let [reads, writes, syncs] = std::array::from_fn(|kind| {
-            let (now, before) = (now[kind], before[kind]);
+            let now = now[kind];
+            let before = before[kind];
             times(std::array::from_fn(|bucket| now[bucket].wrapping_sub(before[bucket])), took_ms)
         });
         // The load is unavailable while the process is out of file descriptors.
@@ -71,7 +72,8 @@ mod tests {
 
     #[test]
     fn each_sample_covers_only_its_own_interval() {
-        let (metrics, mut sampler) = (Metrics::default(), Sampler::default());
+        let metrics = Metrics::default();
+        let mut sampler = Sampler::default();
         let load = |cpu_ms| ProcessLoad { cpu: Duration::from_millis(cpu_ms), resident_bytes: 7 };
         metrics.turns.writes.observe(900_000, 1000);
         sampler.sample(&metrics, load(9000), 10_000);

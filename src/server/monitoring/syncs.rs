@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn a_leader_knows_the_time_for_each_entry() {
-        let (syncs, node) = (SlowSyncs::default(), NodeId(2));
+        let syncs = SlowSyncs::default();
+        let node = NodeId(2);
         for first in 1..=2 * REPORTS_MAX as u64 {
             let (first, last) = (Index(10 * first), Index(10 * first + 4));
             syncs.record(node, SyncTime { first, last, took_us: first.0 });

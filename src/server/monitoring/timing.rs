@@ -64,8 +64,8 @@ impl Timing {
         (arrived_ns, started_ns): (u64, u64),
         syncs: &SlowSyncs,
     ) {
-        let (writes, reads) =
-            (std::mem::take(&mut output.writes), std::mem::take(&mut output.reads));
+        let writes = std::mem::take(&mut output.writes);
+        let reads = std::mem::take(&mut output.reads);
         // Requests that the node itself deferred have no arrival time.
         let arrived_ns = if arrived_ns == 0 { started_ns } else { arrived_ns };
         let started = Stages { arrived_ns, proposed_ns: started_ns, ..Stages::default() };
@@ -80,7 +80,8 @@ impl Timing {
             self.metrics.turns.queue.observe(started_ns.saturating_sub(arrived_ns), 1);
         }
         if writes > 0 {
-            let (last, appended_ns) = (self.last, clock_ns());
+            let last = self.last;
+            let appended_ns = clock_ns();
             self.writes.push(Stages { last, requests: writes, appended_ns, ..started });
         }
         let rounds = node.open_rounds();
@@ -97,7 +98,8 @@ impl Timing {
             return;
         }
         let before = std::mem::replace(&mut self.confirmed, confirmed(node));
-        let (own, committed) = (node.core().id(), node.core().hard_state().commit_index.0);
+        let own = node.core().id();
+        let committed = node.core().hard_state().commit_index.0;
         for stages in self.writes.up_to(committed).filter(|stages| stages.committed_ns == 0) {
             stages.committed_ns = started_ns;
             stages.decisive = decisive(Index(stages.last), own, &before, &self.confirmed, syncs);

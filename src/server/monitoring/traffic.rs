@@ -192,7 +192,8 @@ impl Traffic {
 impl PeerConnections {
     /// Adds closed connections to the totals, and drops them.
     fn reap_closed(&mut self) {
-        let (open, ended) = (&mut self.open, &mut self.ended);
+        let open = &mut self.open;
+        let ended = &mut self.ended;
         open.retain(|connection| {
             let has_ended = connection.close_reason().is_some();
             if has_ended {

@@ -101,7 +101,8 @@ impl Trends {
 impl Lagging {
     /// Estimated time for the follower to catch up, if its lag is shrinking.
     fn left_ms(&self) -> Option<u64> {
-        let ((from_ms, first), (to_ms, last)) = (*self.lags.front()?, *self.lags.back()?);
+        let (from_ms, first) = *self.lags.front()?;
+        let (to_ms, last) = *self.lags.back()?;
         let gained = first.checked_sub(last).filter(|&gained| gained > 0)?;
         let took_ms = to_ms.saturating_sub(from_ms);
         let left_ms = u128::from(last) * u128::from(took_ms) / u128::from(gained);
@@ -123,14 +124,17 @@ mod tests {
     /// A leader's status with these last and commit indexes, and one follower's match index.
     fn status(last: u64, commit: u64, matched: u64) -> Status {
         let peers = vec![PeerStatus { id: 2, match_index: matched, alive: true }];
-        let (role, leader) = (RoleName::Leader, Some(1));
-        let (last_log_index, commit_index) = (last, commit);
+        let role = RoleName::Leader;
+        let leader = Some(1);
+        let last_log_index = last;
+        let commit_index = commit;
         Status { role, leader, last_log_index, commit_index, peers, ..Status::default() }
     }
 
     /// Records one status per second.
     fn after(seconds: impl IntoIterator<Item = Status>) -> (Trends, u64) {
-        let (trends, mut now_ms) = (Trends::default(), 0);
+        let trends = Trends::default();
+        let mut now_ms = 0;
         for status in seconds {
             now_ms += 1000;
             trends.record(&status, now_ms);

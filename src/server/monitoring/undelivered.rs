@@ -63,8 +63,9 @@ mod tests {
 
     #[test]
     fn a_cause_is_logged_again_only_after_a_success_or_expiry() {
-        let (all, to, from) =
-            (TransferFailures::default(), (NodeId(3), Direction::To), (NodeId(3), Direction::From));
+        let all = TransferFailures::default();
+        let to = (NodeId(3), Direction::To);
+        let from = (NodeId(3), Direction::From);
         let start = Instant::now();
         let is_new = |seconds, direction, text| {
             all.is_new(direction, text, start + Duration::from_secs(seconds))

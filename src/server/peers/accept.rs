@@ -168,7 +168,8 @@ impl PeerListener {
                 }
                 stream = connection.accept_bi() => {
                     let Ok((send, recv)) = stream else { return };
-                    let (listener, peer) = (Arc::clone(self), Arc::clone(peer));
+                    let listener = Arc::clone(self);
+                    let peer = Arc::clone(peer);
                     task::spawn(async move { listener.serve_request(send, recv, &peer).await });
                 }
             }
@@ -231,7 +232,8 @@ impl PeerListener {
         (reader, frames): (FrameReader, Vec<Frame>),
         peer: &Arc<RemotePeer>,
     ) {
-        let (connection, listener) = (connection.clone(), Arc::clone(self));
+        let connection = connection.clone();
+        let listener = Arc::clone(self);
         let peer = Arc::clone(peer);
         task::spawn(async move {
             // Other stream errors mean that the connection was lost, which the dialler reports.
@@ -249,7 +251,8 @@ impl PeerListener {
         mut frames: Vec<Frame>,
         peer: &RemotePeer,
     ) -> Result<(), quic::Error> {
-        let (from, data) = (peer.hello.from, peer.hello.data);
+        let from = peer.hello.from;
+        let data = peer.hello.data;
         let mut messages: Vec<(Message, Option<Batch>)> = Vec::new();
         loop {
             for frame in frames.drain(..) {

@@ -98,7 +98,8 @@ impl Dialler {
     pub(crate) async fn run(self) {
         let name = &self.name;
         let mut wait = BACKOFF_MIN;
-        let (mut reported, mut has_stopped) = (Vec::new(), false);
+        let mut reported = Vec::new();
+        let mut has_stopped = false;
         let mut next = None;
         loop {
             let connected = match next.take() {
@@ -171,8 +172,8 @@ impl Dialler {
     /// Dials a replacement once the connection is unresponsive, or a certificate on either side has
     /// changed or expired. Returns the new connection and the reason.
     async fn dial_replacement(&self, connection: &Connection) -> (Established, &'static str) {
-        let (keyring, mut silence) =
-            (&self.common.service.keyring, liveness::SilenceDetector::default());
+        let keyring = &self.common.service.keyring;
+        let mut silence = liveness::SilenceDetector::default();
         let with = keyring.current();
         loop {
             let (why, pause) = tokio::select! {
@@ -229,7 +230,8 @@ impl Dialler {
             return Err(Error::NoAddress);
         }
         let LinkContext { endpoint, service, .. } = &*self.common;
-        let (credentials, kind) = (service.credentials(), PortKind::Peer);
+        let credentials = service.credentials();
+        let kind = PortKind::Peer;
         let dialled = quic::dial_anywhere(endpoint, &addresses, &self.name, &credentials, kind);
         let (connection, address) = dialled.await?;
         let control = open(&connection, CONTROL_PRIORITY, CONTROL_BYTES_MAX).await?;

@@ -31,7 +31,8 @@ pub(crate) async fn query(common: Arc<LinkContext>, name: String, addresses: Vec
 }
 
 async fn query_at(common: &LinkContext, name: &str, addresses: &[String]) -> Option<MembershipAt> {
-    let (endpoint, credentials) = (&common.endpoint, common.service.credentials());
+    let endpoint = &common.endpoint;
+    let credentials = common.service.credentials();
     let kind = PortKind::Peer;
     let dialled = quic::dial_anywhere(endpoint, addresses, name, &credentials, kind).await;
     let (connection, _) = dialled.ok()?;
@@ -56,7 +57,8 @@ async fn query_on(connection: &Connection, common: &LinkContext) -> Option<Membe
 /// Stops this node if the membership shows it as removed or superseded, else queues the result.
 fn apply(service: &Service, name: &str, members: MembershipAt) {
     let admission = service.membership.admission.borrow().clone();
-    let (own, data) = (admission.own(), admission.data());
+    let own = admission.own();
+    let data = admission.data();
     let membership = &members.membership;
     if membership.is_removed(own) {
         service.membership.shut_down(Error::Removed { by: name.to_owned() });

@@ -48,7 +48,8 @@ pub(crate) async fn receive(
         requests: Requests::default(),
         open: 0,
     };
-    let (mut batch, mut responses) = (vec![first], Vec::new());
+    let mut batch = vec![first];
+    let mut responses = Vec::new();
     inbound.submit(&mut batch);
     let (mut is_read, mut is_written) = (true, true);
     // Writes stay charged to the account until they complete, even if their stream has closed.

@@ -71,7 +71,8 @@ impl Receiver {
         peer: &RemotePeer,
         service: &Service,
     ) {
-        let (from, id) = (&peer.name, peer.hello.from);
+        let from = &peer.name;
+        let id = peer.hello.from;
         let result = match self.unfinished.try_lock() {
             Ok(mut unfinished) => {
                 let streams = (&mut frames, &mut send);
@@ -128,8 +129,8 @@ impl Receiver {
         }
         let header: SnapshotHeader = proto::decode(&first.body, "snapshot header")?;
         self.check(&header, peer, service)?;
-        let (dir, interrupted) =
-            (self.dir.clone(), unfinished.take().map(|(transfer, _)| transfer));
+        let dir = self.dir.clone();
+        let interrupted = unfinished.take().map(|(transfer, _)| transfer);
         let bytes = header.bytes;
         let started = blocking(move || Transfer::start(header, interrupted, &dir)).await?;
         let mut transfer = started.map_err(|error| disk_error(error, bytes))?;
@@ -138,7 +139,9 @@ impl Receiver {
             tracing::info!("resuming the snapshot transfer from {} at byte {offset}", peer.name);
         }
         send.write_all(&framed(FrameKind::SnapshotWanted, &SnapshotWanted { offset })).await?;
-        let (start, mut received_bytes, mut sent_ranges) = (Instant::now(), 0, false);
+        let start = Instant::now();
+        let mut received_bytes = 0;
+        let mut sent_ranges = false;
         while !transfer.is_complete() {
             sent_ranges = sent_ranges || send_present_ranges(&transfer, send, &peer.name).await;
             let deadline =
@@ -163,7 +166,9 @@ impl Receiver {
                 }
             }
         }
-        let (dir, cluster, options) = (self.dir.clone(), self.cluster_id, self.store);
+        let dir = self.dir.clone();
+        let cluster = self.cluster_id;
+        let options = self.store;
         if !has_memory(bytes, service) {
             let index = blocking(move || transfer.keep(&cluster, &dir)).await??;
             return Ok(Received::Saved(index));
@@ -183,13 +188,15 @@ impl Receiver {
         if *service.membership.leader.lock() != Some((by.hello.from, header.term)) {
             return Err(Error::NotFromLeader);
         }
-        let (bytes, max) = (header.bytes, self.bytes_max);
+        let bytes = header.bytes;
+        let max = self.bytes_max;
         if bytes > max { Err(Error::TooLarge { bytes, max }) } else { Ok(()) }
     }
 
     /// Schedules the cleanup of an interrupted transfer, unless it is resumed in time.
     fn schedule_cleanup(&self) {
-        let (unfinished, dir) = (Arc::downgrade(&self.unfinished), self.dir.clone());
+        let unfinished = Arc::downgrade(&self.unfinished);
+        let dir = self.dir.clone();
         task::spawn(async move {
             tokio::time::sleep(UNFINISHED_TTL).await;
             // After an in-process restart, the directory belongs to a new receiver.
@@ -230,7 +237,8 @@ async fn remove_unused(dir: snapshot::Dir) {
 /// Whether a snapshot of this size fits in memory alongside the current store. If not, the node
 /// restarts, which costs little because it is behind and has no current data to serve.
 fn has_memory(bytes: u64, service: &Service) -> bool {
-    let (own, max) = (service.published().status.store_bytes, service.store_bytes_max);
+    let own = service.published().status.store_bytes;
+    let max = service.store_bytes_max;
     // Restarting to release a small store would not help.
     own <= max / 8 || own.saturating_add(bytes) <= max
 }
@@ -269,7 +277,8 @@ fn add(transfer: &mut Transfer, chunks: &[Frame]) -> Result<(), Error> {
         }
         let (got, chunk) = split_chunk(&frame.body)?;
         if !transfer.is_next(got, chunk.len()) {
-            let (expected, bytes) = (transfer.offset(), transfer.header().bytes);
+            let expected = transfer.offset();
+            let bytes = transfer.header().bytes;
             return Err(Error::WrongOffset { got, expected, bytes });
         }
         transfer.add(got, chunk)?;

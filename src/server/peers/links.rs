@@ -61,7 +61,8 @@ impl Links {
                 link.data = data;
                 continue;
             }
-            let (up, addresses) = (Arc::new(Mutex::new(None)), Arc::new(Mutex::new(addresses)));
+            let up = Arc::new(Mutex::new(None));
+            let addresses = Arc::new(Mutex::new(addresses));
             let dialler = Dialler {
                 common: Arc::clone(&self.common),
                 to: id,

@@ -43,7 +43,8 @@ impl Service {
                 continue;
             }
             let id = NodeId(member.id);
-            let (link, silence) = (self.traffic.link(id), self.traffic.silence(id));
+            let link = self.traffic.link(id);
+            let silence = self.traffic.silence(id);
             queries.spawn(async move {
                 let report = match &link {
                     None => Err(silence.unwrap_or_default()),
@@ -67,7 +68,8 @@ impl Service {
     /// Records the statistics of the past second.
     pub(crate) fn record(&self) {
         let published = self.published();
-        let (status, members) = (published.status.clone(), published.members.clone());
+        let status = published.status.clone();
+        let members = published.members.clone();
         drop(published);
         let load = disk::process_load().unwrap_or_default();
         let now_ms = clock_ms();
@@ -77,14 +79,17 @@ impl Service {
 
     /// Builds this node's report on itself and its peers, with recent samples and events.
     pub fn report(&self, query: Question) -> Report {
-        let (now_ms, steady_ms) = (wall_clock_ms(), clock_ms());
+        let now_ms = wall_clock_ms();
+        let steady_ms = clock_ms();
         let (mut samples, mut events) =
             self.recorder.since(steady_ms.saturating_sub(query.last_ms));
         // Convert monotonic times only now, because the wall clock may have been adjusted.
         let on_wall = |at_ms: u64| now_ms.saturating_sub(steady_ms.saturating_sub(at_ms));
         samples.iter_mut().for_each(|sample| sample.at_ms = on_wall(sample.at_ms));
         events.iter_mut().for_each(|event| event.at_ms = on_wall(event.at_ms));
-        let (space, status, numbers) = (self.space(), self.status(), self.numbers());
+        let space = self.space();
+        let status = self.status();
+        let numbers = self.numbers();
         let logged = diagnostics::warnings(Duration::from_millis(query.last_ms));
         events.extend(logged.into_iter().map(|warning| Event {
             at_ms: warning.at_ms,

@@ -92,7 +92,8 @@ pub(crate) struct SendRequest {
 /// Spawns a task that sends the latest snapshot to a peer and reports the result to the node.
 pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, request: SendRequest) {
     task::spawn(async move {
-        let (to, name) = (request.to, request.name.clone());
+        let to = request.to;
+        let name = request.name.clone();
         service.traffic.set_transfer(to, Transfer::Running);
         let sent = match (connection, request.newest) {
             (Some(connection), Some(index)) => {

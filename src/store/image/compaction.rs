@@ -111,7 +111,8 @@ impl Store {
     pub(crate) fn compaction(&self, range: Range<usize>, split_bytes: Option<u64>) -> Compaction {
         let trees = &self.space.trees()[range.clone()];
         let sum = |number: fn(&Tree) -> u64| trees.iter().map(number).sum::<u64>();
-        let (bytes, is_whole) = (sum(Tree::bytes), range.len() == self.shards());
+        let bytes = sum(Tree::bytes);
+        let is_whole = range.len() == self.shards();
         Compaction {
             shards: Arc::clone(self.space.shards()),
             oldest: Revision(self.space.shards().oldest()),
@@ -162,7 +163,8 @@ impl Store {
             }
             Some(count) if count <= changes_max => {
                 compacted.add(until);
-                let (new, old) = (counts(compacted.new.iter().map(|(_, tree)| tree)), counts(old));
+                let new = counts(compacted.new.iter().map(|(_, tree)| tree));
+                let old = counts(old);
                 assert_eq!(
                     (new.keys, new.live_bytes),
                     (old.keys, old.live_bytes),
@@ -269,7 +271,8 @@ impl CompactedShards {
     }
 
     fn is_worth_it(&self) -> bool {
-        let (freed, least) = (self.freed_bytes, DEAD_BYTES_MIN.max(self.old_bytes / FREED_SHARE));
+        let freed = self.freed_bytes;
+        let least = DEAD_BYTES_MIN.max(self.old_bytes / FREED_SHARE);
         let is_resharding = self.range.len() > 1 || self.new.len() > 1;
         is_resharding || self.force && freed > 0 || freed >= least
     }

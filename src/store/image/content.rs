@@ -96,7 +96,8 @@ impl Image {
         });
         let bases = self.frozen.shards.iter().flat_map(|it| chunks::bases(it, self.chunk_bytes));
         let known: Vec<FileId> = bases.chain(extents).collect();
-        let (group, index) = (main.group.clone(), self.header.meta.index);
+        let group = main.group.clone();
+        let index = self.header.meta.index;
         let set = group.dir.next_set(index)?;
         let verify = if self.verify_all { Verify::All } else { Verify::Some(index) };
         Writer::new(group, set, "checkpoint.values", verify, &known)

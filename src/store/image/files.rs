@@ -202,7 +202,8 @@ impl FileGroup {
     /// Creates the file `name` with the [`TEMPORARY`] suffix.
     pub(crate) fn create(&self, name: &str) -> Result<NewFile, Error> {
         let temporary = self.dir.path.join(format!("{name}{TEMPORARY}"));
-        let (group, file) = (self.clone(), self.dir.disk.create(&temporary)?);
+        let group = self.clone();
+        let file = self.dir.disk.create(&temporary)?;
         Ok(NewFile { group, file, temporary, offset: 0, written_back: 0, published: false })
     }
 

@@ -114,7 +114,8 @@ impl Input {
         let (content, table_at) = self.read_header(prefix)?;
         let header = Header::decode(&content, table_at);
         // This check also makes it safe to allocate buffers based on the section lengths.
-        let (total, shared) = (header.file_bytes(), header.shared_bytes());
+        let total = header.file_bytes();
+        let shared = header.shared_bytes();
         self.has_inline_files = total == Some(self.source.len);
         let rest = total.map(|total| total - shared).filter(|_| shared > 0);
         if !self.has_inline_files && rest != Some(self.source.len) {
@@ -127,7 +128,8 @@ impl Input {
         }
         for section in &header.sections {
             if section.is_required && !section.is_known() {
-                let (path, tag) = (self.source.path.clone(), section.tag.to_string());
+                let path = self.source.path.clone();
+                let tag = section.tag.to_string();
                 let level = self.read_level(&header)?;
                 return Err(Error::Section { path, tag, level });
             }
@@ -306,7 +308,8 @@ impl Input {
         bytes: u64,
         mut each: impl FnMut(&[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let (mut scratch, mut left) = (Vec::new(), bytes);
+        let mut scratch = Vec::new();
+        let mut left = bytes;
         while left > 0 {
             let len = left.min(BLOCK_BYTES as u64);
             scratch.resize(len as usize, 0);

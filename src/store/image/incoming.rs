@@ -225,10 +225,12 @@ impl Incoming {
 impl Files {
     /// Prepares to receive the files in `all`, the first of which starts at stream offset `offset`.
     fn new(writer: Writer, all: Vec<FileId>, mut offset: u64) -> Files {
-        let (mut next, mut present) = (VecDeque::new(), Vec::new());
+        let mut next = VecDeque::new();
+        let mut present = Vec::new();
         let mut skippable: Vec<Range<u64>> = Vec::new();
         for file_id in all {
-            let (is_present, end) = (writer.has(&file_id), offset + u64::from(file_id.bytes));
+            let is_present = writer.has(&file_id);
+            let end = offset + u64::from(file_id.bytes);
             next.push_back((file_id, end, is_present));
             if is_present {
                 present.push(file_id);

@@ -126,8 +126,10 @@ impl Image {
         let mut left = nodes;
         while node != 0 {
             left = left.checked_sub(1)?;
-            let ([newest, _], [_, meta]) = (self.half_words(node, 0)?, self.half_words(node, 1)?);
-            let (key_bytes, height) = (meta & 0xffff, (meta >> 16 & 0xff) as usize);
+            let [newest, _] = self.half_words(node, 0)?;
+            let [_, meta] = self.half_words(node, 1)?;
+            let key_bytes = meta & 0xffff;
+            let height = (meta >> 16 & 0xff) as usize;
             let key = self.bytes(node, TOWER + height, key_bytes)?;
             if newest != 0 {
                 rows.extend(self.row(key, newest)?);

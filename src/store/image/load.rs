@@ -78,7 +78,9 @@ impl Content {
     ) -> Result<Content, Error> {
         let mut input = Input::open(dir, path)?;
         let header = input.header()?;
-        let (small, shards, retained_from) = (Vec::new(), Vec::new(), header.oldest);
+        let small = Vec::new();
+        let shards = Vec::new();
+        let retained_from = header.oldest;
         let mut content = Content { input, header, options, small, shards, retained_from };
         content.read_sections(on_corruption)?;
         if let Some(retained_from) = content.section(Tag::RETAINED) {
@@ -102,12 +104,14 @@ impl Content {
     fn read_sections(&mut self, on_corruption: OnCorruption) -> Result<(), Error> {
         let sections = self.header.sections.clone();
         let count = |tag| sections.iter().filter(|section| section.tag == tag).count();
-        let (images, is_chunked) = (count(Tag::IMAGE), count(Tag::CHUNKS) > 0);
+        let images = count(Tag::IMAGE);
+        let is_chunked = count(Tag::CHUNKS) > 0;
         let is_inconsistent = is_chunked && (images > 0 || !self.header.has_files);
         if count(Tag::EXTENTS) != count(Tag::VALUES) || is_inconsistent {
             return Err(self.invalid());
         }
-        let (mut arenas, mut values) = (Vec::<ArenaWriter>::new(), Values::default());
+        let mut arenas = Vec::<ArenaWriter>::new();
+        let mut values = Values::default();
         for section in &sections {
             let &Section { tag, bytes, .. } = section;
             match tag {
@@ -121,8 +125,8 @@ impl Content {
                     // Patches use no memory once applied, and make up at most 1/9 of the files.
                     let patches = if is_chunked { bytes / 9 } else { 0 };
                     let keys = arenas.iter().map(|writer| writer.arena().used_bytes());
-                    let (all, needed) =
-                        (self.options.arena_bytes, (bytes - patches).saturating_add(keys.sum()));
+                    let all = self.options.arena_bytes;
+                    let needed = (bytes - patches).saturating_add(keys.sum());
                     if needed > all {
                         return Err(Error::ArenaTooSmall { bytes: all, needed });
                     }
@@ -227,7 +231,8 @@ impl Content {
             Some(_) => self.decode(Tag::SHARDS)?,
             None => vec![self.only_shard(values)?],
         };
-        let (mut shards, mut extents) = (Vec::new(), &values.all[..]);
+        let mut shards = Vec::new();
+        let mut extents = &values.all[..];
         if arenas.len() != stats.len() {
             return None;
         }
@@ -247,7 +252,8 @@ impl Content {
     fn only_shard(&self, values: &Values) -> Option<ShardStats> {
         let dead_bytes = self.section(Tag::DEAD).map_or(Some(0), |_| self.decode(Tag::DEAD))?;
         let Counts { nodes, keys, live_bytes } = self.header.counts;
-        let (extents, fragmented_bytes) = (values.all.len() as u32, values.fragmented_bytes);
+        let extents = values.all.len() as u32;
+        let fragmented_bytes = values.fragmented_bytes;
         Some(ShardStats { nodes, keys, live_bytes, dead_bytes, extents, fragmented_bytes })
     }
 

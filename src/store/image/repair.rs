@@ -126,7 +126,8 @@ impl SnapshotRepair {
     fn finish_shard(&mut self, PartialShard { want, tree, .. }: PartialShard) -> Option<()> {
         let number = self.first_corrupt()?;
         let shard = &mut self.content.shards[number];
-        let (found, expected) = (tree.counts(), shard.counts);
+        let found = tree.counts();
+        let expected = shard.counts;
         if (found.keys, found.live_bytes) != (expected.keys, expected.live_bytes) {
             return None;
         }
@@ -140,7 +141,8 @@ impl PartialShard {
     /// Adds a received version. Returns `None` if it is invalid, unrequested or out of order.
     fn add(&mut self, sent: &KeyVersion<'_>) -> Option<()> {
         let &KeyVersion { key, value, revision, count, create_revision, version, lease } = sent;
-        let (tombstone, value) = (value.is_none(), value.unwrap_or_default());
+        let tombstone = value.is_none();
+        let value = value.unwrap_or_default();
         let header = VersionHeader { revision, create_revision, version, lease, tombstone };
         let free_bytes = self.tree.arena().capacity_bytes().saturating_sub(self.tree.bytes());
         let fits =

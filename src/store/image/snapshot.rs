@@ -254,7 +254,8 @@ pub(crate) fn finish(mut output: Output, header: &Header) -> Result<SnapshotInfo
 /// verified only if `with_files` is set.
 fn describe(mut input: Input, with_files: bool) -> Result<Description, Error> {
     let header = input.header()?;
-    let (mut level, mut extents) = (Some(Level::FIRST), Vec::new());
+    let mut level = Some(Level::FIRST);
+    let mut extents = Vec::new();
     for section in &header.sections {
         match section.tag {
             Tag::LEVEL => level = format::decode_level(&input.read_section(section.bytes)?),

@@ -108,7 +108,8 @@ impl Arena {
         let unit = unit as usize;
         let words = self.words.lock().expect("the lock is not poisoned");
         let half_words = self.half_words.lock().expect("the lock is not poisoned");
-        let (word, pair) = (words.get(&unit), [2 * unit + 1, 2 * unit].map(|i| half_words.get(&i)));
+        let word = words.get(&unit);
+        let pair = [2 * unit + 1, 2 * unit].map(|i| half_words.get(&i));
         let whole = word.map_or(0, |word| load(word));
         pair.into_iter().fold(0, |high, low| high << 32 | u64::from(low.map_or(0, |low| half(low))))
             | whole

@@ -93,7 +93,8 @@ mod tests {
             others in prop::collection::vec(0..200_u32, 0..300),
             (from, len) in (0..300_u32, 0..70_000_u32),
         ) {
-            let (mut lines, mut more) = (Lines::default(), Lines::default());
+            let mut lines = Lines::default();
+            let mut more = Lines::default();
             some.iter().for_each(|&line| more.insert(line));
             others.iter().for_each(|&line| lines.insert(line));
             lines.add(&more);

@@ -219,7 +219,8 @@ impl<'a> Cursor<'a> {
     /// Binary-searches the current chunk for the first change at or after revision `first`.
     fn search(&mut self, first: u64) {
         let end = if self.chunk.is_null() { 0 } else { chunk_capacity(self.arena, self.chunk) };
-        let (mut low, mut high) = (self.next, end);
+        let mut low = self.next;
+        let mut high = end;
         while low < high {
             let middle = low + (high - low) / 2;
             match is_before(self.arena, (self.chunk, middle), first) {
@@ -299,13 +300,15 @@ impl<'a> Iterator for Cursor<'a> {
 
 /// The change IDs stored in all marks of the arena's change log, ascending.
 pub(crate) fn marks(arena: &Arena) -> Vec<ChangeId> {
-    let (mut marks, mut chunk) = (Vec::new(), records::newest_changes(arena));
+    let mut marks = Vec::new();
+    let mut chunk = records::newest_changes(arena);
     while !chunk.is_null() {
         for number in (0..chunk_capacity(arena, chunk)).rev() {
             let word = arena.word(chunk, CHUNK_WORDS + number as usize);
             if word != 0 && word as u32 == 0 {
                 let at = Offset((word >> 32) as u32);
-                let (revision, count) = (arena.word(at, 0), arena.word(at, 1) as u32);
+                let revision = arena.word(at, 0);
+                let count = arena.word(at, 1) as u32;
                 marks.push(ChangeId { revision, sub: count });
             }
         }

@@ -71,7 +71,8 @@ impl<'a> Changes<'a> {
     pub fn after(mut self, count: usize) -> Changes<'a> {
         self.settle();
         let Some(Entry { id, .. }) = self.front.peek() else { return self };
-        let (mut at, end) = (id.sub, id.sub + count as u32);
+        let mut at = id.sub;
+        let end = id.sub + count as u32;
         while at < end {
             self.settle();
             // All changes before the next change of another shard are in the front shard.
@@ -169,7 +170,8 @@ impl Reader {
     /// The changes in the given revisions. Revisions that were readable when this reader was
     /// created remain available to it, even if they have been compacted since.
     pub fn changes_within(&self, revisions: RangeInclusive<Revision>) -> Changes<'_> {
-        let (first, last) = (revisions.start().0, revisions.end().0);
+        let first = revisions.start().0;
+        let last = revisions.end().0;
         Changes::between(self.shards().all(), first, last, self.oldest().0)
     }
 
@@ -183,7 +185,8 @@ impl Reader {
         last: Revision,
         mut steps: usize,
     ) -> Option<Vec<Revision>> {
-        let (mut found, mut node) = (Vec::new(), self.first_node(keys));
+        let mut found = Vec::new();
+        let mut node = self.first_node(keys);
         while let Some(here) = node.filter(|node| keys.contains(node.key())) {
             let mut version = here.version_at(last.0);
             while let Some(at) = version.filter(|version| version.revision() >= first.0) {

@@ -36,7 +36,8 @@ impl Counts {
 pub(crate) fn live(first: Node<'_>, end: Option<Node<'_>>, at: u64) -> usize {
     let arena = first.arena;
     let end_at = end.map_or(Offset::NULL, |end| end.at);
-    let (mut count, mut next) = (0, first.at);
+    let mut count = 0;
+    let mut next = first.at;
     let mut walkers = [Walker::default(); WALKERS];
     loop {
         let mut active = false;
@@ -65,7 +66,8 @@ pub(crate) fn live(first: Node<'_>, end: Option<Node<'_>>, at: u64) -> usize {
 /// The first nodes are counted individually, and later ones are sampled on ever higher skiplist
 /// levels, so the result is exact for a short range and has a small relative error for a long one.
 pub(crate) fn estimate(first: Node<'_>, inside: impl Fn(&[u8]) -> bool, max: usize) -> usize {
-    let (mut next, mut count) = (Some(first), 0);
+    let mut next = Some(first);
+    let mut count = 0;
     for visit in 0.. {
         let Some(node) = next.filter(|node| count < max && inside(node.key())) else { break };
         // Each skiplist level contains 1/4 of the nodes of the level below.

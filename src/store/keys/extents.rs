@@ -116,7 +116,8 @@ impl Extent {
     /// # Safety
     /// No other thread may append to this extent.
     unsafe fn add(&self, value: [&[u8]; 2]) -> Option<u32> {
-        let (from, len) = (self.used.load(Ordering::Relaxed), value[0].len() + value[1].len());
+        let from = self.used.load(Ordering::Relaxed);
+        let len = value[0].len() + value[1].len();
         if len > self.capacity - from {
             return None;
         }
@@ -138,8 +139,8 @@ impl Drop for Extent {
     /// Releases the extent's pages if other extents keep the mapping alive.
     fn drop(&mut self) {
         let page = rustix::param::page_size();
-        let (from, to) =
-            (self.from.next_multiple_of(page), (self.from + self.capacity) / page * page);
+        let from = self.from.next_multiple_of(page);
+        let to = (self.from + self.capacity) / page * page;
         if from < to && Arc::strong_count(&self.map) > 1 {
             // SAFETY: the pages are within the extent, which has no readers left. If the call
             // fails, they are freed together with the mapping.
@@ -159,7 +160,8 @@ impl Default for Extents {
 impl Extents {
     #[inline]
     fn get(&self, number: u32) -> Option<&Arc<Extent>> {
-        let (chunk, index) = (number as usize / CHUNK, number as usize % CHUNK);
+        let chunk = number as usize / CHUNK;
+        let index = number as usize % CHUNK;
         self.chunks.get(chunk)?.get()?[index].get()
     }
 
@@ -205,7 +207,8 @@ impl Extents {
         let map = Arc::new(MmapRaw::from(map));
         let mut from = 0;
         let extents = lengths.iter().map(|&len| {
-            let (start, capacity) = (from, len as usize);
+            let start = from;
+            let capacity = len as usize;
             from += capacity;
             Arc::new(Extent::of(Arc::clone(&map), start, capacity, capacity))
         });
@@ -326,7 +329,8 @@ mod tests {
 
     #[test]
     fn values_are_readable_from_original_shared_and_restored_extents() {
-        let (extents, mut writer) = (Extents::default(), ValueWriter::default());
+        let extents = Extents::default();
+        let mut writer = ValueWriter::default();
         let lengths = [
             0,
             1,
@@ -359,7 +363,8 @@ mod tests {
         check(&extents);
         let all: Vec<u8> = extents.iter().flat_map(|extent| extent.bytes().to_vec()).collect();
         assert_eq!(writer.bytes(), all.len() as u64);
-        let (shared, mut sharing) = (Extents::default(), ValueWriter::default());
+        let shared = Extents::default();
+        let mut sharing = ValueWriter::default();
         for (number, extent) in (0..).zip(extents.iter()) {
             assert_eq!(sharing.share(&shared, Arc::clone(extent), 0, true), Some(number));
         }
@@ -370,7 +375,8 @@ mod tests {
             memory.copy_from_slice(&all);
             Ok(())
         };
-        let (restored, mut writer) = (Extents::default(), ValueWriter::default());
+        let restored = Extents::default();
+        let mut writer = ValueWriter::default();
         for extent in Extents::restore(&lengths, fill).unwrap() {
             writer.share(&restored, extent, 0, true).unwrap();
         }
@@ -387,7 +393,8 @@ mod tests {
     #[test]
     #[should_panic(expected = "there is no value of 3 bytes")]
     fn an_out_of_bounds_value_read_panics() {
-        let (extents, mut writer) = (Extents::default(), ValueWriter::default());
+        let extents = Extents::default();
+        let mut writer = ValueWriter::default();
         let at = writer.add(&extents, [b"ab", b""]).unwrap();
         extents.value(at, 3);
     }

@@ -79,7 +79,9 @@ impl FrozenShard {
         (fragmented_bytes, dead_bytes): (u64, u64),
     ) -> FrozenShard {
         let (overwritten, changed) = writer.freeze_image();
-        let (from, baseline, changed) = (Box::default(), Arc::clone(baseline), Mutex::new(changed));
+        let from = Box::default();
+        let baseline = Arc::clone(baseline);
+        let changed = Mutex::new(changed);
         let arena = Arc::clone(writer.arena());
         let with_length = |extent: &Arc<Extent>| (Arc::clone(extent), extent.bytes().len());
         let extents = arena.extents().iter().map(with_length).collect();
@@ -129,7 +131,8 @@ impl FrozenShard {
         mut each: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         self.note_changes();
-        let (mut block, step) = (Vec::with_capacity(block_bytes), block_bytes / UNIT_BYTES);
+        let mut block = Vec::with_capacity(block_bytes);
+        let step = block_bytes / UNIT_BYTES;
         for from in (0..self.units()).step_by(step) {
             block.clear();
             self.copy(from..self.units().min(from.saturating_add(step as u32)), &mut block);
@@ -226,7 +229,8 @@ mod tests {
             };
             let frozen = FrozenShard::of((&mut writer, &Arc::default()), Counts::default(), (0, 0));
             disturb(&mut writer);
-            let (mut read, mut blocks) = (Vec::new(), 0);
+            let mut read = Vec::new();
+            let mut blocks = 0;
             let each = |block: &[u8]| {
                 read.extend_from_slice(block);
                 blocks += 1;

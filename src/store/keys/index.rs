@@ -68,7 +68,8 @@ pub(crate) fn for_groups<'k>(
     mut each: impl FnMut(&[Key<'k>]),
 ) {
     loop {
-        let (mut group, mut len) = ([Key { bytes: &[], hash: 0 }; WARM_UP_GROUP], 0);
+        let mut group = [Key { bytes: &[], hash: 0 }; WARM_UP_GROUP];
+        let mut len = 0;
         for (slot, key) in group.iter_mut().zip(&mut keys) {
             (*slot, len) = (Key::new(arena, key), len + 1);
         }
@@ -267,7 +268,8 @@ mod tests {
     fn a_split_moves_keys_of_one_bucket_only() {
         for count in [8_u32, 9, 64, 65, 100, 127, 128, 200] {
             for hash in (0..5000_u64).map(|i| i.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 7) {
-                let (old, new) = (bucket_of(hash, count), bucket_of(hash, count + 1));
+                let old = bucket_of(hash, count);
+                let new = bucket_of(hash, count + 1);
                 assert!(old < count);
                 assert!(new == old || (new == count && old == count - (1 << count.ilog2())));
             }

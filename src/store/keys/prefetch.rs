@@ -69,7 +69,8 @@ fn prefetch_ahead(from: Node<'_>, walkers: usize) -> Offset {
         last = last.and_then(|node| skiplist::next_on(node, LEVEL));
     }
     let end = starts[walkers];
-    let (mut at, ends) = (starts, &starts[1..]);
+    let mut at = starts;
+    let ends = &starts[1..];
     let mut active = true;
     while active {
         active = false;

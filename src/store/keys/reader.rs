@@ -121,7 +121,8 @@ impl Reader {
 
     /// The row of `key` at revision `at`.
     pub fn row(&self, key: &[u8], at: Revision) -> Option<Row<'_>> {
-        let (node, at) = (self.node(key)?, at.0.min(self.shards.published()));
+        let node = self.node(key)?;
+        let at = at.0.min(self.shards.published());
         node.live_at(at).map(|version| Row::of(node, version))
     }
 
@@ -307,7 +308,8 @@ impl<'a> Iterator for Scan<'a, '_> {
         } else {
             (Some(next).filter(|next| range.is_below_to(next.key())), range.end(shards))
         };
-        let (mut count, mut first) = (0, first);
+        let mut count = 0;
+        let mut first = first;
         while let Some(from) = first {
             let end = end.filter(|end| std::ptr::eq(end.arena, from.arena));
             count += count::live(from, end, at);

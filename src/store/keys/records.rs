@@ -54,7 +54,8 @@ impl<'a> Node<'a> {
 
     #[inline]
     pub(crate) fn key(self) -> &'a [u8] {
-        let (len, height) = ((self.meta() & 0xffff) as usize, self.height());
+        let len = (self.meta() & 0xffff) as usize;
+        let height = self.height();
         // SAFETY: `new_node` allocated `NODE_WORDS + height` words and `len` bytes, and node
         // offsets come only from acquire loads of links or from the writer itself.
         unsafe { self.arena.payload(self.at, NODE_WORDS + height, len) }
@@ -184,7 +185,8 @@ impl<'k> Key<'k> {
 /// Allocates a skiplist node without linking it in. `before` holds its predecessor (or the root) on
 /// each of its levels. Returns `None` if the arena is full.
 pub(crate) fn new_node(writer: &mut ArenaWriter, key: &[u8], before: &[Offset]) -> Option<Offset> {
-    let (height, len) = (before.len(), key.len());
+    let height = before.len();
+    let len = key.len();
     assert!((1..=HEIGHT_MAX).contains(&height), "height {height}");
     assert!(len <= KEY_BYTES_MAX, "key of {len} bytes");
     let back = if before[0] == ROOT { Offset::NULL } else { before[0] };

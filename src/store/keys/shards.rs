@@ -44,7 +44,8 @@ pub(crate) struct Shards {
 impl Shards {
     pub(crate) fn new(shards: Box<[Shard]>, retained_from: Revision) -> Shards {
         assert!(!shards.is_empty(), "a store has at least one shard");
-        let (published, oldest) = (AtomicU64::new(0), AtomicU64::new(retained_from.0));
+        let published = AtomicU64::new(0);
+        let oldest = AtomicU64::new(retained_from.0);
         Shards { shards, published, oldest, retained_from: retained_from.0 }
     }
 

@@ -87,7 +87,8 @@ impl Tree {
     pub(crate) fn of_image(writer: ArenaWriter, counts: Counts) -> Tree {
         let tail = Tail::find(writer.arena());
         let changes = ChangeLog::find(writer.arena());
-        let (next_split, positions) = (NextSplit::default(), VecDeque::new());
+        let next_split = NextSplit::default();
+        let positions = VecDeque::new();
         Tree {
             writer,
             values: ValueWriter::default(),
@@ -234,7 +235,10 @@ impl Tree {
         let key = self.key(key);
         let before = self.before(key);
         let old = before.live()?;
-        let (revision, create_revision, version, lease) = (at.revision, 0, 0, 0);
+        let revision = at.revision;
+        let create_revision = 0;
+        let version = 0;
+        let lease = 0;
         let header = VersionHeader { revision, create_revision, version, lease, tombstone: true };
         self.change(before, key, (at.sub, header), [&[], &[]]);
         Some(old.lease)

@@ -37,7 +37,8 @@ impl Import {
     /// # Errors
     /// [`Error::Reserve`].
     pub fn new(options: Options) -> Result<Import, Error> {
-        let (leases, newest) = (Leases::default(), Revision::default());
+        let leases = Leases::default();
+        let newest = Revision::default();
         let space = Keyspace::new(options.arena_bytes, options.hash_seed, newest)?;
         Ok(Import { space, leases, newest, options })
     }
@@ -80,7 +81,8 @@ impl Import {
         if version > revision.0 {
             return Err(ImportError("a key has more versions than there are revisions"));
         }
-        let (revision, create_revision) = (revision.0, create_revision.0);
+        let revision = revision.0;
+        let create_revision = create_revision.0;
         let header = VersionHeader { revision, create_revision, version, lease, tombstone: false };
         self.add(key, header, value)
     }

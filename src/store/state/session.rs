@@ -284,7 +284,8 @@ impl Session {
         self.floor = acked_below;
         let discarded = self.outcomes.partition_point(|&(seq, _)| seq < acked_below);
         self.outcomes.drain(..discarded);
-        let (len, capacity) = (self.outcomes.len(), self.outcomes.capacity());
+        let len = self.outcomes.len();
+        let capacity = self.outcomes.capacity();
         if capacity > OUTCOME_CAPACITY_MIN && len < capacity / SHRINK_FACTOR {
             self.outcomes.shrink_to(OUTCOME_CAPACITY_MIN.max(len * 2));
         }

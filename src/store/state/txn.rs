@@ -143,7 +143,8 @@ impl Reader {
         outcome: TxnOutcome,
         budget: usize,
     ) -> Option<Vec<StepResult<'a>>> {
-        let (before, after) = (outcome.before(), outcome.revision);
+        let before = outcome.before();
+        let after = outcome.revision;
         if before < self.retained_from() {
             return None;
         }
@@ -194,7 +195,8 @@ impl<'a> MidTxnView<'a, '_> {
 
     /// The result of a delete step, or `None` if its rows exceed the budget.
     fn removed_by(&mut self, keys: &KeyRange<'_>, previous: bool) -> Option<StepResult<'a>> {
-        let (mut count, mut rows) = (0, Vec::new());
+        let mut count = 0;
+        let mut rows = Vec::new();
         for row in self.reader.scan(Range::of(keys), self.before) {
             if !self.is_written(row.key) {
                 count += 1;
@@ -221,10 +223,12 @@ impl<'a> MidTxnView<'a, '_> {
         }
         // Merge the two revisions in key order, taking the keys that earlier steps wrote from the
         // new revision and all other keys from the old one.
-        let (range, mut budget) = (Range::of(&select.keys), self.budget);
+        let range = Range::of(&select.keys);
+        let mut budget = self.budget;
         let old = reader.scan(range, self.before).filter(|row| !self.is_written(row.key));
         let new = reader.scan(range, self.after).filter(|row| self.is_written(row.key));
-        let (mut old, mut new) = (old.peekable(), new.peekable());
+        let mut old = old.peekable();
+        let mut new = new.peekable();
         let merged = std::iter::from_fn(|| match (old.peek(), new.peek()) {
             (Some(old_row), Some(new_row)) if new_row.key < old_row.key => new.next(),
             (Some(_), _) => old.next(),

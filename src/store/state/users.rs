@@ -384,7 +384,8 @@ mod tests {
         for (user, digest) in [(ROOT, [1; 32]), ("eve", [2; 32])] {
             users.apply(&UsersOp::AddToken { user: user.to_owned(), digest });
         }
-        let (name, password) = ("eve".to_owned(), Secret("hash".to_owned()));
+        let name = "eve".to_owned();
+        let password = Secret("hash".to_owned());
         users.apply(&UsersOp::ChangePassword { name, password });
         assert_eq!((users.user_of(&[1; 32]), users.user_of(&[2; 32])), (Some(ROOT), None));
         // A certificate-only user cannot be given a password.

@@ -172,7 +172,8 @@ impl WriteContext<'_> {
         match *step {
             Step::Put { key, value, lease, .. } => self.check_put(key, value, lease),
             Step::Select(select) => {
-                let (oldest, newest) = (self.history.oldest(), *self.revision);
+                let oldest = self.history.oldest();
+                let newest = *self.revision;
                 match select.revision.map(Revision) {
                     Some(at) if at > newest => Err(Outcome::FutureRevision { newest: newest.0 }),
                     Some(at) if at < oldest => Err(Outcome::Compacted { oldest: oldest.0 }),
@@ -186,7 +187,8 @@ impl WriteContext<'_> {
     /// Makes the revisions before `at` unreadable. Fails if the history is already compacted up to
     /// `at`, except in a store that has never been compacted.
     fn compact(&mut self, at: Revision) -> Outcome {
-        let (oldest, newest) = (self.history.oldest(), *self.revision);
+        let oldest = self.history.oldest();
+        let newest = *self.revision;
         if at > newest {
             return Outcome::FutureRevision { newest: newest.0 };
         }

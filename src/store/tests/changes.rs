@@ -15,7 +15,8 @@ type ExpectedChange = (u64, Vec<u8>, Option<Vec<u8>>, Option<Vec<u8>>);
 fn collect_changes(changes: Changes<'_>) -> Vec<ExpectedChange> {
     let value = |found: crate::store::Versioned<'_>| found.value.to_vec();
     let change = changes.map(|change| {
-        let (now, before) = (change.now().map(value), change.before().map(value));
+        let now = change.now().map(value);
+        let before = change.before().map(value);
         (change.revision().0, change.key().to_vec(), now, before)
     });
     change.collect()
@@ -24,7 +25,8 @@ fn collect_changes(changes: Changes<'_>) -> Vec<ExpectedChange> {
 fn step(client: &mut Client, random: &mut Random, log: &mut Vec<ExpectedChange>) {
     let key = vec![b'k', random.below(50) as u8];
     let len = random.below(60);
-    let (value, reader) = (random.bytes(len), client.store.reader());
+    let value = random.bytes(len);
+    let reader = client.store.reader();
     let before = reader.get(&key, reader.latest()).map(|found| found.value.to_vec());
     let now = match random.below(4) {
         0 => {
@@ -46,7 +48,8 @@ fn step(client: &mut Client, random: &mut Random, log: &mut Vec<ExpectedChange>)
 }
 
 fn check(reader: &Reader, log: &[ExpectedChange], random: &mut Random) {
-    let (oldest, newest) = (reader.oldest(), reader.latest());
+    let oldest = reader.oldest();
+    let newest = reader.latest();
     assert_eq!(newest.0, log.len() as u64 + 1);
     if oldest > Revision(1) {
         assert!(reader.changes(Revision(oldest.0 - 1)).is_none());
@@ -96,8 +99,11 @@ fn check_revisions(
 
 #[test]
 fn changes_of_readable_revisions_survive_compactions_and_restarts() {
-    let (dir, mut client, mut random) = (dir(), Client::new(), Random(31));
-    let (mut log, mut adopted) = (Vec::new(), 0);
+    let dir = dir();
+    let mut client = Client::new();
+    let mut random = Random(31);
+    let mut log = Vec::new();
+    let mut adopted = 0;
     for round in 0..24 {
         let count = random.below(3000);
         (0..count).for_each(|_| step(&mut client, &mut random, &mut log));

@@ -61,7 +61,8 @@ fn a_snapshot_writes_only_what_has_changed() {
 
 #[test]
 fn no_change_is_missed_whatever_happens_between_two_snapshots() {
-    let (mut fixture, mut random) = (short_values(), Random(9));
+    let mut fixture = short_values();
+    let mut random = Random(9);
     let one_file = super::history::dir();
     for round in 0..60 {
         for _ in 0..[0, 3, 100, 3000][random.below(4) as usize] {
@@ -95,8 +96,10 @@ fn writes_during_a_snapshot_appear_in_the_next_one() {
     let mut fixture = short_values();
     for round in 0..4 {
         put(&mut fixture, round);
-        let (dir, store) = (fixture.dir.clone(), &mut fixture.client.store);
-        let (meta, checkpoint) = (super::history::meta(store.applied_index()), store.checkpoint());
+        let dir = fixture.dir.clone();
+        let store = &mut fixture.client.store;
+        let meta = super::history::meta(store.applied_index());
+        let checkpoint = store.checkpoint();
         let before: Vec<Vec<u8>> = store.space.trees().iter().map(|it| it.image().into()).collect();
         let mut on_progress = || {
             let key = fixture.random.below(2 * KEYS);

@@ -27,7 +27,8 @@ fn save(store: &mut Store, dir: &Dir) -> Result<(), Error> {
 
 /// Returns a disk with a snapshot, a store with later writes, and the snapshot's state hash.
 fn setup() -> (MemDisk, Client, u64) {
-    let (disk, mut client) = (MemDisk::new(), Client::new());
+    let disk = MemDisk::new();
+    let mut client = Client::new();
     dir(&disk).create().unwrap();
     client.put(b"key", b"old");
     save(&mut client.store, &dir(&disk)).unwrap();

@@ -12,7 +12,9 @@ use crate::test_size::test_size;
 /// Returns a multi-shard store of a few megabytes, its model, a checkpoint, and the snapshot bytes
 /// that the checkpoint must produce.
 fn setup(random: &mut Random) -> (Client, Model, Checkpoint, Vec<u8>) {
-    let (dir, mut client, mut model) = (dir(), Client::new(), Model::new());
+    let dir = dir();
+    let mut client = Client::new();
+    let mut model = Model::new();
     for number in (0..KEYS).chain(0..KEYS / 2) {
         let key = number.to_be_bytes().to_vec();
         let len = random.below(900);
@@ -55,7 +57,8 @@ fn mutate(client: &mut Client, model: &mut Model, random: &mut Random, count: us
 #[test]
 fn a_snapshot_is_unaffected_by_concurrent_writes_and_compactions() {
     for seed in 1..=test_size(1, 5) {
-        let (mut random, dir) = (Random(seed), dir());
+        let mut random = Random(seed);
+        let dir = dir();
         let (mut client, mut model, checkpoint, expected) = setup(&mut random);
         let then = model.clone();
         mutate(&mut client, &mut model, &mut random, 3000);
@@ -80,7 +83,8 @@ fn a_snapshot_is_unaffected_by_concurrent_writes_and_compactions() {
 
 #[test]
 fn a_file_is_written_while_another_thread_writes_to_the_store() {
-    let (mut random, dir) = (Random(9), dir());
+    let mut random = Random(9);
+    let dir = dir();
     let (mut client, mut model, checkpoint, expected) = setup(&mut random);
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -100,7 +104,9 @@ fn a_file_is_written_while_another_thread_writes_to_the_store() {
 fn a_file_that_cannot_be_written_leaves_the_store_as_it_is() {
     let mut random = Random(4);
     let (mut client, mut model, checkpoint, _) = setup(&mut random);
-    let (dir, pace, meta) = (dir(), Pace::default(), meta(checkpoint.index()));
+    let dir = dir();
+    let pace = Pace::default();
+    let meta = meta(checkpoint.index());
     let mut on_progress = || {
         mutate(&mut client, &mut model, &mut random, 100);
         pace.cancel.store(true, Ordering::Relaxed);
@@ -115,10 +121,13 @@ fn a_file_that_cannot_be_written_leaves_the_store_as_it_is() {
 
 #[test]
 fn dead_byte_estimates_survive_a_restart() {
-    let (dir, mut random) = (dir(), Random(6));
-    let (mut client, mut model) = (Client::new(), Model::new());
+    let dir = dir();
+    let mut random = Random(6);
+    let mut client = Client::new();
+    let mut model = Model::new();
     for number in 0..KEYS {
-        let (key, value) = (number.to_be_bytes().to_vec(), random.bytes(900));
+        let key = number.to_be_bytes().to_vec();
+        let value = random.bytes(900);
         client.put(&key, &value);
         model.insert(key, value);
     }
@@ -138,7 +147,8 @@ fn dead_byte_estimates_survive_a_restart() {
     }
     assert!(rounds > 3, "{rounds} rounds");
     mutate(&mut client, &mut model, &mut random, 2000);
-    let (now, bytes) = (client.store.revision(), client.store.bytes());
+    let now = client.store.revision();
+    let bytes = client.store.bytes();
     compact(&mut client.store, now);
     compact_round(&mut client.store);
     assert!(client.store.bytes() < bytes - bytes / 64, "{} of {bytes}", client.store.bytes());

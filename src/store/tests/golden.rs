@@ -27,7 +27,8 @@ fn store(level: Level) -> Store {
     store.space.use_extents(level >= EXTENTS);
     apply(&mut store, &Command::Clock { now_ms: 1_700_000_000_000 });
     let other = Principal(0x0123_4567_89ab_cdef);
-    let (first, second) = (open(&mut store), open_as(&mut store, other));
+    let first = open(&mut store);
+    let second = open_as(&mut store, other);
     store.advance(next(&store));
     for seq in 1..=8_u64 {
         let key = [b'a' + (seq % 3) as u8];
@@ -115,7 +116,8 @@ fn assert_matches_golden(level: Level) {
         let is_patch = |file: &Vec<u8>| file.len().is_multiple_of(68) && file.len() < 2000;
         assert!(content(temp.path()).values().any(is_patch));
     }
-    let (golden, written) = (golden(level), content(temp.path()));
+    let golden = golden(level);
+    let written = content(temp.path());
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() && !golden.exists() {
         fs::create_dir_all(&golden).unwrap();
         written.iter().for_each(|(name, bytes)| fs::write(golden.join(name), bytes).unwrap());
@@ -146,7 +148,8 @@ fn assert_golden_loads(level: Level) {
             write(store, session, seq, seq, Op::Put { key: &key, value: &key });
         }
     }
-    let (ours, theirs) = (made.reader(), loaded.reader());
+    let ours = made.reader();
+    let theirs = loaded.reader();
     for at in (12..=26).chain([900, made.revision().0]) {
         let rows = |reader: &crate::store::Reader| -> Vec<_> {
             let rows = reader.scan(Range::ALL, Revision(at));
@@ -168,7 +171,8 @@ fn a_patch_is_read() {
     patch(&mut made);
     let path = golden(CHUNKS).join(name(made.applied_index()));
     let (loaded, _) = Store::load(&dir(&golden(CHUNKS)), &path, OPTIONS).unwrap();
-    let (ours, theirs) = (made.reader(), loaded.reader());
+    let ours = made.reader();
+    let theirs = loaded.reader();
     assert!(ours.scan(Range::ALL, ours.latest()).eq(theirs.scan(Range::ALL, theirs.latest())));
     assert_eq!(theirs.get(b"b", theirs.latest()).unwrap().value, b"patched");
 }

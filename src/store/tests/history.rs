@@ -101,9 +101,12 @@ fn work(
 
 #[test]
 fn readable_revisions_survive_compactions_and_restarts() {
-    let (dir, mut client, mut random) = (dir(), Client::new(), Random(3));
+    let dir = dir();
+    let mut client = Client::new();
+    let mut random = Random(3);
     let mut model = Model::new();
-    let (mut history, mut adopted) = (Vec::new(), 0);
+    let mut history = Vec::new();
+    let mut adopted = 0;
     for round in 0..8 {
         history.extend(work(&mut client, &mut model, &mut random, 700));
         let oldest = history[history.len() - 300].0;
@@ -142,7 +145,8 @@ fn readable_revisions_survive_compactions_and_restarts() {
 
 #[test]
 fn a_lagging_copy_catches_up_in_the_background() {
-    let (mut client, mut random) = (Client::new(), Random(5));
+    let mut client = Client::new();
+    let mut random = Random(5);
     let mut model = Model::new();
     work(&mut client, &mut model, &mut random, 5000);
     let now = client.store.revision();
@@ -166,7 +170,8 @@ fn a_lagging_copy_catches_up_in_the_background() {
 
 #[test]
 fn a_copy_catches_up_under_continuous_writes() {
-    let (mut client, mut random) = (Client::new(), Random(8));
+    let mut client = Client::new();
+    let mut random = Random(8);
     let mut model = Model::new();
     work(&mut client, &mut model, &mut random, 10_000);
     let now = client.store.revision();
@@ -188,7 +193,9 @@ fn a_copy_catches_up_under_continuous_writes() {
 
 #[test]
 fn stale_copies_and_copies_that_free_nothing_are_declined() {
-    let (dir, mut client, mut random) = (dir(), Client::new(), Random(6));
+    let dir = dir();
+    let mut client = Client::new();
+    let mut random = Random(6);
     let mut model = Model::new();
     client.put(b"key", b"value");
     let image = compacted(merge_all(&client.store));
@@ -207,7 +214,8 @@ fn stale_copies_and_copies_that_free_nothing_are_declined() {
 
 #[test]
 fn only_the_first_of_two_overlapping_compactions_is_adopted() {
-    let (mut client, mut random) = (Client::new(), Random(7));
+    let mut client = Client::new();
+    let mut random = Random(7);
     let mut model = Model::new();
     work(&mut client, &mut model, &mut random, 3000);
     let now = client.store.revision();
@@ -225,7 +233,8 @@ fn only_the_first_of_two_overlapping_compactions_is_adopted() {
 
 #[test]
 fn an_arena_is_released_when_its_last_reader_is_dropped() {
-    let (mut client, mut random) = (Client::new(), Random(8));
+    let mut client = Client::new();
+    let mut random = Random(8);
     let mut model = Model::new();
     work(&mut client, &mut model, &mut random, 3000);
     let now = client.store.revision();
@@ -242,8 +251,10 @@ fn an_arena_is_released_when_its_last_reader_is_dropped() {
 
 #[test]
 fn a_copy_in_a_recycled_arena_is_byte_identical() {
-    let (mut client, mut random) = (Client::of(super::newest(ONE_SHARD)), Random(9));
-    let (mut model, mut spare) = (Model::new(), None::<(UnusedArena, *const u8)>);
+    let mut client = Client::of(super::newest(ONE_SHARD));
+    let mut random = Random(9);
+    let mut model = Model::new();
+    let mut spare = None::<(UnusedArena, *const u8)>;
     for round in 0..6_u64 {
         let history = work(&mut client, &mut model, &mut random, 1500);
         compact(&mut client.store, history[1000].0);

@@ -16,7 +16,8 @@ fn one_shard() -> Client {
 }
 
 fn put(client: &mut Client, model: &mut Model, random: &mut Random, key: u64) {
-    let (key, value) = (key.to_be_bytes().to_vec(), random.bytes(VALUE_BYTES));
+    let key = key.to_be_bytes().to_vec();
+    let value = random.bytes(VALUE_BYTES);
     client.put(&key, &value);
     model.insert(key, value);
 }
@@ -42,7 +43,9 @@ fn extents(client: &Client) -> Vec<Arc<Extent>> {
 
 #[test]
 fn a_compaction_copies_at_most_an_eighth_of_the_long_values() {
-    let (mut client, mut model, mut random) = (one_shard(), Model::new(), Random(1));
+    let mut client = one_shard();
+    let mut model = Model::new();
+    let mut random = Random(1);
     (0..KEYS).for_each(|key| put(&mut client, &mut model, &mut random, key));
     for round in 0..20 {
         for _ in 0..KEYS / 3 {
@@ -58,18 +61,22 @@ fn a_compaction_copies_at_most_an_eighth_of_the_long_values() {
         assert!(copied > 0 && copied <= all / 8 + EXTENT_BYTES, "round {round}: {copied} of {all}");
         assert_eq!(rows(&client.store.reader(), client.store.revision()), model);
     }
-    let (bytes, live) = (client.store.bytes(), client.store.live_bytes());
+    let bytes = client.store.bytes();
+    let live = client.store.live_bytes();
     assert!(bytes < live * 2, "{bytes} bytes for {live}");
 }
 
 #[test]
 fn long_values_may_exceed_the_arena_capacity() {
-    let (mut client, mut model, mut random) = (one_shard(), Model::new(), Random(3));
+    let mut client = one_shard();
+    let mut model = Model::new();
+    let mut random = Random(3);
     let arena_bytes = client.store.space.trees()[0].arena().capacity_bytes();
     client.store.options.arena_bytes = 4 * arena_bytes;
     assert_eq!(client.store.capacity(), arena_bytes / 16 * 15);
     for key in 0..arena_bytes / 100_000 * 3 / 2 {
-        let (key, value) = (key.to_be_bytes().to_vec(), random.bytes(100_000));
+        let key = key.to_be_bytes().to_vec();
+        let value = random.bytes(100_000);
         client.put(&key, &value);
         model.insert(key, value);
     }
@@ -86,7 +93,9 @@ fn long_values_may_exceed_the_arena_capacity() {
 
 #[test]
 fn repeated_compactions_without_writes_converge() {
-    let (mut client, mut model, mut random) = (one_shard(), Model::new(), Random(2));
+    let mut client = one_shard();
+    let mut model = Model::new();
+    let mut random = Random(2);
     (0..2 * KEYS).for_each(|key| put(&mut client, &mut model, &mut random, key % KEYS));
     for key in 0..KEYS {
         if random.below(6) == 0 {
@@ -102,7 +111,8 @@ fn repeated_compactions_without_writes_converge() {
         }
     }
     assert!((2..30).contains(&rounds), "{rounds} rounds");
-    let (bytes, live) = (client.store.bytes(), client.store.live_bytes());
+    let bytes = client.store.bytes();
+    let live = client.store.live_bytes();
     assert!(bytes < live + live / 3, "{bytes} bytes for {live}");
     // A full store reclaims almost every dead byte.
     let mut rounds = 0;
@@ -110,7 +120,8 @@ fn repeated_compactions_without_writes_converge() {
         assert!(squeeze(&mut client) && rounds < 50, "round {rounds}");
         rounds += 1;
     }
-    let (least, others) = (client.store.bytes(), KEYS * 100);
+    let least = client.store.bytes();
+    let others = KEYS * 100;
     assert!(rounds > 0 && least < live + live / 50 + others, "{least} bytes for {live}");
     assert_eq!(rows(&client.store.reader(), client.store.revision()), model);
 }

@@ -127,8 +127,8 @@ fn readers_and_checkpoints_can_be_sent_to_other_threads() {
 #[test]
 fn only_a_command_that_changes_a_key_creates_a_revision() {
     let mut store = Store::new(OPTIONS).unwrap();
-    let (first, newest) =
-        (Revision(1), |store: &Store| (store.revision(), store.reader().latest()));
+    let first = Revision(1);
+    let newest = |store: &Store| (store.revision(), store.reader().latest());
     assert_eq!(newest(&store), (first, first));
     assert_eq!((store.oldest(), store.reader().oldest()), (first, first));
     let session = open(&mut store);

@@ -56,13 +56,15 @@ fn check(reader: &Reader, at: Revision, model: &Model, random: &mut Random) {
         assert_eq!(seen.as_ref(), model.get(&key), "{key:?} at {at}");
     }
     for _ in 0..10 {
-        let (low, high) = (random_key(random), random_key(random));
+        let low = random_key(random);
+        let high = random_key(random);
         let bound = |kind, key| match kind {
             0 => Bound::Included(key),
             1 => Bound::Excluded(key),
             _ => Bound::Unbounded,
         };
-        let (from, to) = (bound(random.below(3), &low[..]), bound(random.below(3), &high[..]));
+        let from = bound(random.below(3), &low[..]);
+        let to = bound(random.below(3), &high[..]);
         let inside = |key: &[u8]| {
             (match from {
                 Bound::Included(low) => low <= key,
@@ -78,7 +80,8 @@ fn check(reader: &Reader, at: Revision, model: &Model, random: &mut Random) {
         let forward = Range { from, to, reverse: false };
         assert_rows(reader.scan(forward, at), &expected);
         for range in [forward, Range { reverse: true, ..forward }] {
-            let (mut scan, read) = (reader.scan(range, at), random.below(3) as usize);
+            let mut scan = reader.scan(range, at);
+            let read = random.below(3) as usize;
             let left = expected.len() - scan.by_ref().take(read).count();
             assert_eq!(scan.count(), left, "{range:?} after {read} rows");
         }
@@ -102,7 +105,8 @@ fn assert_rows<'a>(rows: impl Iterator<Item = Row<'a>>, expected: &[(&Vec<u8>, &
 
 #[test]
 fn prefetching_a_batch_does_not_affect_its_writes() {
-    let (mut client, mut random) = (Client::new(), Random(12));
+    let mut client = Client::new();
+    let mut random = Random(12);
     let mut model = BTreeMap::new();
     for lot in 0..4000_u64 {
         let len = 1 + random.below(40);
@@ -116,7 +120,8 @@ fn prefetching_a_batch_does_not_affect_its_writes() {
             keys.reverse();
         }
         for key in keys {
-            let (revision, existed) = (client.store.revision().0 + 1, model.contains_key(&key));
+            let revision = client.store.revision().0 + 1;
+            let existed = model.contains_key(&key);
             let outcome = client.put(&key, &revision.to_le_bytes());
             assert_eq!(outcome, Outcome::Written { revision, existed });
             model.insert(key, revision);
@@ -138,7 +143,8 @@ fn prefetching_a_batch_does_not_affect_its_writes() {
 
 #[test]
 fn every_revision_reads_like_a_sorted_map_of_its_time() {
-    let (mut client, mut random) = (Client::new(), Random(11));
+    let mut client = Client::new();
+    let mut random = Random(11);
     let mut model = Model::new();
     let mut history = Vec::new();
     for step in 0..6000 {
@@ -179,8 +185,10 @@ fn the_length_of_ranges_is_estimated() {
         client.put(&i.to_be_bytes(), b"");
     }
     let reader = client.store.reader();
-    let (all, key) = (KeyRange::ALL, |i: u64| i.to_be_bytes());
-    let (from, to) = (key(700), key(750));
+    let all = KeyRange::ALL;
+    let key = |i: u64| i.to_be_bytes();
+    let from = key(700);
+    let to = key(750);
     let few = KeyRange { from: &from, to: End::Before(&to) };
     assert!(reader.has_many([few], 50) && !reader.has_many([few], 51), "short ranges are exact");
     assert!(reader.has_many([few, few], 100) && !reader.has_many([few, few], 101));
@@ -189,7 +197,8 @@ fn the_length_of_ranges_is_estimated() {
     }
     assert!(reader.has_many([all, all], 45_000));
     // Ranges that are short compared with the limit still count toward it.
-    let (from, to) = (key(5000), key(6000));
+    let from = key(5000);
+    let to = key(6000);
     let some = KeyRange { from: &from, to: End::Before(&to) };
     assert!(reader.has_many([some; 100], 65_536) && !reader.has_many([some; 40], 65_536));
 }
@@ -201,7 +210,8 @@ fn a_scan_resumes_after_a_given_key() {
         client.put(&[i], &[i]);
     }
     let reader = client.store.reader();
-    let (mut seen, mut last) = (Vec::<u8>::new(), None::<Vec<u8>>);
+    let mut seen = Vec::<u8>::new();
+    let mut last = None::<Vec<u8>>;
     loop {
         let to = last.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let range = Range { from: Bound::Included(&[3]), to, reverse: true };

@@ -29,7 +29,8 @@ fn advance_time(store: &mut Store, ms: u64) {
 
 /// Saves a snapshot and loads a new store from it.
 fn restarted(store: &mut Store) -> Store {
-    let (dir, meta) = (dir(), meta(store.applied_index()));
+    let dir = dir();
+    let meta = meta(store.applied_index());
     let info = store.checkpoint().write(&dir, &meta, &Pace::default(), &mut || ()).unwrap();
     Store::load(&dir, &info.path, OPTIONS).unwrap().0
 }
@@ -98,7 +99,8 @@ struct Sent {
 
 #[test]
 fn no_write_is_applied_twice_however_late_and_often_it_comes() {
-    let (mut store, mut random) = (Store::new(OPTIONS).unwrap(), Random(17));
+    let mut store = Store::new(OPTIONS).unwrap();
+    let mut random = Random(17);
     let mut sent: Vec<Sent> = Vec::new();
     let mut applied = BTreeMap::<Vec<u8>, u64>::new();
     let (mut refused, mut repeated) = (0, 0);
@@ -111,7 +113,8 @@ fn no_write_is_applied_twice_however_late_and_often_it_comes() {
             1 if step % 100 == 0 => store = restarted(&mut store),
             2..=6 => {
                 let born = store.applied_index().0.saturating_sub(random.below(30));
-                let (owner, id) = (Principal(1 + random.below(3)), random.below(1 << 30));
+                let owner = Principal(1 + random.below(3));
+                let id = random.below(1 << 30);
                 sent.push(Sent { owner, id, born, outcome: None });
             }
             _ => {}

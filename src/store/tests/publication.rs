@@ -16,7 +16,9 @@ fn explore(
     write: impl Fn(&mut Keyspace) + Send + Sync + 'static,
     read: impl Fn(&Reader) + Send + Sync + 'static,
 ) {
-    let (prepare, write, read) = (Arc::new(prepare), Arc::new(write), Arc::new(read));
+    let prepare = Arc::new(prepare);
+    let write = Arc::new(write);
+    let read = Arc::new(read);
     let mut model = loom::model::Builder::new();
     model.preemption_bound = Some(2);
     model.max_branches = 100_000;
@@ -85,7 +87,8 @@ fn a_key_is_found_in_a_bucket_that_fills() {
     // Cover a new key that takes the bucket's last entry, and one that starts its overflow chain.
     for before in [ENTRIES - 1, ENTRIES] {
         let numbers: Vec<u64> = of_bucket(0).take(before + 1).collect();
-        let (first, new) = (numbers[0], numbers[before]);
+        let first = numbers[0];
+        let new = numbers[before];
         explore(
             move |tree| put_all(tree, &numbers[..before]),
             move |tree| put(tree, new, &new.to_be_bytes()),
@@ -108,7 +111,8 @@ fn no_key_is_missed_while_its_bucket_is_split() {
     numbers.extend(others.take(KEYS - numbers.len()));
     let moves = |number: &u64| hash(*number) & 8 != 0;
     let in_first = &numbers[..ENTRIES];
-    let (stays, moved) = (in_first.iter().find(|n| !moves(n)), in_first.iter().find(|n| moves(n)));
+    let stays = in_first.iter().find(|n| !moves(n));
+    let moved = in_first.iter().find(|n| moves(n));
     let probes = [*stays.unwrap(), *moved.unwrap(), numbers[ENTRIES]];
     numbers.sort_unstable();
     explore(

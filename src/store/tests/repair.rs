@@ -14,7 +14,8 @@ use crate::test_size::test_size;
 
 /// Returns two stores with the same history, and the only snapshot of the sharded store.
 fn setup(random: &mut Random) -> (StorePair, Fixture, PathBuf) {
-    let (mut pair, fixture) = (StorePair::new(), Fixture::of(Client::new()));
+    let mut pair = StorePair::new();
+    let fixture = Fixture::of(Client::new());
     for round in 0..6 {
         (0..200).for_each(|_| pair.transact(random));
         if round == 2 {
@@ -153,7 +154,8 @@ fn an_export_pins_only_the_requested_shard() {
     let want = SnapshotRepair::open(&fixture.dir, &path, OPTIONS).unwrap().wanted().unwrap();
     let mut store = pair.sharded.store;
     store.take_unused();
-    let (shards, mut freed) = (store.shards(), 0);
+    let shards = store.shards();
+    let mut freed = 0;
     store.reader().export(&want, |_| {
         store.replace(Client::new().store);
         freed = store.take_unused().len();
@@ -180,7 +182,8 @@ fn a_response_with_invalid_versions_is_rejected() {
         |all| all[0].key = b"",
     ];
     for (number, change) in changes.into_iter().enumerate() {
-        let (mut versions, mut page) = (versions.clone(), Vec::new());
+        let mut versions = versions.clone();
+        let mut page = Vec::new();
         change(&mut versions);
         proto::encode(&FetchedKeys::Versions(versions), &mut page);
         assert!(supply(&mut repair, &[begin.clone(), page, end.clone()]).is_err(), "{number}");

@@ -10,9 +10,11 @@ use crate::store::{Adoption, StepResult, TxnOutcome};
 
 /// Returns a store with `count` random keys, each with a 10-byte value.
 fn filled(count: u64) -> Client {
-    let (mut client, mut random) = (Client::new(), Random(3));
+    let mut client = Client::new();
+    let mut random = Random(3);
     for _ in 0..count {
-        let (key, value) = (random.bytes(8), random.bytes(10));
+        let key = random.bytes(8);
+        let value = random.bytes(10);
         client.put(&key, &value);
     }
     client
@@ -90,7 +92,8 @@ fn a_limit_keeps_few_rows_however_many_there_are() {
             let Some(StepResult::Rows(rows)) = results.pop() else { panic!("{results:?}") };
             Some(rows)
         };
-        let (all, first) = (rows(all, usize::MAX).unwrap(), rows(first, 300_000).unwrap());
+        let all = rows(all, usize::MAX).unwrap();
+        let first = rows(first, 300_000).unwrap();
         assert_eq!(first.rows, all.rows[..3]);
         assert_eq!((first.count, first.more, all.more), (10_000, true, false));
         assert!(all.rows.is_sorted_by(|a, b| if reverse {

@@ -78,7 +78,8 @@ fn unknown_and_closed_sessions_change_nothing() {
 fn only_idle_sessions_expire_by_replicated_time() {
     let mut store = Store::new(OPTIONS).unwrap();
     clock(&mut store, 1000);
-    let (idle, used) = (open(&mut store), open(&mut store));
+    let idle = open(&mut store);
+    let used = open(&mut store);
     clock(&mut store, 1000 + SESSION_IDLE_MS_MAX - 1);
     clock(&mut store, 5);
     assert_eq!(store.time_ms(), 1000 + SESSION_IDLE_MS_MAX - 1);
@@ -94,7 +95,8 @@ fn only_idle_sessions_expire_by_replicated_time() {
 #[test]
 fn another_principal_cannot_affect_a_session() {
     let Client { mut store, session, .. } = Client::new();
-    let (thief, close) = (Principal(OWNER.0 + 1), Command::CloseSession(session));
+    let thief = Principal(OWNER.0 + 1);
+    let close = Command::CloseSession(session);
     let first = write(&mut store, session, 1, 1, APPEND);
     clock(&mut store, 1000);
     let steal = |store: &mut Store, seq, acked_below| {
@@ -251,7 +253,8 @@ fn acknowledging_outcomes_frees_capacity_for_their_owner() {
 /// Compares the incrementally maintained counters with those recomputed after a restart.
 #[test]
 fn incremental_counters_match_a_recount() {
-    let (mut store, mut random) = (Store::new(OPTIONS).unwrap(), Random(9));
+    let mut store = Store::new(OPTIONS).unwrap();
+    let mut random = Random(9);
     let mut sessions = vec![SessionId(1)];
     for step in 0..20_000_u64 {
         let owner = Principal(1 + random.below(3));

@@ -36,11 +36,13 @@ impl StorePair {
 
     pub(super) fn compare(&self, random: &mut Random) {
         let readers = [&self.sharded, &self.unsharded].map(|it| it.store.reader());
-        let (oldest, latest) = (readers[0].oldest(), readers[0].latest());
+        let oldest = readers[0].oldest();
+        let latest = readers[0].latest();
         assert_eq!((readers[1].oldest(), readers[1].latest()), (oldest, latest));
         for _ in 0..test_size(1, 10) {
             let at = oldest.plus(random.below(latest.0 - oldest.0 + 1));
-            let (from, to) = (key(random), key(random));
+            let from = key(random);
+            let to = key(random);
             for range in ranges(&from, &to) {
                 let [ours, theirs] = readers.each_ref().map(|it| it.scan(range, at));
                 assert!(ours.eq(theirs), "{range:?} at {at}");
@@ -66,7 +68,8 @@ pub(super) fn transact(client: &mut Client, random: &mut Random) {
     let keys: Vec<Vec<u8>> = (0..1 + random.below(30)).map(|_| key(random)).collect();
     let removed = (random.below(10) == 0).then(|| (key(random), key(random)));
     let first = keys.iter().enumerate().filter(|(number, key)| !keys[..*number].contains(key));
-    let (lease, previous) = (NewLease::None, false);
+    let lease = NewLease::None;
+    let previous = false;
     write(
         first
             .map(|(_, key)| Step::Put { key, value: NewValue::Set(key), lease, previous })
@@ -81,7 +84,8 @@ pub(super) fn transact(client: &mut Client, random: &mut Random) {
 fn compare_changes(readers: &[Reader; 2], at: Revision, random: &mut Random) {
     let describe = |change: Change<'_>| {
         let value = |it: crate::store::Versioned<'_>| it.value.to_vec();
-        let (now, before) = (change.now().map(value), change.before().map(value));
+        let now = change.now().map(value);
+        let before = change.before().map(value);
         (change.revision(), change.key().to_vec(), now, before)
     };
     let [ours, theirs] =
@@ -118,8 +122,11 @@ fn key(random: &mut Random) -> Vec<u8> {
 
 #[test]
 fn sharding_is_invisible_across_splits_restarts_and_compactions() {
-    let (mut pair, mut random, dir) = (StorePair::new(), Random(5), dir().sharing_files());
-    let (mut most, mut least_after) = (0, usize::MAX);
+    let mut pair = StorePair::new();
+    let mut random = Random(5);
+    let dir = dir().sharing_files();
+    let mut most = 0;
+    let mut least_after = usize::MAX;
     for round in 0..60 {
         for _ in 0..200 {
             pair.transact(&mut random);
@@ -198,7 +205,8 @@ fn a_large_shard_is_split_rather_than_copied_when_memory_is_low() {
 #[test]
 fn small_adjacent_shards_are_merged() {
     let options = Options { shard_bytes: 1 << 20, ..OPTIONS };
-    let (mut client, value) = (Client::of(newest(options)), [7; 100]);
+    let mut client = Client::of(newest(options));
+    let value = [7; 100];
     for number in 0..50_000_u32 {
         client.put(&number.to_be_bytes(), &value);
     }
@@ -213,7 +221,8 @@ fn small_adjacent_shards_are_merged() {
     compact(&mut client.store, now);
     (0..5).for_each(|_| compact_round(&mut client.store));
     assert_eq!(client.store.shards(), 1);
-    let (dir, reader) = (dir(), client.store.reader());
+    let dir = dir();
+    let reader = client.store.reader();
     assert_eq!(reader.scan(Range::ALL, reader.latest()).count(), 1);
     let info = save(&mut client.store, &dir);
     assert_eq!(Store::load(&dir, &info.path, OPTIONS).unwrap().0.shards(), 1);

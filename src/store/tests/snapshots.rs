@@ -72,7 +72,8 @@ fn assert_same(a: &Store, b: &Store) {
         (a.state_hash(), a.keys(), a.live_bytes(), a.sessions(), a.time_ms()),
         (b.state_hash(), b.keys(), b.live_bytes(), b.sessions(), b.time_ms())
     );
-    let (reader_a, reader_b) = (a.reader(), b.reader());
+    let reader_a = a.reader();
+    let reader_b = b.reader();
     let at = a.revision();
     assert!(reader_a.scan(Range::ALL, at).eq(reader_b.scan(Range::ALL, at)));
     let reverse = Range { reverse: true, ..Range::ALL };

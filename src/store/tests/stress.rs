@@ -124,14 +124,20 @@ fn random_operations_match_a_sorted_map_with_concurrent_readers() {
     let mut client = Client::of(super::newest(options));
     let dir = Dir::new(Arc::new(MemDisk::new()), "/snapshots".into());
     dir.create().unwrap();
-    let (mut model, mut random) = (Model::new(), Random(21));
-    let (done, current) = (AtomicBool::new(false), Mutex::new(client.store.reader()));
-    let (followed, mut shards) = (AtomicU64::new(0), 0);
+    let mut model = Model::new();
+    let mut random = Random(21);
+    let done = AtomicBool::new(false);
+    let current = Mutex::new(client.store.reader());
+    let followed = AtomicU64::new(0);
+    let mut shards = 0;
     std::thread::scope(|scope| {
         for seed in [1, 2] {
-            let (done, current, followed) = (&done, &current, &followed);
+            let done = &done;
+            let current = &current;
+            let followed = &followed;
             scope.spawn(move || {
-                let (mut random, mut next) = (Random(seed), Revision(2));
+                let mut random = Random(seed);
+                let mut next = Revision(2);
                 while !done.load(Ordering::Relaxed) {
                     let reader = current.lock().unwrap().clone();
                     (0..20).for_each(|_| check_reads(&reader, &mut random));

@@ -11,7 +11,8 @@ use crate::store::{Error, Incoming, Outgoing};
 
 /// Sends the needed data until about `bytes_max` bytes are sent, and returns the number sent.
 fn send(from: &Outgoing, to: &mut Incoming, bytes_max: u64) -> u64 {
-    let (mut sent, mut random) = (0, Random(3));
+    let mut sent = 0;
+    let mut random = Random(3);
     while to.bytes() < from.bytes() && sent < bytes_max {
         // Simulate a sender that is sometimes late to learn which bytes it can skip.
         if random.below(3) > 0 {

@@ -54,7 +54,8 @@ fn a_record_torn_at_any_sector_is_discarded() {
     let new = disk.dump(&last).unwrap();
     assert_ne!(old, new, "the record is in the same segment");
     let changed: Vec<_> = (0..old.len()).filter(|at| old[*at] != new[*at]).collect();
-    let (first, end) = (changed[0], changed[changed.len() - 1] + 1);
+    let first = changed[0];
+    let end = changed[changed.len() - 1] + 1;
     let sectors: Vec<_> = (first.div_ceil(512)..=end / 512).map(|sector| sector * 512).collect();
     assert!(sectors.len() >= 4);
     for cut in std::iter::once(first).chain(sectors) {

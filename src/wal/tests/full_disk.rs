@@ -106,7 +106,8 @@ fn rewritten_records_are_read_from_the_new_segment() {
     for_each_io(|io| {
         let (disk, mut rig) = Rig::memory(io);
         rig.append(3, 1, 500);
-        let (before, old) = (rig.contents(), rig.files(".wal"));
+        let before = rig.contents();
+        let old = rig.files(".wal");
         disk.fail_sync_with(1, io::ErrorKind::StorageFull);
         rig.sync();
         // The kernel may drop the pages that it failed to write.
@@ -225,7 +226,8 @@ impl Scenario {
             }
             6 => self.restart(),
             _ => {
-                let (count, bytes) = (1 + self.below(4), self.below(2500) as usize);
+                let count = 1 + self.below(4);
+                let bytes = self.below(2500) as usize;
                 self.rig.append(count, 1, bytes);
                 if self.below(3) == 0 {
                     self.term += 1;
@@ -239,7 +241,8 @@ impl Scenario {
 
     /// Cuts the power, losing random unsynced sectors, and checks that all durable records survive.
     fn restart(&mut self) {
-        let (wanted, last) = (self.rig.contents(), self.rig.log.persisted_index());
+        let wanted = self.rig.contents();
+        let last = self.rig.log.persisted_index();
         let persisted = self.rig.log.persisted();
         let vote = self.votes.iter().rev().find(|(ordinal, _)| *ordinal <= persisted);
         let vote = vote.map_or(HardState::default(), |(_, state)| *state);
@@ -248,7 +251,9 @@ impl Scenario {
             random = format::mix(random);
             [SectorFate::Lost, SectorFate::Kept][random as usize % 2]
         });
-        let (disk, dir, options) = (self.disk.clone(), self.rig.dir.clone(), self.rig.options);
+        let disk = self.disk.clone();
+        let dir = self.rig.dir.clone();
+        let options = self.rig.options;
         let open = || Rig::open(Arc::new(disk.clone()), &dir, options);
         self.rig = match open() {
             Err(Error::NoSpace { .. }) => {

@@ -42,7 +42,8 @@ fn the_wal_format_matches_the_golden_files() {
     let names: Vec<String> = rig.files(".wal").into_iter().chain(["wal.mark".to_owned()]).collect();
     assert!(names.len() >= 3, "{names:?}");
     for name in &names {
-        let (path, bytes) = (golden.join(name), disk.dump(&rig.dir.join(name)).unwrap());
+        let path = golden.join(name);
+        let bytes = disk.dump(&rig.dir.join(name)).unwrap();
         if std::env::var_os("UPDATE_GOLDENFILES").is_some() && !path.exists() {
             fs::create_dir_all(&golden).unwrap();
             fs::write(&path, &bytes).unwrap();

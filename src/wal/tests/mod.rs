@@ -29,7 +29,8 @@ struct Rig {
 const OWNER: Identity = Identity { cluster: [7; 16], node: NodeId(3), data: DataId(11) };
 
 fn options(io: LogIo) -> Options {
-    let (segment_bytes, prepare_on_thread) = (SEGMENT_BYTES_MIN, false);
+    let segment_bytes = SEGMENT_BYTES_MIN;
+    let prepare_on_thread = false;
     Options { segment_bytes, io, prepare_on_thread, salt_seed: 42, entries_retained: 0 }
 }
 

@@ -42,7 +42,8 @@ fn subject(io: LogIo, owner: u64) -> Subject {
         rig.sync();
     }
     rig.writer.idle().unwrap();
-    let (contents, hard) = (rig.contents(), hard(3, 3, 99));
+    let contents = rig.contents();
+    let hard = hard(3, 3, 99);
     let written = |path: &PathBuf| {
         let bytes = disk.dump(path).unwrap();
         bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
@@ -93,8 +94,8 @@ impl Subject {
 
     fn is_all_there(&self, opened: OpenedLog) -> bool {
         let OpenedLog { log, writer, recovered } = opened;
-        let (hard, is_long) =
-            (recovered.hard_state, log.last_index().0 == self.contents.len() as u64);
+        let hard = recovered.hard_state;
+        let is_long = log.last_index().0 == self.contents.len() as u64;
         let rig = Rig {
             disk: Arc::new(self.disk.clone()),
             dir: self.dir.clone(),
@@ -125,7 +126,8 @@ impl Subject {
 
 /// Flips one or all bits of each byte whose offset has the parity `half`.
 fn flips(half: usize) -> Table {
-    let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
+    let subject = subject(LogIo::Write, 42);
+    let mut table = Table::default();
     for index in 0..subject.files.len() {
         for at in (half..subject.bytes(index).len()).step_by(test_size(46, 2)) {
             let flip = if at % 3 == 0 { 0xff } else { 1 << (at % 8) };
@@ -141,7 +143,8 @@ fn flips(half: usize) -> Table {
 
 /// Truncates each file to every length that has the parity `half`.
 fn prefixes(half: usize) -> Table {
-    let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
+    let subject = subject(LogIo::Write, 42);
+    let mut table = Table::default();
     for (index, (path, written)) in subject.files.iter().enumerate() {
         for length in (half..subject.bytes(index).len()).step_by(test_size(46, 2)) {
             let is_mark = path.ends_with("wal.mark");
@@ -156,7 +159,8 @@ fn prefixes(half: usize) -> Table {
 }
 
 fn sectors() -> Table {
-    let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
+    let subject = subject(LogIo::Write, 42);
+    let mut table = Table::default();
     for index in 0..subject.files.len() {
         let path = &subject.files[index].0;
         let count = subject.bytes(index).len() / 512;
@@ -191,7 +195,8 @@ fn sectors() -> Table {
 }
 
 fn segments() -> Table {
-    let (subject, mut table) = (subject(LogIo::Write, 42), Table::default());
+    let subject = subject(LogIo::Write, 42);
+    let mut table = Table::default();
     let foreigner = MemDisk::new();
     let owner = Identity { node: NodeId(9), ..OWNER };
     let Ok(OpenOutcome::Intact(_)) =

@@ -27,7 +27,8 @@ fn reopen_above(rig: Rig, covered: u64) -> Rig {
 fn segments_covered_by_a_snapshot_are_skipped_but_kept() {
     for covered in [1, 20, 45, 89, 90, 1000] {
         let (_, rig) = self::rig();
-        let (before, files) = (rig.contents(), rig.files(".wal").len());
+        let before = rig.contents();
+        let files = rig.files(".wal").len();
         let mut rig = reopen_above(rig, covered);
         let base = rig.recovered.base.0;
         assert!(base.0 <= covered);
@@ -55,7 +56,8 @@ fn entries_are_retained_for_lagging_followers() {
 fn skipped_segments_are_purged_normally() {
     let (_, rig) = self::rig();
     let mut rig = reopen_above(rig, 60);
-    let (base, before) = (rig.recovered.base.0, rig.contents());
+    let base = rig.recovered.base.0;
+    let before = rig.contents();
     rig.log.snapshot_saved(Index(80), Term(2));
     rig.sync();
     let files = rig.files(".wal");

@@ -140,7 +140,8 @@ fn copy_headers(from: &HeaderMap, to: &mut HeaderMap) {
 pub(crate) fn frames(body: &[u8], input: &MessageDescriptor) -> Result<Bytes, String> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let (mut framed, mut left) = (BytesMut::new(), body);
+    let mut framed = BytesMut::new();
+    let mut left = body;
     while !left.trim_ascii_start().is_empty() {
         let mut parser =
             serde_json::Deserializer::from_slice(left).into_iter::<&serde_json::value::RawValue>();
@@ -252,7 +253,8 @@ impl HttpBody for Lines {
 
 /// Builds an error response. Depending on their version, clients read `error` or `message`.
 pub(crate) fn error_response(status: &Status) -> Response<Body> {
-    let (text, code) = (status.message(), status.code() as i32);
+    let text = status.message();
+    let code = status.code() as i32;
     let body = json!({ "error": text, "code": code, "message": text }).to_string();
     let mut response = Response::new(Body::new(body));
     *response.status_mut() = http_status(status.code());
@@ -268,7 +270,8 @@ pub(crate) fn error_response(status: &Status) -> Response<Body> {
 
 /// Builds the error line of a stream, with the fields that old and new clients expect.
 fn error_line(status: &Status) -> Vec<u8> {
-    let (code, http) = (status.code() as i32, http_status(status.code()));
+    let code = status.code() as i32;
+    let http = http_status(status.code());
     let error = json!({
         "code": code,
         "grpc_code": code,

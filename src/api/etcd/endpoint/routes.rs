@@ -54,7 +54,8 @@ pub(crate) async fn grpc(inbound: Box<CallRequest>) -> Response<Body> {
 
 /// Handles a request for the method at this index of [`ALL`].
 pub(crate) async fn respond(mut inbound: Box<CallRequest>, index: usize) -> Response<Body> {
-    let (CallRequest { call, request }, method) = (&mut *inbound, &ALL[index]);
+    let CallRequest { call, request } = &mut *inbound;
+    let method = &ALL[index];
     let version = request.headers().get("client-api-version").and_then(|it| it.to_str().ok());
     call.shared.calls.versions.count(version, method.is_stream());
     login::authenticate(call, request.headers()).await;

@@ -23,7 +23,9 @@ pub(crate) async fn campaign(
     let pb::CampaignRequest { name, lease, value } = request;
     loop {
         let mut entry = QueueEntry::enqueue(&call, &name, lease, &value).await?;
-        let (key, rev, lease_of_key) = (entry.key.clone(), entry.created.0 as i64, entry.lease);
+        let key = entry.key.clone();
+        let rev = entry.created.0 as i64;
+        let lease_of_key = entry.lease;
         let leader = pb::LeaderKey { name: name.clone(), key, rev, lease: lease_of_key };
         if entry.value != value {
             // The lease was already a candidate, with a different value.
@@ -84,7 +86,8 @@ pub(crate) async fn observe(
         };
         let keys = KeyRange::key(&leader.key);
         let mut changes = subscribe(&call, keys, at.next(), ChangeKinds::All).await?;
-        let (mut values, mut is_leader) = (vec![leader.clone()], true);
+        let mut values = vec![leader.clone()];
+        let mut is_leader = true;
         loop {
             for kv in values.drain(..) {
                 let header = Some(call.shared.header(Revision(kv.mod_revision as u64).max(at)));

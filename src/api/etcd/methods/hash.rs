@@ -24,7 +24,8 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
 /// Hashes all keys at the latest revision.
 pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashResponse> {
     let view = read_view(&call)?;
-    let (at, header) = (view.at, Some(call.shared.header(view.at)));
+    let at = view.at;
+    let header = Some(call.shared.header(view.at));
     Ok(pb::HashResponse { header, hash: hash_at(view, at).await? })
 }
 

@@ -24,7 +24,8 @@ pub(crate) async fn grant(
         let id = if request.id == 0 { random_id()? } else { request.id };
         match call.apply(&Op::GrantLease { id: LeaseId(id as u64), ttl_s }).await? {
             Outcome::LeaseGranted { ttl_s } => {
-                let (header, ttl) = (Some(lease_keys::newest(&call, before)), ttl_s as i64);
+                let header = Some(lease_keys::newest(&call, before));
+                let ttl = ttl_s as i64;
                 return Ok(pb::LeaseGrantResponse { header, id, ttl, error: String::new() });
             }
             Outcome::LeaseExists if request.id == 0 => {}
@@ -94,7 +95,8 @@ pub(crate) async fn leases(
 
 /// Returns all leases, ordered by ID.
 pub(crate) async fn all(call: &Call) -> Result<Vec<LeaseInfo>> {
-    let (mut all, mut after) = (Vec::<LeaseInfo>::new(), LeaseId::NONE);
+    let mut all = Vec::<LeaseInfo>::new();
+    let mut after = LeaseId::NONE;
     while let LeaseReply::Leases { leases, more } =
         query(call, LeaseRequest::List { after }).await?
     {

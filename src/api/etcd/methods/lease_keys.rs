@@ -64,7 +64,8 @@ pub(crate) async fn check_txn(call: &Call, txn: &Txn<'_>) -> Result<()> {
 
 /// Returns all keys attached to a lease, if the caller has the given permission for each.
 async fn all(call: &Call, id: LeaseId, verb: Verb) -> Result<Vec<Bytes>> {
-    let (frontend, mut keys) = (call.as_frontend(), Vec::<Bytes>::new());
+    let frontend = call.as_frontend();
+    let mut keys = Vec::<Bytes>::new();
     loop {
         let after = keys.last().map_or_else(Vec::new, |key| key.to_vec());
         let page = query(&frontend, LeaseRequest::Keys { id, after }).await?;

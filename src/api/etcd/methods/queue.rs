@@ -48,15 +48,19 @@ impl QueueEntry {
     ) -> Result<QueueEntry> {
         let has_new_lease = lease == 0;
         let lease = lease_or_new(call, lease).await?;
-        let (queue, id) = (Queue::of(name), LeaseId(lease as u64));
+        let queue = Queue::of(name);
+        let id = LeaseId(lease as u64);
         let key = queue.waiter_key(id);
         keys::check(&key)?;
-        let (value, lease_of_key) = (NewValue::Set(value), NewLease::Attach(id));
+        let value = NewValue::Set(value);
+        let lease_of_key = NewLease::Attach(id);
         let put = Step::Put { key: &key, value, lease: lease_of_key, previous: false };
         let (_, reader, at) = write_if(call, &key, Revision(0), put).await?;
         let row = reader.row(&key, at).ok_or(errors::LEASE_UNKNOWN)?;
-        let (created, value) = (row.create_revision, Bytes::copy_from_slice(row.value));
-        let (call, key) = (call.clone(), key.clone().into());
+        let created = row.create_revision;
+        let value = Bytes::copy_from_slice(row.value);
+        let call = call.clone();
+        let key = key.clone().into();
         Ok(QueueEntry {
             call,
             queue,
@@ -73,7 +77,8 @@ impl QueueEntry {
     /// Waits until the entry is first in the queue, and returns a revision at which it is first.
     /// Returns `None` if its key has been deleted.
     pub(crate) async fn wait_until_first(&mut self) -> Result<Option<Revision>> {
-        let (call, lease) = (self.call.clone(), self.has_new_lease.then_some(self.lease));
+        let call = self.call.clone();
+        let lease = self.has_new_lease.then_some(self.lease);
         tokio::select! {
             first = self.wait() => first,
             never = renew_lease(&call, lease) => match never {},
@@ -116,8 +121,9 @@ impl Drop for QueueEntry {
     fn drop(&mut self) {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         if self.is_waiting {
-            let (call, key, created) =
-                (self.call.with_new_deadline(), self.key.clone(), self.created);
+            let call = self.call.with_new_deadline();
+            let key = self.key.clone();
+            let created = self.created;
             runtime.spawn(async move {
                 let delete = Step::Delete { keys: KeyRange::key(&key), previous: false };
                 // If the delete fails, the key is removed when its lease expires.

@@ -31,8 +31,10 @@ pub(crate) async fn range_stream(
     let query = select::of(&request)?;
     let accesses = [Access::range(Verb::Read, query.keys)];
     let mut view = call.read_view(&accesses, request.serializable).await?;
-    let (at, latest) = (revision(&view, request.revision)?, view.at);
-    let (mut chunk, mut last) = (pb::RangeResponse::default(), Vec::new());
+    let at = revision(&view, request.revision)?;
+    let latest = view.at;
+    let mut chunk = pb::RangeResponse::default();
+    let mut last = Vec::new();
     let mut left = if query.mode == ScanMode::Count { 0 } else { query.limit };
     while left > 0 {
         let mut bytes = 0;
@@ -141,7 +143,8 @@ mod tests {
     #[test]
     fn only_ascending_key_order_is_supported() {
         let of = |order: SortOrder, target: SortTarget| {
-            let (sort_order, sort_target) = (order.into(), target.into());
+            let sort_order = order.into();
+            let sort_target = target.into();
             check(&pb::RangeRequest { sort_order, sort_target, ..pb::RangeRequest::default() })
                 .is_ok()
         };

@@ -102,7 +102,8 @@ impl SingleWatch {
         };
         let events = batch.changes.iter().map(|change| event(change, self.has_previous));
         self.buffered.extend(events);
-        let (allows_fragments, is_partial) = (self.allows_fragments, batch.is_fragment);
+        let allows_fragments = self.allows_fragments;
+        let is_partial = batch.is_fragment;
         self.until = if is_partial { Revision(batch.until.0 - 1) } else { batch.until };
         let should_send = !self.buffered.is_empty() || allows_fragments && batch.ends_fragments;
         let is_deferred = is_partial && !allows_fragments;

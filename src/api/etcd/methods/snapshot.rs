@@ -26,9 +26,11 @@ pub(crate) async fn snapshot(
     call.authorize_copy()?;
     let permit = TRANSFERS.try_acquire().map_err(|_| errors::TOO_MANY_REQUESTS)?;
     let view = call.read_view(&[], false).await?;
-    let (leases, users) = (lease::all(&call).await?, call.users().await?);
+    let leases = lease::all(&call).await?;
+    let users = call.users().await?;
     let read = move || Snapshot::new(view.reader, view.at, leases, users);
-    let (snapshot, runtime) = (long_reads::full_scan(read).await?, Handle::current());
+    let snapshot = long_reads::full_scan(read).await?;
+    let runtime = Handle::current();
     let (sending, mut chunks) = mpsc::channel(1);
     let sent = spawn_blocking_with(permit, move || {
         let mut left = snapshot.bytes();

@@ -127,7 +127,8 @@ fn compare(compare: &pb::Compare) -> Result<txn::Compare<'_>> {
         CompareResult::Less => Relation::Less,
         CompareResult::NotEqual => Relation::NotEqual,
     };
-    let (target, operand) = (compare.target(), &compare.target_union);
+    let target = compare.target();
+    let operand = &compare.target_union;
     let value = match operand {
         Some(TargetUnion::Value(value)) => &value[..],
         _ => &[],

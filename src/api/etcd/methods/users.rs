@@ -38,7 +38,8 @@ pub(crate) async fn get(
     }
     let users = call.users().await?;
     let user = users.users.get(&request.name).ok_or(errors::USER_UNKNOWN)?;
-    let (header, roles) = (Some(call.shared.header_now()), user.roles.iter().cloned().collect());
+    let header = Some(call.shared.header_now());
+    let roles = user.roles.iter().cloned().collect();
     Ok(pb::AuthUserGetResponse { header, roles })
 }
 

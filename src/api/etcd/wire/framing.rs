@@ -69,7 +69,8 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
     /// Reads the messages of a request, each of at most `bytes_max`.
     pub(crate) fn of(request: Request<B>, bytes_max: usize) -> Messages<B> {
         let has_gzip = request.headers().get(ENCODING).is_some_and(|name| name == GZIP);
-        let (body, unread) = (request.into_body(), BytesMut::new());
+        let body = request.into_body();
+        let unread = BytesMut::new();
         let (budget, weight) = (None, None);
         Messages { body, has_gzip, inflated: 0, unread, budget, weight, bytes_max }
     }
@@ -159,7 +160,8 @@ fn check_length(length: usize, bytes_max: usize) -> Result<()> {
 }
 
 fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes> {
-    let (mut bytes, limit) = (Vec::new(), bytes_max as u64 + 1);
+    let mut bytes = Vec::new();
+    let limit = bytes_max as u64 + 1;
     let read = GzDecoder::new(message).take(limit).read_to_end(&mut bytes);
     read.map_err(|error| Status::internal(format!("cannot decompress a message: {error}")))?;
     check_length(bytes.len(), bytes_max)?;

@@ -40,7 +40,8 @@ pub(crate) struct ConnectionBudget {
 
 impl ConnectionBudget {
     pub(crate) fn new(service: &Arc<Service>, caller: &Caller) -> Arc<ConnectionBudget> {
-        let (service, client) = (Arc::clone(service), caller.identity.clone());
+        let service = Arc::clone(service);
+        let client = caller.identity.clone();
         let account = Arc::clone(&caller.account);
         let replies = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
         let events = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
@@ -191,7 +192,8 @@ impl HttpBody for ResponseBody {
             }
         }
         let length = self.rest.len().min(self.chunk_bytes_max);
-        let (bytes, open) = (self.rest.split_to(length), self.open.clone());
+        let bytes = self.rest.split_to(length);
+        let open = self.open.clone();
         let created = (!self.rest.is_empty()).then(Instant::now);
         Poll::Ready(Some(Ok(Frame::data(Chunk { bytes, created, open }))))
     }

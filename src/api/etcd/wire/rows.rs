@@ -18,7 +18,8 @@ use crate::store::{Row, Rows};
 pub(crate) fn frame(header: ResponseHeader, found: &Rows<'_>) -> Result<Bytes> {
     // Concatenated protobuf messages merge, so groups of fields can be encoded separately.
     let before = RangeResponse { header: Some(header), ..RangeResponse::default() };
-    let (more, count) = (found.more, found.count as i64);
+    let more = found.more;
+    let count = found.count as i64;
     let after = RangeResponse { more, count, ..RangeResponse::default() };
     let rows = found.rows.iter().map(|row| field_len(ROWS, row_len(row))).sum::<usize>();
     frame_of(before.encoded_len() + rows + after.encoded_len(), |frame| {

@@ -85,8 +85,10 @@ pub(super) fn list(reader: &Reader, at: Revision, options: ListOptions<'_>) -> L
         to: end.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
         reverse: false,
     };
-    let (mut rows, mut next) = (Vec::new(), None);
-    let (mut scan, mut steps) = (reader.scan(range, at), STEPS_MAX);
+    let mut rows = Vec::new();
+    let mut next = None;
+    let mut scan = reader.scan(range, at);
+    let mut steps = STEPS_MAX;
     loop {
         let row = match scan.next_within(&mut steps) {
             Ok(Some(row)) => row,

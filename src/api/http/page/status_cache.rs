@@ -77,7 +77,8 @@ impl StatusCache {
     /// Returns the members' samples and events since a time in Unix milliseconds, as JSON.
     pub(super) async fn history(&self, service: &Arc<Service>, since_ms: u64) -> Bytes {
         let _guard = self.history.lock().await;
-        let (reports, own) = (service.collect_reports(HISTORY).await.members, service.node_id());
+        let reports = service.collect_reports(HISTORY).await.members;
+        let own = service.node_id();
         let series = series::of(&reports, own, since_ms);
         let mut events = series::events(&reports, own);
         events.retain(|event| event.at_ms >= since_ms);
@@ -98,7 +99,8 @@ pub(super) fn follow(
 ) -> Result<Response<Body>, Refusal> {
     let permit = cache.acquire()?;
     let (events, response) = stream::open();
-    let (cache, overview) = (Arc::clone(cache), Arc::clone(overview));
+    let cache = Arc::clone(cache);
+    let overview = Arc::clone(overview);
     task::spawn(async move {
         let _permit = permit;
         // Look the service up each time: a repair replaces it.

@@ -51,7 +51,8 @@ impl Fixture {
 
     /// Deletes the keys if this run wrote any, and closes the connection. Fails if keys are left.
     pub(super) fn clean_up(mut self) -> Result {
-        let (client, signals) = (&self.client, &mut self.signals);
+        let client = &self.client;
+        let signals = &mut self.signals;
         let cleared = self.runtime.block_on(async {
             let cleared = async {
                 if self.wrote {
@@ -91,9 +92,11 @@ async fn write_all(client: &Client, keys: Keys, value_bytes: Option<usize>) -> R
     let tasks_max = BYTES_IN_FLIGHT_MAX / value_bytes.unwrap_or(0).max(1) as u64;
     let writers = TASKS.min(tasks_max).max(1);
     for first in 0..writers {
-        let (client, bar) = (client.clone(), bar.clone());
+        let client = client.clone();
+        let bar = bar.clone();
         tasks.spawn(async move {
-            let (mut rng, mut value) = (Rng::new(first), value_bytes.map(|bytes| vec![0; bytes]));
+            let mut rng = Rng::new(first);
+            let mut value = value_bytes.map(|bytes| vec![0; bytes]);
             for number in (first..keys.count).step_by(writers as usize) {
                 let key = keys.key(number);
                 match &mut value {

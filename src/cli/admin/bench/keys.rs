@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn zipf_prefers_the_first_keys_and_stays_in_range() {
-        let (pick, mut rng) = (KeyPicker::zipf(1000), Rng::new(7));
+        let pick = KeyPicker::zipf(1000);
+        let mut rng = Rng::new(7);
         let mut seen = [0_u32; 1000];
         (0..100_000).for_each(|_| seen[pick.next(&mut rng) as usize] += 1);
         // 1 / zeta(1000, 0.99) is 0.13.
@@ -157,7 +158,8 @@ mod tests {
 
     #[test]
     fn uniform_takes_every_key() {
-        let (pick, mut rng) = (KeyPicker::Uniform { count: 100 }, Rng::new(7));
+        let pick = KeyPicker::Uniform { count: 100 };
+        let mut rng = Rng::new(7);
         let seen: BTreeSet<_> = (0..2000).map(|_| pick.next(&mut rng)).collect();
         assert_eq!(seen.len(), 100);
     }

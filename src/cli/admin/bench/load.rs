@@ -153,7 +153,8 @@ impl Worker {
             Workload::Txn => {
                 self.rng.fill(&mut self.value);
                 let other = self.plan.keys.key((number + 1) % self.plan.keys.count);
-                let (name, other) = (key(name), key(other));
+                let name = key(name);
+                let other = key(other);
                 let txn = self.client.txn().when(name.exists());
                 let txn = txn.otherwise(name.clone().put(&*self.value));
                 let txn = txn.then(name.put(&*self.value)).then(other.put(&*self.value));

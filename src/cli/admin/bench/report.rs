@@ -62,19 +62,24 @@ impl Report<'_> {
             Workload::Scan => format!(", {} rows each", args.rows),
             _ => String::new(),
         };
-        let (keys, key_size, value_size) = (args.keys, args.key_size, args.value_size);
+        let keys = args.keys;
+        let key_size = args.key_size;
+        let value_size = args.value_size;
         let of = match args.work {
             Workload::Lease => "one lease per client".to_owned(),
             Workload::Lock => format!("{keys} locks"),
             _ => format!("{keys} keys of {key_size} B, values of {value_size} B"),
         };
-        let (work, clients, conns) = (self.work(), args.clients, args.conns);
+        let work = self.work();
+        let clients = args.clients;
+        let conns = args.conns;
         vec![format!("{work}: {clients} clients over {conns} connections, {pace}{rows}"), of]
     }
 
     fn cpu_text(&self) -> Vec<String> {
         let row = |name: &str, used| {
-            let (us, share) = (self.per_operation(used)?, self.core_percent(used));
+            let us = self.per_operation(used)?;
+            let share = self.core_percent(used);
             Some(format!("  {name:<14}{us:>10.1}{share:>10.1}"))
         };
         let mut lines = Vec::new();

@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn tallies_add_up() {
-        let (mut worker, mut two) = (Tally::default(), Tally::default());
+        let mut worker = Tally::default();
+        let mut two = Tally::default();
         (1..=100).for_each(|ms| worker.success(Duration::from_millis(ms)));
         two.success(Duration::from_secs(3600));
         two.error(&Error::NoSpace);

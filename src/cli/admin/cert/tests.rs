@@ -74,7 +74,9 @@ fn renewal_keeps_the_subject_and_backs_up_the_old_files() {
     cert(dir, &["client", "alice", "--role", "readonly", "--days", "3"]).unwrap();
     let file = |name: &str| fs::read(dir.join(name)).unwrap();
     let read_one = |name: &str| read(&dir.join(name)).unwrap().remove(0);
-    let (old, old_pem, key) = (read_one("n1.crt"), file("n1.crt"), file("n1.key"));
+    let old = read_one("n1.crt");
+    let old_pem = file("n1.crt");
+    let key = file("n1.key");
 
     // Renewal does not need the private key, which may exist only on the node.
     fs::rename(dir.join("n1.key"), dir.join("elsewhere")).unwrap();

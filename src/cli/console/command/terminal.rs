@@ -65,7 +65,8 @@ impl Terminal {
 
 /// Runs `act` with SIGTTOU blocked, so that a background process can change the terminal.
 fn with_sigttou_blocked(act: impl FnOnce()) {
-    let (mut blocked, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
+    let mut blocked = MaybeUninit::uninit();
+    let mut before = MaybeUninit::uninit();
     // SAFETY: `sigemptyset` initialises the first set, and `pthread_sigmask` the second one. Only
     // the mask of this thread changes.
     unsafe {

@@ -63,7 +63,8 @@ fn only_one_of_several_concurrent_writers_creates_the_file() {
 #[test]
 fn a_symlink_is_kept_and_its_target_is_replaced() {
     let dir = tempfile::tempdir().unwrap();
-    let (sub, link) = (dir.path().join("sub"), dir.path().join("link"));
+    let sub = dir.path().join("sub");
+    let link = dir.path().join("link");
     fs::create_dir(&sub).unwrap();
     symlink("second", &link).unwrap();
     symlink("sub/real", dir.path().join("second")).unwrap();

@@ -112,7 +112,8 @@ fn forward_log(
     events: &SyncSender<Event>,
 ) {
     let mut reader = BufReader::new(stderr);
-    let (mut last, mut missed) = (String::new(), 0_u64);
+    let mut last = String::new();
+    let mut missed = 0_u64;
     loop {
         let mut line = Vec::new();
         match reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {

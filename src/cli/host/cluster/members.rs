@@ -82,7 +82,8 @@ pub(super) fn on_ports(who: impl Iterator<Item = (u64, String)>, base: u16) -> V
 /// Returns all addresses that these local members listen on.
 pub(super) fn listening(members: &[Member]) -> Vec<Listen> {
     let each = members.iter().filter_map(|member| {
-        let (client, peer) = (member.client_address.parse(), member.peer_address.parse());
+        let client = member.client_address.parse();
+        let peer = member.peer_address.parse();
         Some(ports::of_node(client.ok()?, peer.ok()?))
     });
     each.flatten().collect()
@@ -101,8 +102,10 @@ fn from_file(path: &Path) -> Result<Vec<Member>> {
                 ))
             })
         };
-        let (client, peer) = (local(&member.client_address)?, local(&member.peer_address)?);
-        let (client_address, peer_address) = (client.to_string(), peer.to_string());
+        let client = local(&member.client_address)?;
+        let peer = local(&member.peer_address)?;
+        let client_address = client.to_string();
+        let peer_address = peer.to_string();
         members.push(Member { client_address, peer_address, ..member });
     }
     Ok(members)
@@ -155,7 +158,8 @@ pub(super) fn check_flags(args: &ClusterArgs, members: &[Member]) -> Result {
         let names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
         names.join(", ")
     };
-    let (is, requested) = (list(members), list(&wanted));
+    let is = list(members);
+    let requested = list(&wanted);
     if is != requested {
         return other(format!("of {is}"), format!("{requested} as in {}", path.display()), FLAG);
     }

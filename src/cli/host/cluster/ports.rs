@@ -74,7 +74,8 @@ pub(super) fn tcp_addresses_of(client_address: &str) -> Option<[String; 2]> {
 
 /// Returns all listen addresses of a node with these client and peer addresses.
 pub(super) fn of_node(client: SocketAddr, peer: SocketAddr) -> [Listen; 4] {
-    let (etcd, http) = (etcd_address(client), http_address(client));
+    let etcd = etcd_address(client);
+    let http = http_address(client);
     [Listen::Udp(client), Listen::Udp(peer), Listen::Tcp(etcd), Listen::Tcp(http)]
 }
 

@@ -114,7 +114,8 @@ impl Supervisor {
         let mut line = format!("etcd clients: --endpoints {}", urls.join(","));
         if first.starts_with("https:") {
             let file = |name| shell_word(&self.plan.args.certs.join(name));
-            let (cert, key) = (file("client.crt"), file("client.key"));
+            let cert = file("client.crt");
+            let key = file("client.key");
             line += &format!(" --cacert {} --cert {cert} --key {key}", file("ca.crt"));
         }
         show::line(line);

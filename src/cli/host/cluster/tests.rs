@@ -12,7 +12,8 @@ fn args(dir: &Path) -> ClusterArgs {
     static RANGES: AtomicU16 = AtomicU16::new(0);
     let start = 20_000 + (std::process::id() % 50) as u16 * 100 + RANGES.fetch_add(250, Relaxed);
     let (port, _held) = ports::next_free(start, 2).unwrap();
-    let (data, certs) = (dir.join("data"), dir.join("certs"));
+    let data = dir.join("data");
+    let certs = dir.join("certs");
     ClusterArgs {
         n: Some(2),
         data,
@@ -187,7 +188,8 @@ fn conf(path: &Path, n: u16) -> u16 {
 #[test]
 fn a_cluster_from_a_members_file_keeps_those_members() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, other) = (dir.path().join("test.conf"), dir.path().join("other.conf"));
+    let file = dir.path().join("test.conf");
+    let other = dir.path().join("other.conf");
     let base = conf(&file, 5);
     let args = ClusterArgs { n: None, base_port: None, ..args(dir.path()) };
     let from = |path: &Path| ClusterArgs { members_from: Some(path.to_owned()), ..args.clone() };

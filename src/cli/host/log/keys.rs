@@ -24,7 +24,8 @@ pub(super) fn write(data: &Path, file: &Path, overwrite: bool, output: &Output) 
     let staged = target.staging_file()?;
     let mut lines = BufWriter::new(staged);
     let (mut count, mut uncommitted) = (0_u64, 0_u64);
-    let (reader, at) = (found.store.reader(), found.store.revision());
+    let reader = found.store.reader();
+    let at = found.store.revision();
     for row in reader.scan(Range::ALL, at) {
         let mut line = json_row(&owned(&row));
         count += 1;

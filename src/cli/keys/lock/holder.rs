@@ -19,7 +19,9 @@ pub(super) fn this_process() -> String {
 /// Reports the lock's holder once the wait gets long, and again whenever the holder changes.
 pub(super) async fn report(client: &Client, name: &[u8]) -> Infallible {
     let shown = terminal_text(name);
-    let (mut pause, mut reported, mut is_unreachable) = (REPORT_DELAY, None, false);
+    let mut pause = REPORT_DELAY;
+    let mut reported = None;
+    let mut is_unreachable = false;
     loop {
         sleep(pause).await;
         pause = POLL_INTERVAL;
@@ -96,7 +98,8 @@ async fn written_at(client: &Client, revision: Revision) -> Result<Option<System
         Err(error) => Err(error),
     };
     // Binary search: the revision existed `least` seconds ago, but not `most` seconds ago.
-    let (mut least, mut most) = (0, PRECISION_S);
+    let mut least = 0;
+    let mut most = PRECISION_S;
     while existed(most).await? {
         (least, most) = (most, most * 2);
         if most > AGE_S_MAX {

@@ -14,7 +14,8 @@ use crate::client::{Action, Client, Error, Keys, LeaseId, Row, ScanMode, StepRes
 pub(super) async fn run(txn: &Txn, client: &Client, output: &Output) -> Result {
     txn.check()?;
     let found = client.transact(&read_only(txn)).await?;
-    let (revision, succeeded) = (found.revision, found.succeeded);
+    let revision = found.revision;
+    let succeeded = found.succeeded;
     let (case, steps) = branch_of(txn, succeeded);
     let title = format!("{case}, at revision {revision}");
     let mut preview = Preview::default();

@@ -76,7 +76,8 @@ impl State {
         let mut foreign_links = Vec::new();
         if self.mark.conflicts_with(mark) {
             if self.covers_endpoints() || !self.covers_known_addresses(address, hello) {
-                let (found, known) = (names(members), names(self.members.values()));
+                let found = names(members);
+                let known = names(self.members.values());
                 let foreign = ForeignCluster { mark: mark.clone(), found, known };
                 return Err(DialError::foreign_cluster(address, foreign));
             }

@@ -39,7 +39,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// dial, and each dial starts a watchdog.
 pub(super) fn watch(routes: Weak<Routes>, link: Arc<Link>) -> Boxed<'static, ()> {
     Box::pin(async move {
-        let (mut silence, mut checked_at) = (Duration::ZERO, Instant::now());
+        let mut silence = Duration::ZERO;
+        let mut checked_at = Instant::now();
         while link.wait_for_request().await {
             sleep(CHECK_INTERVAL).await;
             let Some(idle) = link.idle_times() else { continue };

@@ -33,7 +33,8 @@ fn the_wire_format_has_the_lengths_of_both_branches() {
 
 #[test]
 fn results_are_nested_like_the_transaction() {
-    let (txn, done) = (nested(), || StepResult::Put { previous: None });
+    let txn = nested();
+    let done = || StepResult::Put { previous: None };
     let branch = |succeeded| StepResult::Txn { succeeded, results: Vec::new() };
     let deleted = StepResult::Deleted { count: 1, previous: Vec::new() };
     let flat = |results| Transacted { revision: 7, succeeded: true, results: Some(results) };

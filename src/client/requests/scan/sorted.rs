@@ -18,7 +18,8 @@ pub(super) fn scan(client: &Client, request: ScanRequest) -> Boxed<'_, Result<Sc
         let mode_of_all = if needs_values { ScanMode::Rows } else { mode };
         let all = ScanRequest { limit: u64::MAX, reverse: false, mode: mode_of_all, ..request };
         let mut stream = client.start_scan(all).await?;
-        let (mut rows, mut count) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut count = 0;
         while let Some(row) = stream.next().await? {
             rows.push(row);
             count += 1;

@@ -43,7 +43,8 @@ impl Gap {
         let mut rows = watch.client.scan(written).await?;
         let mut changes = Vec::new();
         while let Some(row) = rows.next().await? {
-            let (key, revision) = (row.key.clone(), row.revision);
+            let key = row.key.clone();
+            let revision = row.revision;
             changes.push(Change { key, revision, now: Some(row), before: None });
         }
         let at = rows.finish().await?.revision;

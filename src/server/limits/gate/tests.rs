@@ -8,7 +8,8 @@ fn address(number: u8) -> IpAddr {
 
 #[test]
 fn address_validation_is_required_once_a_few_handshakes_are_open() {
-    let (mut state, now) = (State::default(), Instant::now());
+    let mut state = State::default();
+    let now = Instant::now();
     for _ in 0..UNVALIDATED_PER_ADDRESS_MAX {
         assert_eq!(state.decide(address(1), false, now), Verdict::Admit);
     }
@@ -26,7 +27,8 @@ fn address_validation_is_required_once_a_few_handshakes_are_open() {
 
 #[test]
 fn retry_packets_are_rate_limited() {
-    let (mut state, now) = (State::default(), Instant::now());
+    let mut state = State::default();
+    let now = Instant::now();
     for _ in 0..10_000 {
         state.decide(address(1), false, now);
     }

@@ -39,7 +39,8 @@ impl SlowClients {
         metrics: &Arc<Metrics>,
         activity: &Arc<Activity>,
     ) -> SlowClients {
-        let (metrics, activity) = (Arc::clone(metrics), Arc::clone(activity));
+        let metrics = Arc::clone(metrics);
+        let activity = Arc::clone(activity);
         SlowClients { limit, metrics, activity, lines: Mutex::default() }
     }
 
@@ -56,7 +57,8 @@ impl SlowClients {
         self.metrics.slow.count(Cause::Client, 1);
         let Some(also) = self.lines.lock().take(clock_ns(), 1) else { return };
         let took_ms = ms(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX));
-        let (cause, client) = (Cause::Client, client.name());
+        let cause = Cause::Client;
+        let client = client.name();
         let what = match awaited {
             Awaited::Request => "request upload",
             Awaited::Response => "response download",
@@ -72,7 +74,8 @@ mod tests {
 
     #[test]
     fn a_client_is_not_blamed_while_the_node_is_stalled() {
-        let (metrics, activity) = (Arc::default(), Arc::default());
+        let metrics = Arc::default();
+        let activity = Arc::default();
         let slow = SlowClients::new(Duration::from_millis(100), &metrics, &activity);
         let client = Identity::client("demo", "a", Role::Admin);
         let count = |late_ms: u64, took_ms| {

@@ -125,7 +125,8 @@ impl SustainedCauses {
         traffic: &Traffic,
         syncs: &SlowSyncs,
     ) -> BTreeMap<Measure, u64> {
-        let (own, members) = (node.core().id(), node.core().membership());
+        let own = node.core().id();
+        let members = node.core().membership();
         let mut measured = BTreeMap::from([
             (Measure::Cpu(node.name_of(own)), self.late_ns.1),
             (Measure::Disk(node.name_of(own)), sync_ns),
@@ -141,7 +142,8 @@ impl SustainedCauses {
             let path = link.stats().path;
             let round_trip_ns = u64::try_from(path.rtt.as_nanos()).unwrap_or(u64::MAX);
             measured.insert(Measure::RoundTrips(node.name_of(id)), round_trip_ns);
-            let (before, now) = (self.packets.get(&id), (path.sent_packets, path.lost_packets));
+            let before = self.packets.get(&id);
+            let now = (path.sent_packets, path.lost_packets);
             let lost = lost_percent(before.copied().unwrap_or_default(), now);
             measured.insert(Measure::LostPackets(node.name_of(id)), lost);
             packets.insert(id, now);
@@ -190,7 +192,8 @@ impl fmt::Display for Measure {
 /// The packet loss between two readings, in percent. A few lost packets are ignored as noise.
 fn lost_percent(before: (u64, u64), now: (u64, u64)) -> u64 {
     // The counters restart at 0 with each connection.
-    let (sent, lost) = (now.0.saturating_sub(before.0), now.1.saturating_sub(before.1));
+    let sent = now.0.saturating_sub(before.0);
+    let lost = now.1.saturating_sub(before.1);
     if lost < LOST_MIN { 0 } else { lost * 100 / sent.max(lost) }
 }
 

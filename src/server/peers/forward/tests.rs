@@ -39,7 +39,8 @@ impl Leader {
         let port = server_endpoint(PortKind::Peer, any_port, &own, None, &Default::default());
         let port = port.unwrap();
         tokio::spawn(serve(port.clone(), Arc::clone(&service)));
-        let (endpoint, addr) = (client_endpoint().unwrap(), port.local_addr().unwrap());
+        let endpoint = client_endpoint().unwrap();
+        let addr = port.local_addr().unwrap();
         let connection = dial(&endpoint, addr, "n1", &other, PortKind::Peer).await.unwrap();
         Leader { service, connection, _endpoints: [endpoint, port], _certs: certs }
     }
@@ -100,7 +101,8 @@ fn written(revision: u64) -> Response {
 
 /// Waits for `count` responses.
 async fn responses(mailbox: &Mailbox, count: usize) -> Vec<(u64, Response)> {
-    let (mut all, mut mail) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut mail = Vec::new();
     while all.len() < count {
         timeout(TIMEOUT, mailbox.notifier().notified()).await.expect("all responses arrive");
         mailbox.take(&mut mail);

@@ -31,7 +31,8 @@ impl Store {
     }
 
     fn plan_split(&self, number: usize) -> Compaction {
-        let (bytes, outputs_max) = (self.space.trees()[number].bytes(), SHARDS_MAX - self.shards());
+        let bytes = self.space.trees()[number].bytes();
+        let outputs_max = SHARDS_MAX - self.shards();
         let split_bytes =
             (self.shard_bytes_max() / SPLIT_FACTOR).max(bytes / outputs_max as u64 + 1);
         self.compaction(number..number + 1, Some(split_bytes))

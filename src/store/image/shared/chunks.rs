@@ -61,7 +61,9 @@ pub(crate) fn write(
     (writer, files): (&mut Writer, &mut Vec<FileId>),
     on_progress: &mut dyn FnMut(),
 ) -> Result<ChunkedArena, Error> {
-    let (mut baseline, mut bytes, mut has_patch) = (shard.baseline(), Vec::new(), Vec::new());
+    let mut baseline = shard.baseline();
+    let mut bytes = Vec::new();
+    let mut has_patch = Vec::new();
     for (number, units) in chunk_ranges(shard, chunk_bytes).enumerate() {
         on_progress();
         bytes.clear();
@@ -93,7 +95,8 @@ pub(crate) fn write(
 
 /// The range of arena units that each chunk covers.
 fn chunk_ranges(shard: &FrozenShard, chunk_bytes: u32) -> impl Iterator<Item = Range<u32>> {
-    let (all, step) = (shard.units(), chunk_bytes / UNIT_BYTES as u32);
+    let all = shard.units();
+    let step = chunk_bytes / UNIT_BYTES as u32;
     (0..all).step_by(step as usize).map(move |first| first..all.min(first.saturating_add(step)))
 }
 
@@ -101,7 +104,8 @@ fn chunk_ranges(shard: &FrozenShard, chunk_bytes: u32) -> impl Iterator<Item = R
 /// has too many changed lines for a patch.
 fn patch_of(baseline: &Baseline, number: usize, units: &Range<u32>) -> Option<(FileId, Vec<u32>)> {
     let base = baseline.bases.get(number).map(|&(bytes, hash)| FileId { bytes, hash })?;
-    let (base_end, end) = (units.start + base.bytes / UNIT_BYTES as u32, units.end);
+    let base_end = units.start + base.bytes / UNIT_BYTES as u32;
+    let end = units.end;
     let end_line = end.div_ceil(LINE_UNITS);
     let first_new = if base_end < end { base_end / LINE_UNITS } else { end_line };
     let mut lines = baseline.changed.within(units.start / LINE_UNITS..first_new);
@@ -112,7 +116,8 @@ fn patch_of(baseline: &Baseline, number: usize, units: &Range<u32>) -> Option<(F
 /// Appends the patch entries for the given lines of a chunk to `patch`.
 fn read_patch(shard: &FrozenShard, units: &Range<u32>, lines: &[u32], patch: &mut Vec<u8>) {
     for &line in lines {
-        let (first, end) = (line * LINE_UNITS, patch.len() + ENTRY_BYTES);
+        let first = line * LINE_UNITS;
+        let end = patch.len() + ENTRY_BYTES;
         patch.extend((line - units.start / LINE_UNITS).to_le_bytes());
         shard.copy(first..units.end.min(first.saturating_add(LINE_UNITS)), patch);
         patch.resize(end, 0);
@@ -132,11 +137,13 @@ impl ChunkedArena {
         files: &mut &'a [FileSource],
     ) -> Option<Vec<ChunkSource<'a>>> {
         let is_chunked = chunk_bytes > 0 && (chunk_bytes as usize).is_multiple_of(LINE_BYTES);
-        let (mut left, mut chunks) = (self.bytes, Vec::new());
+        let mut left = self.bytes;
+        let mut chunks = Vec::new();
         for &has_patch in &self.has_patch {
             let base = files.split_off_first()?;
             let patch = if has_patch { Some(files.split_off_first()?) } else { None };
-            let (bytes, base_bytes) = (left.min(chunk_bytes.into()), base.file_id.bytes.into());
+            let bytes = left.min(chunk_bytes.into());
+            let base_bytes = base.file_id.bytes.into();
             // Never allocate more memory for the arena than its files contain.
             let most = base_bytes + patch.map_or(0, |patch| u64::from(patch.file_id.bytes));
             let is_aligned = [bytes, base_bytes].iter().all(|it| it % UNIT_BYTES as u64 == 0);

@@ -176,7 +176,8 @@ impl FileSource {
 
 /// Reads the files into consecutive ranges of `memory`, in parallel on all CPUs.
 pub(crate) fn fill(sources: &[FileSource], mut memory: &mut [u8]) -> Result<(), Error> {
-    let (mut work, bytes) = (Vec::with_capacity(sources.len()), memory.len() as u64);
+    let mut work = Vec::with_capacity(sources.len());
+    let bytes = memory.len() as u64;
     for source in sources {
         let next;
         (next, memory) = memory.split_at_mut(source.file_id.bytes as usize);

@@ -123,7 +123,8 @@ impl Writer {
     /// Whether the set has this file. A file selected for verification is read, rate-limited.
     fn is_intact(&self, file_id: &FileId) -> Result<bool, Error> {
         self.group.pace.check()?;
-        let (dir, name) = (&self.group.dir, file_id.name(self.set));
+        let dir = &self.group.dir;
+        let name = file_id.name(self.set);
         // On a full disk, older snapshots and their unpinned files may have been removed since.
         if !self.existing.contains(&name) || dir.disk.open(&dir.path.join(name)).is_err() {
             return Ok(false);

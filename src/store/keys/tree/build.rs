@@ -52,7 +52,8 @@ impl Tree {
     /// Shares another arena's extent, which contains `dead` dead bytes. Returns the extent's number
     /// in this arena, or `None` if there are too many extents.
     pub(crate) fn share(&mut self, extent: &Arc<Extent>, dead: u64, is_full: bool) -> Option<u32> {
-        let (extents, extent) = (self.writer.arena().extents(), Arc::clone(extent));
+        let extents = self.writer.arena().extents();
+        let extent = Arc::clone(extent);
         let number = self.values.share(extents, extent, dead, is_full)?;
         self.reclaimable_bytes += if is_full { 0 } else { dead };
         Some(number)

@@ -157,7 +157,9 @@ impl<'a> Generator<'a> {
 
     /// Generates the next command.
     pub(super) fn next(&mut self, oracle: &Oracle) -> Next<'a> {
-        let (key, value, id) = (self.key(), self.value(), self.lease());
+        let key = self.key();
+        let value = self.value();
+        let id = self.lease();
         match self.below(64) {
             0..=12 => Next::Write(Op::Put { key, value }),
             13..=18 => Next::Write(Op::Append { key, value }),

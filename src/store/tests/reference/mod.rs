@@ -60,7 +60,8 @@ fn random_commands_of_every_kind_match_the_reference_model() {
     let options = Options { shard_bytes: 4 << 10, ..OPTIONS };
     let mut stores = [(); 2].map(|()| newest(options));
     let [session, _] = stores.each_mut().map(open);
-    let (remembered, folded) = (Vec::new(), (1, State::new()));
+    let remembered = Vec::new();
+    let folded = (1, State::new());
     let mut run = Run {
         oracle: Oracle::new(),
         stores,
@@ -92,7 +93,8 @@ impl<'a> Run<'a> {
     /// Runs one random command, and returns whether it was applied rather than rejected.
     fn step(&mut self, generator: &mut Generator<'a>) -> bool {
         self.seq += 1;
-        let (session, seq) = (self.session, self.seq);
+        let session = self.session;
+        let seq = self.seq;
         let write = |op| Command::Write { session, seq, acked_below: seq, op };
         let mut wanted = None;
         let (command, expected) = match generator.next(&self.oracle) {

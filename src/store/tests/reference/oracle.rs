@@ -135,7 +135,8 @@ impl Oracle {
 
     /// Sets a key and returns whether it existed.
     pub(super) fn set(&mut self, key: &[u8], bytes: Vec<u8>, lease: u64) -> bool {
-        let (revision, before) = (self.revision + 1, self.keys.get(key).cloned());
+        let revision = self.revision + 1;
+        let before = self.keys.get(key).cloned();
         let (created, version) =
             before.as_ref().map_or((revision, 1), |old| (old.created, old.version + 1));
         let now = Value { bytes, revision, created, version, lease };
@@ -150,7 +151,8 @@ impl Oracle {
         let before = self.keys.remove(key);
         let existed = before.is_some();
         if existed {
-            let (revision, key) = (self.revision + 1, key.to_vec());
+            let revision = self.revision + 1;
+            let key = key.to_vec();
             self.changes.push_back(Change { revision, key, before, now: None });
         }
         existed

@@ -47,11 +47,13 @@ pub(super) fn flat<'a>(nodes: &[TxnNode<'a>]) -> Txn<'a> {
 impl Oracle {
     /// Applies a transaction. Returns its outcome, and its results unless it was rejected.
     pub(super) fn transact(&mut self, nodes: &[TxnNode<'_>]) -> (Outcome, Vec<Expected>) {
-        let (mut writes, mut ifs) = (Vec::new(), 0);
+        let mut writes = Vec::new();
+        let mut ifs = 0;
         if !collect(nodes, &mut Vec::new(), &mut ifs, &mut writes) || collides(&writes) {
             return (Outcome::TxnInvalid, Vec::new());
         }
-        let (mut taken, mut results) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut results = Vec::new();
         self.choose(nodes, &mut taken);
         let mistake = |of_puts| {
             let steps = taken.iter().filter_map(|step| step.as_ref().ok());

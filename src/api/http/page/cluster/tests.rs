@@ -36,7 +36,8 @@ fn report_of(id: u64, now_ms: u64, role: RoleName) -> MemberView {
     let event = Event { at_ms: now_ms - 500, is_warning: true, text: "a\u{202e}b".to_owned() };
     let after = Some(Behind { left_ms: Some(4000), ..Behind::default() });
     let peers = Some(vec![Peer { id: 2, is_reached: true, behind: after, ..Peer::default() }]);
-    let (samples, events) = (vec![sample(2000, 50), sample(1000, 40)], vec![event]);
+    let samples = vec![sample(2000, 50), sample(1000, 40)];
+    let events = vec![event];
     let client = |name: &str, connections| report::Client {
         name: name.to_owned(),
         role: "admin".to_owned(),
@@ -44,7 +45,8 @@ fn report_of(id: u64, now_ms: u64, role: RoleName) -> MemberView {
     };
     let clients = vec![client("ann", 3), client(&format!("bob{id}"), 4)];
     let report = Report { now_ms, status, samples, events, clients, peers, ..Report::default() };
-    let (client_address, peer_address) = (String::new(), String::new());
+    let client_address = String::new();
+    let peer_address = String::new();
     let member = MemberInfo {
         id,
         name: format!("n{id}"),

@@ -22,7 +22,8 @@ impl World {
 
     fn write(&mut self, op: Op<'_>) {
         self.seq += 1;
-        let (session, seq) = (self.session, self.seq);
+        let session = self.session;
+        let seq = self.seq;
         let command = Command::Write { session, seq, acked_below: seq, op };
         let index = self.store.applied_index().next();
         let outcome = self.store.apply(index, Principal(1), &command);
@@ -35,7 +36,8 @@ impl World {
 
     /// Concatenates all pages of a listing, with `limit` rows per page. Folders end in a slash.
     fn rows(&self, prefix: &[u8], limit: usize, delimiter: Option<u8>) -> Vec<Vec<u8>> {
-        let (mut rows, mut from) = (Vec::new(), None);
+        let mut rows = Vec::new();
+        let mut from = None;
         loop {
             let options = ListOptions { prefix, from: from.as_deref(), limit, delimiter };
             let page = list(&self.store.reader(), self.store.revision(), options);
