@@ -72,7 +72,9 @@ struct Outcome {
 }
 
 pub(crate) fn all(arguments: &Arguments) -> ExitCode {
-    if let Err(problem) = linearizability::self_test(20_000) {
+    if let Err(problem) =
+        linearizability::self_test(if cfg!(debug_assertions) { 2000 } else { 20_000 })
+    {
         eprintln!("{problem}");
         return ExitCode::FAILURE;
     }

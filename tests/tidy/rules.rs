@@ -134,7 +134,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
     (
         "api/http",
         &[
-            "answer.rs",
+            "response.rs",
             "hosts.rs",
             "query.rs",
             "probe.rs",
@@ -160,7 +160,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "long_reads.rs",
             "call.rs",
             "login.rs",
-            "verbs",
+            "methods",
             "endpoint",
         ],
     ),
@@ -176,7 +176,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "blocking.rs",
         ],
     ),
-    ("cli", &["tools", "keys", "admin", "machine", "data.rs", "shell.rs"]),
+    ("cli", &["console", "keys", "admin", "host", "data.rs", "shell.rs"]),
 ];
 
 /// A Rust path, such as `Instant::now`, that only certain files in `src` may use.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::arena::{Arena, ArenaWriter, Offset};
 use super::baseline::Baseline;
-use super::change_log::{ChangeId, ChangeLog, ChangeRef as ChangeAt};
+use super::change_log::{ChangeId, ChangeLog, ChangeRef};
 use super::count::Counts;
 use super::extents::ValueWriter;
 use super::frozen::FrozenShard;
@@ -295,7 +295,7 @@ impl Tree {
         key: Key<'_>,
         header: VersionHeader,
         content: Content<'_>,
-    ) -> ChangeAt {
+    ) -> ChangeRef {
         let live = before.live();
         let node = match before {
             Before::Node { node, .. } => node,
@@ -321,7 +321,7 @@ impl Tree {
             self.counts.keys += 1;
             self.counts.live_bytes += (key.bytes.len() + content.len()) as u64;
         }
-        ChangeAt { node, version }
+        ChangeRef { node, version }
     }
 
     /// Moves a long value into an extent. If that allocation fails, the value goes into the arena.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Before, ChangeAt, ChangeId, Live, Tree};
+use super::{Before, ChangeId, ChangeRef, Live, Tree};
 use crate::store::keys::arena::ArenaWriter;
 use crate::store::keys::baseline::Baseline;
 use crate::store::keys::extents::{Extent, Extents};
@@ -90,7 +90,7 @@ impl Tree {
         &mut self,
         key: &[u8],
         versions: impl Iterator<Item = (VersionHeader, Content<'a>)>,
-        mut added: impl FnMut(u64, ChangeAt),
+        mut added: impl FnMut(u64, ChangeRef),
     ) {
         let key = self.key(key);
         let belongs_last = self.tail.is_below(self.arena(), key.bytes);
@@ -107,7 +107,7 @@ impl Tree {
     /// Appends changes to the change log in their original order. Their versions must exist.
     pub(crate) fn add_changes(
         &mut self,
-        changes: impl ExactSizeIterator<Item = (ChangeId, ChangeAt)>,
+        changes: impl ExactSizeIterator<Item = (ChangeId, ChangeRef)>,
     ) {
         if self.changes.add_all(&mut self.writer, changes).is_none() {
             self.exhausted();
