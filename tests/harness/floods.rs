@@ -131,7 +131,7 @@ pub async fn initial_packets(hostile: &HostileClient, count: usize) -> Vec<Vec<u
     let mut last = Vec::new();
     for _ in 0..count {
         let mut packet = vec![0; 2000];
-        let dialled =
+        let dialed =
             dial(&hostile.endpoint, address, &hostile.name, &hostile.credentials, PortKind::Client);
         let received = async {
             loop {
@@ -144,7 +144,7 @@ pub async fn initial_packets(hostile: &HostileClient, count: usize) -> Vec<Vec<u
             }
         };
         let received = tokio::select! {
-            _ = dialled => panic!("the dial finished, although no server is listening"),
+            _ = dialed => panic!("the dial finished, although no server is listening"),
             received = received => received,
         };
         packet.truncate(received);

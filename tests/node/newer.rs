@@ -179,7 +179,7 @@ fn a_snapshot_keeps_the_level_and_an_older_node_does_not_start_from_it() {
     cluster.levels[leader] = OLD;
     assert!(node::check(&cluster.options(leader)).is_err_and(|error| error.needs_newer()));
     let refused = match node::open(cluster.options(leader)) {
-        Ok(Opening::Ready(_) | Opening::Repair(_)) => panic!("it starts"),
+        Ok(Opening::Ready(_) | Opening::Repair(_)) => panic!("the node started"),
         Err(error) => error,
     };
     assert!(refused.needs_newer());

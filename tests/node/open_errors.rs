@@ -30,19 +30,23 @@ fn running_out_of_descriptors_is_reported_and_loses_nothing() {
         disk.fail_reads_after(Some(opens));
         let is_enough = match open() {
             Ok(Opening::Ready(_)) => true,
-            Ok(Opening::Repair(repair)) => panic!("{opens} looks: {:?}", repair.corruptions()),
+            Ok(Opening::Repair(repair)) => {
+                panic!("after {opens} opens: {:?}", repair.corruptions())
+            }
             Err(error) => {
                 let error = error.to_string();
-                assert!(error.contains("Too many open files"), "{opens} looks: {error}");
+                assert!(error.contains("Too many open files"), "after {opens} opens: {error}");
                 false
             }
         };
         disk.fail_reads_after(None);
         disk.kill();
-        let Ok(Opening::Ready(opened)) = open() else { panic!("{opens} looks left something") };
-        assert!(opened.node.core().last_index().0 >= last, "after {opens} looks");
+        let Ok(Opening::Ready(opened)) = open() else {
+            panic!("the failure after {opens} opens was not transient")
+        };
+        assert!(opened.node.core().last_index().0 >= last, "after {opens} opens");
         if is_enough {
-            assert!(opens > 10, "{opens} looks are enough");
+            assert!(opens > 10, "only {opens} opens were needed");
             return;
         }
     }

@@ -49,7 +49,7 @@ impl SingleNode {
     }
 
     fn other_file(&self) -> PathBuf {
-        self.disk.path.join("of-another-program")
+        self.disk.path.join("other-program-data")
     }
 
     /// The total size of the WAL segments.
@@ -142,11 +142,12 @@ pub(crate) async fn no_space_for_snapshot(log_io: &str) {
     for key in 0..200 {
         client.put(format!("key{key}"), vec![b'v'; 100_000]).await.unwrap();
     }
-    let other = disk.path.join("of-another-program");
+    let other = disk.path.join("other-program-data");
     fill(&other);
     cluster.spawn(2);
-    let lines =
-        |cluster: &Cluster, node| cluster.log(node).matches("do not fit on the disk").count();
+    let lines = |cluster: &Cluster, node| {
+        cluster.log(node).matches("do not fit on the receiver's disk").count()
+    };
     until("the follower's log line", async || (lines(&cluster, 2) > 0).then_some(())).await;
     until("the leader's log line", async || (lines(&cluster, leader) > 0).then_some(())).await;
     // Allow several more transfer attempts, which must not be logged again.

@@ -133,7 +133,7 @@ async fn full_leader_disk(log_io: &str) {
     };
     put(&client).await.unwrap();
     // The cluster stays available when the leader's disk is full.
-    let other_file = |i: usize| disks[i].path.join("of-another-program");
+    let other_file = |i: usize| disks[i].path.join("other-program-data");
     fill(&other_file(leader));
     for _ in 0..40 {
         put(&client).await.unwrap();
@@ -194,7 +194,7 @@ async fn writeback_errors(log_io: &str) {
         until("the full-disk log message", is_logged).await;
         cluster.kill9(0);
     } else {
-        assert!(cluster.log(0).contains("the log failed, the node stops"), "{}", cluster.log(0));
+        assert!(cluster.log(0).contains("WAL failure, shutting down"), "{}", cluster.log(0));
     }
     disk.unmount();
     resize(128);
@@ -218,7 +218,7 @@ async fn slow_disk(log_io: &str) {
     let client = cluster.client().await;
     client.put("key", "0").await.unwrap();
     let mut slow = 0;
-    while !cluster.log(0).contains("the disk of n1 is slow: syncs take up to") {
+    while !cluster.log(0).contains("the disk of n1 is slow: fsyncs take up to") {
         assert!(slow < 100, "the slow disk was never logged");
         disk.freeze(true);
         let writer = client.clone();
@@ -229,7 +229,7 @@ async fn slow_disk(log_io: &str) {
         slow += 1;
         tokio::time::sleep(Duration::from_millis(670)).await;
     }
-    let recovered = "the disk of n1 is fine again after";
+    let recovered = "the disk of n1 is back to normal after";
     until("disk recovery", async || cluster.log(0).contains(recovered).then_some(())).await;
     let log = cluster.log(0);
     let disk_lines = log.lines().filter(|line| line.contains("slow put"));

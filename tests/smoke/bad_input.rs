@@ -35,8 +35,8 @@ fn error_line(output: &Output, code: i32) -> String {
 fn a_bad_configuration_is_rejected_with_its_line_number() {
     let cluster = Cluster::prepare(1, "");
     for (text, needles) in [
-        ("nam = \"n1\"", ["n1.toml:1: unknown key `nam`", "allowed are name, data"]),
-        ("\nheartbeat = 5", ["n1.toml:2: heartbeat = \"5\"", "give a duration"]),
+        ("nam = \"n1\"", ["n1.toml:1: unknown key `nam`", "valid keys are name, data"]),
+        ("\nheartbeat = 5", ["n1.toml:2: heartbeat = \"5\"", "expected a duration"]),
         ("\u{1}\u{2}", ["n1.toml:1: ", ""]),
         ("name = \"n7\"\n[[members]]", ["n1.toml:2: ", "missing"]),
     ] {

@@ -69,7 +69,7 @@ async fn a_prefix_is_removed_only_with_yes() {
     client.put("users", "x").await.unwrap();
     let (out, error, code) = run(&cluster, "del --prefix user/");
     assert_eq!((out.as_str(), code), ("", 2));
-    assert!(error.contains("add --yes to remove 600 keys with 'user/'"), "{error}");
+    assert!(error.contains("add --yes to delete 600 keys with prefix 'user/'"), "{error}");
     assert_eq!(run(&cluster, "rm --prefix user/ --yes").0, "600 keys removed at revision 603\n");
     assert_eq!(run(&cluster, "ls").0, "users\tx\n");
     // No confirmation is needed if no key matches.
@@ -91,7 +91,7 @@ async fn a_script_continues_after_a_failed_line() {
     assert!(lines[0].iter().all(u8::is_ascii_digit), "{errors}");
     assert_eq!(lines[2..4], [&b"x y"[..], b"\xff"], "{errors}");
     assert!(String::from_utf8_lossy(lines[4]).contains("\"key\":\"a\""));
-    assert!(lines[5].starts_with(b"Print the value of a key"));
+    assert!(lines[5].starts_with(b"Print the value of one or more keys"));
     assert_eq!(lines[lines.len() - 3..], [&b"a\tx y"[..], b"b\t\xff", b""]);
     let failed_lines: Vec<_> = errors.lines().map(|line| line.split(':').next().unwrap()).collect();
     assert_eq!(failed_lines, ["line 6", "line 7", "line 8", "line 9"], "{errors}");
@@ -106,7 +106,7 @@ async fn a_script_continues_after_a_failed_line() {
     let output = script(&cluster, &["--stop"], b"get a\nget missing\ndel a");
     let (out, error, code) = outcome(&output);
     assert_eq!((out, code), ("x y\n", Some(1)));
-    assert!(error.contains("line 2: not found; the lines after it were not run"), "{error}");
+    assert!(error.contains("line 2: not found; the remaining lines were not run"), "{error}");
     assert_eq!(run(&cluster, "get a").0, "x y");
 }
 
@@ -124,10 +124,13 @@ async fn a_txn_block_in_a_script_runs_atomically() {
     let (out, error, code) =
         run_script("txn\nputt a 2\nput a 3\ncommit\ntxn\nput a 4\nabort\nget a");
     assert_eq!((out.as_str(), code), ("1\n", 2));
-    assert!(error.starts_with("line 1: nothing was done, because of line 2: "), "{error}");
+    assert!(
+        error.starts_with("line 1: the transaction was not sent: error in line 2: "),
+        "{error}"
+    );
     // A transaction without `commit` is not run, because the script may have been truncated.
     let (out, error, code) = run_script("txn\nput a 5\n");
-    assert!(out.is_empty() && code == 2 && error.contains("no `commit`"), "{error}");
+    assert!(out.is_empty() && code == 2 && error.contains("`commit` is missing"), "{error}");
     assert_eq!(run(&cluster, "get a").0, "1");
 }
 
@@ -169,7 +172,7 @@ async fn the_name_flag_selects_the_certificate_whose_role_is_enforced() {
     let (_, error, code) = run("--certs elsewhere get a");
     assert!(code == 2 && error.contains("QUICRAFT_CERTS") && !error.contains("init"), "{error}");
     let (table, roles, _) = run("cert show");
-    assert!(table.contains("readonly") && roles.contains("readonly: reads all keys"), "{roles}");
+    assert!(table.contains("readonly") && roles.contains("readonly: can read all keys"), "{roles}");
 }
 
 #[tokio::test]

@@ -53,7 +53,8 @@ async fn a_clock_is_wrong() {
     (0..2).for_each(|i| deployment.start_node(i));
     deployment.start_node_with(2, &format!("env LD_PRELOAD={} quicraft node", library.display()));
     deployment.make_n1_leader().await;
-    let skewed = ["clock_wrong: n3's clock is … s ahead: set it by NTP", HEALTHY.findings[0]];
+    let skewed =
+        ["clock_wrong: n3's clock is … s ahead: synchronize it with NTP", HEALTHY.findings[0]];
     deployment.expect_state(State { name: "a clock is wrong", findings: &skewed, ..HEALTHY }).await;
     deployment.finish();
 }

@@ -273,12 +273,12 @@ impl Deployment {
     }
 
     fn filler_file(&self, i: usize) -> File {
-        let path = self.node_dir(i).join("data/ballast");
+        let path = self.node_dir(i).join("data/filler");
         File::options().create(true).append(true).open(path).unwrap()
     }
 
     pub(crate) fn free(&self, i: usize) {
-        let _ = fs::remove_file(self.node_dir(i).join("data/ballast"));
+        let _ = fs::remove_file(self.node_dir(i).join("data/filler"));
     }
 }
 

@@ -26,9 +26,9 @@ async fn disks_fill_up() {
     deployment.fill(2, 0);
     write(&client, 60).await.unwrap();
     let full = [
-        "disk_full: 1 disk is full (n3): writes go on",
-        "behind: n3 … behind and does not catch up: writes go on",
-        "?snapshot_fails: n3's snapshots fail…: its log grows until its disk is full",
+        "disk_full: 1 disk is full (n3): writes succeed",
+        "behind: n3 … behind and is not catching up: writes succeed",
+        "?snapshot_fails: n3's snapshots … failing…: its WAL will grow until the disk is full",
         NO_TOLERANCE,
     ];
     deployment
@@ -39,12 +39,12 @@ async fn disks_fill_up() {
     // Each WAL has some reserved space, so many writes are needed before one blocks.
     assert!(matches!(write(&client, 200).await, Err(Error::Timeout { .. })));
     let full = [
-        "disk_full: 2 disks are full (n2, n3): new data waits",
-        "unconfirmed: n1 leads, and no majority confirms its entries: writes wait",
-        "behind: n2 … behind and does not catch up: writes wait",
-        "behind: n3 … behind and does not catch up: writes wait",
-        "?snapshot_fails: n2's snapshots fail…: its log grows until its disk is full",
-        "?snapshot_fails: n3's snapshots fail…: its log grows until its disk is full",
+        "disk_full: 2 disks are full (n2, n3): new data is blocked",
+        "unconfirmed: n1 is the leader, but no quorum acknowledges its entries: writes are blocked",
+        "behind: n2 … behind and is not catching up: writes are blocked",
+        "behind: n3 … behind and is not catching up: writes are blocked",
+        "?snapshot_fails: n2's snapshots … failing…: its WAL will grow until the disk is full",
+        "?snapshot_fails: n3's snapshots … failing…: its WAL will grow until the disk is full",
     ];
     // A failed snapshot releases its disk space. These writes use that space up.
     let mut more = JoinSet::new();
@@ -76,11 +76,11 @@ async fn disks_fill_up() {
     }
     let full = [
         // Once writes are rejected, a follower's WAL stops growing, so not every disk reports full.
-        "disk_full: … full (…): new data is refused",
-        "?disk_nearly_full: …'s disk has … MiB left: without room, writes wait",
-        "?snapshot_fails: …'s snapshots fail…: its log grows until its disk is full",
+        "disk_full: … full (…): new data is rejected",
+        "?disk_nearly_full: …'s disk has … MiB left: writes block when it is full",
+        "?snapshot_fails: …'s snapshots … failing…: its WAL will grow until the disk is full",
         // One follower may lack the last entry while its WAL waits for disk space.
-        "?no_reserve: writes stop if one more voter fails",
+        "?no_reserve: no fault tolerance: one more voter failure blocks writes",
     ];
     let state = State { name: "all disks are full", findings: &full, ..HEALTHY };
     deployment.expect_state(State { put: "refused", ..state }).await;
@@ -106,25 +106,25 @@ async fn a_follower_has_no_space_for_the_snapshot() {
     deployment.fill(2, 10 << 20);
     deployment.start_node(2);
     let stuck = [
-        "behind: n3 … behind and does not catch up: writes go on",
-        "?disk_full: 1 disk is full (n3): writes go on",
-        "?snapshot_fails: n3's snapshots fail…: its log grows until its disk is full",
+        "behind: n3 … behind and is not catching up: writes succeed",
+        "?disk_full: 1 disk is full (n3): writes succeed",
+        "?snapshot_fails: n3's snapshots … failing…: its WAL will grow until the disk is full",
         NO_TOLERANCE,
     ];
     let findings = deployment
         .expect_state(State { name: "a follower is stuck", findings: &stuck, ..HEALTHY })
         .await;
     let has_reason = |it: &Finding| {
-        it.name == "behind" && it.reasons.concat().contains("do not fit on the disk")
+        it.name == "behind" && it.reasons.concat().contains("do not fit on the receiver's disk")
     };
     assert!(findings.iter().any(has_reason), "{findings:?}");
     deployment.cluster.kill9(1);
     let stuck = [
-        "voter_down: 1 of 3 voters is down (n2): writes wait",
-        "?unconfirmed: n1 leads, and no majority confirms its entries: writes wait",
-        "behind: n3 … behind and does not catch up: writes wait",
-        "?disk_full: 1 disk is full (n3): new data waits",
-        "?snapshot_fails: n3's snapshots fail…: its log grows until its disk is full",
+        "voter_down: 1 of 3 voters is down (n2): writes are blocked",
+        "?unconfirmed: n1 is the leader, but no quorum acknowledges its entries: writes are blocked",
+        "behind: n3 … behind and is not catching up: writes are blocked",
+        "?disk_full: 1 disk is full (n3): new data is blocked",
+        "?snapshot_fails: n3's snapshots … failing…: its WAL will grow until the disk is full",
     ];
     let state = State { name: "the other follower is down too", findings: &stuck, ..HEALTHY };
     deployment.expect_state(State { put: "wait", ..state }).await;

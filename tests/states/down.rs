@@ -7,7 +7,7 @@ use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 async fn a_node_is_frozen_or_down() {
     let mut deployment = Deployment::start(3, "").await;
     deployment.expect_state(HEALTHY).await;
-    let moved = ["healthy: All 3 nodes answer, and n2 leads. Writes go on if one fails"];
+    let moved = ["healthy: Healthy: 3 of 3 nodes up, leader n2. Tolerates 1 failure"];
     assert!(deployment.exec(&deployment.cluster.path(""), "quicraft transfer n2").status.success());
     deployment
         .expect_state(State { name: "leadership has moved", findings: &moved, ..HEALTHY })
@@ -16,14 +16,14 @@ async fn a_node_is_frozen_or_down() {
 
     deployment.pause(2).await;
     let unresponsive =
-        ["voter_down: 1 of 3 voters does not answer (n3): writes go on", NO_TOLERANCE];
+        ["voter_down: 1 of 3 voters is unreachable (n3): writes succeed", NO_TOLERANCE];
     deployment
         .expect_state(State { name: "a follower is frozen", findings: &unresponsive, ..HEALTHY })
         .await;
     deployment.resume(2);
     deployment.pause(0).await;
     let unresponsive =
-        ["voter_down: 1 of 3 voters does not answer (n1): writes go on", NO_TOLERANCE];
+        ["voter_down: 1 of 3 voters is unreachable (n1): writes succeed", NO_TOLERANCE];
     deployment
         .expect_state(State { name: "the leader is frozen", findings: &unresponsive, ..HEALTHY })
         .await;
@@ -31,7 +31,7 @@ async fn a_node_is_frozen_or_down() {
     deployment.make_n1_leader().await;
 
     deployment.cluster.kill9(2);
-    let down = ["voter_down: 1 of 3 voters is down (n3): writes go on", NO_TOLERANCE];
+    let down = ["voter_down: 1 of 3 voters is down (n3): writes succeed", NO_TOLERANCE];
     let findings = deployment
         .expect_state(State { name: "one node is down", findings: &down, ..HEALTHY })
         .await;
@@ -49,7 +49,7 @@ async fn a_majority_is_down() {
     let blocked = State { put: "wait", ..HEALTHY };
     deployment.cluster.kill9(2);
     deployment.cluster.kill9(1);
-    let down = ["majority_down: 2 of 3 voters are down (n2, n3): writes wait"];
+    let down = ["majority_down: no quorum: 2 of 3 voters are down (n2, n3); writes are blocked"];
     deployment.expect_state(State { name: "two nodes are down", findings: &down, ..blocked }).await;
     let survivor = State { name: "only the survivor is queried", findings: &down, ..blocked };
     let findings = deployment.expect_state_via(&[0], survivor).await;
@@ -58,7 +58,7 @@ async fn a_majority_is_down() {
     deployment.expect_state(State { name: "all nodes are down", findings: &[], ..blocked }).await;
     deployment.start_node(0);
     deployment.start_as_suggested(&findings);
-    let down = ["voter_down: 1 of 3 voters is down (n3): writes go on", NO_TOLERANCE];
+    let down = ["voter_down: 1 of 3 voters is down (n3): writes succeed", NO_TOLERANCE];
     deployment.make_n1_leader().await;
     let findings = deployment
         .expect_state(State { name: "a majority is back", findings: &down, ..HEALTHY })

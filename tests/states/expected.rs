@@ -25,10 +25,11 @@ pub(crate) struct State<'a> {
 pub(crate) const HEALTHY: State = State {
     name: "healthy",
     put: "succeed",
-    findings: &["healthy: All 3 nodes answer, and n1 leads. Writes go on if one fails"],
+    findings: &["healthy: Healthy: 3 of 3 nodes up, leader n1. Tolerates 1 failure"],
     overrides: &[],
 };
-pub(crate) const NO_TOLERANCE: &str = "no_reserve: writes stop if one more voter fails";
+pub(crate) const NO_TOLERANCE: &str =
+    "no_reserve: no fault tolerance: one more voter failure blocks writes";
 
 impl Deployment {
     /// Waits until all sources consistently report `state`, then tries a put. Returns the findings

@@ -5,7 +5,7 @@ use std::fs;
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 
-const TWO: &[&str] = &["healthy: All 2 nodes answer, and n1 leads. Writes stop if one fails"];
+const TWO: &[&str] = &["healthy: Healthy: 2 of 2 nodes up, leader n1. Tolerates no failures"];
 
 #[tokio::test]
 async fn members_are_added_and_removed() {
@@ -25,10 +25,10 @@ async fn members_are_added_and_removed() {
     assert!(deployment.exec(&dir, &add).status.success());
     deployment
         .start_node_with(3, &format!("quicraft node --join {}", deployment.cluster.endpoint(0)));
-    let four = ["healthy: All 4 nodes answer, and n1 leads. Writes go on if one fails"];
+    let four = ["healthy: Healthy: 4 of 4 nodes up, leader n1. Tolerates 1 failure"];
     deployment.expect_state(State { name: "a learner joins", findings: &four, ..HEALTHY }).await;
     deployment.cluster.kill9(3);
-    let down = ["learner_down: down without a vote: n4; writes go on"];
+    let down = ["learner_down: non-voting members down: n4; writes succeed"];
     deployment
         .expect_state(State { name: "the learner is down", findings: &down, ..HEALTHY })
         .await;
@@ -51,8 +51,8 @@ async fn a_follower_lags() {
     }
     deployment.start_node(2);
     let lagging = [
-        "catching_up: n3 … and catches up, …",
-        "healthy: All 3 nodes answer, and n1 leads. Writes stop if one fails",
+        "catching_up: n3 … and is catching up …",
+        "healthy: Healthy: 3 of 3 nodes up, leader n1. Tolerates no failures",
         NO_TOLERANCE,
     ];
     deployment
@@ -76,7 +76,9 @@ async fn a_wal_is_repaired() {
     segments.sort();
     fs::remove_file(&segments[segments.len() / 2]).unwrap();
     deployment.start_node(0);
-    let repairs = ["majority_down: 2 of 2 voters are down (n1 repairs its log, n2): writes wait"];
+    let repairs =
+        ["majority_down: no quorum: 2 of 2 voters are down (n1 is repairing its WAL, n2); \
+         writes are blocked"];
     let state = State { name: "one WAL in repair, one node down", findings: &repairs, ..HEALTHY };
     deployment.expect_state(State { put: "wait", ..state }).await;
     deployment.start_node(1);

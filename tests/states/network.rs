@@ -9,9 +9,10 @@ async fn the_network_is_partitioned() {
     // A client learns from n3 itself that n3 is partitioned. The other nodes only see that n3 is
     // unreachable, and n3 knows nothing about them.
     let client_view =
-        ["cut_off: n3 reaches no other member: writes go on without n3", NO_TOLERANCE];
-    let peer_view = ["voter_down: 1 of 3 voters does not answer (n3): writes go on", NO_TOLERANCE];
-    let isolated_view = ["cut_off: n3 reaches no other member: writes wait, or go on without n3"];
+        ["cut_off: n3 cannot reach any other member: writes succeed without n3", NO_TOLERANCE];
+    let peer_view = ["voter_down: 1 of 3 voters is unreachable (n3): writes succeed", NO_TOLERANCE];
+    let isolated_view =
+        ["cut_off: n3 cannot reach any other member: writes are blocked, or succeed without n3"];
     let overrides: [(usize, &str, &[&str]); 3] =
         [(0, "succeed", &peer_view), (1, "succeed", &peer_view), (2, "wait", &isolated_view)];
     let partitioned = State { findings: &client_view, overrides: &overrides, ..HEALTHY };
@@ -38,9 +39,10 @@ async fn the_network_is_partitioned() {
     deployment.make_n1_leader().await;
 
     (0..3).for_each(|i| deployment.relay().isolate(i, true));
-    let none = ["no_leader: no leader is followed by a majority of the voters: writes wait"];
+    let none = ["no_leader: no leader has a quorum: writes are blocked"];
     let isolated_view = [1, 2, 3].map(|i| {
-        format!("cut_off: n{i} reaches no other member: writes wait, or go on without n{i}")
+        let effect = format!("writes are blocked, or succeed without n{i}");
+        format!("cut_off: n{i} cannot reach any other member: {effect}")
     });
     let isolated_view = isolated_view.each_ref().map(|line| [&**line]);
     let overrides: [(usize, &str, &[&str]); 3] =

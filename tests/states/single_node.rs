@@ -8,7 +8,7 @@ use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, State};
 use crate::harness::until;
 
-const ONE: &[&str] = &["healthy: n1 takes writes. While it is down, nothing does"];
+const ONE: &[&str] = &["healthy: Healthy: single node n1 up. Tolerates no failures"];
 
 #[tokio::test]
 async fn one_node_fills_up() {
@@ -26,7 +26,8 @@ async fn one_node_fills_up() {
     fs::rename(&snapshots, &aside).unwrap();
     fs::write(&snapshots, "").unwrap();
     trigger_snapshot(&client).await;
-    let fails = ["snapshot_fails: n1's snapshots fail…: its log grows until its disk is full"];
+    let fails =
+        ["snapshot_fails: n1's snapshots … failing…: its WAL will grow until the disk is full"];
     deployment.expect_state(State { name: "snapshots fail", findings: &fails, ..HEALTHY }).await;
     fs::remove_file(&snapshots).unwrap();
     fs::rename(&aside, &snapshots).unwrap();
@@ -44,7 +45,7 @@ async fn one_node_fills_up() {
         }
     }
     let full =
-        ["store_full: n1's store is full: only deletes and reads go on. Delete keys, or raise …"];
+        ["store_full: n1's store is full: only deletes and reads succeed. Delete keys, or raise …"];
     deployment
         .expect_state(State {
             name: "the store is full",

@@ -16,7 +16,7 @@ async fn a_systemd_service_is_restarted_with_systemctl() {
     (0..3).for_each(|i| deployment.start_node(i));
     deployment.make_n1_leader().await;
     deployment.cluster.kill9(2);
-    let down = ["voter_down: 1 of 3 voters is down (n3): writes go on", NO_TOLERANCE];
+    let down = ["voter_down: 1 of 3 voters is down (n3): writes succeed", NO_TOLERANCE];
     let findings = deployment
         .expect_state(State { name: "a service is down", findings: &down, ..HEALTHY })
         .await;
