@@ -174,7 +174,7 @@ impl Cluster {
     pub(crate) fn members(&mut self) {
         for (id, node) in &self.nodes {
             let text = trace::members(node.raft.membership());
-            trace::line(&mut self.out, *id, &format!("goes by: {text}"));
+            trace::line(&mut self.out, *id, &format!("membership: {text}"));
         }
     }
 

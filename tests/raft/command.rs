@@ -35,7 +35,7 @@ pub(crate) enum Command {
         lease: bool,
         /// Starts in the bootstrap state, with no voter bound to a data directory.
         #[arg(key, optional)]
-        founding: bool,
+        bootstrap: bool,
     },
     /// Restarts a node with a log of entries of these terms.
     Log {
@@ -153,7 +153,7 @@ pub(crate) enum Command {
         data: Option<u64>,
     },
     /// Broadcasts the commit index immediately.
-    TellCommitted { node: Id },
+    BroadcastCommit { node: Id },
     /// Transfers leadership.
     Transfer { node: Id },
     /// Asks the leader to add a learner. `stays` disables automatic promotion.
@@ -176,7 +176,7 @@ pub(crate) enum Command {
     /// Starts a joining node with an empty log.
     Join { node: Id },
     /// Reports the newest membership to a node.
-    Vouch { node: Id },
+    ReportMembership { node: Id },
     /// Prints each node's effective membership.
     Members,
     /// Reports a failed connection to a node.

@@ -26,14 +26,14 @@ impl goldenscript::Runner for Script {
         command: &Command,
         _: &goldenscript::Context,
     ) -> Result<String, Box<dyn Error>> {
-        if let Command::Cluster { nodes, entries, window, uncommitted, lease, founding } = *command
+        if let Command::Cluster { nodes, entries, window, uncommitted, lease, bootstrap } = *command
         {
             let mut config = config();
             config.append_entries_max = entries.unwrap_or(config.append_entries_max);
             config.window_bytes_max = window.unwrap_or(config.window_bytes_max);
             config.uncommitted_bytes_max = uncommitted.unwrap_or(config.uncommitted_bytes_max);
             config.has_leases = lease;
-            self.cluster = Some(match founding {
+            self.cluster = Some(match bootstrap {
                 true => Cluster::bootstrapping(config, nodes),
                 false => Cluster::new(config, nodes),
             });
@@ -162,7 +162,7 @@ fn on_node(cluster: &mut Cluster, command: &Command) -> Result<(), Box<dyn Error
             cluster.start(node.0, Disk::new(&BTreeSet::new()));
             cluster.report_membership(node.0);
         }
-        Command::Vouch { node } => cluster.report_membership(node.0),
+        Command::ReportMembership { node } => cluster.report_membership(node.0),
         Command::Compact { node, index } => {
             let event = cluster.node(node.0).compact(Index(*index)).ok_or("not in the log")?;
             cluster.step(node.0, event);
@@ -198,7 +198,7 @@ fn on_event(cluster: &mut Cluster, command: &Command) {
             cluster.step(to.0, event);
         }
         Command::Forge { .. } => forge(cluster, command),
-        Command::TellCommitted { node } => cluster.step(node.0, Event::BroadcastCommit),
+        Command::BroadcastCommit { node } => cluster.step(node.0, Event::BroadcastCommit),
         Command::Transfer { node } => cluster.step(node.0, Event::Transfer(None)),
         Command::Add { node, name, stays, rejoins, data } => {
             let number = || name.trim_start_matches('n').parse().expect("names are n and a number");

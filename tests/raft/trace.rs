@@ -112,7 +112,7 @@ pub(crate) fn members(membership: &Membership) -> String {
         text.push_str(&format!(" ({learners})"));
     }
     if membership.is_bootstrapping() {
-        text.push_str(" to be founded");
+        text.push_str(" bootstrapping");
     }
     let others = membership.data.iter().filter(|(id, data)| id.0 != data.0);
     for (id, data) in others {
