@@ -121,7 +121,8 @@ async fn a_follower_has_no_space_for_the_snapshot() {
     deployment.cluster.kill9(1);
     let stuck = [
         "voter_down: 1 of 3 voters is down (n2): writes are blocked",
-        "?unconfirmed: n1 is the leader, but no quorum acknowledges its entries: writes are blocked",
+        "?unconfirmed: n1 is the leader, but no quorum acknowledges its entries: \
+         writes are blocked",
         "behind: n3 … behind and is not catching up: writes are blocked",
         "?disk_full: 1 disk is full (n3): new data is blocked",
         "?snapshot_fails: n3's snapshots … failing…: its WAL will grow until the disk is full",

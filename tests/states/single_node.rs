@@ -44,8 +44,8 @@ async fn one_node_fills_up() {
             }
         }
     }
-    let full =
-        ["store_full: n1's store is full: only deletes and reads succeed. Delete keys, or raise …"];
+    let full = ["store_full: n1's store is full: only deletes and reads succeed. \
+         Delete keys, or raise …"];
     deployment
         .expect_state(State {
             name: "the store is full",
