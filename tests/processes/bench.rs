@@ -77,7 +77,7 @@ async fn a_run_with_only_errors_fails() {
     let output = cluster.cli(&[&["bench", "put"], &too_long[..], &SHORT[..]].concat());
     assert_eq!(output.status.code(), Some(4));
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(text.contains("times: a value has at most"), "{text}");
+    assert!(text.contains("times: value too large: the limit is"), "{text}");
 }
 
 #[tokio::test]

@@ -90,7 +90,7 @@ async fn a_revoked_client_is_rejected_by_all_nodes_until_it_enrolls_again() {
     client.put("key", "value").await.unwrap();
 
     let (ok, output) = run(&site.admin, "quicraft cert revoke client");
-    assert!(!ok && output.contains("would shut itself out"), "{output}");
+    assert!(!ok && output.contains("cannot revoke its own access"), "{output}");
     let member = names["members"][1]["name"].as_str().unwrap();
     let (ok, output) = run(&site.admin, &format!("quicraft cert revoke {member} --node"));
     assert!(!ok && output.contains("quicraft member remove"), "{output}");
@@ -114,7 +114,7 @@ async fn a_revoked_client_is_rejected_by_all_nodes_until_it_enrolls_again() {
     assert_rejected(&site);
     assert!(client.get("key").await.unwrap().is_some(), "other clients must not be affected");
     let (_, status) = run(&site.admin, "quicraft ca status");
-    assert!(status.contains("revoked: client app, made before 20"), "{status}");
+    assert!(status.contains("revoked: client app, issued before 20"), "{status}");
 
     site.enroll("app");
     assert_eq!(run_until(&site.laptop, "quicraft get key --name app", |_| true), "value");
@@ -212,7 +212,7 @@ async fn no_request_fails_during_certificate_renewal_and_ca_rotation() {
     for _ in 0..2 {
         run_until(&site.admin, "quicraft ca add", |_| true);
         let (ok, output) = run(&site.admin, "quicraft ca use");
-        assert!(!ok && output.contains("not all clients have renewed"), "{output}");
+        assert!(!ok && output.contains("some clients may not have renewed"), "{output}");
         // `ca use` is rejected until all clients have had time to renew their certificates.
         run_until(&site.admin, "quicraft ca use", |_| true);
         assert_eq!(ca_count(), 2);
@@ -237,7 +237,7 @@ async fn no_request_fails_during_certificate_renewal_and_ca_rotation() {
     assert_ne!(first.authorities(), last.authorities());
     for node in &site.nodes {
         let log = fs::read_to_string(node.dir.join("log")).unwrap();
-        assert!(log.matches("new certificates are in use").count() > 4, "{log}");
+        assert!(log.matches("reloaded certificates;").count() > 4, "{log}");
     }
     let endpoint = client_endpoint().unwrap();
     let address = format!("{}.1:7001", site.machines.net).parse().unwrap();

@@ -51,7 +51,7 @@ async fn a_renewed_node_stays_connected_and_an_expired_one_is_disconnected() {
     let renewed = cluster.cli(&["cert", "renew", "n2"]);
     assert!(renewed.status.success(), "{renewed:?}");
     cluster.signal(1, Signal::HUP);
-    wait_for_log(&cluster, 1, "new certificates are in use").await;
+    wait_for_log(&cluster, 1, "reloaded certificates;").await;
     wait_for_expiry(expiry).await;
 
     wait_for_log(&cluster, 2, "n3's certificate has expired").await;
@@ -74,7 +74,7 @@ async fn a_renewed_node_stays_connected_and_an_expired_one_is_disconnected() {
 
     // Without SIGHUP, n3 still detects its renewed certificate and reconnects.
     assert!(cluster.cli(&["cert", "renew", "n3", "--new-key"]).status.success());
-    wait_for_log(&cluster, 2, "new certificates are in use").await;
+    wait_for_log(&cluster, 2, "reloaded certificates;").await;
     let fresh = cluster.client().await;
     until("n3 is back", async || fresh.get_local("after", Some(3)).await.ok()?).await;
     // The data directory stays valid after the node's private key has changed.
@@ -124,16 +124,16 @@ async fn invalid_certificates_are_not_reloaded_and_are_logged_once() {
     let good = fs::read(&path).unwrap();
     replace(&path, b"no certificate");
     cluster.signal(0, Signal::HUP);
-    wait_for_log(&cluster, 0, "are not reloaded, the old ones stay").await;
+    wait_for_log(&cluster, 0, "cannot reload certificates, keeping the old ones").await;
     let client = cluster.client().await;
     client.put("key", "1").await.unwrap();
     // Later polls of the certificate files do not log the error again.
     tokio::time::sleep(Duration::from_secs(5)).await;
     let log = cluster.log(0);
-    assert_eq!(log.matches("are not reloaded").count(), 1, "{log}");
+    assert_eq!(log.matches("cannot reload certificates").count(), 1, "{log}");
     assert!(log.contains("n1.crt"), "{log}");
     replace(&path, &good);
-    wait_for_log(&cluster, 0, "the certificates are the same as before").await;
+    wait_for_log(&cluster, 0, "certificates are unchanged").await;
 }
 
 #[tokio::test]
@@ -150,7 +150,7 @@ async fn removing_a_ca_closes_the_connections_that_depend_on_it() {
     let uri = format!("quicraft://{}/ca", credentials.identity().cluster);
     let mut params = rcgen::CertificateParams::new(vec![]).unwrap();
     params.subject_alt_names.push(rcgen::SanType::URI(uri.try_into().unwrap()));
-    params.distinguished_name.push(rcgen::DnType::CommonName, "the second authority");
+    params.distinguished_name.push(rcgen::DnType::CommonName, "the second CA");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
     params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign];
     let key = rcgen::KeyPair::generate().unwrap();
@@ -169,14 +169,14 @@ async fn removing_a_ca_closes_the_connections_that_depend_on_it() {
     replace(&certs.join("ca.crt"), format!("{new}{old}").as_bytes());
     shorten(&certs, "n1", Duration::from_secs(3600));
     cluster.signal(0, Signal::HUP);
-    wait_for_log(&cluster, 0, "new certificates are in use").await;
+    wait_for_log(&cluster, 0, "reloaded certificates;").await;
     assert!(connection.close_reason().is_none(), "{:?}", connection.close_reason());
     assert_ne!(old_key, key_pem);
 
     replace(&certs.join("ca.crt"), new.as_bytes());
     cluster.signal(0, Signal::HUP);
     let reason = tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await.unwrap().to_string();
-    assert!(reason.contains("not trusted any more"), "{reason}");
+    assert!(reason.contains("is no longer trusted"), "{reason}");
 }
 
 #[tokio::test]

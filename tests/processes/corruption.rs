@@ -81,7 +81,7 @@ async fn repair_disjoint_corruption(extra: &str) {
     check(&client, 2).await;
     cluster.converge().await;
     for i in 0..3 {
-        assert!(cluster.log(i).contains("the log is mended"), "{}", cluster.log(i));
+        assert!(cluster.log(i).contains("the WAL was repaired; restarting"), "{}", cluster.log(i));
     }
 }
 
@@ -116,7 +116,7 @@ async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member() {
         (n3.node_id == 4 && n3.applied_index >= leader.applied_index).then_some(())
     })
     .await;
-    assert!(cluster.log(2).contains("as the new member 4"), "{}", cluster.log(2));
+    assert!(cluster.log(2).contains("as new member 4"), "{}", cluster.log(2));
     assert!(cluster.path("data/n3/lost-1/wal").is_dir());
     check(&client, 2).await;
     until("the new n3 has replaced the old voter", async || {
@@ -323,7 +323,8 @@ async fn a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer() {
     let (mut cluster, client) = with_corrupt_keys("").await;
     fill(&client, 2).await;
     cluster.spawn(2);
-    until("the repair", async || cluster.log(2).contains("snapshot is mended").then_some(())).await;
+    until("the repair", async || cluster.log(2).contains("snapshot was repaired").then_some(()))
+        .await;
     cluster.converge().await;
     assert!(!cluster.path("data/n3/lost-1").exists(), "the node should keep its member identity");
     for key in 0..KEYS {
@@ -349,7 +350,7 @@ async fn a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot
     corrupt_keys(&cluster, "n2");
     n2.spawn(&[]);
     let log = || fs::read_to_string(cluster.path("n2.log")).unwrap();
-    until("the repair", async || log().contains("snapshot is mended").then_some(())).await;
+    until("the repair", async || log().contains("snapshot was repaired").then_some(())).await;
 }
 
 #[tokio::test]
@@ -366,8 +367,7 @@ async fn a_node_rejoins_if_the_history_of_its_corrupt_shard_was_compacted() {
     })
     .await;
     cluster.spawn(2);
-    until("n3 rejoins", async || cluster.log(2).contains("as the new member 4").then_some(()))
-        .await;
+    until("n3 rejoins", async || cluster.log(2).contains("as new member 4").then_some(())).await;
     assert!(cluster.log(2).contains("does not reach back"), "{}", cluster.log(2));
     check(&client, 2).await;
 }

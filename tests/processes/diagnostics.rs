@@ -22,20 +22,20 @@ async fn an_administrator_can_change_the_log_level_temporarily() {
     };
     assert!(run("cert client app").0 == Some(0));
     let (code, denied) = run("log-level n1 debug --name app");
-    assert!(code == Some(4) && denied.contains("with the role \"readwrite\""), "{denied}");
+    assert!(code == Some(4) && denied.contains("with role \"readwrite\""), "{denied}");
     let (code, unknown) = run("log-level n7 debug");
-    assert!(code == Some(2) && unknown.contains("they are n1"), "{unknown}");
+    assert!(code == Some(2) && unknown.contains("the members are n1"), "{unknown}");
 
     assert_eq!(run("log-level n1 quinn=trace --for 10m").0, Some(0));
-    let logged = "client sets the log level of quinn to trace for 10m";
+    let reset = "restored log level info";
+    let logged = "client set the log level for quinn to trace for 10m";
     until("a trace line", async || cluster.log(0).contains("TRACE").then_some(())).await;
-    assert!(cluster.log(0).contains(logged) && !cluster.log(0).contains("is info again"));
+    assert!(cluster.log(0).contains(logged) && !cluster.log(0).contains(reset));
     // A new override replaces the previous one and expires automatically.
     let (code, text) = run("log-level n1 warn --for 1ms");
-    assert_eq!((code, text.as_str()), (Some(0), "n1 logs warn for 1ms\n"));
-    let reset = "the log level is info again";
+    assert_eq!((code, text.as_str()), (Some(0), "set the log level of n1 to warn for 1ms\n"));
     until("the level is reset", async || cluster.log(0).contains(reset).then_some(())).await;
-    assert!(cluster.log(0).contains("client sets the log level to warn for 1ms"));
+    assert!(cluster.log(0).contains("client set the log level to warn for 1ms"));
 }
 
 #[tokio::test]
@@ -71,8 +71,8 @@ async fn a_debug_bundle_is_complete_and_contains_no_secrets() {
         ("version.txt", env!("CARGO_PKG_VERSION")),
         ("node.toml", "log_level = \"trace\" # n1.toml:"),
         ("log.txt", " TRACE "),
-        ("wal.txt", ".wal: opening "),
-        ("disk.txt", "syncs of 4096 bytes took"),
+        ("wal.txt", ".wal: incarnation "),
+        ("disk.txt", "fsyncs of 4096 bytes took"),
         ("process.txt", "Max open files"),
         ("machine.txt", "MemTotal"),
         ("status.json", "\"takes_writes\": true"),
@@ -115,11 +115,11 @@ async fn a_node_that_cannot_start_can_still_write_a_debug_bundle() {
     let files = unpack(&cluster.path("n1.tar.gz"));
     for (name, needle) in [
         ("check.txt", "n1.crt"),
-        ("check.txt", "\nwhole\n"),
+        ("check.txt", "\nOK (checksums verified)\n"),
         ("files.txt", "wal.mark: "),
         ("node.toml", "name = \"n1\""),
-        ("wal.txt", ".wal: opening "),
-        ("disk.txt", "syncs of 4096 bytes took"),
+        ("wal.txt", ".wal: incarnation "),
+        ("disk.txt", "fsyncs of 4096 bytes took"),
     ] {
         let text = files.get(&format!("n1/{name}")).unwrap_or_else(|| panic!("no {name}"));
         assert!(text.contains(needle), "{name} lacks {needle}: {text}");

@@ -54,7 +54,7 @@ async fn a_diverged_node_exits_and_the_cluster_stays_available() {
         cluster.spawn(diverged);
         assert_eq!(cluster.exit(diverged).await.code(), Some(76));
         let log = cluster.log(diverged);
-        assert!(log.contains("state is not that of the others"), "{log}");
+        assert!(log.contains("state diverged from its peers"), "{log}");
     }
     load.abort();
     assert_eq!(client.get("key").await.unwrap().unwrap().bytes, vec![7; 1000]);

@@ -45,7 +45,7 @@ async fn the_client_examples_print_the_expected_output() {
     assert_eq!(lines("election", &cluster), leaders);
     assert_eq!(lines("queue", &cluster), ["20 of 20 jobs are done"]);
     let config = lines("config", &cluster);
-    assert_eq!(config[1], r#"it ends with {"config/color": "green", "config/stop": ""}"#);
+    assert_eq!(config[1], r#"final config: {"config/color": "green", "config/stop": ""}"#);
 }
 
 #[test]
@@ -69,5 +69,5 @@ fn a_consumer_makes_ten_calls_to_a_provider() {
     let refused = command("consumer", foreign.path(), address).output().unwrap();
     let error = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(1));
-    assert!(error.contains("so it is of another cluster"), "{error}");
+    assert!(error.contains("was not signed by this cluster's CA"), "{error}");
 }

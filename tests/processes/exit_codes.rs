@@ -66,7 +66,7 @@ fn an_unavailable_listen_address_is_retryable_and_reported_in_the_log_format() {
     let cluster = Cluster::prepare(1, "");
     // This address is reserved for documentation (RFC 5737), so no machine has it.
     let line = "node --config n1.toml --http-listen 192.0.2.1:7201";
-    let reason = "cannot listen for HTTP at 192.0.2.1:7201";
+    let reason = "cannot listen for HTTP on 192.0.2.1:7201";
     let (code, error) = run(&cluster, line);
     assert!(code == 1 && error.contains(&format!("error: {reason}")), "{code}: {error}");
     let (code, error) = run(&cluster, &format!("{line} --log-format json"));
@@ -84,8 +84,11 @@ async fn errors_without_quorum_list_the_voters_that_are_down() {
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|i| *i != leader).collect();
     others.iter().for_each(|i| cluster.kill9(*i));
-    let down =
-        format!("2 of 3 voters are down (n{}, n{}): writes wait", others[0] + 1, others[1] + 1);
+    let down = format!(
+        "no quorum: 2 of 3 voters are down (n{}, n{}); writes are blocked",
+        others[0] + 1,
+        others[1] + 1
+    );
     // Until the old leader notices the loss of quorum, it accepts writes, whose outcome is then
     // unknown. After that, writes fail without being sent.
     until("a put that was not sent", async || {
@@ -111,7 +114,7 @@ async fn status_check_waits_for_an_election() {
     let leader = cluster.leader().await;
     cluster.kill9(leader);
     let (code, error) = run(&cluster, "status --check --timeout 30s");
-    let summary = format!("error: 1 of 3 voters is down (n{}): writes go on\n", leader + 1);
+    let summary = format!("error: 1 of 3 voters is down (n{}): writes succeed\n", leader + 1);
     assert_eq!((code, error), (4, summary));
 
     // No election can restore the quorum, so the check fails without waiting for its timeout.

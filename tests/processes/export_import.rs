@@ -23,7 +23,7 @@ async fn export_import_and_undelete_skip_leased_keys_and_report_the_count() {
     let day = Duration::from_secs(86_400);
     let session = client.write("app/session").ttl(day).put("ann").await.unwrap();
     let run = |args: &[&str]| outcome(first.cli(args));
-    let skipped = "left out: 2 keys with a lease (--leased takes them, too)\n";
+    let skipped = "skipped 2 keys with a lease (use --leased to include them)\n";
 
     let line = "{\"key\":\"app/cfg\",\"value\":\"1\"}\n";
     assert_eq!(run(&["export"]), (Some(0), line.into(), skipped.into()));
@@ -40,15 +40,15 @@ async fn export_import_and_undelete_skip_leased_keys_and_report_the_count() {
     client.delete("app/cfg").await.unwrap();
     let at = session.revision.to_string();
     let undelete = ["undelete", "--prefix", "app/", "--at", &at, "--yes"];
-    let written = |keys| format!("{keys} of revision {at} written\n");
-    assert_eq!(run(&undelete), (Some(0), written("1 key"), skipped.into()));
+    let restored = |keys| format!("{keys} restored from revision {at}\n");
+    assert_eq!(run(&undelete), (Some(0), restored("1 key"), skipped.into()));
     let again = client.try_lock("app/deploy").await.unwrap().expect("the lock should be free");
     again.release().await.unwrap();
 
     // With `--leased`, leased keys are copied too, but without their leases.
     assert_eq!(
         run(&[&undelete[..], &["--leased"]].concat()),
-        (Some(0), written("2 keys"), "".into())
+        (Some(0), restored("2 keys"), "".into())
     );
     let again = client.try_lock("app/deploy").await.unwrap();
     again.expect("a lock key without a lease should not block").release().await.unwrap();
@@ -76,9 +76,9 @@ async fn a_time_resolves_to_a_revision_or_is_rejected() {
     let run = |at: &str| outcome(cluster.cli(&["undelete", "--prefix", "k/", "--at", at, "--yes"]));
     let (code, out, error) = run("10h");
     assert_eq!((code, &*out), (Some(4), ""), "{error}");
-    let oldest = error.split("the oldest that there is is ").nth(1).unwrap();
+    let oldest = error.split("the oldest available time is ").nth(1).unwrap();
     let (oldest, rest) = oldest.split_once(' ').unwrap();
-    assert!(rest.contains("with revision 1"), "{error}");
+    assert!(rest.contains("at revision 1"), "{error}");
     assert_eq!(run(oldest).0, Some(0), "the suggested time should be accepted: {error}");
     let (code, _, error) = run(oldest.trim_end_matches('Z'));
     assert_eq!(code, Some(2));

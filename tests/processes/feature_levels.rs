@@ -57,7 +57,7 @@ async fn a_node_exits_if_its_wal_needs_a_newer_version() {
     }
     let log = cluster.log(0);
     let highest = Levels::OWN.highest;
-    let line = format!("has feature level {needed}, this quicraft supports up to {highest}");
+    let line = format!("is at feature level {needed}, but this quicraft supports up to {highest}");
     assert!(log.contains(&line), "{log}");
 }
 
@@ -106,5 +106,5 @@ async fn a_node_exits_if_a_peer_rejects_it_as_too_old() {
     connection.close(Closing::TooOld.into(), reason.as_bytes());
     assert_eq!(cluster.exit(0).await.code(), UPGRADE_REQUIRED, "{}", cluster.log(0));
     let log = cluster.log(0);
-    assert!(log.contains(&format!("n2 refuses this node: {reason}")), "{log}");
+    assert!(log.contains(&format!("n2 rejected this node: {reason}")), "{log}");
 }

@@ -188,7 +188,7 @@ async fn read_only_commands_follow_symlinks_and_need_no_write_permission() {
     assert!(!cluster.path("copy/wal/LOCK").exists());
     let restore = ["snapshot", "restore", "link.snap", "--config", "n1.toml", "--data", "new"];
     let text = assert_exit(&cluster.cli(&restore), 4);
-    assert!(text.contains("new authority"), "the backup should have been read: {text}");
+    assert!(text.contains("create a new CA"), "the backup should have been read: {text}");
 }
 
 #[tokio::test]
@@ -199,12 +199,12 @@ async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them() {
     let long_value = format!("{{\"key\": \"b\", \"value\": \"{}\"}}\n", "v".repeat(2000));
     let long_key = good(&"k".repeat(5000));
     let bad_lines: [(&[u8], &str); 6] = [
-        (b"{\"key\": 3}\n", "neither text nor"),
-        (b"no json\n", "no JSON"),
-        (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}\n", "no base64"),
-        (b"{\"key\": \"\xff\", \"value\": \"\"}\n", "no UTF-8"),
-        (long_value.as_bytes(), "at most 1024 bytes"),
-        (long_key.as_bytes(), "a key has 1 to 4096 bytes"),
+        (b"{\"key\": 3}\n", "neither a string nor"),
+        (b"no json\n", "invalid JSON"),
+        (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}\n", "not valid base64"),
+        (b"{\"key\": \"\xff\", \"value\": \"\"}\n", "invalid UTF-8"),
+        (long_value.as_bytes(), "the limit is 1024 bytes"),
+        (long_key.as_bytes(), "a key must be 1 to 4096 bytes long"),
     ];
     for (number, (bad, reason)) in bad_lines.into_iter().enumerate() {
         let before: String = (0..300).map(|line| good(&format!("{number} {line}"))).collect();
@@ -214,7 +214,7 @@ async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them() {
             .unwrap();
         let text = assert_exit(&cluster.cli(&["import", "x.json"]), 7);
         assert!(text.contains("x.json line 301: ") && text.contains(reason), "{text}");
-        assert!(text.contains("the lines before it are written (300)"), "{text}");
+        assert!(text.contains("all earlier lines were imported (300)"), "{text}");
         let mut written = client.scan(ScanRequest::prefix(format!("{number} "))).await.unwrap();
         assert_eq!(written.finish().await.unwrap().rows, 300);
         fs::write(cluster.path("x.json"), bad).unwrap();
@@ -222,7 +222,7 @@ async fn an_import_writes_all_lines_before_the_first_bad_one_and_counts_them() {
             &cluster.cli(&["import", "x.json"]),
             if reason.contains("1024") { 4 } else { 2 },
         );
-        assert!(text.contains("x.json line 1: ") && text.contains("no other line"), "{text}");
+        assert!(text.contains("x.json line 1: ") && text.contains("no other lines"), "{text}");
     }
     assert_eq!(assert_exit(&cluster.cli(&["import", "certs"]), 2).lines().count(), 1);
     assert!(

@@ -224,6 +224,7 @@ async fn connections_are_limited_per_principal() {
     assert!((512..520).contains(&port.connections), "{port:?}");
     let reason = open.iter().find_map(|connection| connection.close_reason()).unwrap();
     let reason = explain(&reason).to_string();
-    assert!(reason.contains("hostile?role=readonly has too many connections"), "{reason}");
+    assert!(reason.contains("too many connections from "), "{reason}");
+    assert!(reason.contains("hostile?role=readonly or in total"), "{reason}");
     cluster.client().await.get("long1").await.unwrap();
 }

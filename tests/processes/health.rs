@@ -58,7 +58,7 @@ async fn a_node_without_quorum_is_live_but_not_ready() {
     cluster.kill9(2);
     wait_for(addresses[0], [200, 503, 503, 200]).await;
     let checks = get(addresses[0], "/readyz").unwrap().body;
-    assert_eq!(checks, "[-]linearizable_read failed: no majority has answered in time\n");
+    assert_eq!(checks, "[-]linearizable_read failed: quorum read timed out\n");
     assert_eq!(get(addresses[0], "/health?serializable=true").unwrap().code, 200);
     let endpoint = cluster.endpoint(0);
     let exit_code = |more: &[&str]| {
@@ -98,7 +98,7 @@ async fn a_node_that_cannot_join_yet_is_live() {
     joiner.spawn(&["--join", "127.0.0.1:9", "--http-listen", &address.to_string()]);
     wait_for(address, [200, 503, 503, 503]).await;
     let body = get(address, "/startupz").unwrap().body;
-    assert_eq!(body, "the node asks the cluster for a place\n");
+    assert_eq!(body, "the node is joining the cluster\n");
 }
 
 #[tokio::test]

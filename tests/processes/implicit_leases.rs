@@ -87,13 +87,17 @@ async fn unused_granted_leases_remain_until_they_are_revoked() {
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (output.status.code(), text(output.stdout), text(output.stderr))
     };
-    assert_eq!(revoke(&["--unused", "30m", "--yes"]).1, "0 leases ended\n", "no lease is that old");
+    assert_eq!(
+        revoke(&["--unused", "30m", "--yes"]).1,
+        "0 leases revoked\n",
+        "no lease is that old"
+    );
     let (code, _, error) = revoke(&["--unused", "0s"]);
     assert_eq!(code, Some(2));
-    assert!(error.contains("add --yes to end 299 leases without keys"), "{error}");
+    assert!(error.contains("add --yes to revoke 299 leases without keys"), "{error}");
     assert_eq!(
         revoke(&["--unused", "0s", "--yes"]),
-        (Some(0), "299 leases ended\n".into(), "".into())
+        (Some(0), "299 leases revoked\n".into(), "".into())
     );
     assert_eq!(client.leases().revoke_unused(granted[7]).await, Ok(false), "the lease is in use");
     assert_eq!(client.leases().keys(granted[7]).await.unwrap(), ["used"]);

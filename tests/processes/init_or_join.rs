@@ -31,7 +31,7 @@ async fn the_same_arguments_bootstrap_restart_and_rejoin() {
     })
     .await;
     let log = cluster.log(follower);
-    assert_eq!(log.matches("founder of a new cluster").count(), 1, "{log}");
+    assert_eq!(log.matches("is bootstrapping a new cluster").count(), 1, "{log}");
     assert!(log.contains("joined the cluster as member 4"), "{log}");
 }
 
@@ -47,7 +47,7 @@ async fn a_node_wiped_during_a_full_outage_rejoins_once_its_peers_are_back() {
     fs::remove_dir_all(cluster.path("data/n1")).unwrap();
     cluster.spawn_with(0, ARGS);
     until("a second bootstrap", async || {
-        (cluster.log(0).matches("founder of a new cluster").count() == 2).then_some(())
+        (cluster.log(0).matches("is bootstrapping a new cluster").count() == 2).then_some(())
     })
     .await;
     (1..3).for_each(|i| cluster.spawn_with(i, ARGS));

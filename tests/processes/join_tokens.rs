@@ -6,6 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
@@ -46,7 +47,7 @@ impl Drop for Node {
 impl Machines {
     pub(crate) fn new() -> Machines {
         // Use a loopback subnet that differs from those of other tests.
-        let net = format!("127.{}.{}", 64 + std::process::id() % 128, test_subnet());
+        let net = format!("127.{}.{}", 64 + std::process::id() % 128, next_subnet());
         Machines { dir: tempfile::tempdir().unwrap(), net, namespaces: None }
     }
 
@@ -98,10 +99,10 @@ impl Machines {
     }
 }
 
-/// Hashes the name of the current test to the third octet of its loopback subnet.
-fn test_subnet() -> u8 {
-    let name = std::thread::current().name().unwrap_or_default().to_owned();
-    name.bytes().fold(1, |sum: u8, byte| sum.wrapping_mul(31).wrapping_add(byte))
+/// Returns the third octet of a loopback subnet that no other test in this process uses.
+fn next_subnet() -> u8 {
+    static NEXT: AtomicU8 = AtomicU8::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
 pub(crate) fn voters(list: &str) -> usize {
@@ -132,7 +133,7 @@ fn three_commands_create_a_cluster_and_a_fourth_enrolls_a_client() {
     // A join token is single-use.
     let (joined, output) =
         run(&machines.machine(4), &format!("{} --host {}.4", first.next, machines.net));
-    assert!(!joined && output.contains("another machine has used the token"), "{output}");
+    assert!(!joined && output.contains("already used by another machine"), "{output}");
 
     // Running the original join command again restarts the node, even after a crash.
     third.process.kill().unwrap();
@@ -168,19 +169,19 @@ fn an_invalid_token_is_rejected_with_a_reason_and_changes_nothing() {
     };
     let good = token(&first.next);
     let join = |token: &str| first.next.replace(good, token);
-    refused(&other, &join(&good[..20]), "this is no token");
+    refused(&other, &join(&good[..20]), "invalid join token");
     // Try a token with a wrong secret, then a token from another cluster.
     let secret = format!("qcj_{}{}", "0".repeat(32), &good[36..]);
-    refused(&other, &join(&secret), "does not know the token");
+    refused(&other, &join(&secret), "unknown token");
     let pin = format!("{}{}", &good[..36], "0".repeat(32));
-    refused(&other, &join(&pin), "another cluster");
+    refused(&other, &join(&pin), "was not signed by this cluster's CA");
     refused(
         &other,
         &format!("quicraft login {}.1:7001 --token {good}", machines.net),
-        "is for a node",
+        "this is a node token",
     );
     let (_, line) = run(&admin, "quicraft token client 2>/dev/null");
-    refused(&other, &join(token(line.trim())), "is for a client");
+    refused(&other, &join(token(line.trim())), "this is a client token");
     refused(&other, "quicraft node --new", "--host");
     // The failed attempts have not consumed the token.
     machines.start(2, &first.next);
@@ -198,7 +199,7 @@ fn the_first_node_repairs_its_wal_from_nodes_that_joined_later() {
     run_until(&admin, "quicraft member list", |list| voters(list) == 3);
     run_until(&admin, "head -c 200000 /dev/zero | quicraft put long -", |_| true);
     run_until(&admin, "ls data/n1/snapshots/*.snap", |_| true);
-    for key in ["a", "damaged", "b", "c"] {
+    for key in ["a", "corrupt", "b", "c"] {
         run_until(&admin, &format!("quicraft put {key} value"), |_| true);
     }
     first.process.kill().unwrap();
@@ -210,7 +211,7 @@ fn the_first_node_repairs_its_wal_from_nodes_that_joined_later() {
         if let Some(path) = line["segment"].as_str() {
             segment = admin.join(path);
         }
-        if line["entry"]["key"] == "damaged" {
+        if line["entry"]["key"] == "corrupt" {
             let file = fs::File::options().write(true).open(&segment).unwrap();
             file.write_all_at(&[0xA5; 20], line["offset"].as_u64().unwrap()).unwrap();
         }
@@ -218,9 +219,9 @@ fn the_first_node_repairs_its_wal_from_nodes_that_joined_later() {
     let log = fs::File::create(admin.join("log")).unwrap();
     let mut again = shell(&admin, "exec quicraft node");
     first.process = again.stdout(Stdio::null()).stderr(log).spawn().unwrap();
-    run_until(&admin, "cat log", |log| log.contains("the log is mended"));
+    run_until(&admin, "cat log", |log| log.contains("the WAL was repaired; restarting"));
     run_until(&admin, "quicraft status --check", |_| true);
-    assert_eq!(run_until(&admin, "quicraft get damaged", |_| true), "value");
+    assert_eq!(run_until(&admin, "quicraft get corrupt", |_| true), "value");
 }
 
 #[test]
@@ -242,7 +243,7 @@ fn existing_data_is_not_reused_for_a_new_cluster() {
     fs::remove_file(dir.join("node.toml")).unwrap();
     fs::rename(dir.join("certs"), dir.join("old")).unwrap();
     let (ok, output) = run(&dir, "quicraft node --new --host 127.0.0.1");
-    assert!(!ok && output.contains("holds a node already"), "{output}");
+    assert!(!ok && output.contains("already contains a node"), "{output}");
 }
 
 /// Follows `docs/machines.md` on machines that are isolated in separate network namespaces.

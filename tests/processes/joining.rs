@@ -106,8 +106,9 @@ async fn clients_detect_a_second_cluster_whose_node_can_then_join_the_first() {
     let both = [0, 1, 2].map(|i| cluster.endpoint(i)).join(",") + "," + &lone;
     for args in [&["put", "second", "2"][..], &["get", "first"], &["status", "--check"]] {
         let (code, text) = outcome(&cluster.cli(&[args, &["--endpoints", &both]].concat()));
-        let is_clear =
-            text.contains("is of another cluster") && text.contains("n4") && text.contains("n1");
+        let is_clear = text.contains("belongs to a different cluster")
+            && text.contains("n4")
+            && text.contains("n1");
         assert!(code == Some(2) && is_clear, "{args:?}: {code:?}: {text}");
     }
     for client in [&lone_client, &cluster.client().await] {
@@ -159,7 +160,7 @@ async fn a_client_stays_with_its_cluster() {
     }
     assert_eq!(lone.get("old0").await.unwrap(), None);
     let (code, text) = outcome(&cluster.cli(&["status", "--check"]));
-    assert!(code == Some(4) && text.contains("of another cluster"), "{code:?}: {text}");
+    assert!(code == Some(4) && text.contains("belongs to another cluster"), "{code:?}: {text}");
 }
 
 #[tokio::test]
@@ -184,8 +185,8 @@ async fn a_clone_cannot_replace_a_running_node() {
         // Copies on the same machine, on another machine with the old addresses, and with new ones.
         let copies = [
             (config.clone(), 2, "in use"),
-            (format!("{}[[members]]{list}", replace(settings)), 1, "another n"),
-            (replace(&config), 1, "its place is not given away"),
+            (format!("{}[[members]]{list}", replace(settings)), 1, "a different n"),
+            (replace(&config), 1, "and cannot be replaced"),
         ];
         for (copy, code, reason) in copies {
             // Overwriting the file is safe, because the running node has already read it.
@@ -220,7 +221,7 @@ async fn a_copied_data_directory_cannot_run_as_a_second_node() {
     fs::write(cluster.path("n3.toml"), config).unwrap();
     for flags in [&[][..], &["--rejoin"], &["--join", &cluster.endpoint(0)]] {
         let (code, text) = outcome(&run_until_exit(cluster.node_command(2).args(flags)));
-        let is_clear = text.contains(&format!("it answers at {}", cluster.endpoint(2)));
+        let is_clear = text.contains(&format!("is already running at {}", cluster.endpoint(2)));
         assert!(code == Some(4) && is_clear, "{flags:?}: {code:?}: {text}");
     }
     // Once its process has exited, the node itself can move to the new addresses.
@@ -259,7 +260,10 @@ async fn a_mistyped_address_is_reported_and_changes_nothing() {
     n4.spawn(&["--join", &cluster.endpoint(0)]);
     wait_for_voter(&cluster, 2).await;
     let log = fs::read_to_string(cluster.path("n4.log")).unwrap();
-    assert!(log.contains("clients are told to find this node at") && log.contains(&wrong), "{log}");
+    assert!(
+        log.contains("cannot reach this node's advertised client address") && log.contains(&wrong),
+        "{log}"
+    );
 }
 
 #[tokio::test]

@@ -206,7 +206,7 @@ async fn a_holder_suspended_past_its_ttl_detects_that_it_lost_the_lock() {
         let output = child.wait_with_output().unwrap();
         let error = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(9), "{error}");
-        assert!(error.contains("the lock is lost"), "{error}");
+        assert!(error.contains("the lock was lost"), "{error}");
         next.release().await.unwrap();
     }
     let pid = fs::read_to_string(cluster.path("pid")).unwrap();
@@ -252,28 +252,28 @@ async fn invalid_input_gets_a_clear_error() {
         ("put a 1 --ttl=-5s", 2, "from 2s to 100years"),
         ("lease grant 1000years", 2, "from 2s to 100years"),
         ("put a 1 --lease zz", 2, "quicraft lease list"),
-        ("put a 1 --lease 1f", 1, "no such lease"),
-        ("lease show 1f", 1, "no such lease"),
-        ("lease revoke 1f", 1, "no such lease"),
-        ("lease keep 1f", 1, "no such lease"),
-        ("put a 2 --if-absent", 8, "the condition does not hold"),
-        ("put a 2 --if-revision 1", 8, "a value of revision 2"),
-        ("put a 2 --if-value 2", 8, "a value of revision 2"),
+        ("put a 1 --lease 1f", 1, "lease not found"),
+        ("lease show 1f", 1, "lease not found"),
+        ("lease revoke 1f", 1, "lease not found"),
+        ("lease keep 1f", 1, "lease not found"),
+        ("put a 2 --if-absent", 8, "condition failed"),
+        ("put a 2 --if-revision 1", 8, "last modified at revision 2"),
+        ("put a 2 --if-value 2", 8, "last modified at revision 2"),
         ("put a 2 --if-absent --if-revision 2", 2, "cannot be used with"),
-        ("put b 2 --if-value x", 8, "the key is not there"),
-        ("txn many", 4, "at most 128"),
+        ("put b 2 --if-value x", 8, "condition failed: the key does not exist"),
+        ("txn many", 4, "limited to 128"),
         ("txn twice", 4, "written twice"),
-        ("txn typo", 2, "typo, line 2: `putt` is no condition"),
+        ("txn typo", 2, "typo, line 2: unknown condition `putt`"),
         ("txn json", 2, "line 1 column"),
         ("txn missing", 2, "cannot read missing"),
-        ("compact 999", 4, "yet to come"),
-        ("undelete --prefix a --at 999", 4, "yet to come"),
+        ("compact 999", 4, "is in the future"),
+        ("undelete --prefix a --at 999", 4, "is in the future"),
         ("undelete --prefix a --at yesterday", 2, "such as 10m"),
-        ("undelete --prefix a --at 2999-01-01T00:00:00Z", 2, "yet to come"),
+        ("undelete --prefix a --at 2999-01-01T00:00:00Z", 2, "is in the future"),
         ("elect boss", 2, "required"),
         ("txn touch", 4, "the key does not exist"),
         ("txn touch --dry-run", 4, "the key does not exist"),
-        ("txn leased --dry-run", 1, "no such lease"),
+        ("txn leased --dry-run", 1, "lease not found"),
     ] {
         let output = cluster.cli(&line.split(' ').collect::<Vec<_>>());
         let error = String::from_utf8_lossy(&output.stderr);
@@ -305,9 +305,9 @@ async fn undelete_restores_keys_in_batches_and_keeps_existing_ones() {
         (texts.concat(), output.status.code())
     };
     let (text, code) = undelete(&[]);
-    assert!(text.contains("299 keys with 'user/'") && text.contains("--yes"), "{text}");
+    assert!(text.contains("299 keys with prefix 'user/'") && text.contains("--yes"), "{text}");
     assert_eq!(code, Some(2));
-    let done = |count: u32| (format!("{count} keys of revision {before} written\n"), Some(0));
+    let done = |count: u32| (format!("{count} keys restored from revision {before}\n"), Some(0));
     assert_eq!(undelete(&["--yes"]), done(299));
     assert_eq!([undelete(&["--yes"]), undelete(&[])], [done(0), done(0)]);
     assert_eq!(&client.get("user/7").await.unwrap().unwrap().bytes[..], b"new");

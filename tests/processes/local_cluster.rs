@@ -241,13 +241,13 @@ fn restore_bootstraps_a_new_cluster_from_a_backup() {
         assert!(text.contains(needle), "{text}");
         output.status.code().unwrap()
     };
-    assert_eq!(refused(&second, &[], "leave --restore out"), 2);
+    assert_eq!(refused(&second, &[], "omit --restore"), 2);
     // The certificates of the old cluster cannot be reused for a restored cluster.
     let new = ["--base-port", &port, "--data", "new"];
-    assert_eq!(refused(&first, &new, "give another --certs"), 4);
+    assert_eq!(refused(&first, &new, "use another --certs"), 4);
     assert!(!first.dir.path().join("new/n1").exists());
     std::fs::write(&snapshot, "no snapshot").unwrap();
     let newer = ["--base-port", &port, "--data", "newer", "--certs", "newer"];
-    assert_eq!(refused(&first, &newer, "damaged"), 4);
+    assert_eq!(refused(&first, &newer, "corrupt"), 4);
     assert!(!first.dir.path().join("newer").exists());
 }

@@ -222,8 +222,8 @@ async fn a_suspended_command_never_resumes_without_its_lock() {
     assert!(next.is_held());
     // A command that is resumed before its lease expires runs to completion.
     next.release().await.unwrap();
-    shell.send_keys(&format!("{QUICRAFT} lock job -- sh -c 'echo > begun; sleep 1; exit 5'\n"));
-    lines(&cluster, "begun", 1).await;
+    shell.send_keys(&format!("{QUICRAFT} lock job -- sh -c 'echo > started; sleep 1; exit 5'\n"));
+    lines(&cluster, "started", 1).await;
     shell.send_keys("\x1a");
     shell.send_keys("fg; echo $? > second\n");
     assert_eq!(lines(&cluster, "second", 1).await, ["5"]);

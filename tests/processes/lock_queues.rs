@@ -127,13 +127,13 @@ async fn waiting_and_rejected_clients_report_the_lock_holder() {
     let refused = cluster.cli(&["lock", "job", "--now"]);
     let text = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(8), "{text}");
-    assert!(text.contains(&process) && text.contains("there since about 20"), "{text}");
+    assert!(text.contains(&process) && text.contains(", since about 20"), "{text}");
     let mut waiting = start(&cluster, "lock job -- true");
     let mut lines = BufReader::new(waiting.stderr.take().unwrap()).lines();
     let text = lines.next().unwrap().unwrap();
     assert!(text.starts_with("job: waiting for ") && text.contains(&process), "{text}");
     let text = lines.next().unwrap().unwrap();
-    assert!(text.contains("wait for the older key job/last, too"), "{text}");
+    assert!(text.contains("also wait for the older key job/last,"), "{text}");
     client.delete(row.key).await.unwrap();
     assert!(waiting.wait().unwrap().success());
     assert_eq!(holder.wait_with_output().unwrap().status.code(), Some(9));

@@ -66,7 +66,7 @@ async fn a_node_that_lost_its_data_cannot_vote_and_must_rejoin() {
     assert_eq!(cluster.exit(a).await.code(), Some(76));
     assert!(cluster.log(a).contains("quicraft node --rejoin"), "{}", cluster.log(a));
     let log = cluster.log(b);
-    assert!(log.contains("another data directory acts for it"), "{log}");
+    assert!(log.contains("is registered with a different data directory"), "{log}");
     cluster.spawn(leader);
     cluster.leader().await;
     for key in 0..5 {
@@ -111,13 +111,13 @@ async fn nodes_with_different_member_lists_do_not_bootstrap_together() {
     for i in [1, 2] {
         until("both lists in the log", async || {
             let log = cluster.log(i);
-            let lists = ["n1 (id 1), n2 (id 2), n3 (id 3)", "founded with n1 (id 1)"];
+            let lists = ["n1 (id 1), n2 (id 2), n3 (id 3)", "bootstrapped with n1 (id 1)"];
             lists.iter().all(|list| log.contains(list)).then_some(())
         })
         .await;
     }
     let lone = cluster.client_for(vec![cluster.endpoint(0)], Duration::from_secs(20)).await;
-    lone.put("key", "of a cluster of one").await.unwrap();
+    lone.put("key", "single-node cluster").await.unwrap();
     tokio::time::sleep(Duration::from_secs(2)).await;
     for status in cluster.statuses().await {
         let is_leader = status.role == RoleName::Leader;
@@ -125,8 +125,9 @@ async fn nodes_with_different_member_lists_do_not_bootstrap_together() {
     }
     for i in 0..3 {
         let log = cluster.log(i);
-        let logged = log.lines().filter(|line| line.contains("it was founded with")).count();
+        let logged = log.lines().filter(|line| line.contains("it was bootstrapped with")).count();
         assert!(logged <= 4, "the mismatch should be logged once per peer: {log}");
+        assert!(i == 0 || logged > 0, "the mismatch should be logged: {log}");
         assert!(cluster.is_running(i));
     }
 }
@@ -137,7 +138,7 @@ async fn bootstrap_waits_for_all_initial_members() {
     cluster.spawn(0);
     cluster.spawn(1);
     until("the missing node is logged", async || {
-        cluster.log(0).contains("n3 cannot be reached yet").then_some(())
+        cluster.log(0).contains("cannot reach n3 yet").then_some(())
     })
     .await;
     assert!(cluster.statuses().await.iter().all(|status| status.leader.is_none()));
@@ -236,8 +237,8 @@ async fn a_node_certificate_without_a_member_identity_changes_nothing() {
     assert!(!members.contains("203.0.113.1") && members.lines().count() <= 4, "{members}");
     for i in 0..3 {
         let log = cluster.log(i);
-        let refused = log.lines().filter(|line| line.contains("refused node")).count();
-        assert!((1..=12).contains(&refused), "rejections should be logged once a minute: {log}");
+        let rejections = log.lines().filter(|line| line.contains("rejected node")).count();
+        assert!((1..=12).contains(&rejections), "rejections should be logged once a minute: {log}");
         assert!(!log.contains("203.0.113.1"), "the impostor's address was dialed: {log}");
     }
 }

@@ -69,7 +69,7 @@ async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
     assert_eq!(members(&cluster).len(), 4, "{:?}", members(&cluster));
 
     // A removed node exits and logs the reason, both immediately and on every restart.
-    assert_eq!(text(&cluster.cli(&["member", "remove", "n4"])), "n4 is removed (id 5)");
+    assert_eq!(text(&cluster.cli(&["member", "remove", "n4"])), "n4 was removed (id 5)");
     for _ in 0..2 {
         let (code, log) = n4.wait().await;
         assert_eq!(code, Some(76), "{log}");
@@ -103,11 +103,14 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name() {
     let client = cluster.client().await;
     client.put("k", "1").await.unwrap();
     for name in ["n2", "n3", "n3", "n1"] {
-        assert_eq!(text(&cluster.cli(&["transfer", name])), format!("{name} leads"));
+        assert_eq!(text(&cluster.cli(&["transfer", name])), format!("{name} is now the leader"));
     }
     let none = cluster.cli(&["transfer", "n9"]);
     assert_eq!(none.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&none.stderr).contains("they are n1, n2, n3"), "{none:?}");
+    assert!(
+        String::from_utf8_lossy(&none.stderr).contains("the members are n1, n2, n3"),
+        "{none:?}"
+    );
 
     // With n3 down, removing n2 would leave the cluster without a quorum.
     cluster.kill9(2);
@@ -126,7 +129,7 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name() {
     cluster.converge().await;
 
     // Removing the leader makes it exit, and the cluster stays available.
-    assert_eq!(text(&cluster.cli(&["member", "remove", "n1"])), "n1 is removed (id 1)");
+    assert_eq!(text(&cluster.cli(&["member", "remove", "n1"])), "n1 was removed (id 1)");
     assert!(!cluster.exit(0).await.success());
     assert!(cluster.log(0).contains("was removed from the cluster"), "{}", cluster.log(0));
     client.put("k", "3").await.unwrap();
@@ -143,9 +146,9 @@ async fn member_commands_reject_unknown_members_and_invalid_arguments() {
     };
     for command in [&["member", "remove"][..], &["member", "promote"], &["transfer"]] {
         let message = refused(&[command, &["n9"]].concat(), 2);
-        assert!(message.contains("they are n1, n2, n3"), "{message}");
+        assert!(message.contains("the members are n1, n2, n3"), "{message}");
     }
-    assert!(refused(&["member", "promote", "n2"], 2).contains("n2 is a voter already"));
+    assert!(refused(&["member", "promote", "n2"], 2).contains("n2 is already a voter"));
     for peer in ["0.0.0.0:7104", "[::]:7104", "n4:0", "n4"] {
         refused(&["member", "add", "n4", "--peer", peer, "--client", "n4:7004"], 2);
     }
@@ -154,16 +157,16 @@ async fn member_commands_reject_unknown_members_and_invalid_arguments() {
     // Once a member is removed, its name is unknown, but its ID is still recognized.
     let peer = format!("127.0.0.1:{}", free_ports(1)[0].1);
     let added = text(&cluster.cli(&["member", "add", "green", "--peer", &peer, "--learner"]));
-    assert_eq!(added, "green is announced as a learner (id 4)");
+    assert_eq!(added, "green was added as a learner (id 4)");
     let client = cluster.client().await;
     let behind = client.manage(&Manage::Promote { id: 4 }).await.unwrap_err().to_string();
     assert!(behind.contains("node 4") && behind.contains("green"), "{behind}");
-    assert_eq!(text(&cluster.cli(&["member", "remove", "green"])), "green is removed (id 4)");
-    assert!(refused(&["member", "remove", "green"], 2).contains("they are n1, n2, n3"));
+    assert_eq!(text(&cluster.cli(&["member", "remove", "green"])), "green was removed (id 4)");
+    assert!(refused(&["member", "remove", "green"], 2).contains("the members are n1, n2, n3"));
     // Retrying a completed removal succeeds. Removing an unknown member is rejected.
     assert_eq!(client.manage(&Manage::Remove { id: 4 }).await, Ok(4));
     let unknown = client.manage(&Manage::Remove { id: 9 }).await.unwrap_err().to_string();
-    assert!(unknown.contains("node 9 is no member; they are n1, n2, n3"), "{unknown}");
+    assert!(unknown.contains("node 9 is no member; the members are n1, n2, n3"), "{unknown}");
 }
 
 #[tokio::test]

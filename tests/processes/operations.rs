@@ -97,7 +97,7 @@ async fn quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning() {
     client.put("key", "value").await.unwrap();
     cluster.kill9(1);
     cluster.kill9(2);
-    let lost = "2 of 3 voters are down (n2, n3): writes wait";
+    let lost = "no quorum: 2 of 3 voters are down (n2, n3); writes are blocked";
     until("quorum loss is logged", async || cluster.log(0).contains(lost).then_some(())).await;
     cluster.spawn(1);
     cluster.spawn(2);
@@ -113,7 +113,7 @@ async fn quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning() {
         assert_eq!(cluster.exit(i).await.code(), Some(0));
         let log = cluster.log(i);
         let tail = log.rsplit_once("stopping after").unwrap().1;
-        let alarms = ["lost", "cannot reach", "WARN", "ERROR", "is cut off"];
+        let alarms = ["lost", "cannot reach", "WARN", "ERROR", "disconnecting"];
         assert!(!alarms.iter().any(|alarm| tail.contains(alarm)), "{tail}");
     }
 }
@@ -126,7 +126,8 @@ async fn a_member_list_that_disagrees_with_the_cluster_is_logged() {
     let other = "[[members]]\nid = 9\nname = \"n9\"\npeer = \"h:1\"\nclient = \"h:2\"\n";
     fs::write(cluster.path("n1.toml"), text + other).unwrap();
     cluster.spawn(0);
-    let message = "contradicts the cluster, whose word counts: n9 is no member";
+    let message =
+        "disagrees with the cluster's membership; using the cluster's: n9 is not a member";
     until("the mismatch is logged", async || cluster.log(0).contains(message).then_some(())).await;
 }
 

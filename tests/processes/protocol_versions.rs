@@ -94,7 +94,7 @@ async fn an_incompatible_version_is_rejected_and_logged_once() {
     for (versions, older) in [(NEWER, ["this node"; 2]), (OLDER, ["client", "n1"])] {
         for _ in 0..3 {
             let client = connect(&cluster, 0, PortKind::Client, "client").await;
-            exchange(&client, &frame(FrameKind::Hello, &hello_bytes(versions, b"fields of later")))
+            exchange(&client, &frame(FrameKind::Hello, &hello_bytes(versions, b"future fields")))
                 .await;
             expect_rejection(&client).await;
             let node = connect(&cluster, 0, PortKind::Peer, "n1").await;
@@ -102,9 +102,10 @@ async fn an_incompatible_version_is_rejected_and_logged_once() {
             send_peer_hello(&node, versions, &[20, 0, 0, 0, 200, 7]).await;
             expect_rejection(&node).await;
         }
-        for (who, older) in ["client", "n1"].into_iter().zip(older) {
+        let ports = [("refused", "client"), ("rejected", "n1")];
+        for ((verb, who), older) in ports.into_iter().zip(older) {
             let line = format!(
-                "refused: {who} speaks protocol versions {versions}, this node speaks {VERSIONS}: \
+                "{verb}: {who} speaks protocol versions {versions}, this node speaks {VERSIONS}: \
                  upgrade {older}"
             );
             assert_eq!(count(&cluster, &line), 1, "{line}\n{}", cluster.log(0));
@@ -149,7 +150,7 @@ async fn rejected_nodes_and_clients_report_both_version_ranges() {
     let client = cluster.endpoint(2);
     reject_all(&cluster, "n3", PortKind::Peer, &peer);
     let line = format!(
-        "the other side speaks protocol versions {NEWER}, this side speaks {VERSIONS}: upgrade \
+        "the peer speaks protocol versions {NEWER}, this side speaks {VERSIONS}: upgrade \
          this side"
     );
     until("the log line", async || cluster.log(0).contains(&line).then_some(())).await;

@@ -71,7 +71,7 @@ async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster() 
     let before = client.put("last", "before the snapshot").await.unwrap();
     let saved = text(&cluster.cli(&["snapshot", "save", "cluster.snap"]));
     load.abort();
-    assert!(saved.contains("cluster.snap: whole"), "{saved}");
+    assert!(saved.contains("cluster.snap: OK (checksums verified)"), "{saved}");
     let info = inspect(&cluster, "cluster.snap");
     let revision = info["revision"].as_u64().unwrap();
     assert!(revision >= before, "{info}");
@@ -119,12 +119,15 @@ async fn corrupt_backups_and_backups_of_the_same_cluster_are_not_restored() {
         ["snapshot", "restore", "cluster.snap", "--config", "n1.toml", "--data", "data/new"];
     let same = cluster.cli(&fresh);
     assert_eq!(same.status.code(), Some(4));
-    assert!(String::from_utf8_lossy(&same.stderr).contains("new authority"), "{same:?}");
+    assert!(String::from_utf8_lossy(&same.stderr).contains("create a new CA"), "{same:?}");
     fs::create_dir(cluster.path("data/joining")).unwrap();
     fs::write(cluster.path("data/joining/joined.toml"), "data = \"00000000000000ab\"\n").unwrap();
     let joining = cluster.cli(&[&fresh[..6], &["data/joining"]].concat());
     assert_eq!(joining.status.code(), Some(4));
-    assert!(String::from_utf8_lossy(&joining.stderr).contains("has asked to join"), "{joining:?}");
+    assert!(
+        String::from_utf8_lossy(&joining.stderr).contains("has started to join"),
+        "{joining:?}"
+    );
     let path = cluster.path("cluster.snap");
     let mut bytes = fs::read(&path).unwrap();
     let middle = bytes.len() / 2;
@@ -133,7 +136,7 @@ async fn corrupt_backups_and_backups_of_the_same_cluster_are_not_restored() {
     for args in [&fresh[..], &["snapshot", "inspect", "cluster.snap"]] {
         let refused = cluster.cli(args);
         assert_eq!(refused.status.code(), Some(4));
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("damaged at offset"));
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("corrupt at offset"));
     }
     assert!(!Path::new(&cluster.path("data/new/wal")).exists());
     let unreachable = cluster.cli(&[
@@ -221,7 +224,7 @@ async fn older_revisions_are_read_until_they_are_compacted() {
     });
     let refused = refused.await;
     assert_eq!(refused.status.code(), Some(4));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("the oldest is"), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("oldest available: "), "{refused:?}");
     let status = cluster.converge().await;
     assert!(status.oldest_revision > first);
     let oldest = status.oldest_revision;

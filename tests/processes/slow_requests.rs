@@ -58,8 +58,8 @@ async fn a_lossy_network_is_not_blamed_on_a_disk() {
     cluster.relay.as_ref().unwrap().set_loss(30);
     let at = format!(" cause=network at=n{} ", follower + 1);
     write_until(&cluster, &[" WARN slow put took_ms=", &at]).await;
-    let lossy = format!("the network to n{} is slow: up to ", follower + 1);
-    write_until(&cluster, &[&lossy, " % of the packets are lost"]).await;
+    let lossy = format!("the network to n{} is slow: packet loss is up to ", follower + 1);
+    write_until(&cluster, &[&lossy]).await;
 }
 
 #[tokio::test]
@@ -70,7 +70,7 @@ async fn the_leader_reports_a_slow_follower_disk() {
     let client = cluster.client().await;
     let name = format!("n{}", follower + 1);
     let slow = format!(" cause=disk at={name} ");
-    let persistent = format!("the disk of {name} is slow: syncs take");
+    let persistent = format!("the disk of {name} is slow: fsyncs take");
     let leader = cluster.leader().await;
     until("both log lines", async || {
         // Suspend the thread that writes and fsyncs the WAL.
@@ -86,7 +86,8 @@ async fn the_leader_reports_a_slow_follower_disk() {
     .await;
     // Only the leader receives the disk latencies of other nodes.
     client.manage(&Manage::Transfer { to: follower as u64 + 1 }).await.unwrap();
-    let closing = format!("the disk of {name} is no longer watched from here: this node does not");
+    let closing =
+        format!("no longer monitoring the disk of {name}: this node is no longer the leader");
     until(&closing, async || cluster.log(leader).contains(&closing).then_some(())).await;
 }
 
@@ -110,8 +111,8 @@ async fn wait_for_line(cluster: &Cluster, what: &str, client: &str) {
     until(what, async || has_line(cluster.log(0)).then_some(())).await;
 }
 
-const SLOW_SEND: &str = " WARN slow sending of a request took_ms=";
-const SLOW_READ: &str = " WARN slow taking of an answer took_ms=";
+const SLOW_SEND: &str = " WARN slow request upload took_ms=";
+const SLOW_READ: &str = " WARN slow response download took_ms=";
 /// A client delay far above `slow_request`, because a busy machine also delays the node.
 const PAUSE: Duration = Duration::from_secs(1);
 

@@ -63,7 +63,7 @@ async fn a_follower_without_memory_for_two_stores_discards_the_old_one() {
     .await;
     cluster.resume(lagging);
     until("the follower restarts", async || {
-        cluster.log(lagging).contains("starts again with the snapshot").then_some(())
+        cluster.log(lagging).contains("restarting to load the snapshot").then_some(())
     })
     .await;
     assert_eq!(cluster.converge().await.keys, 300);

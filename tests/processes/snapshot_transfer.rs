@@ -57,7 +57,8 @@ async fn a_transfer_resumes_after_a_broken_connection() {
     let (mut cluster, client, lagging) = start_transfer().await;
     let sender = cluster.leader().await;
     // Wait for the lost peer to be logged: the failed-transfer warning may be rate-limited.
-    let disconnects = || cluster.log(sender).matches(&format!("lost n{}", lagging + 1)).count();
+    let disconnects =
+        || cluster.log(sender).matches(&format!("lost connection to n{}", lagging + 1)).count();
     let before = disconnects();
     cluster.pause(lagging).await;
     until("the sender loses the connection", async || (disconnects() > before).then_some(())).await;
@@ -65,7 +66,7 @@ async fn a_transfer_resumes_after_a_broken_connection() {
     until("the transfer resumes", async || {
         // After an election, the new leader starts over with its own snapshot.
         let is_other = cluster.current_leader().await.is_some_and(|leader| leader != sender);
-        (is_other || cluster.log(lagging).contains("goes on with the snapshot")).then_some(())
+        (is_other || cluster.log(lagging).contains("resuming the snapshot transfer")).then_some(())
     })
     .await;
     assert_caught_up(cluster, &client, lagging).await;
@@ -79,7 +80,7 @@ async fn a_kill_of_either_side_during_a_transfer_loses_nothing() {
     // The keys arrived before the values and are not sent again, unless disk space is low.
     let disk = rustix::fs::statvfs(cluster.path("")).unwrap();
     if disk.f_bavail * disk.f_frsize > 9 << 30 {
-        let resumed = async || cluster.log(lagging).contains("bytes are here").then_some(());
+        let resumed = async || cluster.log(lagging).contains(": already have ").then_some(());
         until("the transfer resumes", resumed).await;
     }
     wait_for_progress(&cluster, lagging).await;

@@ -24,7 +24,7 @@ async fn the_exit_code_and_summary_report_which_nodes_are_down() {
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|i| *i != leader).collect();
     cluster.kill9(others[0]);
-    let summary = format!("1 of 3 voters is down (n{}): writes go on", others[0] + 1);
+    let summary = format!("1 of 3 voters is down (n{}): writes succeed", others[0] + 1);
     let (code, text, _) = status(&cluster, &[]);
     assert_eq!(code, 0);
     assert!(text.lines().any(|line| line == summary), "{text}");
@@ -32,8 +32,11 @@ async fn the_exit_code_and_summary_report_which_nodes_are_down() {
     assert_eq!((code, error), (4, format!("error: {summary}\n")));
 
     cluster.kill9(others[1]);
-    let summary =
-        format!("2 of 3 voters are down (n{}, n{}): writes wait", others[0] + 1, others[1] + 1);
+    let summary = format!(
+        "no quorum: 2 of 3 voters are down (n{}, n{}); writes are blocked",
+        others[0] + 1,
+        others[1] + 1
+    );
     let (code, text, _) = status(&cluster, &[]);
     assert_eq!(code, 0);
     assert!(text.lines().any(|line| line == summary), "{text}");
@@ -56,7 +59,7 @@ async fn status_watch_exits_with_the_code_of_the_last_state() {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap());
         let mut line = String::new();
-        let expected = if code == 3 { "writes wait" } else { "n1" };
+        let expected = if code == 3 { "writes are blocked" } else { "n1" };
         if code == 3 {
             lines.read_line(&mut line).unwrap();
             cluster.kill9(0);

@@ -64,7 +64,7 @@ async fn any_node_reports_the_health_of_the_whole_cluster() {
         })
         .await
     };
-    wait_for("All 3 nodes answer").await;
+    wait_for("Healthy: 3 of 3 nodes up").await;
     // The history includes samples from a node whose own HTTP port is disabled.
     until("a sample of n2", async || {
         let (_, history) = page.get("history");
@@ -87,7 +87,7 @@ async fn any_node_reports_the_health_of_the_whole_cluster() {
     let setting = format!("http_listen = \"{address}\"");
     assert!(settings.as_str().is_some_and(|settings| settings.contains(&setting)), "{settings}");
     cluster.kill9(2);
-    let status = wait_for("1 of 3 voters is down (n3): writes go on").await;
+    let status = wait_for("1 of 3 voters is down (n3): writes succeed").await;
     assert_eq!((&status["takes_writes"], &status["failure_tolerance"]), (&true.into(), &0.into()));
     let finding = &status["findings"][0];
     assert_eq!((&finding["name"], &finding["severity"]), (&"voter_down".into(), &"warning".into()));

@@ -62,7 +62,7 @@ async fn a_node_is_ready_after_recovery_even_without_quorum() {
     let cluster = Cluster::prepare(3, "");
     let mut service = Service::start(&cluster, Duration::from_secs(8));
     let ready = service.wait_for("READY=1").pop().unwrap();
-    assert!(ready.contains("\nSTATUS=has no leader, term "), "{ready}");
+    assert!(ready.contains("\nSTATUS=no leader, term "), "{ready}");
     service.wait_for("WATCHDOG=1");
     kill_process(Pid::from_child(&service.node), Signal::TERM).unwrap();
     service.wait_for("STOPPING=1");
@@ -79,7 +79,9 @@ fn a_slow_start_extends_the_startup_timeout() {
     let service = Service::start(&cluster, Duration::from_secs(8));
     let mut received = service.wait_for("EXTEND_TIMEOUT_USEC=");
     received.extend(service.wait_for("EXTEND_TIMEOUT_USEC="));
-    assert!(received[0].contains("STATUS=reads its data") && !received.concat().contains("READY"));
+    assert!(
+        received[0].contains("STATUS=is loading its data") && !received.concat().contains("READY")
+    );
 }
 
 #[tokio::test]

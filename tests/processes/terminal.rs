@@ -77,9 +77,9 @@ async fn bulk_delete_and_undelete_prompt_for_confirmation() {
     let exists = async || client.get("user/ann").await.unwrap().is_some();
     let undelete = format!("undelete --prefix user/ --at {before}");
     for (line, prompt, typed, expected) in [
-        ("del --prefix user/", "remove 1 key with 'user/'? [y/N] ", "\n", true),
+        ("del --prefix user/", "delete 1 key with prefix 'user/'? [y/N] ", "\n", true),
         ("del --prefix user/", "? [y/N] ", "y\n", false),
-        (&undelete, "bring back 1 key with 'user/' of revision ", "no\n", false),
+        (&undelete, "restore 1 key with prefix 'user/' from revision ", "no\n", false),
         (&undelete, "? [y/N] ", "Yes\n", true),
     ] {
         let (text, code) = on_tty_with_input(&cluster, line, typed);

@@ -201,7 +201,10 @@ async fn a_command_runs_for_each_change_and_its_failure_does_not_stop_the_watch(
     assert_eq!(watcher.next(), "put a on");
     let (code, errors) = watcher.interrupt();
     assert_eq!(code, Some(0), "{errors}");
-    assert!(errors.starts_with("revision 2: the command ended with 3\nrevision 3: "), "{errors}");
+    assert!(
+        errors.starts_with("revision 2: the command exited with code 3\nrevision 3: "),
+        "{errors}"
+    );
 }
 
 #[tokio::test]
@@ -215,7 +218,7 @@ async fn a_watch_warns_once_about_compaction_and_exits_when_its_reader_does() {
     let mut watcher = WatchProcess::start(&cluster, &["a"]);
     assert_eq!(watcher.next(), "4\tput\ta\t3");
     let (code, errors) = watcher.interrupt();
-    assert_eq!((code, errors.matches("the history begins with revision 4").count()), (Some(0), 1));
+    assert_eq!((code, errors.matches("revisions before 4 were compacted").count()), (Some(0), 1));
 
     let WatchProcess { child, lines } = WatchProcess::start(&cluster, &["a"]);
     drop(lines);
@@ -227,7 +230,7 @@ async fn a_watch_warns_once_about_compaction_and_exits_when_its_reader_does() {
         ("watch", 2, "required"),
         ("watch a --prefix b", 2, "cannot be used with"),
         ("watch --from b --to a", 4, ""),
-        ("watch a --rev x", 2, "give a"),
+        ("watch a --rev x", 2, "expected a revision"),
     ] {
         let output = cluster.cli(&line.split(' ').collect::<Vec<_>>());
         let error = String::from_utf8_lossy(&output.stderr);
@@ -260,7 +263,7 @@ async fn a_watch_resynchronizes_after_compaction() {
     assert_eq!(without_revisions(&[one.next()]), ["del\tb"]);
     for watcher in [all, one] {
         let (code, errors) = watcher.interrupt();
-        assert_eq!((code, errors.matches("changes are missing").count()), (Some(0), 1), "{errors}");
+        assert_eq!((code, errors.matches("resynchronizing").count()), (Some(0), 1), "{errors}");
     }
 
     let present = |args: &[&str]| {
@@ -339,7 +342,7 @@ async fn a_change_waits_until_its_command_can_be_started() {
     let mut errors = BufReader::new(child.stderr.take().unwrap()).lines();
     let error = errors.next().unwrap().unwrap();
     assert!(error.starts_with("revision 2: cannot start ./hook: "), "{error}");
-    assert!(error.ends_with(": trying again"), "{error}");
+    assert!(error.ends_with("; retrying"), "{error}");
     // The first run of the hook does not read its standard input.
     let script = "#!/bin/sh\n[ $WATCH_REVISION = 2 ] || cat\necho \" $WATCH_REVISION\"\n";
     fs::write(cluster.path("new"), script).unwrap();

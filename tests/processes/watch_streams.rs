@@ -150,7 +150,7 @@ async fn an_invalid_watch_is_rejected_with_a_reason() {
         async |watch: &Watch<'_>| WatchStream::open(&connection, watch).await.refusal().await;
 
     let backwards = KeyRange { from: b"b", to: End::Before(b"a") };
-    let reason = "the range has no keys: its end is not above its beginning".to_owned();
+    let reason = "the range is empty: its end must be greater than its start".to_owned();
     assert_eq!(refusal(&Watch { keys: backwards, ..PLAIN }).await, Refusal::Invalid { reason });
     let long = [7; 1 << 17];
     for keys in [KeyRange::key(&long), KeyRange { from: b"", to: End::Before(&long) }] {
