@@ -230,7 +230,7 @@ async fn a_watch_warns_once_about_compaction_and_exits_when_its_reader_does() {
         ("watch", 2, "required"),
         ("watch a --prefix b", 2, "cannot be used with"),
         ("watch --from b --to a", 4, ""),
-        ("watch a --rev x", 2, "expected a revision"),
+        ("watch a --rev x", 2, "expected a number"),
     ] {
         let output = cluster.cli(&line.split(' ').collect::<Vec<_>>());
         let error = String::from_utf8_lossy(&output.stderr);
