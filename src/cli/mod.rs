@@ -57,7 +57,7 @@ enum Command {
     /// saved in the --certs directory, where other commands look for them.
     Login(admin::login::LoginArgs),
     #[command(flatten)]
-    OnCluster(ClientCommand),
+    Client(ClientCommand),
     /// Inspect or salvage the write-ahead log (WAL) of a stopped node
     #[command(subcommand)]
     Log(host::log::LogCommand),
@@ -143,7 +143,7 @@ pub fn main() -> ExitCode {
             Command::Node(args) => return host::node::run(*args),
             Command::Cert(command) => admin::cert::run(command),
             Command::Login(args) => admin::login::run(&args),
-            Command::OnCluster(command) => match run_client_command(command, &matches) {
+            Command::Client(command) => match run_client_command(command, &matches) {
                 Ok(code) => return ExitCode::from(code),
                 Err(failure) => Err(failure),
             },
@@ -182,7 +182,7 @@ pub fn definition() -> clap::Command {
             None => command,
         }
     });
-    console::examples::add_to(definition)
+    console::overview::add_to(console::examples::add_to(definition))
 }
 
 /// Moves connection and output flags that precede the command to after it, where clap expects them:

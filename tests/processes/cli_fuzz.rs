@@ -88,13 +88,10 @@ fn find_commands(path: &[String], found: &mut Vec<CommandSpec>) {
         arguments: arguments.count(),
         flags: flags.collect(),
     });
-    let subcommands = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    for line in subcommands.take_while(|line| !line.is_empty()) {
-        // A line with deeper indentation continues the previous description.
-        let name = line.strip_prefix("  ").and_then(|line| line.split(' ').next());
-        if let Some(name) = name.filter(|name| !name.is_empty() && *name != "help") {
-            find_commands(&[path, &[name.to_owned()]].concat(), found);
-        }
+    let root = quicraft::cli::definition();
+    let command = path.iter().fold(&root, |parent, name| parent.find_subcommand(name).unwrap());
+    for subcommand in command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()) {
+        find_commands(&[path, &[subcommand.get_name().to_owned()]].concat(), found);
     }
 }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
@@ -22,7 +22,7 @@ use crate::cli::console::{
     print_line, source, terminal_text,
 };
 use crate::client::{Client, Error};
-use crate::config::SKIPPED_REVISIONS;
+use crate::config::{KEYS, SKIPPED_REVISIONS};
 use crate::disk::{PacedWriter, ReadDisk, parent};
 use crate::migration::ImportSummary;
 use crate::server;
@@ -82,6 +82,7 @@ pub(crate) enum SnapshotCommand {
 
 /// Arguments of `quicraft snapshot restore`.
 #[derive(Clone, Debug, Args)]
+#[command(mut_args(hide_node_setting))]
 pub(crate) struct RestoreArgs {
     /// Snapshot to restore, or - for standard input
     #[arg(value_name = "FILE|-")]
@@ -97,6 +98,13 @@ pub(crate) struct RestoreArgs {
     skip_hash_check: bool,
     #[command(flatten)]
     node: NodeFlags,
+}
+
+/// Hides the settings that do not matter to a restore from its help. They are still accepted.
+fn hide_node_setting(arg: Arg) -> Arg {
+    let is_setting = KEYS.iter().any(|key| arg.get_id() == key.name);
+    let matters = ["name", "data", "certs", "store_max"].contains(&arg.get_id().as_str());
+    if is_setting && !matters { arg.hide(true) } else { arg }
 }
 
 /// Runs a `quicraft snapshot` subcommand.

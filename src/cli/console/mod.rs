@@ -14,6 +14,7 @@ mod leased;
 pub(super) mod man;
 mod node_flags;
 mod output;
+pub(super) mod overview;
 pub(super) mod shell_words;
 mod signals;
 pub(super) mod source;
