@@ -381,7 +381,7 @@ mod tests {
             ("put k", "<VALUE|@FILE|->"),
             ("put 'a", "missing closing quote (')"),
             ("member", "--help"),
-            ("get k --rev x", "give a number from 0"),
+            ("get k --rev x", "expected a number from 0"),
         ] {
             let error = command(line).unwrap_err().to_string();
             assert!(error.contains(text) && error.lines().count() == 1, "{error}");

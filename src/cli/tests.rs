@@ -101,7 +101,10 @@ fn every_numeric_argument_has_a_range() {
                 let line = path.iter().cloned().chain([format!("{flag}{text}")]);
                 let error = Cli::try_parse_from(line).expect_err(text);
                 let error = error.to_string();
-                assert!(error.contains(": give a") && error.contains(" to "), "{path:?} {error}");
+                assert!(
+                    error.contains(": expected a") && error.contains(" to "),
+                    "{path:?} {error}"
+                );
             }
         }
         commands.extend(command.get_subcommands().map(|sub| {

@@ -79,7 +79,7 @@ impl From<Options> for Builder {
 
 impl Builder {
     /// Sets the node addresses. One reachable node is enough, because the client discovers the
-    /// other members from it. Each endpoint is `HOST:DEFAULT_PORT` or `HOST` (port 7001), optionally
+    /// other members from it. Each endpoint is `HOST:PORT` or `HOST` (port 7001), optionally
     /// prefixed with `https://` or `quicraft://`. All IP addresses of a host name are tried.
     #[must_use]
     pub fn endpoints<E: Into<String>>(mut self, endpoints: impl IntoIterator<Item = E>) -> Builder {
@@ -136,7 +136,7 @@ impl Builder {
 /// The default client port.
 const DEFAULT_PORT: u16 = 7001;
 
-/// Normalizes an endpoint to `HOST:DEFAULT_PORT`.
+/// Normalizes an endpoint to `HOST:PORT`.
 pub(super) fn parse_endpoint(endpoint: &str) -> Result<String, Error> {
     let bad = |reason: String| Error::Endpoint { endpoint: text::part(endpoint), reason };
     let host_port = match endpoint.split_once("://") {

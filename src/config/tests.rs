@@ -98,7 +98,7 @@ fn an_unknown_key_names_line_and_what_is_allowed() {
     let message = refusal(&text);
     assert_eq!(
         message,
-        "node.toml:6: unknown key `members.port`; allowed are id, name, peer, client"
+        "node.toml:6: unknown key `members.port`; valid keys are id, name, peer, client"
     );
     let text = member(1, "n1", "a:1", "a:2") + "http_listen = \"off\"\n";
     assert_eq!(refusal(&text), "node.toml:6: put `http_listen` above the first [[members]]");

@@ -13,7 +13,7 @@ use super::message::{ALPN, Request, Response, Welcome, channel_binding, receive,
 use crate::pki::{JoinToken, NewKey};
 use crate::tls::{ServerVerifier, pinned_client};
 
-/// Presents the token to the node whose client address is `address` (`HOST:DEFAULT_PORT`), and returns the
+/// Presents the token to the node whose client address is `address` (`HOST:PORT`), and returns the
 /// issued certificate.
 ///
 /// # Errors

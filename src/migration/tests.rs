@@ -296,7 +296,7 @@ fn an_invalid_key_is_identified_in_the_error() {
     let twice = refused(position(2, 1), change(b"a", 2, 2));
     assert!(twice.ends_with("a revision changes a key twice"), "{twice}");
     let young = refused(position(3, 0), change(b"b", 4, 1));
-    assert!(young.ends_with("a key is older than its first version"), "{young}");
+    assert!(young.ends_with("a key has an invalid create revision or version"), "{young}");
     let many = refused(position(3, 0), change(b"b", 3, -1));
     assert!(many.ends_with("a key has more versions than there are revisions"), "{many}");
     let negative = refused(position(u64::MAX, 0), change(b"b", 4, 1));

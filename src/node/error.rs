@@ -36,8 +36,8 @@ pub enum Error {
     NotEmpty(PathBuf),
     /// The cluster has been upgraded beyond what this binary supports.
     #[error(
-        "{}: this {what} needs feature level {needed}, this quicraft supports up to {supported}: \
-         start a newer quicraft", path.display()
+        "{}: this {what} requires feature level {needed}, but this version supports only up to \
+         {supported}: upgrade Quicraft", path.display()
     )]
     LevelTooHigh {
         /// The data directory, or a snapshot file.

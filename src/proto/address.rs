@@ -1,4 +1,4 @@
-//! Validation of names and of `HOST:DEFAULT_PORT` addresses that nodes must be able to dial.
+//! Validation of names and of `HOST:PORT` addresses that nodes must be able to dial.
 //!
 //! Every member address is checked here when it is first accepted, whether it comes from the
 //! configuration, an operator, a joining node or a member's own announcement.
@@ -33,7 +33,7 @@ pub enum Undialable {
     Long,
 }
 
-/// Checks that `address` has the form `HOST:DEFAULT_PORT` and can be dialed.
+/// Checks that `address` has the form `HOST:PORT` and can be dialed.
 ///
 /// # Errors
 /// [`Undialable`] describes what is wrong with the address.

@@ -10,7 +10,7 @@
 //!   [`inspect`]: requests to one specific node.
 //! - [`peer`]: messages between nodes; [`report`]: data for their status pages.
 //! - [`level`]: feature levels, which gate new commands until all members support them.
-//! - [`address`]: `HOST:DEFAULT_PORT` validation.
+//! - [`address`]: `HOST:PORT` validation.
 //! - [`closing`]: connection close codes.
 //! - [`limits`]: every limit of the protocol.
 //! - [`handshake`]: protocol version negotiation.

@@ -124,7 +124,7 @@ pub enum Error {
     /// A host name could not be resolved to a usable address.
     #[error("cannot resolve {address}: {source}")]
     Unresolved {
-        /// `HOST:DEFAULT_PORT`.
+        /// `HOST:PORT`.
         address: String,
         /// The resolver's error.
         source: io::Error,

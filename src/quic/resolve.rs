@@ -1,4 +1,4 @@
-//! Resolves `HOST:DEFAULT_PORT` and dials all its addresses, using the first that responds.
+//! Resolves `HOST:PORT` and dials all its addresses, using the first that responds.
 //!
 //! Attempts alternate between IPv6 and IPv4 and run concurrently (Happy Eyeballs, RFC 8305, 4 and
 //! 5), so a dead address costs 250 ms rather than a timeout. Addresses that the socket cannot send
@@ -46,7 +46,7 @@ pub async fn dial_anywhere(
     dialled.await.map_err(|errors| Error::combine(errors.into_iter().flatten().collect()))
 }
 
-/// Resolves `HOST:DEFAULT_PORT` to a non-empty list of addresses that the endpoint can send to, in the
+/// Resolves `HOST:PORT` to a non-empty list of addresses that the endpoint can send to, in the
 /// order in which to try them.
 ///
 /// # Errors

@@ -131,14 +131,14 @@ impl Raft {
         let Role::Leader(leader) = &self.role else { return Err(ChangeRefused::NotReady) };
         let timeout = self.config.election_ticks;
         let active = leader.peers.iter().filter(|(_, peer)| peer.silent_ticks < timeout);
-        let mut heard: BTreeSet<NodeId> = active.map(|(&id, _)| id).collect();
-        heard.insert(self.config.id);
-        if next.has_quorum(&heard) {
+        let mut reachable: BTreeSet<NodeId> = active.map(|(&id, _)| id).collect();
+        reachable.insert(self.config.id);
+        if next.has_quorum(&reachable) {
             return Ok(());
         }
-        let heard = next.voters.intersection(&heard).count();
+        let active = next.voters.intersection(&reachable).count();
         let voters = next.voters.len();
-        Err(ChangeRefused::NoQuorum { heard, voters })
+        Err(ChangeRefused::NoQuorum { active, voters })
     }
 
     fn append_membership(&mut self, membership: Membership) {

@@ -149,10 +149,10 @@ mod tests {
         ("voter", Voter, false),
         ("learner", Learner, false),
         ("leaving", Leaving, false),
-        ("founder", InitialMember, false),
+        ("initial member", InitialMember, false),
         ("removed", Removed, false),
         ("unknown", Unknown, false),
-        ("other data", OtherData, false),
+        ("superseded", OtherData, false),
     ];
 
     #[test]

@@ -6,20 +6,20 @@ use super::{FENCED_MAX, Index, MEMBERS_MAX, NodeId};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefused {
     /// This node is not the leader. Contains the leader, if known.
-    #[error("another node leads")]
+    #[error("this node is not the leader")]
     NotLeader(Option<NodeId>),
     /// The leader has not committed an entry of its term, or is transferring leadership.
-    #[error("leadership has just changed or is about to: try again")]
+    #[error("a leader change is in progress: try again")]
     NotReady,
-    #[error("another change of the members is under way: try again when it is done")]
+    #[error("another membership change is in progress: try again when it completes")]
     InProgress,
-    #[error("{0} is no member")]
+    #[error("{0} is not a member")]
     Unknown(NodeId),
-    #[error("{0} is a voter already")]
+    #[error("{0} is already a voter")]
     IsVoter(NodeId),
     #[error(
-        "the name {name} is that of {id}: start the node with --rejoin if it is the same one and \
-         has lost its data, or remove that member first"
+        "the name {name} is already used by {id}: if this is the same node and it has lost its \
+         data, start it with --rejoin; otherwise remove that member first"
     )]
     NameTaken {
         name: String,
@@ -41,7 +41,7 @@ pub enum ChangeRefused {
     ProbingOwner(NodeId),
     /// The name belonged to a removed member.
     #[error(
-        "{name} was removed from this cluster: an operator lets it in again with `quicraft member \
+        "{name} was removed from this cluster: to add it again, run `quicraft member \
          add {name} --peer HOST:PORT`"
     )]
     Fenced { name: String },
@@ -58,7 +58,7 @@ pub enum ChangeRefused {
     },
     #[error("the cluster already has the maximum of {MEMBERS_MAX} members")]
     Full,
-    #[error("{0} is the last voter: without it the cluster would be gone")]
+    #[error("{0} is the last voter and cannot be removed")]
     LastVoter(NodeId),
     /// The learner lags too far behind, or was not recently active.
     #[error("{id} has not caught up: it is at index {match_index} of {last_index}")]
@@ -71,12 +71,12 @@ pub enum ChangeRefused {
     },
     /// Too few of the new voters are reachable.
     #[error(
-        "only {heard} of the {voters} voters that would be left were heard lately: the cluster \
-         would stop"
+        "only {active} of the {voters} remaining voters are reachable: the cluster would lose \
+         quorum"
     )]
     NoQuorum {
         /// The number of new voters that were active within the last election timeout.
-        heard: usize,
+        active: usize,
         /// The number of voters in the new membership.
         voters: usize,
     },

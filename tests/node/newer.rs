@@ -184,7 +184,7 @@ fn a_snapshot_keeps_the_level_and_an_older_node_does_not_start_from_it() {
     };
     assert!(refused.needs_newer());
     let text = refused.to_string();
-    let line = "needs feature level 2, this quicraft supports up to 1";
+    let line = "requires feature level 2, but this version supports only up to 1";
     assert!(text.contains(line), "{text}");
 }
 

@@ -123,7 +123,7 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name() {
     let refused = cluster.cli(&["member", "remove", "n2"]);
     let message = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert_eq!(refused.status.code(), Some(4), "{message}");
-    assert!(message.contains("the cluster would stop"), "{message}");
+    assert!(message.contains("the cluster would lose quorum"), "{message}");
     cluster.spawn(2);
     client.put("k", "2").await.unwrap();
     cluster.converge().await;
@@ -166,7 +166,7 @@ async fn member_commands_reject_unknown_members_and_invalid_arguments() {
     // Retrying a completed removal succeeds. Removing an unknown member is rejected.
     assert_eq!(client.manage(&Manage::Remove { id: 4 }).await, Ok(4));
     let unknown = client.manage(&Manage::Remove { id: 9 }).await.unwrap_err().to_string();
-    assert!(unknown.contains("node 9 is no member; the members are n1, n2, n3"), "{unknown}");
+    assert!(unknown.contains("node 9 is not a member; the members are n1, n2, n3"), "{unknown}");
 }
 
 #[tokio::test]

@@ -102,10 +102,9 @@ async fn an_incompatible_version_is_rejected_and_logged_once() {
             send_peer_hello(&node, versions, &[20, 0, 0, 0, 200, 7]).await;
             expect_rejection(&node).await;
         }
-        let ports = [("refused", "client"), ("rejected", "n1")];
-        for ((verb, who), older) in ports.into_iter().zip(older) {
+        for (who, older) in ["client", "n1"].into_iter().zip(older) {
             let line = format!(
-                "{verb}: {who} speaks protocol versions {versions}, this node speaks {VERSIONS}: \
+                "rejected: {who} speaks protocol versions {versions}, this node speaks {VERSIONS}: \
                  upgrade {older}"
             );
             assert_eq!(count(&cluster, &line), 1, "{line}\n{}", cluster.log(0));

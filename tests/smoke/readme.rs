@@ -41,7 +41,7 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
         samples.iter().for_each(|transcript| run_sample(dir.path(), transcript));
     }
     let events = fs::read_to_string(dir.path().join("cluster.out")).unwrap();
-    for event in ["n1 ready", "n1 exited unexpectedly (killed by signal 9)", "n1 restarted"] {
+    for event in ["n1 ready", "n1 down (killed by signal 9)", "n1 restarted"] {
         assert!(events.contains(event), "{event} is not in {events}");
     }
     assert_eq!(supervisor.stop(), Some(0));

@@ -80,7 +80,7 @@ fn on_error(connection: &Connection, stream: &Stream, error: &quic::Error) {
         // The client has reset this stream; its other streams are unaffected.
         quic::Error::StreamEnded { .. } => return,
         quic::Error::OtherVersions(theirs) => {
-            let text = format!("refused: {}", theirs.disagreement(client.name(), "this node"));
+            let text = format!("rejected: {}", theirs.disagreement(client.name(), "this node"));
             refusals.warn(&text.clone(), text);
             return connection.close(Closing::VersionMismatch.into(), &VERSIONS.to_bytes());
         }

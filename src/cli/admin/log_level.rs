@@ -24,7 +24,7 @@ pub(crate) struct LogLevelArgs {
     time: Duration,
 }
 
-/// Parses `[PSEUDO_HEADERS=]LEVEL`.
+/// Parses `[TARGET=]LEVEL`.
 fn read(text: &str) -> Result<(Option<String>, LogLevel), NoLevel> {
     match text.split_once('=') {
         Some((target, level)) => Ok((Some(target.to_owned()), level.parse()?)),

@@ -367,7 +367,7 @@ mod tests {
             let last = Some("a:1: gone".to_owned());
             Failure::Client(Error::Timeout { may_have_happened, last }).with_diagnosis(problem)
         };
-        assert_eq!(late(false).to_string(), format!("no answer in time: {problem}"));
+        assert_eq!(late(false).to_string(), format!("timed out: {problem}"));
         assert_eq!((late(false).code(), late(true).code()), (3, 5));
         assert!(
             late(true).to_string().ends_with("blocked; the write may or may not have happened")

@@ -239,7 +239,7 @@ fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<Stri
     Ok(config.initial_file(&keys, &[member]))
 }
 
-/// Formats `HOST:DEFAULT_PORT`, with brackets around an IPv6 address.
+/// Formats `HOST:PORT`, with brackets around an IPv6 address.
 pub(super) fn with_port(host: &str, port: u16) -> String {
     match host.parse::<Ipv6Addr>() {
         Ok(ip) => format!("[{ip}]:{port}"),

@@ -174,7 +174,7 @@ mod tests {
             ("n1", "NAME=HOST"),
             ("N1=10.0.0.1", "invalid node name"),
             ("ca=10.0.0.1", "invalid node name"),
-            ("n1=0.0.0.0", "every"),
+            ("n1=0.0.0.0", "wildcard address"),
         ] {
             let error = text.parse::<NodeHost>().unwrap_err();
             assert!(error.contains(why), "{text}: {error}");

@@ -329,7 +329,7 @@ mod tests {
             (b"{\"key\": 1, \"value\": \"\"}", "\"key\" is neither a string nor"),
             (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}", "\"key\" is not valid base64"),
             (b"{\"key\": \"\xff\"}", "invalid UTF-8 at byte 10 of the line"),
-            (long.as_bytes(), "a key has 1 to 4096 bytes, this one has 4097"),
+            (long.as_bytes(), "a key must be 1 to 4096 bytes long (got 4097)"),
         ] {
             let error = parse(line).unwrap_err();
             assert!(error.starts_with(reason), "{error}");

@@ -257,7 +257,7 @@ async fn inspect(
 const STATUS: &str = "a status request";
 const INSPECT: &str = "an inspect request";
 
-/// Returns the `HOST:DEFAULT_PORT` at which a browser can reach a node's HTTP listener `listens`, and
+/// Returns the `HOST:PORT` at which a browser can reach a node's HTTP listener `listens`, and
 /// whether that is a loopback address although the client's `endpoint` is remote.
 fn host(listens: &str, endpoint: &str) -> (String, bool) {
     let endpoint = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);

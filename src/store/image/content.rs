@@ -232,7 +232,7 @@ fn stats_section(image: &FrozenKeys) -> Option<SectionData> {
     Some(shards_section(image))
 }
 
-/// The `SHARE_DIVISOR` section, which holds the statistics of each shard.
+/// The `PART` section, which holds the statistics of each shard.
 fn shards_section(image: &FrozenKeys) -> SectionData {
     let stats = image.shards.iter().map(|shard| ShardStats {
         nodes: shard.counts.nodes,

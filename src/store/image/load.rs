@@ -248,7 +248,7 @@ impl Content {
         extents.is_empty().then_some(shards)
     }
 
-    /// The statistics of the only shard in a snapshot that has no `SHARE_DIVISOR` section.
+    /// The statistics of the only shard in a snapshot that has no `PART` section.
     fn only_shard(&self, values: &Values) -> Option<ShardStats> {
         let dead_bytes = self.section(Tag::DEAD).map_or(Some(0), |_| self.decode(Tag::DEAD))?;
         let Counts { nodes, keys, live_bytes } = self.header.counts;

@@ -20,11 +20,11 @@
 //! | `USER` | users and roles, in postcard; omitted if empty |
 //! | `NEWC` | certificate revocations and join tokens, in postcard; omitted if empty |
 //! | `HIST` | the marks that map times to revisions, in postcard |
-//! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `SHARE_DIVISOR` section; readers may skip it |
+//! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
 //! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](super::shared::FileList) |
-//! | `SHARE_DIVISOR` | the statistics of each shard, in postcard ([`ShardStats`](super::content::ShardStats)); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
+//! | `PART` | the statistics of each shard, in postcard ([`ShardStats`](super::content::ShardStats)); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
 //! | `PIEC` | how the arenas are divided into shared files, in postcard ([`ChunkLayout`](super::shared::chunks::ChunkLayout)); replaces `KEYS` since feature level 7 if there are shared files |
-//! | `RETAINED` | the oldest completely retained revision, in postcard; present only if a repair has made it later than the header's oldest revision |
+//! | `HELD` | the oldest completely retained revision, in postcard; present only if a repair has made it later than the header's oldest revision |
 //! | `KEYS` | the raw arena (format: `records`, `versions`, `bucket` and `change_log` in `keys`); one section per shard, in key order |
 //! | `VALS` | the long values: all extents, concatenated; omitted if there are no extents. In format version 6 it contains all shared files, which are not divided into blocks and may be stored next to the snapshot instead |
 //!

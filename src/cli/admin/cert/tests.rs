@@ -58,7 +58,7 @@ fn a_second_init_and_a_duplicate_name_are_rejected() {
     assert!(cert(dir, &["node", "n1"]).unwrap_err().contains("cert init"));
     cert(dir, &["init"]).unwrap();
     let again = cert(dir, &["init"]).unwrap_err();
-    assert!(again.contains("ca.crt exists already"), "{again}");
+    assert!(again.contains("ca.crt already exists"), "{again}");
     cert(dir, &["client", "alice"]).unwrap();
     assert!(cert(dir, &["node", "alice"]).unwrap_err().contains("--overwrite"));
     cert(dir, &["client", "alice", "--overwrite", "--role", "admin"]).unwrap();

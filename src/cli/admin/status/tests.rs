@@ -49,13 +49,10 @@ fn the_text_shows_lag_unreachable_nodes_and_the_next_step() {
         ["n1", "leader", "3", "120", "118", "2", "100", "1.5", "KiB", "7", "90", "1", "0", "0"]
     );
     assert_eq!(second, ["n2", "unreachable"]);
-    assert_eq!(problem.join(" "), "1 of 2 voters is down (n2): writes wait");
+    assert_eq!(problem.join(" "), "no quorum: 1 of 2 voters is down (n2); writes are blocked");
     assert_eq!(why.join(" "), "n2: 127.0.0.1:7002: nothing is listening");
     let next = next.join(" ");
-    assert_eq!(
-        next,
-        "next: quicraft node (on the machine of n2; docs/recover.md#a-majority-is-down)"
-    );
+    assert_eq!(next, "next: quicraft node (on the host of n2; docs/recover.md#a-majority-is-down)");
 }
 
 #[test]
@@ -80,6 +77,6 @@ fn json_names_each_node_and_keeps_all_bits_of_the_hash() {
     assert_eq!(json["nodes"][0]["doors"]["client"]["ignored"], 3);
     assert_eq!(json["nodes"][1]["reachable"], false);
     assert_eq!((&json["takes_writes"], &json["writes"]), (&false.into(), &"wait".into()));
-    assert_eq!(json["problem"], "1 of 2 voters is down (n2): writes wait");
+    assert_eq!(json["problem"], "no quorum: 1 of 2 voters is down (n2); writes are blocked");
     assert_eq!(json["findings"][0]["name"], "majority_down");
 }

@@ -216,8 +216,8 @@ fn a_members_file_with_remote_hosts_is_rejected_with_a_hint() {
     let args = ClusterArgs { members_from: Some(path.clone()), ..args(dir.path()) };
     for (host, advice) in [
         ("192.0.2.1", "use 127.0.0.1"),
-        ("0.0.0.0", "must be dialled at one of them"),
-        ("::", "must be dialled at one of them"),
+        ("0.0.0.0", "it is a wildcard address"),
+        ("::", "it is a wildcard address"),
     ] {
         std::fs::write(&path, format!("\nnode0ip={host}\nnode0port=7001\n")).unwrap();
         let message = refusal(&args);
