@@ -1,11 +1,55 @@
-//! Applies committed entries to the store at the end of a turn.
+//! Committed entries: applies them to the store at the end of a turn, persists the commit index
+//! lazily, and sends it to idle followers.
+//!
+//! A node that restarts without a quorum applies only the entries that it knows to be committed, so
+//! the WAL must record the commit index soon even if nothing else is written. This never causes an
+//! fsync: the index is written with other records or as an unsynced note, at most once per tick.
 
 use super::{Node, Output, Response};
 use crate::proto::command::{Command, Level, Outcome, Principal, decode_entry};
 use crate::proto::level::Levels;
 use crate::proto::peer::StateHash;
-use crate::raft::{EntryKind, Index, RoleKind};
-use crate::wal::{Batch, EntryMeta};
+use crate::raft::{EntryKind, Event, Index, RoleKind};
+use crate::wal::{Batch, EntryMeta, Ordinal, Record};
+
+/// A log entry, decoded for the store.
+pub(super) enum DecodedEntry<'a> {
+    /// A command, with its owner.
+    Command(Principal, Command<'a>),
+    /// A no-op or membership entry, which does not affect the store.
+    Nothing,
+    /// Raises the cluster to a feature level that this binary does not support.
+    Raised(Level),
+    /// A command from a newer version. Skipping it would lose an acknowledged write.
+    Unknown,
+}
+
+impl<'a> DecodedEntry<'a> {
+    fn command(&self) -> Option<&Command<'a>> {
+        match self {
+            DecodedEntry::Command(_, command) => Some(command),
+            DecodedEntry::Nothing | DecodedEntry::Raised(_) | DecodedEntry::Unknown => None,
+        }
+    }
+}
+
+/// The commit indexes that were last persisted and broadcast.
+#[derive(Debug, Default)]
+pub(super) struct CommitMarks {
+    /// The commit index last written to the WAL.
+    log: Index,
+    /// The commit index last broadcast to idle followers.
+    followers: Index,
+    /// Whether a tick has passed since the commit index was last written to the WAL.
+    is_due: bool,
+}
+
+impl CommitMarks {
+    /// Starts from the commit index recovered from the WAL.
+    pub(super) fn recovered(commit_index: Index) -> CommitMarks {
+        CommitMarks { log: commit_index, ..CommitMarks::default() }
+    }
+}
 
 impl Node {
     /// Applies a bounded number of committed entries, so that heartbeats are not delayed.
@@ -81,25 +125,35 @@ impl Node {
             proposal.responder.respond(Response::Applied(outcome));
         }
     }
-}
 
-/// A log entry, decoded for the store.
-pub(super) enum DecodedEntry<'a> {
-    /// A command, with its owner.
-    Command(Principal, Command<'a>),
-    /// A no-op or membership entry, which does not affect the store.
-    Nothing,
-    /// Raises the cluster to a feature level that this binary does not support.
-    Raised(Level),
-    /// A command from a newer version. Skipping it would lose an acknowledged write.
-    Unknown,
-}
+    /// Persists and broadcasts the commit index if due. `has_ticked`: a tick passed in this turn.
+    pub(super) fn publish_commit_index(&mut self, has_ticked: bool, output: &mut Output) {
+        let committed = self.raft.hard_state().commit_index;
+        self.commit_marks.is_due |= has_ticked;
+        if self.commit_marks.is_due && committed > self.commit_marks.log {
+            self.commit_marks.is_due = false;
+            self.note_committed();
+        }
+        // While entries are in flight, their messages carry the commit index.
+        let is_quiet = has_ticked && committed == self.raft.last_index();
+        let is_leader = self.raft.role() == RoleKind::Leader;
+        if is_leader && is_quiet && committed > self.commit_marks.followers {
+            self.commit_marks.followers = committed;
+            self.step(Event::BroadcastCommit, None, output);
+        }
+    }
 
-impl<'a> DecodedEntry<'a> {
-    fn command(&self) -> Option<&Command<'a>> {
-        match self {
-            DecodedEntry::Command(_, command) => Some(command),
-            DecodedEntry::Nothing | DecodedEntry::Raised(_) | DecodedEntry::Unknown => None,
+    /// The final WAL records to write at shutdown.
+    pub fn last_records(&mut self) -> Vec<(Ordinal, Record)> {
+        self.note_committed();
+        self.log.take_pending()
+    }
+
+    fn note_committed(&mut self) {
+        let committed = self.raft.hard_state().commit_index;
+        if committed > self.commit_marks.log {
+            self.commit_marks.log = committed;
+            self.log.save_commit_hint(committed);
         }
     }
 }

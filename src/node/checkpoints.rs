@@ -1,7 +1,7 @@
 //! Schedules memory compactions and checkpoints, and handles completed and received snapshots.
 //!
 //! A *round* compacts, one at a time, the shards that have enough dead data, and then writes a
-//! snapshot if one is needed.
+//! snapshot if one is needed. [`Node::should_compact`] lists all triggers for memory compaction.
 
 use super::{
     CheckpointJob, CompactionJob, Node, Output, ReceivedSnapshot, Responder, Response, SnapshotAt,
@@ -19,27 +19,27 @@ pub(super) struct Snapshots {
     /// The round in progress.
     pub(super) round: Option<Round>,
     /// Whether a shard is being compacted or is catching up with later writes.
-    pub(super) compacting: bool,
+    compacting: bool,
     /// Ticks for which the next compaction waits for the previous one's memory to be freed.
-    pub(super) freeing_ticks: u32,
+    freeing_ticks: u32,
     /// Whether a checkpoint is being written to disk.
-    pub(super) writing: bool,
+    writing: bool,
     /// Whether the newest snapshot was found corrupt, and must be rewritten from the store.
     pub(super) is_suspect: bool,
     /// Whether the checkpoint in progress was started after that corruption was found.
-    pub(super) is_rewriting: bool,
+    is_rewriting: bool,
     /// Bytes appended to the log since the last checkpoint started.
     pub(super) log_bytes: u64,
     /// Ticks since the last appended entry or client read.
     pub(super) quiet_ticks: u32,
     /// Ticks since the start of the last round.
-    pub(super) age_ticks: u32,
+    age_ticks: u32,
     /// Whether the last compaction failed, so that another round is due after a delay.
-    pub(super) is_due_again: bool,
+    is_due_again: bool,
     /// The store size at the start of the last round, minus what that round has freed.
     pub(super) store_bytes: u64,
     /// The accumulator that decides which writes are throttled; see `should_throttle`.
-    pub(super) throttle: u64,
+    throttle: u64,
     /// The oldest readable revision at the start of the last round.
     pub(super) oldest: Revision,
     /// Requests waiting for a snapshot, each with the minimum index that it must cover.
@@ -51,8 +51,8 @@ pub(super) struct Snapshots {
     /// Finished compactions that the store has yet to adopt.
     pub(super) compacted: Vec<Option<CompactedShards>>,
     /// The number of consecutive failed checkpoints, which determines the retry backoff.
-    pub(super) failures: u32,
-    pub(super) pause_ticks: u32,
+    failures: u32,
+    pause_ticks: u32,
 }
 
 /// A series of shard compactions, optionally followed by a snapshot.
@@ -69,7 +69,7 @@ pub(super) struct Round {
 
 impl Snapshots {
     /// Whether a round is in progress.
-    pub(super) fn is_running(&self) -> bool {
+    fn is_running(&self) -> bool {
         self.round.is_some() || self.compacting || self.writing
     }
 
@@ -361,10 +361,78 @@ impl Node {
             };
         }
     }
+
+    /// Whether a memory compaction is due. Nothing can be freed until history has been compacted,
+    /// unless the last compaction left dead data. After that, one is due if the store is full, or
+    /// has much dead data and has grown by the amount to copy or by half its free space.
+    fn should_compact(&self) -> bool {
+        if self.store.oldest() <= self.snapshots.oldest {
+            return self.has_left_dead() && self.may_squeeze();
+        }
+        let bytes = self.store.bytes();
+        let max = self.arena_bytes_max();
+        let before = self.snapshots.store_bytes;
+        let free = max.saturating_sub(before);
+        let copied = before.min(self.store.copied_bytes(false));
+        let allowed = (copied + COMPACT_BYTES_MIN).min((free / 2).max(max / 64));
+        let has_grown = bytes.saturating_sub(before) >= allowed;
+        has_grown && self.store.is_worth_compacting()
+            || self.is_under_pressure()
+            || self.may_squeeze()
+            || self.has_compacted_history()
+    }
+
+    /// Whether to reclaim memory although the store is not growing: 25% of it is dead, and half of
+    /// the revisions since the last round have been compacted.
+    fn has_compacted_history(&self) -> bool {
+        let oldest = self.store.oldest().0;
+        let newest = self.store.revision().0;
+        let has_ended = oldest - self.snapshots.oldest.0 >= newest - oldest;
+        let is_much = || self.store.dead_bytes() >= (self.store.bytes() / 4).max(RECLAIM_BYTES_MIN);
+        self.snapshots.age_ticks >= RECLAIM_TICKS && has_ended && is_much()
+    }
+
+    /// Whether old revisions and deleted keys occupy space needed for new data. In a full store a
+    /// small amount is enough.
+    pub(super) fn is_under_pressure(&self) -> bool {
+        let max = self.arena_bytes_max();
+        self.is_nearly_full() && self.store.dead_bytes() > max / 16
+            || self.may_squeeze() && self.store.reclaimable_bytes() > max / LEAST_SHARE
+    }
+
+    /// Whether the store is so full that a compaction must free as much as possible.
+    fn is_nearly_full(&self) -> bool {
+        self.store.bytes() > self.arena_bytes_max() / 4 * 3
+    }
+
+    /// Whether the store is full, and enough time has passed to allow another low-yield compaction.
+    fn may_squeeze(&self) -> bool {
+        let pause_ticks = self.store.copied_bytes(true) / BYTES_PER_TICK;
+        self.is_store_full() && u64::from(self.snapshots.age_ticks) >= pause_ticks
+    }
+
+    /// Whether a full store will soon free space, so that clients should retry instead of failing.
+    pub(super) fn will_free_space(&self) -> bool {
+        let has_new_revisions = self.store.revision() > self.snapshots.oldest;
+        self.snapshots.compacting
+            || has_new_revisions && self.is_under_pressure()
+            || self.has_left_dead()
+    }
+
+    /// Whether the last compaction of a full store left enough dead values to justify another.
+    fn has_left_dead(&self) -> bool {
+        self.is_store_full() && self.store.leftover_bytes() > self.arena_bytes_max() / LEFT_SHARE
+    }
+
+    /// The size limit for the store's arenas: the store limit minus the sessions, which are stored
+    /// outside the arenas.
+    pub(super) fn arena_bytes_max(&self) -> u64 {
+        self.settings.store_bytes_max.saturating_sub(self.store.metadata_bytes())
+    }
 }
 
 /// Growth of the store below this amount does not trigger a compaction.
-pub(super) const COMPACT_BYTES_MIN: u64 = 64 << 20;
+const COMPACT_BYTES_MIN: u64 = 64 << 20;
 /// Ticks without a new entry or a read after which the node is idle: 3 seconds.
 const QUIET_TICKS: u32 = 300;
 /// How long the next compaction waits for readers to release the arena that the previous one
@@ -385,3 +453,13 @@ const LAST_BYTES_MAX: u64 = 512 << 20;
 const SNAPSHOT_LOG_MAX: u64 = 4;
 /// The maximum log retained for lagging followers, as a multiple of the snapshot interval.
 const LAGGING_LOG_MAX: u64 = 4;
+/// The minimum amount of compacted history worth reclaiming, at most once per 30 seconds. Under
+/// load, growth of the store triggers compactions sooner.
+const RECLAIM_BYTES_MIN: u64 = 4 << 20;
+const RECLAIM_TICKS: u32 = 3000;
+/// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.
+const LEAST_SHARE: u64 = 4096;
+/// Dead values left by a compaction justify another if they exceed 1/256 of the store limit.
+const LEFT_SHARE: u64 = 256;
+/// Low-yield compactions are separated by one second for each 64 MiB that they copy.
+const BYTES_PER_TICK: u64 = (64 << 20) / 100;

@@ -5,10 +5,15 @@
 //! clock entry takes the wall clock directly. A wall clock that jumps forward therefore cannot
 //! expire sessions or history early, and one that jumps back cannot stop their expiry. Time during
 //! which no node is running does not count.
+//!
+//! A full store rejects writes, so expiry must not depend on one: [`Node::is_maintenance_due`]
+//! makes the leader propose [`Node::internal_commands`] on its own. Only log entries change the
+//! replicated state, so all replicas discard the same data at the same index.
 
 use super::Node;
 use crate::proto::command::{Command, Revision};
 use crate::raft::RoleKind;
+use crate::wal::DiskSpace;
 
 /// Log time, extrapolated from the last clock entry with the local monotonic clock.
 #[derive(Clone, Copy, Debug)]
@@ -72,6 +77,20 @@ impl Node {
         is_overdue && self.raft.role() == RoleKind::Leader
     }
 
+    /// Whether elapsed time has made an expiry due that needs a log entry. An idle cluster writes
+    /// such entries rarely, and none once nothing is left to expire.
+    pub(super) fn is_maintenance_due(&self) -> bool {
+        let elapsed = self.log_time.elapsed();
+        let is_leader = self.raft.role() == RoleKind::Leader;
+        if !is_leader || elapsed < CLOCK_EVERY_MS || self.disk_space == DiskSpace::Exhausted {
+            return false;
+        }
+        // A full store does not wait for the idle interval, since any expiry frees space.
+        let is_turn = elapsed >= IDLE_CLOCK_EVERY_MS || self.is_store_full();
+        let ends_history = || self.retention_floor(self.log_time.now()) > self.store.oldest();
+        is_turn && (self.store.has_cached_writes() || ends_history())
+    }
+
     /// The clock entry and history compaction that are due, if any. Sessions and history expire by
     /// log time.
     ///
@@ -90,7 +109,7 @@ impl Node {
 
     /// The oldest revision to retain, by count and by age. Under memory pressure only the current
     /// revision is retained.
-    pub(super) fn retention_floor(&self, now_ms: u64) -> Revision {
+    fn retention_floor(&self, now_ms: u64) -> Revision {
         let newest = self.store.revision();
         let retention = self.settings.retention;
         if self.is_under_pressure() {
@@ -100,18 +119,12 @@ impl Node {
         let by_age = self.store.revision_at(now_ms.saturating_sub(retention.age_ms));
         by_number.max(by_age)
     }
-
-    /// The size limit for the store's arenas: the store limit minus the sessions, which are stored
-    /// outside the arenas.
-    pub(super) fn arena_bytes_max(&self) -> u64 {
-        self.settings.store_bytes_max.saturating_sub(self.store.metadata_bytes())
-    }
 }
 
 /// The resolution of log time. Only the expiry of idle sessions and of history depends on it.
-pub(super) const CLOCK_EVERY_MS: u64 = 1000;
+const CLOCK_EVERY_MS: u64 = 1000;
 /// The resolution of log time on an idle cluster, where each entry would wake the disks.
-pub(super) const IDLE_CLOCK_EVERY_MS: u64 = 60_000;
+const IDLE_CLOCK_EVERY_MS: u64 = 60_000;
 /// The delay after the last write until one more clock entry timestamps its revision.
 const LAST_CLOCK_AFTER_MS: u64 = 5000;
 /// Log time converges on the wall clock by 1/8 of the elapsed time, so a one-hour difference takes

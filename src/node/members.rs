@@ -1,18 +1,45 @@
-//! Member addresses for clients and peer connections, and client requests to change the membership.
+//! The cluster's members: their addresses and feature levels, membership changes, and leadership
+//! transfers between them.
+//!
+//! # Addresses
 //!
 //! A member is dialed at up to three addresses in order: the one in this node's configuration, the
 //! one that the member announced on its own connection, and the one in the log. The certificate
 //! verifies that the right node was reached. An announced address is dropped once the member has
 //! been reached at a different one.
+//!
+//! # Feature levels
+//!
+//! A leader raises the level only when every other member has advertised support for it and is
+//! currently reachable, because a member that is down may return with an older binary. Until a
+//! leader has applied all entries of earlier terms it does not know the level for certain, so it
+//! neither raises the level nor permanently rejects commands because of it.
+//!
+//! # Leadership transfer on a full disk
+//!
+//! A leader whose disk is full transfers leadership, since another voter may have space.
+//!
+//! | previous transfer by this node | next transfer |
+//! |---|---|
+//! | none within [`ROUND_MS`] before it became leader | immediately |
+//! | failed, or the new leader was lost | after [`ROUND_MS`] |
+//! | another leader transferred leadership back | after [`PAUSE_MS`] |
+//!
+//! A new leader first waits for the next voter to respond. Meanwhile clients are told to retry,
+//! since the next leader may have space.
+//!
+//! A node does not know whether its peers' disks are full. If all are, each node transfers
+//! immediately and leadership quickly returns, so it rotates once per [`PAUSE_MS`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Node, Output, Responder, Response};
 use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
-use crate::proto::command::Level;
+use crate::proto::command::{Command, Level};
 use crate::raft::{
-    Change, ChangeRefused, Contact, DataId, Event, Index, Membership, NodeId, RoleKind,
+    Change, ChangeRefused, Contact, DataId, Event, Index, Membership, NodeId, RoleKind, Term,
 };
+use crate::wal::DiskSpace;
 
 /// What this node needs to dial a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +81,19 @@ impl Goal {
             Goal::Gone => membership.is_removed(id),
         }
     }
+}
+
+/// The state that rate-limits leadership transfers caused by a full disk.
+#[derive(Debug, Default)]
+pub(super) struct LeaderTransfer {
+    /// The time and term of this node's last transfer; `None` if it may transfer immediately.
+    last: Option<(u64, Term)>,
+    /// The last term in which this node campaigned as the target of a transfer.
+    pub(super) chosen: Term,
+    /// The last term in which this node was leader, and when that leadership started.
+    led: (Term, u64),
+    /// Whether this node will transfer leadership as soon as the next voter responds.
+    pub(super) is_due: bool,
 }
 
 impl Node {
@@ -123,7 +163,7 @@ impl Node {
     /// The next live voter in cyclic ID order that has all committed entries; `None` unless this
     /// node is the leader. Choosing by match index could make two nodes with full disks pick each
     /// other forever, so that a third node with space would never become leader.
-    pub(super) fn next_transferee(&self) -> Option<NodeId> {
+    fn next_transferee(&self) -> Option<NodeId> {
         let own = self.raft.id();
         let committed = self.raft.hard_state().commit_index;
         let mut candidates = self.raft.followers();
@@ -292,7 +332,100 @@ impl Node {
             });
         }
     }
+
+    /// The cluster's feature level, as applied on this node.
+    pub fn level(&self) -> Level {
+        self.store.level()
+    }
+
+    /// Records the highest level that a member supports.
+    pub(super) fn on_level_announced(&mut self, id: NodeId, level: Level) {
+        let roster = self.raft.roster();
+        self.levels.retain(|&id, _| roster.membership_of(id).is_some());
+        self.levels.insert(id, level);
+    }
+
+    /// The command that raises the cluster's level, if it can be raised now.
+    pub(super) fn raise(&self) -> Option<Command<'static>> {
+        let own = self.settings.levels.highest;
+        let level = self.store.level();
+        let may_raise = own > level && self.raft.role() == RoleKind::Leader;
+        if !may_raise || !self.knows_level() || self.raft.membership().is_bootstrapping() {
+            return None;
+        }
+        let followers = self.raft.followers().into_iter();
+        let announced = followers.map(|(id, _, is_alive)| {
+            self.levels.get(&id).copied().filter(|_| is_alive).unwrap_or(level)
+        });
+        let to = announced.fold(own, Level::min);
+        let is_proposed = self.raised == (self.raft.hard_state().term, to);
+        (to > level && !is_proposed).then_some(Command::RaiseLevel { to })
+    }
+
+    /// Checks that the cluster's feature level allows the command.
+    pub(super) fn check_level(&self, command: &Command<'_>) -> Result<(), Refusal> {
+        let needed = (self.settings.levels.needed)(command);
+        let level = self.store.level();
+        if needed <= level {
+            return Ok(());
+        }
+        if self.raft.role() != RoleKind::Leader {
+            let leader = self.raft.leader().map(|NodeId(id)| id);
+            return Err(Refusal::NotLeader { leader });
+        }
+        Err(match self.knows_level() {
+            true => Refusal::LevelTooLow { needed, level },
+            false => Refusal::BUSY,
+        })
+    }
+
+    /// Whether this leader has applied all entries of earlier terms.
+    pub(super) fn knows_level(&self) -> bool {
+        self.raft.term_at(self.store.applied_index()) == Some(self.raft.hard_state().term)
+    }
+
+    /// Transfers leadership if the disk is full and the table in the module docs allows it.
+    pub(super) fn maybe_transfer_leadership(&mut self, now_ms: u64, output: &mut Output) {
+        let is_leader = self.raft.role() == RoleKind::Leader;
+        if is_leader && self.leader_transfer.led.0 != self.term() {
+            self.leader_transfer.led = (self.term(), now_ms);
+        }
+        self.leader_transfer.is_due = false;
+        if let Some((at_ms, term)) = self.leader_transfer.last {
+            let came_back =
+                is_leader && self.term() != term && self.term() == self.leader_transfer.chosen;
+            if now_ms < at_ms + if came_back { PAUSE_MS } else { ROUND_MS } {
+                return;
+            }
+            self.leader_transfer.last = None;
+        }
+        if !is_leader || self.disk_space == DiskSpace::Available {
+            return;
+        }
+        let is_new = now_ms < self.leader_transfer.led.1 + RESPONSE_TIMEOUT_MS;
+        match self.next_transferee() {
+            Some(transferee) if self.is_next(transferee) || !is_new => {
+                self.leader_transfer.last = Some((now_ms, self.term()));
+                self.step(Event::Transfer(Some(transferee)), None, output);
+            }
+            _ => self.leader_transfer.is_due = is_new && self.raft.membership().voters.len() > 1,
+        }
+    }
+
+    /// Whether the transferee directly follows this node in ID order. Without this check the
+    /// fastest voter would be chosen every time, and leadership would never rotate.
+    fn is_next(&self, transferee: NodeId) -> bool {
+        let own = self.raft.id();
+        let voters = &self.raft.membership().voters;
+        voters.iter().find(|&&id| id > own).or(voters.first()) == Some(&transferee)
+    }
 }
 
 /// The suggested retry delay while another membership change is in progress.
 const CHANGE_RETRY_MS: u32 = 50;
+/// Enough time for leadership to rotate through all nodes with full disks.
+const ROUND_MS: u64 = 60_000;
+/// Long enough that three nodes with full disks do not trigger the `LeaderFlapping` alert.
+const PAUSE_MS: u64 = 15 * 60_000;
+/// The time within which a new leader hears from all live voters.
+const RESPONSE_TIMEOUT_MS: u64 = 1000;
