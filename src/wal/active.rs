@@ -1,13 +1,12 @@
-//! The active WAL segment, and the writer's state that is not yet durable.
+//! The active WAL segment, and its buffer of records that are not yet written.
 
 use std::sync::Arc;
 
 use super::format::Codec;
 use super::next_segment::BlankSegment;
 use super::scan::TailRecord;
-use super::{EntryLocation, LogIo, Ordinal};
+use super::{EntryLocation, LogIo};
 use crate::disk::{self, AlignedBuffer, BLOCK_BYTES, File, Map};
-use crate::raft::{HardState, Index, Term};
 
 /// The WAL segment that is being appended to.
 #[derive(Debug)]
@@ -22,30 +21,6 @@ pub(super) struct ActiveSegment {
     pub(super) buffer: Vec<u8>,
     /// The bytes already written to the disk block that contains offset `end`.
     pub(super) blocks: AlignedBuffer,
-}
-
-/// WAL writer state for records that are not yet durable.
-#[derive(Debug, Default)]
-pub(super) struct Unsynced {
-    /// The log state as of the last fsync.
-    pub(super) synced: LogState,
-    /// Records whose write failed on a full disk. They are carried over to the next segment.
-    pub(super) carried: Vec<TailRecord>,
-    /// The ordinal of the last encoded record.
-    pub(super) encoded: Ordinal,
-    /// The on-disk entry locations of each batch not yet reported as durable.
-    pub(super) locations: Vec<(Ordinal, Vec<EntryLocation>)>,
-    /// A pending purge of entries below this index. It is deferred if the mark cannot be written.
-    pub(super) purge_below: Option<Index>,
-}
-
-/// The state repeated at the start of each segment, and the `body_crc` of the last record.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LogState {
-    pub(super) hard: HardState,
-    pub(super) snapshot: Option<(Index, Term)>,
-    pub(super) last: (Index, Term),
-    pub(super) crc: u32,
 }
 
 impl ActiveSegment {

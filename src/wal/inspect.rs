@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::corruption::Corruption;
 use super::format::{BLOCK_BYTES, Kind};
 use super::loaded::{Segment, SegmentFile, UnreadSegment};
 use super::mark::{Mark, MarkFile};
@@ -12,7 +11,7 @@ use super::scan::Scan;
 use super::segment::{
     DecodedHeader, SEGMENT_HEADER_BYTES, SegmentHeader, parse_name, segment_path,
 };
-use super::{EntryMeta, Error, Gap, Identity, LogDir};
+use super::{Corruption, EntryMeta, Error, Gap, Identity, LogDir};
 use crate::disk::Disk;
 use crate::raft::{EntryKind, HardState, Index, Term};
 

@@ -45,34 +45,29 @@
 
 mod active;
 mod batch;
-mod corruption;
 mod format;
 mod inspect;
 mod loaded;
 mod log;
 mod mark;
 mod next_segment;
-mod purge;
 mod recovery;
 mod repair;
 mod replay;
-mod rotation;
 mod scan;
 mod segment;
-mod skip;
 mod terms;
 #[cfg(test)]
 mod tests;
-mod unsynced;
 mod writer;
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use batch::{
     BODY_BYTES_MAX, Batch, BatchBuilder, ENTRY_HEADER_BYTES, Entry, EntryMeta, Malformed,
 };
-pub use corruption::Corruption;
 pub use inspect::{Item, RecordContent, Report, dump, identity, read, segment_headers, verify};
 pub use log::{Log, MEMORY_BYTES};
 pub use recovery::{OpenOutcome, open, open_above};
@@ -158,15 +153,6 @@ impl Options {
         }
     }
 }
-
-/// The number of entries by which a healthy follower may briefly lag.
-const ENTRIES_RETAINED: u64 = 4096;
-/// The default segment size.
-pub const SEGMENT_BYTES: u64 = 64 << 20;
-/// The minimum segment size: enough for the header, the preamble and a few small entries.
-pub const SEGMENT_BYTES_MIN: u64 = 16 << 10;
-/// The maximum configurable segment size. Recovery loads an entire segment into memory.
-pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
 /// The sequence number of a [`Record`] in this process, starting at 1. It is unrelated to on-disk
 /// ordinals, which count each entry separately.
@@ -390,6 +376,38 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 // Offsets within a segment must fit in 32 bits, even in a segment enlarged for the largest entry.
+
+/// A location in the WAL where the disk returned different bytes than were written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Corruption {
+    /// The corrupt file.
+    pub path: PathBuf,
+    /// The byte offset of the corruption in the file.
+    pub offset: u64,
+    /// A description of the inconsistency, for the operator.
+    pub reason: String,
+}
+
+impl Corruption {
+    fn new(path: &Path, offset: usize, reason: impl Into<String>) -> Corruption {
+        Corruption { path: path.to_owned(), offset: offset as u64, reason: reason.into() }
+    }
+}
+
+impl fmt::Display for Corruption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is corrupt at offset {}: {}", self.path.display(), self.offset, self.reason)
+    }
+}
+
+/// The number of entries by which a healthy follower may briefly lag.
+const ENTRIES_RETAINED: u64 = 4096;
+/// The default segment size.
+pub const SEGMENT_BYTES: u64 = 64 << 20;
+/// The minimum segment size: enough for the header, the preamble and a few small entries.
+pub const SEGMENT_BYTES_MIN: u64 = 16 << 10;
+/// The maximum configurable segment size. Recovery loads an entire segment into memory.
+pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 const _: () =
     assert!(SEGMENT_BYTES_MAX < u32::MAX as u64 && (BODY_BYTES_MAX as u64) < SEGMENT_BYTES_MAX);
 const _: () = assert!(SEGMENT_BYTES_MIN <= SEGMENT_BYTES && SEGMENT_BYTES <= SEGMENT_BYTES_MAX);

@@ -13,21 +13,19 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::active::Unsynced;
 use super::corruption::Corruption;
 use super::format::Kind;
-use super::loaded::{self, UnreadSegment};
+use super::loaded::{self, SegmentFile, UnreadSegment};
 use super::log::Log;
 use super::mark::{Mark, MarkFile, mark_path};
 use super::next_segment::NextSegment;
 use super::repair::CorruptLog;
 use super::scan::Scan;
-use super::segment::{self, REPAIR_SUFFIX, STRAY, parse, parse_name, segment_path};
-use super::skip::Skip;
-use super::writer::{DiskSpace, Writer};
+use super::segment::{self, REPAIR_SUFFIX, STRAY, SegmentInfo, parse, parse_name, segment_path};
+use super::writer::{DiskSpace, Unsynced, Writer};
 use super::{
-    Error, Identity, LogDir, OpenedLog, Options, Ordinal, RecoveredState, SEGMENT_BYTES_MAX,
-    SEGMENT_BYTES_MIN,
+    Corruption, Error, Identity, LogDir, OpenedLog, Options, Ordinal, RecoveredState,
+    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
 };
 use crate::disk::{BLOCK_BYTES, Disk, Lock, Reserve};
 use crate::raft::{HardState, Index};
@@ -60,7 +58,7 @@ pub fn open(
 }
 
 /// Like [`open`], but skips the segments covered by a valid snapshot at index `covered`, unless
-/// corruption is found. See `skip.rs`.
+/// corruption is found. See [`Skip`].
 ///
 /// # Errors
 /// As [`open`].
@@ -300,4 +298,62 @@ fn last_segment(log_dir: &LogDir, mark: &Mark) -> Result<(u32, Option<String>), 
         ));
     }
     Ok((last, stray))
+}
+
+/// The segments that recovery does not scan, because a snapshot covers their records.
+///
+/// The caller is responsible for verifying the snapshot. Skipped segments stay on disk, and are
+/// scanned after all if the snapshot or a later segment turns out to be corrupt.
+struct Skip {
+    /// The first segment that is not skipped.
+    first_seq: u32,
+    /// The skipped segments, oldest first.
+    extents: Vec<SegmentInfo>,
+}
+
+impl Skip {
+    fn nothing(mark: &Mark) -> Skip {
+        Skip { first_seq: mark.first_seq, extents: Vec::new() }
+    }
+
+    /// Finds the leading segments that contain no entry after index `covered`.
+    ///
+    /// # Errors
+    /// Disk errors; [`Error::Version`].
+    fn find(
+        log_dir: &LogDir,
+        mark: &Mark,
+        last_seq: u32,
+        names: &[String],
+        covered: Index,
+    ) -> Result<Skip, Error> {
+        if mark.is_inferred() || covered == Index(0) {
+            return Ok(Skip::nothing(mark));
+        }
+        for seq in (mark.first_seq.saturating_add(1)..=last_seq).rev() {
+            let SegmentFile::Segment(segment) =
+                UnreadSegment::open(&*log_dir.disk, segment_path(&log_dir.dir, seq))?
+            else {
+                break;
+            };
+            if segment.header.seq != seq || segment.header.identity != log_dir.identity {
+                break;
+            }
+            match segment.position()? {
+                Some(position) if position <= covered => {
+                    let before = mark.first_seq..seq;
+                    let is_there = |seq| names.iter().any(|name| parse_name(name) == Some(seq));
+                    if !before.clone().all(is_there) {
+                        break;
+                    }
+                    let extents =
+                        before.map(|seq| SegmentInfo { seq, index_max: position }).collect();
+                    return Ok(Skip { first_seq: seq, extents });
+                }
+                Some(_) => {}
+                None => break,
+            }
+        }
+        Ok(Skip::nothing(mark))
+    }
 }

@@ -11,15 +11,14 @@ use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::active::Unsynced;
-use super::corruption::Corruption;
 use super::mark::{Mark, MarkFile};
 use super::next_segment::NextSegment;
 use super::replay::{Gap, Replay, Slot};
 use super::scan::Scan;
 use super::segment::{self, CORRUPT_SUFFIX, SegmentInfo, parse_name};
+use super::writer::Unsynced;
 use super::writer::{DiskSpace, Writer};
-use super::{Batch, BatchBuilder, Error, LogDir, Options, Ordinal, Record, SegmentMap};
+use super::{Batch, BatchBuilder, Corruption, Error, LogDir, Options, Ordinal, Record, SegmentMap};
 use crate::disk::{Lock, Reserve, SpaceLimit};
 use crate::raft::{HardState, Index, Term};
 

@@ -22,13 +22,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 
-use super::corruption::Corruption;
 use super::format::{BLOCK_BYTES, Kind, RecordHeader};
 use super::loaded::{Segment, SegmentFile, UnreadSegment};
 use super::mark::Mark;
 use super::replay::Replay;
 use super::segment::{self, SEGMENT_HEADER_BYTES, SegmentHeader, SegmentInfo, TORN, segment_path};
-use super::{EntryLocation, Error, LogDir, SegmentMap};
+use super::{Corruption, EntryLocation, Error, LogDir, SegmentMap};
 use crate::raft::Index;
 
 /// A valid record that is not known to be durable, and must be rewritten to a new segment.
