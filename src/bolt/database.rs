@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::error::Error;
+use super::Error;
 use super::format::{
     BRANCH, BUCKET, ENTRY_BYTES, HEADER_BYTES, Header, LEAF, META_BYTES, Meta, number,
 };

@@ -1,6 +1,6 @@
 //! Encoding of bbolt page headers and meta pages. The byte tables are in [`super`].
 
-use super::error::Error;
+use super::Error;
 
 /// The header of a bbolt page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -57,7 +57,6 @@
 //! The free list holds the IDs of unused pages, 8 bytes each.
 
 mod database;
-mod error;
 mod format;
 #[cfg(test)]
 mod tests;
@@ -65,6 +64,25 @@ mod tree;
 mod writer;
 
 pub use database::{Database, Row};
-pub use error::Error;
 pub use format::is_database;
 pub use writer::{Layout, Writer};
+
+use std::io;
+
+/// Why a bbolt file cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The file is corrupt or not a bbolt database.
+    #[error("corrupt at offset {offset}: {reason}")]
+    Corrupt { offset: u64, reason: &'static str },
+    /// An I/O error occurred.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl Error {
+    /// A corruption error at file offset `offset`.
+    fn at(offset: u64, reason: &'static str) -> Error {
+        Error::Corrupt { offset, reason }
+    }
+}

@@ -1,15 +1,12 @@
 //! An in-memory disk for tests, which can lose or tear unsynced writes, fail an fsync and fill up.
 
-mod content;
-mod faults;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use self::content::Content;
-pub use self::faults::SectorFate;
+use self::content::{Content, SECTOR_BYTES};
 use super::{Access, Disk, Error, File, Lock, Map, Result, Space};
 
 /// An in-memory file system that also tracks the state a crash would leave. Clones share the files.
@@ -37,62 +34,6 @@ struct State {
     changes_left: Option<u64>,
     /// The number of reads that succeed before simulated file descriptor exhaustion.
     reads_left: Option<u64>,
-}
-
-impl MemDisk {
-    /// An empty disk with unlimited capacity.
-    pub fn new() -> MemDisk {
-        MemDisk::default()
-    }
-
-    /// Limits the total size of all files. `None` removes the limit.
-    pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.lock_state().capacity = bytes;
-    }
-
-    /// Simulates a copy-on-write file system, on which even an overwrite needs free space.
-    pub fn copy_on_write(&self) {
-        self.lock_state().copies_on_write = true;
-    }
-
-    /// The number of file fsyncs so far, excluding directory fsyncs.
-    pub fn syncs(&self) -> u64 {
-        self.lock_state().syncs
-    }
-
-    /// The total size of all files.
-    pub fn used_bytes(&self) -> u64 {
-        self.lock_state().used_bytes()
-    }
-
-    /// The paths of all files, in order.
-    pub fn files(&self) -> Vec<PathBuf> {
-        self.lock_state().names.keys().cloned().collect()
-    }
-
-    /// The current content of a file, including unsynced writes. `None` if it does not exist.
-    pub fn dump(&self, path: &Path) -> Option<Vec<u8>> {
-        let state = self.lock_state();
-        state.names.get(path).map(|id| state.files[id].current.clone())
-    }
-
-    /// An independent copy of the disk, without its locks and scheduled faults.
-    pub fn fork(&self) -> MemDisk {
-        let state = self.lock_state();
-        let copy = State {
-            locks: BTreeSet::new(),
-            syncs: 0,
-            fail_sync_at: None,
-            changes_left: None,
-            reads_left: None,
-            ..state.clone()
-        };
-        MemDisk { state: Arc::new(Mutex::new(copy)) }
-    }
-
-    fn lock_state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
-    }
 }
 
 impl State {
@@ -374,6 +315,218 @@ impl Map for MemFile {
     }
 }
 
+#[derive(Clone, Debug, Default)]
+struct Content {
+    current: Vec<u8>,
+    durable: Vec<u8>,
+    /// The range of `current` written since the last fsync of the entire file.
+    dirty: Range<usize>,
+    /// The file's content when an fsync failed. As in Linux, those pages are marked clean and are
+    /// never written back.
+    dropped: Option<Vec<u8>>,
+}
+
+impl Content {
+    fn touch(&mut self, range: Range<usize>) {
+        self.dirty = match self.dirty.is_empty() {
+            true => range,
+            false => self.dirty.start.min(range.start)..self.dirty.end.max(range.end),
+        };
+    }
+
+    fn write(&mut self, offset: usize, bytes: &[u8]) {
+        let range = offset..offset + bytes.len();
+        self.current[range.clone()].copy_from_slice(bytes);
+        self.touch(range);
+    }
+
+    /// Durably truncates the file to `length`.
+    fn truncate(&mut self, length: usize) {
+        self.current.truncate(length);
+        self.durable.truncate(length);
+        self.dirty = self.dirty.start.min(length)..self.dirty.end.min(length);
+    }
+
+    /// Makes a range durable, except for sectors that a failed fsync dropped and that have not
+    /// changed since.
+    fn persist(&mut self, range: Range<usize>) {
+        let end = range.end.next_multiple_of(SECTOR_BYTES).min(self.current.len());
+        let range = range.start / SECTOR_BYTES * SECTOR_BYTES..end;
+        self.durable.resize(self.current.len(), 0);
+        let Some(dropped) = &self.dropped else {
+            self.durable[range.clone()].copy_from_slice(&self.current[range]);
+            return;
+        };
+        for start in range.clone().step_by(SECTOR_BYTES) {
+            let sector = start..(start + SECTOR_BYTES).min(range.end);
+            if dropped.get(sector.clone()) != Some(&self.current[sector.clone()]) {
+                self.durable[sector.clone()].copy_from_slice(&self.current[sector]);
+            }
+        }
+    }
+}
+
+/// What happens to a modified, unsynced sector in a power failure.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SectorFate {
+    /// The sector keeps its old content.
+    Lost,
+    /// The sector gets its new content.
+    Kept,
+    /// Only this many leading bytes of the sector get their new content.
+    Torn(usize),
+}
+
+impl MemDisk {
+    /// An empty disk with unlimited capacity.
+    pub fn new() -> MemDisk {
+        MemDisk::default()
+    }
+
+    /// Limits the total size of all files. `None` removes the limit.
+    pub fn set_capacity(&self, bytes: Option<u64>) {
+        self.lock_state().capacity = bytes;
+    }
+
+    /// Simulates a copy-on-write file system, on which even an overwrite needs free space.
+    pub fn copy_on_write(&self) {
+        self.lock_state().copies_on_write = true;
+    }
+
+    /// The number of file fsyncs so far, excluding directory fsyncs.
+    pub fn syncs(&self) -> u64 {
+        self.lock_state().syncs
+    }
+
+    /// The total size of all files.
+    pub fn used_bytes(&self) -> u64 {
+        self.lock_state().used_bytes()
+    }
+
+    /// The paths of all files, in order.
+    pub fn files(&self) -> Vec<PathBuf> {
+        self.lock_state().names.keys().cloned().collect()
+    }
+
+    /// The current content of a file, including unsynced writes. `None` if it does not exist.
+    pub fn dump(&self, path: &Path) -> Option<Vec<u8>> {
+        let state = self.lock_state();
+        state.names.get(path).map(|id| state.files[id].current.clone())
+    }
+
+    /// An independent copy of the disk, without its locks and scheduled faults.
+    pub fn fork(&self) -> MemDisk {
+        let state = self.lock_state();
+        let copy = State {
+            locks: BTreeSet::new(),
+            syncs: 0,
+            fail_sync_at: None,
+            changes_left: None,
+            reads_left: None,
+            ..state.clone()
+        };
+        MemDisk { state: Arc::new(Mutex::new(copy)) }
+    }
+
+    fn lock_state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Simulates a power failure that loses all unsynced data and names, and releases all locks.
+    pub fn crash(&self) {
+        self.crash_keeping(|_, _| false);
+    }
+
+    /// Simulates a power failure. A modified 512-byte sector survives if `keep(path, sector)` is
+    /// true. Unsynced names are lost, and scheduled faults are cancelled.
+    pub fn crash_keeping(&self, mut keep: impl FnMut(&Path, usize) -> bool) {
+        self.crash_with(false, |path, sector| match keep(path, sector) {
+            true => SectorFate::Kept,
+            false => SectorFate::Lost,
+        });
+    }
+
+    /// Simulates a power failure in which `fate` decides the outcome of each modified sector.
+    /// `keep_names` decides whether unsynced creations, renames and removals survive.
+    pub fn crash_with(&self, keep_names: bool, mut fate: impl FnMut(&Path, usize) -> SectorFate) {
+        let mut state = self.lock_state();
+        let state = &mut *state;
+        match keep_names {
+            true => state.names_durable = state.names.clone(),
+            false => state.names = state.names_durable.clone(),
+        }
+        state.names_changed.clear();
+        state.locks.clear();
+        (state.fail_sync_at, state.changes_left) = (None, None);
+        for (path, id) in &state.names {
+            let content = state.files.get_mut(id).expect("names only point to files that exist");
+            let Content { current: now, durable, dropped, dirty } = content;
+            (*dropped, *dirty) = (None, 0..0);
+            for (sector, fresh) in now.chunks(SECTOR_BYTES).enumerate() {
+                let start = sector * SECTOR_BYTES;
+                let end = start + fresh.len();
+                let is_same = durable.get(start..end).is_some_and(|old| old == fresh);
+                let kept = match is_same {
+                    true => 0,
+                    false => match fate(path, sector) {
+                        SectorFate::Lost => 0,
+                        SectorFate::Kept => fresh.len(),
+                        SectorFate::Torn(bytes) => bytes.min(fresh.len()),
+                    },
+                };
+                if kept > 0 {
+                    durable.resize(durable.len().max(end), 0);
+                    durable[start..start + kept].copy_from_slice(&fresh[..kept]);
+                }
+            }
+            *now = durable.clone();
+        }
+    }
+
+    /// Simulates a process kill, which releases the locks but loses no data.
+    pub fn kill(&self) {
+        self.lock_state().locks.clear();
+    }
+
+    /// Lets `changes` more modifications (writes, fsyncs, directory changes) succeed, then fails
+    /// all of them until the next crash, as if the power had failed.
+    pub fn cut_power_after(&self, changes: u64) {
+        self.lock_state().changes_left = Some(changes);
+    }
+
+    /// Lets `reads` more reads succeed, then fails all of them with EMFILE. Opening, reading or
+    /// mapping a file and listing a directory count as reads. `None` clears the fault.
+    pub fn fail_reads_after(&self, reads: Option<u64>) {
+        self.lock_state().reads_left = reads;
+    }
+
+    /// Makes the `nth` file fsync from now fail once (1 is the next one).
+    pub fn fail_sync(&self, nth: u64) {
+        self.fail_sync_with(nth, io::ErrorKind::Other);
+    }
+
+    /// Makes the `nth` file fsync from now fail once, with error `kind`.
+    pub fn fail_sync_with(&self, nth: u64, kind: io::ErrorKind) {
+        let mut state = self.lock_state();
+        state.fail_sync_at = Some((state.syncs + nth, kind));
+    }
+
+    /// Whether a scheduled fsync failure is still pending.
+    pub fn is_sync_failure_pending(&self) -> bool {
+        let state = self.lock_state();
+        state.fail_sync_at.is_some_and(|(at, _)| at > state.syncs)
+    }
+
+    /// Durably changes a file's content without any I/O operation, to simulate media corruption.
+    pub fn tamper(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
+        let mut state = self.lock_state();
+        let id = state.names[path];
+        let content = state.files.get_mut(&id).expect("names only point to files that exist");
+        change(&mut content.current);
+        content.durable = content.current.clone();
+    }
+}
+
 /// Decrements an optional countdown. Returns false if it was already zero.
 fn count_down(left: &mut Option<u64>) -> bool {
     let has_one = *left != Some(0);
@@ -388,3 +541,6 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 fn fail(op: &'static str, path: &Path, kind: io::ErrorKind) -> Error {
     Error::from_io(op, path, kind.into())
 }
+
+/// The unit that a device writes atomically.
+const SECTOR_BYTES: usize = 512;

@@ -23,7 +23,6 @@
 #![warn(missing_docs)]
 
 pub mod address;
-mod bounded_list;
 pub mod certificates;
 pub mod client;
 pub mod closing;
@@ -37,7 +36,6 @@ pub mod limits;
 pub mod peer;
 pub mod queue;
 pub mod range;
-mod refusal;
 pub mod report;
 pub mod select;
 pub mod status;

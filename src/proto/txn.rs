@@ -11,13 +11,15 @@
 //! - The steps of the chosen branches run in order. [`Step::Select`] sees earlier steps' writes.
 //! - No key is written twice, so all changes share one revision.
 
+use std::fmt;
+use std::marker::PhantomData;
 use std::ops::Range;
 
+use serde::de::{Deserialize, Deserializer, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
-use super::bounded_list::{Operations, few};
 use super::lease::LeaseId;
-use super::limits::{TXN_DEPTH_MAX, TXN_TOTAL_FACTOR, key_is_valid};
+use super::limits::{TXN_DEPTH_MAX, TXN_OPERATIONS_TOTAL_MAX, TXN_TOTAL_FACTOR, key_is_valid};
 use super::range::{End, KeyRange};
 pub use super::select::{Filter, Select, Sort};
 
@@ -337,6 +339,46 @@ impl<'a> Writes<'a> {
 /// Whether a range is valid. A single key must have a valid length; any other range is allowed.
 pub fn range_is_valid(keys: &KeyRange<'_>) -> bool {
     keys.to != End::One || key_is_valid(keys.from)
+}
+
+/// An element of a transaction.
+trait Operations {
+    /// The number of steps and comparisons in this element.
+    fn operations(&self) -> usize;
+}
+
+struct BoundedList<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de> + Operations> Visitor<'de> for BoundedList<T> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "at most {TXN_OPERATIONS_TOTAL_MAX} steps and comparisons")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
+        let mut all = Vec::new();
+        let mut operations = 0;
+        while let Some(next) = list.next_element::<T>()? {
+            operations += next.operations();
+            if operations > TXN_OPERATIONS_TOTAL_MAX {
+                return Err(A::Error::invalid_length(operations, &self));
+            }
+            all.push(next);
+        }
+        Ok(all)
+    }
+}
+
+/// Decodes a list with at most [`TXN_OPERATIONS_TOTAL_MAX`] steps and comparisons.
+///
+/// An element can take a few bytes on the wire but about a hundred in memory.
+fn few<'de, T, D>(from: D) -> Result<Vec<T>, D::Error>
+where
+    T: Deserialize<'de> + Operations,
+    D: Deserializer<'de>,
+{
+    from.deserialize_seq(BoundedList(PhantomData))
 }
 
 #[cfg(test)]
