@@ -30,13 +30,12 @@ use std::sync::Arc;
 
 pub use self::error::Error;
 pub use self::image::checkpoint::Checkpoint;
-pub use self::image::compaction::{Adoption, CatchUp, CompactedShards, Compaction};
+pub use self::image::compaction::{Adoption, CatchUp, CompactedShards, Compaction, UnusedArena};
 pub use self::image::files::Pace;
 pub use self::image::incoming::Incoming;
 pub use self::image::legacy::LegacySnapshot;
 pub use self::image::outgoing::Outgoing;
 pub use self::image::repair::SnapshotRepair;
-pub use self::image::retired::UnusedArena;
 pub use self::image::snapshot;
 use self::keys::arena::Arena;
 pub use self::keys::changes::{Change, Changes};

@@ -13,14 +13,11 @@
 //! Existing readers keep the old arenas. Once an arena has no readers, [`Store::take_unused`]
 //! returns it, to be unmapped or reused by the next compaction ([`Compaction::reuse`]).
 
-mod selection;
-
 use std::ops::Range;
 use std::sync::Arc;
 
 use super::copying::{self, ShardBuilder};
 use super::files::Pace;
-use super::retired::UnusedArena;
 use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::store::keys::arena::Arena;
@@ -93,113 +90,6 @@ pub enum Adoption {
     /// The store keeps its shards, because the copy frees too little, the shards have been replaced
     /// in the meantime, or the copy cannot keep up with the writes.
     Declined,
-}
-
-impl Store {
-    /// The number of finished memory compactions, whether adopted or declined.
-    pub fn compactions(&self) -> u64 {
-        self.compactions
-    }
-
-    /// The number of shards.
-    pub fn shards(&self) -> usize {
-        self.space.trees().len()
-    }
-
-    /// Plans a compaction of adjacent shards at the current revision. If `split_bytes` is given,
-    /// the output is split into shards of that size.
-    pub(crate) fn compaction(&self, range: Range<usize>, split_bytes: Option<u64>) -> Compaction {
-        let trees = &self.space.trees()[range.clone()];
-        let sum = |number: fn(&Tree) -> u64| trees.iter().map(number).sum::<u64>();
-        let bytes = sum(Tree::bytes);
-        let is_whole = range.len() == self.shards();
-        Compaction {
-            shards: Arc::clone(self.space.shards()),
-            oldest: Revision(self.space.shards().oldest()),
-            newest: self.revision,
-            changes: sum(Tree::changes),
-            counts: counts(trees),
-            bytes,
-            split_bytes,
-            unsplit_bytes: if let [only] = trees { only.unsplit_bytes } else { 0 },
-            arena_bytes: shard_address_bytes(
-                self.options.arena_bytes,
-                bytes,
-                is_whole && split_bytes.is_none(),
-            ),
-            uses_extents: self.level >= level::EXTENTS,
-            aggressive: false,
-            spare: None,
-            range,
-        }
-    }
-
-    /// Compacts every shard in turn on the calling thread.
-    ///
-    /// # Errors
-    /// As [`Compaction::run`].
-    pub fn compact_now(&mut self) -> Result<(), Error> {
-        for number in 0..self.shards() {
-            let compacted = self.compaction(number..number + 1, None).run(&Pace::default())?;
-            self.adopt(CompactedShards { force: true, ..compacted });
-        }
-        Ok(())
-    }
-
-    /// Switches the store to the compacted shards if that frees enough memory; see [`Adoption`].
-    ///
-    /// # Panics
-    /// If the compacted shards and the store disagree on their contents, which is a bug.
-    pub fn adopt(&mut self, mut compacted: CompactedShards) -> Adoption {
-        let is_ours = Arc::ptr_eq(&compacted.shards, self.space.shards());
-        let range = compacted.range.clone();
-        let old = if is_ours { &self.space.trees()[range.clone()] } else { &[] };
-        let until = (self.revision, old.iter().map(Tree::changes).sum());
-        let backlog = (is_ours && compacted.is_worth_it()).then(|| until.1 - compacted.changes);
-        let changes_max = ADOPT_CHANGES_MIN << compacted.rounds.min(ADOPT_DOUBLINGS_MAX);
-        match backlog {
-            Some(count) if count > changes_max && compacted.rounds < ROUNDS_MAX => {
-                Adoption::Behind(Box::new(CatchUp { compacted, until }))
-            }
-            Some(count) if count <= changes_max => {
-                compacted.add(until);
-                let new = counts(compacted.new.iter().map(|(_, tree)| tree));
-                let old = counts(old);
-                assert_eq!(
-                    (new.keys, new.live_bytes),
-                    (old.keys, old.live_bytes),
-                    "compacted shards match the shards that they replace"
-                );
-                self.compactions += 1;
-                let mut new = compacted.new;
-                new.iter_mut().for_each(|(_, tree)| tree.compaction = self.compactions);
-                let retired = self.space.replace(range, new, compacted.oldest);
-                self.space.use_extents(self.level >= level::EXTENTS);
-                self.retired.extend(retired);
-                Adoption::Adopted
-            }
-            declined => {
-                self.compactions += 1;
-                if is_ours {
-                    let old = &mut self.space.trees_mut()[range];
-                    old.iter_mut().for_each(|tree| tree.compaction = self.compactions);
-                    if let (None, [old], [(_, new)]) = (declined, old, &compacted.new[..]) {
-                        old.adopt_dead_stats(new);
-                    }
-                }
-                let new = compacted.new.iter().map(|(_, tree)| Arc::clone(tree.arena()));
-                self.retired.extend(new);
-                Adoption::Declined
-            }
-        }
-    }
-
-    /// Replaces this store with one loaded from a snapshot, and retires the old arenas.
-    pub fn replace(&mut self, store: Store) {
-        let old = std::mem::replace(self, store);
-        self.retired.extend(old.retired.iter().cloned());
-        self.retired.extend(old.space.shards().all().iter().map(|shard| Arc::clone(&shard.arena)));
-    }
 }
 
 impl Compaction {
@@ -314,6 +204,203 @@ impl CatchUp {
     }
 }
 
+/// A retired arena without readers. Dropping it is slow, because the kernel frees each page.
+pub struct UnusedArena {
+    arena: Arc<Arena>,
+}
+
+impl UnusedArena {
+    /// Frees all but the first `keep` bytes of the arena.
+    pub fn shrink(&mut self, keep: u64) {
+        Arena::shrink(&mut self.arena, keep);
+    }
+}
+
+impl Store {
+    /// The number of finished memory compactions, whether adopted or declined.
+    pub fn compactions(&self) -> u64 {
+        self.compactions
+    }
+
+    /// The number of shards.
+    pub fn shards(&self) -> usize {
+        self.space.trees().len()
+    }
+
+    /// Plans a compaction of adjacent shards at the current revision. If `split_bytes` is given,
+    /// the output is split into shards of that size.
+    pub(crate) fn compaction(&self, range: Range<usize>, split_bytes: Option<u64>) -> Compaction {
+        let trees = &self.space.trees()[range.clone()];
+        let sum = |number: fn(&Tree) -> u64| trees.iter().map(number).sum::<u64>();
+        let bytes = sum(Tree::bytes);
+        let is_whole = range.len() == self.shards();
+        Compaction {
+            shards: Arc::clone(self.space.shards()),
+            oldest: Revision(self.space.shards().oldest()),
+            newest: self.revision,
+            changes: sum(Tree::changes),
+            counts: counts(trees),
+            bytes,
+            split_bytes,
+            unsplit_bytes: if let [only] = trees { only.unsplit_bytes } else { 0 },
+            arena_bytes: shard_address_bytes(
+                self.options.arena_bytes,
+                bytes,
+                is_whole && split_bytes.is_none(),
+            ),
+            uses_extents: self.level >= level::EXTENTS,
+            aggressive: false,
+            spare: None,
+            range,
+        }
+    }
+
+    /// Compacts every shard in turn on the calling thread.
+    ///
+    /// # Errors
+    /// As [`Compaction::run`].
+    pub fn compact_now(&mut self) -> Result<(), Error> {
+        for number in 0..self.shards() {
+            let compacted = self.compaction(number..number + 1, None).run(&Pace::default())?;
+            self.adopt(CompactedShards { force: true, ..compacted });
+        }
+        Ok(())
+    }
+
+    /// Switches the store to the compacted shards if that frees enough memory; see [`Adoption`].
+    ///
+    /// # Panics
+    /// If the compacted shards and the store disagree on their contents, which is a bug.
+    pub fn adopt(&mut self, mut compacted: CompactedShards) -> Adoption {
+        let is_ours = Arc::ptr_eq(&compacted.shards, self.space.shards());
+        let range = compacted.range.clone();
+        let old = if is_ours { &self.space.trees()[range.clone()] } else { &[] };
+        let until = (self.revision, old.iter().map(Tree::changes).sum());
+        let backlog = (is_ours && compacted.is_worth_it()).then(|| until.1 - compacted.changes);
+        let changes_max = ADOPT_CHANGES_MIN << compacted.rounds.min(ADOPT_DOUBLINGS_MAX);
+        match backlog {
+            Some(count) if count > changes_max && compacted.rounds < ROUNDS_MAX => {
+                Adoption::Behind(Box::new(CatchUp { compacted, until }))
+            }
+            Some(count) if count <= changes_max => {
+                compacted.add(until);
+                let new = counts(compacted.new.iter().map(|(_, tree)| tree));
+                let old = counts(old);
+                assert_eq!(
+                    (new.keys, new.live_bytes),
+                    (old.keys, old.live_bytes),
+                    "compacted shards match the shards that they replace"
+                );
+                self.compactions += 1;
+                let mut new = compacted.new;
+                new.iter_mut().for_each(|(_, tree)| tree.compaction = self.compactions);
+                let retired = self.space.replace(range, new, compacted.oldest);
+                self.space.use_extents(self.level >= level::EXTENTS);
+                self.retired.extend(retired);
+                Adoption::Adopted
+            }
+            declined => {
+                self.compactions += 1;
+                if is_ours {
+                    let old = &mut self.space.trees_mut()[range];
+                    old.iter_mut().for_each(|tree| tree.compaction = self.compactions);
+                    if let (None, [old], [(_, new)]) = (declined, old, &compacted.new[..]) {
+                        old.adopt_dead_stats(new);
+                    }
+                }
+                let new = compacted.new.iter().map(|(_, tree)| Arc::clone(tree.arena()));
+                self.retired.extend(new);
+                Adoption::Declined
+            }
+        }
+    }
+
+    /// Replaces this store with one loaded from a snapshot, and retires the old arenas.
+    pub fn replace(&mut self, store: Store) {
+        let old = std::mem::replace(self, store);
+        self.retired.extend(old.retired.iter().cloned());
+        self.retired.extend(old.space.shards().all().iter().map(|shard| Arc::clone(&shard.arena)));
+    }
+
+    /// Whether compacting some shard is likely to free enough memory for the copy to be adopted.
+    pub fn is_worth_compacting(&self) -> bool {
+        self.space.trees().iter().any(is_worth_compacting)
+    }
+
+    /// Whether a shard is large enough to be split, or the store has several shards although it
+    /// should have only one.
+    pub fn needs_resharding(&self) -> bool {
+        self.oversized_shard().is_some() || self.shard_bytes_max() == u64::MAX && self.shards() > 1
+    }
+
+    fn oversized_shard(&self) -> Option<usize> {
+        let headroom = self.options.split_bytes_max.saturating_sub(self.bytes());
+        self.space
+            .trees()
+            .iter()
+            .position(|tree| self.should_split(tree) && tree.bytes() <= headroom)
+    }
+
+    fn should_split(&self, tree: &Tree) -> bool {
+        tree.is_large(self.shard_bytes_max()) && self.shards() < SHARDS_MAX / 8 * 7
+    }
+
+    fn plan_split(&self, number: usize) -> Compaction {
+        let bytes = self.space.trees()[number].bytes();
+        let outputs_max = SHARDS_MAX - self.shards();
+        let split_bytes =
+            (self.shard_bytes_max() / SPLIT_FACTOR).max(bytes / outputs_max as u64 + 1);
+        self.compaction(number..number + 1, Some(split_bytes))
+    }
+
+    /// The size above which a shard is split.
+    fn shard_bytes_max(&self) -> u64 {
+        let is_sharded = self.level >= level::SHARDS;
+        if is_sharded { self.options.shard_bytes.max(self.bytes() / SHARD_SHARE) } else { u64::MAX }
+    }
+
+    /// Plans the most useful compaction, if any. Except for splits and merges, it skips shards
+    /// compacted after compaction number `compactions`. If `is_full`, any gain is worthwhile. An
+    /// `aggressive` compaction, for a nearly full store, copies more to free more.
+    pub fn next_compaction(
+        &self,
+        is_full: bool,
+        aggressive: bool,
+        compactions: u64,
+    ) -> Option<Compaction> {
+        let trees = self.space.trees();
+        let split_bytes = self.shard_bytes_max() / SPLIT_FACTOR;
+        if let Some(number) = self.oversized_shard() {
+            return Some(self.plan_split(number));
+        }
+        let is_small = |pair: &[Tree]| pair[0].bytes() + pair[1].bytes() < split_bytes;
+        if let Some(number) = trees.windows(2).position(is_small) {
+            return Some(self.compaction(number..number + 2, None));
+        }
+        let worth = trees.iter().enumerate().filter(|(_, tree)| {
+            tree.compaction <= compactions && (is_full || is_worth_compacting(tree))
+        });
+        let (number, tree) = worth.max_by_key(|(_, tree)| tree.compactable_bytes())?;
+        // Split despite the memory limit, since a plain compaction needs almost as much memory.
+        if self.should_split(tree) && tree.values().bytes() <= tree.bytes() / 4 {
+            return Some(self.plan_split(number));
+        }
+        let compaction = self.compaction(number..number + 1, None);
+        Some(Compaction { aggressive, ..compaction })
+    }
+
+    /// Whether any retired arenas still occupy memory.
+    pub fn has_retired(&self) -> bool {
+        !self.retired.is_empty()
+    }
+
+    /// Removes and returns the retired arenas that have no readers left.
+    pub fn take_unused(&mut self) -> Vec<UnusedArena> {
+        let unused = self.retired.extract_if(.., |arena| Arc::strong_count(arena) == 1);
+        unused.map(|arena| UnusedArena { arena }).collect()
+    }
+}
+
 /// The address space to reserve for a shard of size `bytes`. A sole shard gets the whole limit.
 pub(crate) fn shard_address_bytes(all: u64, bytes: u64, is_only: bool) -> u64 {
     if is_only { all } else { (all / SHARD_SHARE).max(bytes.saturating_mul(4)).min(all) }
@@ -321,6 +408,12 @@ pub(crate) fn shard_address_bytes(all: u64, bytes: u64, is_only: bool) -> u64 {
 
 fn counts<'a>(trees: impl IntoIterator<Item = &'a Tree>) -> Counts {
     trees.into_iter().map(Tree::counts).fold(Counts::default(), Counts::plus)
+}
+
+/// Whether compacting this shard is likely to free enough memory for the copy to be adopted.
+fn is_worth_compacting(tree: &Tree) -> bool {
+    let dead = tree.compactable_bytes();
+    dead >= DEAD_BYTES_MIN && dead >= tree.bytes() / DEAD_SHARE
 }
 
 /// In a large store, a shard is split when it exceeds 1/8 of the store.
@@ -339,3 +432,9 @@ const ADOPT_CHANGES_MIN: u64 = 1024;
 const ADOPT_DOUBLINGS_MAX: u32 = 7;
 /// The maximum number of catch-up rounds. Needing more means that writes outpace the replay.
 const ROUNDS_MAX: u32 = 16;
+/// A split produces shards of 1/3 of the maximum shard size.
+const SPLIT_FACTOR: u64 = 3;
+/// The maximum number of shards, limited by the number of sections in a snapshot.
+const SHARDS_MAX: usize = 48;
+/// A shard is worth compacting if 1/16 of it is dead.
+const DEAD_SHARE: u64 = 16;

@@ -33,9 +33,10 @@
 
 use std::path::Path;
 
-use super::digest::{DIGEST_BYTES, Digest};
 use super::files::{Dir, NewFile, Source};
-use super::header::{END_MAGIC, HEADER_BYTES, Header, MAGIC, SECTIONS_AT, SECTIONS_MAX, number};
+use super::header::{
+    DIGEST_BYTES, Digest, END_MAGIC, HEADER_BYTES, Header, MAGIC, SECTIONS_AT, SECTIONS_MAX, number,
+};
 use super::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
 use crate::proto::command::Level;
 use crate::raft::INDEX_MAX;

@@ -1,10 +1,10 @@
-//! Encodes and decodes the snapshot header, whose layout is documented in `format`.
+//! The header of a snapshot file and the digest at its end. `format` documents their layout.
 
-use super::digest::DIGEST_BYTES;
 use super::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
 use crate::proto::command::Revision;
 use crate::raft::{Index, Term};
 use crate::store::keys::count::Counts;
+use crate::store::keys::hash::{hash64, mix};
 use crate::store::meta::{FILES_VERSION, FORMAT_VERSION, MEMBERSHIP_BYTES_MAX, SnapshotMeta};
 
 #[derive(Clone, Debug)]
@@ -121,6 +121,33 @@ pub(crate) fn number(bytes: &[u8], at: usize, len: usize) -> u64 {
     bytes[at..at + len].iter().rev().fold(0, |sum, &byte| sum << 8 | u64::from(byte))
 }
 
+/// A running digest made of two independently seeded 64-bit hashes.
+///
+/// It is not cryptographic and does not resist deliberate collisions.
+#[derive(Default)]
+pub(crate) struct Digest([u64; 2]);
+
+impl Digest {
+    pub(crate) fn hash(bytes: &[u8]) -> [u64; 2] {
+        DIGEST_SEEDS.map(|seed| hash64(seed, bytes))
+    }
+
+    pub(crate) fn add_hash(&mut self, hash: [u64; 2]) {
+        for (state, hash) in self.0.iter_mut().zip(hash) {
+            *state = mix(*state, hash);
+        }
+    }
+
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
+        self.add_hash(Digest::hash(bytes));
+    }
+
+    pub(crate) fn bytes(&self) -> [u8; DIGEST_BYTES] {
+        let [a, b] = self.0.map(u128::from);
+        (a | b << 64).to_le_bytes()
+    }
+}
+
 pub(crate) const MAGIC: &[u8; 8] = b"QUICSNAP";
 pub(crate) const END_MAGIC: &[u8; 8] = b"QUICSEND";
 /// The length of the header's fixed-size prefix, which precedes the membership.
@@ -130,3 +157,5 @@ pub(crate) const SECTIONS_AT: usize = 96;
 pub(crate) const SECTIONS_MAX: u64 = 64;
 /// The length of the footer, which starts with the digest.
 pub(crate) const END_BYTES: u64 = (DIGEST_BYTES + END_MAGIC.len()) as u64;
+pub(crate) const DIGEST_BYTES: usize = 16;
+const DIGEST_SEEDS: [u64; 2] = [0x5155_4943_534e_4150, 0xc2b2_ae3d_27d4_eb4f];

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use super::digest::DIGEST_BYTES;
 use super::files::Dir;
-use super::header::END_BYTES;
+use super::header::{DIGEST_BYTES, END_BYTES};
 use super::in_use::PinGuard;
 use super::shared::file::FileSource;
 use crate::disk::File;

@@ -16,12 +16,11 @@
 
 use std::path::{Path, PathBuf};
 
-use super::digest::DIGEST_BYTES;
 pub use super::files::Dir;
 use super::files::{CORRUPT_EXTENSION, NewFile, Pace, Source};
 use super::format::{self, Input, Output};
-use super::header::END_BYTES;
 pub(crate) use super::header::Header;
+use super::header::{DIGEST_BYTES, END_BYTES};
 use super::sections::Tag;
 use super::shared::file::{FileSource, in_parallel};
 use crate::proto::command::{Level, Revision};

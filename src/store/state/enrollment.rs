@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{invitations, revocations};
-use crate::proto::users::{Invitations, Revocations, UsersOp, UsersRefusal};
+use crate::proto::limits::{INVITATION_MS, INVITATIONS_MAX, REVOCATIONS_MAX};
+use crate::proto::users::{
+    CertificateOwner, Invitation, Invitations, Joiner, Revocation, Revocations, UsersOp,
+    UsersRefusal,
+};
 
 /// The certificate revocations and join tokens of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,15 +30,152 @@ impl Enrollment {
                     let is_of_kind = it.role.is_none() == owner.is_node;
                     !(is_of_kind && (is_for(it.name.as_ref()) || is_for(joiner)))
                 });
-                revocations::add(Arc::make_mut(&mut self.revocations), owner, *revocation)
+                add_revocation(Arc::make_mut(&mut self.revocations), owner, *revocation)
             }
             UsersOp::Invite { digest, invitation } => {
-                invitations::add(&mut self.invitations, *digest, invitation)
+                add_invitation(&mut self.invitations, *digest, invitation)
             }
             UsersOp::Admit { digest, joiner, now_ms } => {
-                invitations::redeem(&mut self.invitations, digest, joiner, *now_ms)
+                redeem(&mut self.invitations, digest, joiner, *now_ms)
             }
             _ => Err(UsersRefusal::Invalid),
         }
+    }
+}
+
+/// Adds a join token, identified by the digest of its secret, and removes expired tokens.
+///
+/// # Errors
+/// [`UsersRefusal::Full`].
+fn add_invitation(
+    all: &mut Invitations,
+    digest: [u8; 32],
+    new: &Invitation,
+) -> Result<(), UsersRefusal> {
+    let now_ms = new.until_ms.saturating_sub(INVITATION_MS);
+    all.retain(|_, old| now_ms < old.until_ms);
+    if all.len() >= INVITATIONS_MAX {
+        return Err(UsersRefusal::Full);
+    }
+    all.entry(digest).or_insert_with(|| new.clone());
+    Ok(())
+}
+
+/// Redeems a join token. A token is single-use, but the same joiner may retry.
+///
+/// # Errors
+/// If the token is unknown, expired or used, or another joiner has just claimed the name.
+fn redeem(
+    all: &mut Invitations,
+    digest: &[u8; 32],
+    joiner: &Joiner,
+    now_ms: u64,
+) -> Result<(), UsersRefusal> {
+    let has_name = |it: &Invitation| {
+        it.role.is_none() && it.joiner.as_ref().is_some_and(|used| used.name == joiner.name)
+    };
+    let is_taken = all.iter().any(|(other, it)| other != digest && has_name(it));
+    let known = all.get_mut(digest).filter(|known| now_ms < known.until_ms);
+    let known = known.ok_or(UsersRefusal::InvitationUnknown)?;
+    match &known.joiner {
+        Some(used) if used == joiner => Ok(()),
+        Some(_) => Err(UsersRefusal::InvitationTaken),
+        None if known.name.is_none() && is_taken => Err(UsersRefusal::NameTaken),
+        None => {
+            known.joiner = Some(joiner.clone());
+            Ok(())
+        }
+    }
+}
+
+/// Adds a revocation and removes expired ones. Two revocations for the same owner are merged by
+/// keeping the later timestamps.
+///
+/// # Errors
+/// [`UsersRefusal::Full`].
+fn add_revocation(
+    all: &mut Revocations,
+    owner: &CertificateOwner,
+    new: Revocation,
+) -> Result<(), UsersRefusal> {
+    all.retain(|_, old| new.before_ms < old.until_ms);
+    let old = all.get(owner).copied();
+    if old.is_none() && all.len() >= REVOCATIONS_MAX {
+        return Err(UsersRefusal::Full);
+    }
+    let old = old.unwrap_or(new);
+    let before_ms = new.before_ms.max(old.before_ms);
+    let until_ms = new.until_ms.max(old.until_ms);
+    all.insert(owner.clone(), Revocation { before_ms, until_ms });
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_join_token_is_single_use_and_expires_but_allows_retries() {
+        let mut all = Invitations::new();
+        let invite = |name: Option<&str>, until_ms| Invitation {
+            name: name.map(str::to_owned),
+            until_ms,
+            ..Invitation::default()
+        };
+        let new = |key, name: &str| Joiner { key: [key; 32], name: name.to_owned() };
+        assert_eq!(add_invitation(&mut all, [1; 32], &invite(None, INVITATION_MS + 5)), Ok(()));
+        assert_eq!(add_invitation(&mut all, [2; 32], &invite(None, INVITATION_MS + 5)), Ok(()));
+        assert_eq!(
+            add_invitation(&mut all, [3; 32], &invite(Some("n1"), INVITATION_MS + 5)),
+            Ok(())
+        );
+        for (token, joiner, now_ms, outcome) in [
+            (9, new(1, "n1"), 5, Err(UsersRefusal::InvitationUnknown)),
+            (1, new(1, "n1"), 5, Ok(())),
+            (1, new(1, "n1"), 6, Ok(())),
+            (1, new(2, "n1"), 6, Err(UsersRefusal::InvitationTaken)),
+            (1, new(1, "n2"), 6, Err(UsersRefusal::InvitationTaken)),
+            // Two joining machines may pick the same name concurrently.
+            (2, new(2, "n1"), 6, Err(UsersRefusal::NameTaken)),
+            (2, new(2, "n2"), INVITATION_MS + 5, Err(UsersRefusal::InvitationUnknown)),
+            (2, new(2, "n2"), 7, Ok(())),
+            // A token issued for an existing name lets a replacement machine take that name.
+            (3, new(3, "n1"), 7, Ok(())),
+        ] {
+            let redeemed = redeem(&mut all, &[token; 32], &joiner, now_ms);
+            assert_eq!(redeemed, outcome, "{token} {joiner:?}");
+        }
+        assert_eq!(add_invitation(&mut all, [4; 32], &invite(None, 2 * INVITATION_MS + 5)), Ok(()));
+        assert_eq!(all.len(), 1, "the other tokens have expired");
+    }
+
+    #[test]
+    fn a_revocation_lasts_until_the_certificates_have_expired() {
+        let mut all = Revocations::new();
+        let owner = |name: &str| CertificateOwner { is_node: false, name: name.to_owned() };
+        for (name, before_ms, until_ms, names) in [
+            ("a", 10, 100, vec!["a"]),
+            ("b", 20, 200, vec!["a", "b"]),
+            // Repeating a revocation with earlier timestamps does not weaken it.
+            ("b", 15, 150, vec!["a", "b"]),
+            ("c", 100, 300, vec!["b", "c"]),
+        ] {
+            assert_eq!(
+                add_revocation(&mut all, &owner(name), Revocation { before_ms, until_ms }),
+                Ok(())
+            );
+            assert_eq!(all.keys().map(|owner| &*owner.name).collect::<Vec<_>>(), names);
+        }
+        assert_eq!(all[&owner("b")], Revocation { before_ms: 20, until_ms: 200 });
+        let late = Revocation { before_ms: 101, until_ms: 300 };
+        for number in 2..REVOCATIONS_MAX {
+            assert_eq!(add_revocation(&mut all, &owner(&format!("x{number}")), late), Ok(()));
+        }
+        assert_eq!(add_revocation(&mut all, &owner("one-more"), late), Err(UsersRefusal::Full));
+        assert_eq!(
+            add_revocation(&mut all, &owner("c"), late),
+            Ok(()),
+            "the owner already has an entry"
+        );
     }
 }

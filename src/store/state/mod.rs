@@ -8,12 +8,10 @@
 pub(super) mod enrollment;
 pub(super) mod history;
 pub(super) mod import;
-mod invitations;
 pub(super) mod lease_keys;
 pub(super) mod leases;
 pub(super) mod once;
 mod owners;
-mod revocations;
 pub(super) mod select;
 pub(super) mod session;
 pub(super) mod state_hash;
