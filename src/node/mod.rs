@@ -66,13 +66,11 @@ use crate::wal::{self, Batch, BatchBuilder, DiskSpace, Entry, Log, Ordinal};
 use apply::CommitMarks;
 use checkpoints::Snapshots;
 use divergence::StateComparison;
-use full_disk::LeaderTransfer;
 use lessor::Lessor;
 use log_time::LogTime;
-use members::WaitingChange;
+use members::{LeaderTransfer, WaitingChange};
 use reads::Reads;
-use requests::Proposal;
-use write_checks::Growth;
+use requests::{Growth, Proposal};
 
 /// The state of one node: its Raft core, WAL and store, and the requests in progress.
 pub struct Node {

@@ -13,7 +13,6 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::corruption::Corruption;
 use super::format::Kind;
 use super::loaded::{self, SegmentFile, UnreadSegment};
 use super::log::Log;
