@@ -4,60 +4,42 @@
 //! snapshot if one is needed. [`Node::should_compact`] lists all triggers for memory compaction.
 
 use super::{
-    CheckpointJob, CompactionJob, Node, Output, ReceivedSnapshot, Responder, Response, SnapshotAt,
+    CheckpointJob, CompactionJob, Node, Output, ReceivedSnapshot, Responder, Response, SendResult,
+    SnapshotAt,
 };
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
 use crate::raft::{Event, Index};
-use crate::store::{Adoption, CompactedShards};
+use crate::store::{Adoption, CompactedShards, Store};
 use crate::wal::DiskSpace;
 
-/// The state of snapshots and checkpoints.
+/// The state of snapshots and memory compactions.
+///
+/// `round`, `compactions` and `checkpoint` are independent: installing a received snapshot ends the
+/// round but not its jobs, and the checkpoint at shutdown may start during a compaction.
 #[derive(Default)]
 pub(super) struct Snapshots {
     pub(super) newest: Option<SnapshotAt>,
-    /// The round in progress.
-    pub(super) round: Option<Round>,
-    /// Whether a shard is being compacted or is catching up with later writes.
-    compacting: bool,
-    /// Ticks for which the next compaction waits for the previous one's memory to be freed.
-    freeing_ticks: u32,
-    /// Whether a checkpoint is being written to disk.
-    writing: bool,
     /// Whether the newest snapshot was found corrupt, and must be rewritten from the store.
-    pub(super) is_suspect: bool,
-    /// Whether the checkpoint in progress was started after that corruption was found.
-    is_rewriting: bool,
+    pub(super) is_corrupt: bool,
+    /// The round in progress.
+    round: Option<Round>,
+    last_round: LastRound,
+    compactions: Compactions,
+    checkpoint: CheckpointState,
+    backoff: Backoff,
+    requests: SnapshotRequests,
     /// Bytes appended to the log since the last checkpoint started.
-    pub(super) log_bytes: u64,
+    log_bytes: u64,
     /// Ticks since the last appended entry or client read.
-    pub(super) quiet_ticks: u32,
-    /// Ticks since the start of the last round.
-    age_ticks: u32,
-    /// Whether the last compaction failed, so that another round is due after a delay.
-    is_due_again: bool,
-    /// The store size at the start of the last round, minus what that round has freed.
-    pub(super) store_bytes: u64,
-    /// The accumulator that decides which writes are throttled; see `should_throttle`.
-    throttle: u64,
-    /// The oldest readable revision at the start of the last round.
-    pub(super) oldest: Revision,
-    /// Requests waiting for a snapshot, each with the minimum index that it must cover.
-    pub(super) wanted: Vec<(Responder, Index)>,
-    /// Whether the last checkpoint failed, so that the waiting requests must be rejected.
-    pub(super) failed: bool,
+    quiet_ticks: u32,
     /// The index of the last snapshot delivered to a follower, and the ticks since then.
-    pub(super) sent: Option<(Index, u32)>,
-    /// Finished compactions that the store has yet to adopt.
-    pub(super) compacted: Vec<Option<CompactedShards>>,
-    /// The number of consecutive failed checkpoints, which determines the retry backoff.
-    failures: u32,
-    pause_ticks: u32,
+    sent: Option<(Index, u32)>,
 }
 
 /// A series of shard compactions, optionally followed by a snapshot.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Round {
+struct Round {
     /// Whether heavy writes triggered the round, so that another is likely to follow.
     is_for_growth: bool,
     needs_file: bool,
@@ -67,20 +49,129 @@ pub(super) struct Round {
     compactions: u64,
 }
 
+/// The baseline for the next round, which is reset whenever a round starts.
+#[derive(Default)]
+struct LastRound {
+    age_ticks: u32,
+    /// The store size at the start of the round, minus what the round has freed.
+    store_bytes: u64,
+    /// The oldest readable revision at the start of the round.
+    oldest: Revision,
+    /// The accumulator that decides which writes are throttled; see [`Node::should_throttle`].
+    throttle: u64,
+    /// Whether a compaction failed, so that another round is due after a delay.
+    has_failed: bool,
+}
+
+impl LastRound {
+    fn new(store: &Store) -> LastRound {
+        LastRound { store_bytes: store.bytes(), oldest: store.oldest(), ..LastRound::default() }
+    }
+}
+
+/// The memory compactions, which run on another thread, one at a time.
+#[derive(Default)]
+struct Compactions {
+    /// Whether a shard is being compacted or is catching up with later writes.
+    is_running: bool,
+    /// Results that the store has yet to adopt. `None` is a compaction that failed.
+    finished: Vec<Option<CompactedShards>>,
+    /// Ticks for which the next compaction waits for the previous one's memory to be freed.
+    freeing_ticks: u32,
+}
+
+/// Whether a checkpoint is being written to disk.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum CheckpointState {
+    #[default]
+    Idle,
+    Writing,
+    /// The checkpoint started after the newest snapshot was found corrupt, so it replaces it.
+    Rewriting,
+}
+
+/// The exponential backoff after failed checkpoints.
+#[derive(Default)]
+struct Backoff {
+    /// The number of consecutive failures.
+    failures: u32,
+    pause_ticks: u32,
+}
+
+/// The client requests that wait for a snapshot.
+#[derive(Default)]
+struct SnapshotRequests {
+    /// Each request, with the minimum index that the snapshot must cover.
+    waiting: Vec<(Responder, Index)>,
+    /// Whether a checkpoint failed in this turn, so that unsatisfied requests are rejected.
+    has_failed: bool,
+}
+
 impl Snapshots {
-    /// Whether a round is in progress.
-    fn is_running(&self) -> bool {
-        self.round.is_some() || self.compacting || self.writing
+    /// Starts from a newly loaded store, with `log_bytes` of log after the `newest` snapshot.
+    pub(super) fn new(newest: Option<SnapshotAt>, log_bytes: u64, store: &Store) -> Snapshots {
+        Snapshots { newest, log_bytes, last_round: LastRound::new(store), ..Snapshots::default() }
     }
 
-    /// Advances the timers by `ticks`. `was_read` means that a client has read since the last turn.
-    pub(super) fn advance(&mut self, ticks: u32, was_read: bool) {
-        self.quiet_ticks = if was_read { 0 } else { self.quiet_ticks.saturating_add(ticks) };
-        self.age_ticks = self.age_ticks.saturating_add(ticks);
-        self.pause_ticks = self.pause_ticks.saturating_sub(ticks);
-        self.freeing_ticks = self.freeing_ticks.saturating_sub(ticks);
+    /// The index of the newest snapshot, or 0 if there is none.
+    pub(super) fn newest_index(&self) -> Index {
+        self.newest.as_ref().map_or(Index(0), |at| at.index)
+    }
+
+    fn is_writing(&self) -> bool {
+        self.checkpoint != CheckpointState::Idle
+    }
+
+    /// Whether a round or one of its jobs is in progress.
+    fn is_running(&self) -> bool {
+        self.round.is_some() || self.compactions.is_running || self.is_writing()
+    }
+
+    /// Advances the timers by `ticks`.
+    pub(super) fn advance(&mut self, ticks: u32) {
+        self.quiet_ticks = self.quiet_ticks.saturating_add(ticks);
+        self.last_round.age_ticks = self.last_round.age_ticks.saturating_add(ticks);
+        self.backoff.pause_ticks = self.backoff.pause_ticks.saturating_sub(ticks);
+        self.compactions.freeing_ticks = self.compactions.freeing_ticks.saturating_sub(ticks);
         let sent = self.sent.map(|(index, age)| (index, age.saturating_add(ticks)));
         self.sent = sent.filter(|(_, age)| *age < STARTING_TICKS);
+    }
+
+    pub(super) fn on_read(&mut self) {
+        self.quiet_ticks = 0;
+    }
+
+    pub(super) fn on_append(&mut self, bytes: usize) {
+        self.log_bytes += bytes as u64;
+        self.quiet_ticks = 0;
+    }
+
+    /// Records the result of sending a snapshot. Returns its index if it arrived.
+    pub(super) fn on_sent(&mut self, result: SendResult) -> Option<Index> {
+        self.is_corrupt |= result == SendResult::Corrupt;
+        let SendResult::Arrived(index) = result else { return None };
+        self.sent = Some((index, 0));
+        Some(index)
+    }
+
+    /// Queues finished compactions for [`Node::take_compacted`].
+    pub(super) fn queue_compacted(&mut self, finished: &mut Vec<Option<CompactedShards>>) {
+        self.compactions.finished.append(finished);
+    }
+
+    /// Queues a client request for a snapshot that covers `index`.
+    pub(super) fn request(&mut self, responder: Responder, index: Index) {
+        self.requests.waiting.push((responder, index));
+    }
+
+    /// Starts over from an installed snapshot. Only running jobs and waiting requests remain.
+    fn on_installed(&mut self, at: SnapshotAt, store: &Store) {
+        let old = std::mem::replace(self, Snapshots::new(Some(at), 0, store));
+        if old.is_writing() {
+            self.checkpoint = CheckpointState::Writing;
+        }
+        self.compactions = Compactions { freeing_ticks: 0, ..old.compactions };
+        self.requests.waiting = old.requests.waiting;
     }
 }
 
@@ -92,15 +183,11 @@ impl Node {
         if !self.snapshots.is_running() {
             self.snapshots.round = self.due_round();
             if self.snapshots.round.is_some() {
-                self.snapshots.is_due_again = false;
-                self.snapshots.age_ticks = 0;
-                self.snapshots.throttle = 0;
-                self.snapshots.store_bytes = self.store.bytes();
-                self.snapshots.oldest = self.store.oldest();
+                self.snapshots.last_round = LastRound::new(&self.store);
             }
         }
-        let is_freeing = self.snapshots.freeing_ticks > 0 && self.store.has_retired();
-        if self.snapshots.compacting || self.snapshots.writing || is_freeing {
+        let is_freeing = self.snapshots.compactions.freeing_ticks > 0 && self.store.has_retired();
+        if self.snapshots.compactions.is_running || self.snapshots.is_writing() || is_freeing {
             return;
         }
         output.compaction = self.next_compaction();
@@ -114,13 +201,14 @@ impl Node {
     /// Plans a new round, if one is due.
     fn due_round(&self) -> Option<Round> {
         let is_long = self.snapshots.log_bytes >= self.snapshot_interval();
-        let is_wanted = !self.snapshots.wanted.is_empty();
+        let is_wanted = !self.snapshots.requests.waiting.is_empty();
         let is_quiet = self.snapshots.quiet_ticks >= QUIET_TICKS && self.would_start_faster();
-        let is_due_again =
-            self.snapshots.is_due_again && self.snapshots.age_ticks >= COMPACTION_RETRY_TICKS;
+        let is_due_again = self.snapshots.last_round.has_failed
+            && self.snapshots.last_round.age_ticks >= COMPACTION_RETRY_TICKS;
         let is_needed = is_due_again || self.is_wanted_again();
         let needs_file = (is_long || is_wanted || is_quiet || is_needed) && self.lacks_file();
-        let needs_resharding = !self.snapshots.is_due_again && self.store.needs_resharding();
+        let needs_resharding =
+            !self.snapshots.last_round.has_failed && self.store.needs_resharding();
         let should_compact = needs_resharding || self.should_compact() && self.may_compact();
         let is_for_growth = is_long || should_compact || self.is_store_full();
         let left = self.store.shards();
@@ -137,12 +225,12 @@ impl Node {
     /// The next compaction of the round, if there is one.
     fn next_compaction(&mut self) -> Option<CompactionJob> {
         let is_full = self.is_store_full();
-        let squeezes = self.is_nearly_full();
+        let is_aggressive = self.is_nearly_full();
         let round = self.snapshots.round.as_mut()?;
         round.left = round.left.checked_sub(1)?;
         let Round { is_for_growth, compactions, .. } = *round;
-        let compaction = self.store.next_compaction(is_full, squeezes, compactions)?;
-        self.snapshots.compacting = true;
+        let compaction = self.store.next_compaction(is_full, is_aggressive, compactions)?;
+        self.snapshots.compactions.is_running = true;
         Some(CompactionJob { compaction, is_for_growth })
     }
 
@@ -151,8 +239,8 @@ impl Node {
     fn is_wanted_again(&self) -> bool {
         let is_full = self.disk_space != DiskSpace::Available
             && self.log.is_freed_by(self.store.applied_index());
-        let is_wanted = self.snapshots.is_suspect || is_full || self.snapshots.failures > 0;
-        self.snapshots.pause_ticks == 0 && is_wanted
+        let is_wanted = self.snapshots.is_corrupt || is_full || self.snapshots.backoff.failures > 0;
+        self.snapshots.backoff.pause_ticks == 0 && is_wanted
     }
 
     /// Whether the store is small enough that shutdown may wait for a checkpoint.
@@ -162,14 +250,14 @@ impl Node {
 
     /// The final checkpoint at shutdown, if it would speed up the next start.
     pub fn last_checkpoint(&mut self) -> Option<CheckpointJob> {
-        let needs_file = !self.snapshots.writing && self.would_start_faster() && self.lacks_file();
+        let needs_file =
+            !self.snapshots.is_writing() && self.would_start_faster() && self.lacks_file();
         needs_file.then(|| self.start_checkpoint(false)).flatten()
     }
 
     /// Whether a new snapshot would cover more than the newest one, or replace a corrupt one.
     fn lacks_file(&self) -> bool {
-        let newest = self.snapshots.newest.as_ref().map_or(Index(0), |at| at.index);
-        self.store.applied_index() > newest || self.snapshots.is_suspect
+        self.store.applied_index() > self.snapshots.newest_index() || self.snapshots.is_corrupt
     }
 
     /// Whether the log after the newest snapshot is long compared with the store.
@@ -180,11 +268,14 @@ impl Node {
     fn start_checkpoint(&mut self, is_for_growth: bool) -> Option<CheckpointJob> {
         let applied = self.store.applied_index();
         let term = self.raft.term_at(applied)?;
-        self.snapshots.writing = true;
+        self.snapshots.checkpoint = if self.snapshots.is_corrupt {
+            CheckpointState::Rewriting
+        } else {
+            CheckpointState::Writing
+        };
         self.snapshots.log_bytes = 0;
         let mut checkpoint = self.store.checkpoint();
-        checkpoint.verify_all = self.snapshots.is_suspect;
-        self.snapshots.is_rewriting = self.snapshots.is_suspect;
+        checkpoint.verify_all = self.snapshots.is_corrupt;
         Some(CheckpointJob {
             checkpoint,
             at: SnapshotAt { index: applied, term },
@@ -200,7 +291,7 @@ impl Node {
     /// instead of stopping. This check precedes the full-store limit, since the round will free
     /// memory.
     pub(super) fn should_throttle(&mut self, own_bytes: u64) -> bool {
-        let start_bytes = self.snapshots.store_bytes;
+        let start_bytes = self.snapshots.last_round.store_bytes;
         let free = self.arena_bytes_max().saturating_sub(start_bytes);
         let allowance = (start_bytes / 2 + COMPACT_BYTES_MIN).min(free / 2);
         let bytes = self.store.bytes() + self.growth.store_bytes + own_bytes;
@@ -208,10 +299,10 @@ impl Node {
         if !self.snapshots.is_running() || excess == 0 {
             return false;
         }
-        self.snapshots.throttle += excess;
-        let must_wait = self.snapshots.throttle >= allowance;
+        self.snapshots.last_round.throttle += excess;
+        let must_wait = self.snapshots.last_round.throttle >= allowance;
         if must_wait {
-            self.snapshots.throttle -= allowance;
+            self.snapshots.last_round.throttle -= allowance;
         }
         must_wait
     }
@@ -220,21 +311,21 @@ impl Node {
     /// is 2 × the store size, capped at what a restart can replay quickly.
     fn snapshot_interval(&self) -> u64 {
         let least = self.settings.snapshot_log_bytes;
-        let store_bytes = self.snapshots.store_bytes;
+        let store_bytes = self.snapshots.last_round.store_bytes;
         store_bytes.saturating_mul(2).clamp(least, least.saturating_mul(SNAPSHOT_LOG_MAX))
     }
 
     /// Responds to the snapshot requests that are satisfied or have failed.
     pub(super) fn respond_to_snapshots(&mut self) {
-        let newest = self.snapshots.newest.as_ref().map_or(Index(0), |at| at.index);
-        let failed = std::mem::take(&mut self.snapshots.failed);
-        for (responder, at_least) in std::mem::take(&mut self.snapshots.wanted) {
-            if newest >= at_least && !self.snapshots.is_suspect {
+        let newest = self.snapshots.newest_index();
+        let failed = std::mem::take(&mut self.snapshots.requests.has_failed);
+        for (responder, at_least) in std::mem::take(&mut self.snapshots.requests.waiting) {
+            if newest >= at_least && !self.snapshots.is_corrupt {
                 responder.respond(Response::Snapshot(newest));
             } else if failed {
                 responder.refuse(Refusal::NoSpace);
             } else {
-                self.snapshots.wanted.push((responder, at_least));
+                self.snapshots.requests.waiting.push((responder, at_least));
             }
         }
     }
@@ -242,29 +333,30 @@ impl Node {
     /// Adopts the compacted shards that have arrived. Runs after the turn's writes are applied,
     /// because readers of the old shards must see those writes once they are acknowledged.
     pub(super) fn take_compacted(&mut self, output: &mut Output) {
-        for compacted in std::mem::take(&mut self.snapshots.compacted) {
+        for compacted in std::mem::take(&mut self.snapshots.compactions.finished) {
             self.on_compacted(compacted, output);
         }
     }
 
     /// Adopts a compacted shard if that frees enough memory.
     fn on_compacted(&mut self, compacted: Option<CompactedShards>, output: &mut Output) {
-        self.snapshots.compacting = false;
+        self.snapshots.compactions.is_running = false;
         let Some(mut compacted) = compacted else {
-            self.snapshots.is_due_again = true;
+            self.snapshots.last_round.has_failed = true;
             // Out of memory: skip the remaining compactions. A snapshot needs no memory.
             self.snapshots.round.iter_mut().for_each(|round| round.left = 0);
             return;
         };
-        self.snapshots.freeing_ticks = FREEING_TICKS;
+        self.snapshots.compactions.freeing_ticks = FREEING_TICKS;
         compacted.force |= self.is_store_full();
         let freed = compacted.freed_bytes();
         match self.store.adopt(compacted) {
             Adoption::Adopted => {
-                self.snapshots.store_bytes = self.snapshots.store_bytes.saturating_sub(freed);
+                self.snapshots.last_round.store_bytes =
+                    self.snapshots.last_round.store_bytes.saturating_sub(freed);
             }
             Adoption::Behind(catch_up) => {
-                self.snapshots.compacting = true;
+                self.snapshots.compactions.is_running = true;
                 output.catch_up = Some(*catch_up);
             }
             Adoption::Declined => {}
@@ -274,29 +366,30 @@ impl Node {
     /// Handles a finished checkpoint. The log is purged only up to the previous snapshot, so that
     /// the node can recover from either snapshot.
     pub(super) fn on_checkpoint(&mut self, done: Option<SnapshotAt>, output: &mut Output) {
-        self.snapshots.writing = false;
+        let was_rewrite =
+            std::mem::take(&mut self.snapshots.checkpoint) == CheckpointState::Rewriting;
         let Some(at) = done else {
-            self.snapshots.failed = true;
-            self.snapshots.pause_ticks =
-                RETRY_TICKS << self.snapshots.failures.min(RETRY_DOUBLINGS);
-            self.snapshots.failures += 1;
+            self.snapshots.requests.has_failed = true;
+            let backoff = &mut self.snapshots.backoff;
+            backoff.pause_ticks = RETRY_TICKS << backoff.failures.min(RETRY_DOUBLINGS);
+            backoff.failures += 1;
             return;
         };
-        self.snapshots.failures = 0;
-        let newest = self.snapshots.newest.as_ref().map_or(Index(0), |newest| newest.index);
+        self.snapshots.backoff.failures = 0;
+        let newest = self.snapshots.newest_index();
         // A checkpoint at the same index overwrites the corrupt file.
-        self.snapshots.is_suspect &= at.index < newest || !self.snapshots.is_rewriting;
+        self.snapshots.is_corrupt &= at.index < newest || !was_rewrite;
         if at.index <= newest {
             return;
         }
         self.log.snapshot_saved(at.index, at.term);
-        let older = self.snapshots.newest.replace(at).map_or(Index(0), |older| older.index);
-        self.purge_log(older.min(self.needed_after()), output);
+        self.snapshots.newest = Some(at);
+        self.purge_log(newest.min(self.needed_after()), output);
     }
 
     /// On a full disk, purges the log up to the newest snapshot instead of the previous one.
     pub(super) fn purge_if_disk_full(&mut self, output: &mut Output) {
-        let newest = self.snapshots.newest.as_ref().filter(|_| !self.snapshots.is_suspect);
+        let newest = self.snapshots.newest.as_ref().filter(|_| !self.snapshots.is_corrupt);
         if let (DiskSpace::Low | DiskSpace::Exhausted, Some(newest)) = (self.disk_space, newest) {
             self.purge_log(newest.index, output);
         }
@@ -343,22 +436,7 @@ impl Node {
             self.comparison.forget();
             self.abandon_proposals();
             self.log.purge(at.index.next());
-            let compacting = self.snapshots.compacting;
-            let writing = self.snapshots.writing;
-            let wanted = std::mem::take(&mut self.snapshots.wanted);
-            let store_bytes = self.store.bytes();
-            let oldest = self.store.oldest();
-            let compacted = std::mem::take(&mut self.snapshots.compacted);
-            self.snapshots = Snapshots {
-                compacted,
-                newest: Some(at),
-                compacting,
-                writing,
-                store_bytes,
-                oldest,
-                wanted,
-                ..Snapshots::default()
-            };
+            self.snapshots.on_installed(at, &self.store);
         }
     }
 
@@ -366,19 +444,19 @@ impl Node {
     /// unless the last compaction left dead data. After that, one is due if the store is full, or
     /// has much dead data and has grown by the amount to copy or by half its free space.
     fn should_compact(&self) -> bool {
-        if self.store.oldest() <= self.snapshots.oldest {
-            return self.has_left_dead() && self.may_squeeze();
+        if self.store.oldest() <= self.snapshots.last_round.oldest {
+            return self.has_leftover_values() && self.may_compact_aggressively();
         }
         let bytes = self.store.bytes();
         let max = self.arena_bytes_max();
-        let before = self.snapshots.store_bytes;
+        let before = self.snapshots.last_round.store_bytes;
         let free = max.saturating_sub(before);
         let copied = before.min(self.store.copied_bytes(false));
         let allowed = (copied + COMPACT_BYTES_MIN).min((free / 2).max(max / 64));
         let has_grown = bytes.saturating_sub(before) >= allowed;
         has_grown && self.store.is_worth_compacting()
             || self.is_under_pressure()
-            || self.may_squeeze()
+            || self.may_compact_aggressively()
             || self.has_compacted_history()
     }
 
@@ -387,9 +465,9 @@ impl Node {
     fn has_compacted_history(&self) -> bool {
         let oldest = self.store.oldest().0;
         let newest = self.store.revision().0;
-        let has_ended = oldest - self.snapshots.oldest.0 >= newest - oldest;
+        let is_half_compacted = oldest - self.snapshots.last_round.oldest.0 >= newest - oldest;
         let is_much = || self.store.dead_bytes() >= (self.store.bytes() / 4).max(RECLAIM_BYTES_MIN);
-        self.snapshots.age_ticks >= RECLAIM_TICKS && has_ended && is_much()
+        self.snapshots.last_round.age_ticks >= RECLAIM_TICKS && is_half_compacted && is_much()
     }
 
     /// Whether old revisions and deleted keys occupy space needed for new data. In a full store a
@@ -397,7 +475,7 @@ impl Node {
     pub(super) fn is_under_pressure(&self) -> bool {
         let max = self.arena_bytes_max();
         self.is_nearly_full() && self.store.dead_bytes() > max / 16
-            || self.may_squeeze() && self.store.reclaimable_bytes() > max / LEAST_SHARE
+            || self.may_compact_aggressively() && self.store.reclaimable_bytes() > max / LEAST_SHARE
     }
 
     /// Whether the store is so full that a compaction must free as much as possible.
@@ -406,21 +484,21 @@ impl Node {
     }
 
     /// Whether the store is full, and enough time has passed to allow another low-yield compaction.
-    fn may_squeeze(&self) -> bool {
+    fn may_compact_aggressively(&self) -> bool {
         let pause_ticks = self.store.copied_bytes(true) / BYTES_PER_TICK;
-        self.is_store_full() && u64::from(self.snapshots.age_ticks) >= pause_ticks
+        self.is_store_full() && u64::from(self.snapshots.last_round.age_ticks) >= pause_ticks
     }
 
     /// Whether a full store will soon free space, so that clients should retry instead of failing.
     pub(super) fn will_free_space(&self) -> bool {
-        let has_new_revisions = self.store.revision() > self.snapshots.oldest;
-        self.snapshots.compacting
+        let has_new_revisions = self.store.revision() > self.snapshots.last_round.oldest;
+        self.snapshots.compactions.is_running
             || has_new_revisions && self.is_under_pressure()
-            || self.has_left_dead()
+            || self.has_leftover_values()
     }
 
     /// Whether the last compaction of a full store left enough dead values to justify another.
-    fn has_left_dead(&self) -> bool {
+    fn has_leftover_values(&self) -> bool {
         self.is_store_full() && self.store.leftover_bytes() > self.arena_bytes_max() / LEFT_SHARE
     }
 

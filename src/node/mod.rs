@@ -148,21 +148,19 @@ impl Node {
             self.step(Event::Unreachable(peer), None, output);
         }
         for (to, sent) in input.snapshots_sent.drain(..) {
-            let index = match sent {
-                SendResult::Arrived(index) => Some(index),
-                SendResult::Lost | SendResult::Corrupt => None,
-            };
-            self.snapshots.is_suspect |= sent == SendResult::Corrupt;
-            self.snapshots.sent = index.map(|index| (index, 0)).or(self.snapshots.sent);
+            let index = self.snapshots.on_sent(sent);
             self.step(Event::SnapshotSent { to, index }, None, output);
         }
-        self.snapshots.is_suspect |= std::mem::take(&mut input.snapshot_is_corrupt);
-        self.snapshots.compacted.append(&mut input.compacted);
+        self.snapshots.is_corrupt |= std::mem::take(&mut input.snapshot_is_corrupt);
+        self.snapshots.queue_compacted(&mut input.compacted);
         for checkpoint in input.checkpoints.drain(..) {
             self.on_checkpoint(checkpoint, output);
         }
-        self.snapshots.advance(input.ticks, std::mem::take(&mut input.was_read));
         let ticks = std::mem::take(&mut input.ticks);
+        self.snapshots.advance(ticks);
+        if std::mem::take(&mut input.was_read) {
+            self.snapshots.on_read();
+        }
         for _ in 0..ticks {
             self.step(Event::Tick, None, output);
         }
@@ -248,8 +246,7 @@ impl Node {
     }
 
     fn append(&mut self, batch: Batch) -> Ordinal {
-        self.snapshots.log_bytes += batch.byte_len() as u64;
-        self.snapshots.quiet_ticks = 0;
+        self.snapshots.on_append(batch.byte_len());
         self.log.append(batch)
     }
 

@@ -244,9 +244,7 @@ fn ready(
     let promised_ms = promise.given_ms();
     let restored = Restored { hard_state, base, membership, promised_ms };
     let raft = Raft::new(options.raft, restored, entries);
-    let store_bytes = store.bytes();
-    let oldest = store.oldest();
-    let snapshots = Snapshots { newest, log_bytes, store_bytes, oldest, ..Snapshots::default() };
+    let snapshots = Snapshots::new(newest, log_bytes, &store);
     let node = assemble(options.settings, raft, log, store, snapshots, next_read);
     Ok(Opened { node, writer, notes, promise })
 }

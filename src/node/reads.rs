@@ -123,11 +123,11 @@ impl Node {
         for WaitingRead { responder, kind } in now.into_iter().flat_map(|(_, _, reads)| reads) {
             match kind {
                 ReadKind::ReadView => {
-                    self.snapshots.quiet_ticks = 0;
+                    self.snapshots.on_read();
                     responder.respond(Response::ReadView(view.clone()));
                 }
                 ReadKind::Probe => responder.respond(Response::ReadView(view.clone())),
-                ReadKind::Snapshot => self.snapshots.wanted.push((responder, applied)),
+                ReadKind::Snapshot => self.snapshots.request(responder, applied),
                 ReadKind::Lease(request) => self.handle_lease_request(responder, request),
             }
         }

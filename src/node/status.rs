@@ -83,7 +83,7 @@ impl Node {
         status.leases = self.store.leases() as u64;
         status.last_log_index = self.raft.last_index().0;
         status.durable_index = self.raft.durable_index().0;
-        status.snapshot_index = self.snapshots.newest.as_ref().map_or(0, |at| at.index.0);
+        status.snapshot_index = self.snapshots.newest_index().0;
         status.log_bytes = self.raft.log_bytes();
         status.keys = self.store.keys();
         status.store_bytes = self.store.bytes() + self.store.metadata_bytes();
