@@ -3,7 +3,7 @@
 //!
 //! A node that restarts without a quorum applies only the entries that it knows to be committed, so
 //! the WAL must record the commit index soon even if nothing else is written. This never causes an
-//! fsync: the index is written with other records or as an unsynced note, at most once per tick.
+//! fsync: the index is written with other records or as an unsynced hint, at most once per tick.
 
 use super::{Node, Output, Response};
 use crate::proto::command::{Command, Level, Outcome, Principal, decode_entry};
@@ -132,7 +132,7 @@ impl Node {
         self.commit_marks.is_due |= has_ticked;
         if self.commit_marks.is_due && committed > self.commit_marks.log {
             self.commit_marks.is_due = false;
-            self.note_committed();
+            self.save_commit_hint();
         }
         // While entries are in flight, their messages carry the commit index.
         let is_quiet = has_ticked && committed == self.raft.last_index();
@@ -145,11 +145,11 @@ impl Node {
 
     /// The final WAL records to write at shutdown.
     pub fn last_records(&mut self) -> Vec<(Ordinal, Record)> {
-        self.note_committed();
+        self.save_commit_hint();
         self.log.take_pending()
     }
 
-    fn note_committed(&mut self) {
+    fn save_commit_hint(&mut self) {
         let committed = self.raft.hard_state().commit_index;
         if committed > self.commit_marks.log {
             self.commit_marks.log = committed;

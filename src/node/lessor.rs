@@ -14,11 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_bytes::ByteBuf;
 
 use super::{Node, Responder, Response};
-use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::{LEASE_PAGE_MAX, SCAN_PAGE_BYTES};
-use crate::raft::NodeId;
 use crate::store::{Lease, Store};
 
 /// The expiry timers of all leases.
@@ -230,8 +228,7 @@ impl Node {
     /// Handles a lease request, after leadership was confirmed following its arrival.
     pub(super) fn handle_lease_request(&mut self, responder: Responder, request: LeaseRequest) {
         if !self.lessor.is_leader {
-            let leader = self.raft.leader().map(|NodeId(id)| id);
-            return responder.refuse(Refusal::NotLeader { leader });
+            return responder.refuse(self.not_leader());
         }
         let reply = match request {
             LeaseRequest::KeepAlive { id } => {

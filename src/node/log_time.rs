@@ -86,9 +86,9 @@ impl Node {
             return false;
         }
         // A full store does not wait for the idle interval, since any expiry frees space.
-        let is_turn = elapsed >= IDLE_CLOCK_EVERY_MS || self.is_store_full();
-        let ends_history = || self.retention_floor(self.log_time.now()) > self.store.oldest();
-        is_turn && (self.store.has_cached_writes() || ends_history())
+        let is_due = elapsed >= IDLE_CLOCK_EVERY_MS || self.is_store_full();
+        let expires_history = || self.retention_floor(self.log_time.now()) > self.store.oldest();
+        is_due && (self.store.has_cached_writes() || expires_history())
     }
 
     /// The clock entry and history compaction that are due, if any. Sessions and history expire by
@@ -97,8 +97,7 @@ impl Node {
     /// Returns nothing until all entries of earlier terms are applied, because the last clock entry
     /// is not known for certain before then.
     pub(super) fn internal_commands(&self, wall_ms: u64) -> Vec<Command<'static>> {
-        let applied_term = self.raft.term_at(self.store.applied_index());
-        if applied_term != Some(self.raft.hard_state().term) {
+        if !self.has_applied_earlier_terms() {
             return Vec::new();
         }
         let Some(now_ms) = self.log_time.next(wall_ms) else { return Vec::new() };

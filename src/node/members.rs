@@ -208,7 +208,7 @@ impl Node {
     /// Records where a member was reached, and drops its announced address if that is a different
     /// one.
     pub(super) fn on_reached(&mut self, id: NodeId, address: &str) {
-        if self.announced.get(&id).is_some_and(|said| said.peer_address != address) {
+        if self.announced.get(&id).is_some_and(|announced| announced.peer_address != address) {
             self.announced.remove(&id);
             self.announcements += 1;
         }
@@ -217,8 +217,7 @@ impl Node {
     /// Starts a membership change or leadership transfer.
     pub(super) fn manage(&mut self, responder: Responder, manage: Manage, output: &mut Output) {
         if self.raft.role() != RoleKind::Leader {
-            let leader = self.raft.leader().map(|NodeId(id)| id);
-            responder.refuse(Refusal::NotLeader { leader });
+            responder.refuse(self.not_leader());
             return;
         }
         let (change, goal) = match manage {
@@ -346,11 +345,14 @@ impl Node {
     }
 
     /// The command that raises the cluster's level, if it can be raised now.
-    pub(super) fn raise(&self) -> Option<Command<'static>> {
+    pub(super) fn raise_level_command(&self) -> Option<Command<'static>> {
         let own = self.settings.levels.highest;
         let level = self.store.level();
         let may_raise = own > level && self.raft.role() == RoleKind::Leader;
-        if !may_raise || !self.knows_level() || self.raft.membership().is_bootstrapping() {
+        if !may_raise
+            || !self.has_applied_earlier_terms()
+            || self.raft.membership().is_bootstrapping()
+        {
             return None;
         }
         let followers = self.raft.followers().into_iter();
@@ -370,17 +372,16 @@ impl Node {
             return Ok(());
         }
         if self.raft.role() != RoleKind::Leader {
-            let leader = self.raft.leader().map(|NodeId(id)| id);
-            return Err(Refusal::NotLeader { leader });
+            return Err(self.not_leader());
         }
-        Err(match self.knows_level() {
+        Err(match self.has_applied_earlier_terms() {
             true => Refusal::LevelTooLow { needed, level },
             false => Refusal::BUSY,
         })
     }
 
     /// Whether this leader has applied all entries of earlier terms.
-    pub(super) fn knows_level(&self) -> bool {
+    pub(super) fn has_applied_earlier_terms(&self) -> bool {
         self.raft.term_at(self.store.applied_index()) == Some(self.raft.hard_state().term)
     }
 

@@ -177,7 +177,7 @@ impl Node {
     pub fn step_out(&mut self, output: &mut Output) {
         self.apply_committed(output);
         self.take_compacted(output);
-        let is_leader = self.raft.role() == RoleKind::Leader && self.knows_level();
+        let is_leader = self.raft.role() == RoleKind::Leader && self.has_applied_earlier_terms();
         self.lessor.follow(is_leader, &mut self.store);
         self.complete_changes();
         self.complete_reads();

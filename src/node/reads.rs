@@ -8,9 +8,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Node, ReadView, Responder, Response};
-use crate::proto::client::Refusal;
 use crate::proto::lease::LeaseRequest;
-use crate::raft::{Event, Index, NodeId, ReadId};
+use crate::raft::{Event, Index, ReadId};
 use crate::store::Users;
 
 /// A read that waits for its index.
@@ -82,9 +81,8 @@ impl Node {
     }
 
     pub(super) fn refuse_reads(&mut self, id: ReadId) {
-        let leader = self.raft.leader().map(|NodeId(id)| id);
         for read in self.reads.rounds.remove(&id).unwrap_or_default() {
-            read.responder.refuse(Refusal::NotLeader { leader });
+            read.responder.refuse(self.not_leader());
         }
     }
 

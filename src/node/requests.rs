@@ -90,6 +90,7 @@ impl Node {
         input.request_bytes = 0;
         let mut writes = Vec::new();
         let mut reads = Vec::new();
+        let mut read = |responder, kind| reads.push(WaitingRead { responder, kind });
         for Request { responder, body } in input.requests.drain(..) {
             match body {
                 RequestBody::WriteAnywhere { command, client, .. }
@@ -128,23 +129,17 @@ impl Node {
                     (Some(NodeId(id)), None) => {
                         responder.refuse(Refusal::NotLeader { leader: Some(id) });
                     }
-                    (None, _) => {
-                        reads.push(WaitingRead { responder, kind: ReadKind::Lease(request) })
-                    }
+                    (None, _) => read(responder, ReadKind::Lease(request)),
                 },
-                RequestBody::Read => {
-                    reads.push(WaitingRead { responder, kind: ReadKind::ReadView })
-                }
-                RequestBody::Probe => reads.push(WaitingRead { responder, kind: ReadKind::Probe }),
-                RequestBody::Snapshot => {
-                    reads.push(WaitingRead { responder, kind: ReadKind::Snapshot })
-                }
+                RequestBody::Read => read(responder, ReadKind::ReadView),
+                RequestBody::Probe => read(responder, ReadKind::Probe),
+                RequestBody::Snapshot => read(responder, ReadKind::Snapshot),
             }
         }
         writes.extend(self.take_renewals());
         let has_internal = self.is_clock_overdue()
             || self.is_maintenance_due()
-            || self.raise().is_some()
+            || self.raise_level_command().is_some()
             || self.lessor.is_due();
         if !writes.is_empty() || has_internal {
             self.propose(writes, input.now_ms, output);
@@ -173,8 +168,7 @@ impl Node {
     /// Proposes any internal commands that are due, followed by the client writes.
     fn propose(&mut self, writes: Vec<PendingWrite>, wall_ms: u64, output: &mut Output) {
         if self.raft.role() != RoleKind::Leader {
-            let leader = self.raft.leader().map(|NodeId(id)| id);
-            self.refuse_writes(writes, &Refusal::NotLeader { leader });
+            self.refuse_writes(writes, &self.not_leader());
             return;
         }
         if self.log.unpersisted_bytes() >= UNSYNCED_BYTES_MAX {
@@ -183,7 +177,7 @@ impl Node {
         }
         let term = self.raft.hard_state().term;
         let mut own = self.internal_commands(wall_ms);
-        own.extend(self.raise());
+        own.extend(self.raise_level_command());
         if self.lessor.is_due() {
             let granted = self.proposals.iter().flat_map(|proposal| &proposal.grants);
             let granted = granted.copied().collect();
@@ -403,6 +397,11 @@ impl Node {
             return Err(Refusal::BUSY);
         }
         Ok(growth)
+    }
+
+    /// The rejection that redirects a client to the leader, if one is known.
+    pub(super) fn not_leader(&self) -> Refusal {
+        Refusal::NotLeader { leader: self.raft.leader().map(|NodeId(id)| id) }
     }
 }
 
