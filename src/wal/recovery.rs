@@ -17,16 +17,15 @@ use super::format::Kind;
 use super::loaded::{self, SegmentFile, UnreadSegment};
 use super::log::Log;
 use super::mark::{Mark, MarkFile, mark_path};
-use super::next_segment::NextSegment;
 use super::repair::CorruptLog;
 use super::scan::Scan;
 use super::segment::{self, REPAIR_SUFFIX, STRAY, SegmentInfo, parse, parse_name, segment_path};
-use super::writer::{DiskSpace, Unsynced, Writer};
+use super::writer::{LogState, StartPoint, Writer};
 use super::{
     Corruption, Error, Identity, LogDir, OpenedLog, Options, Ordinal, RecoveredState,
     SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
 };
-use crate::disk::{BLOCK_BYTES, Disk, Lock, Reserve};
+use crate::disk::{BLOCK_BYTES, Disk, Lock};
 use crate::raft::{HardState, Index};
 
 /// The result of opening a WAL directory.
@@ -143,37 +142,25 @@ fn open_writer(
     let mark = mark.map_or_else(new_mark, Ok)?;
     truncate_unused(&**disk, &scan);
     scan.drop_empty_last();
-    let reserve = Arc::new(Reserve::open(Arc::clone(disk), dir, options.segment_bytes)?);
     let Scan { mut replay, segments, extents, ordinal, crc, tail, incarnation, .. } = scan;
     let next_seq = extents.back().map_or(mark.mark().first_seq, |last| last.seq + 1);
     replay.hard.commit_index = replay.committed(mark.committed());
-    let mut writer = Writer {
-        log_dir: log_dir.clone(),
-        options,
-        incarnation: incarnation + 1,
-        mark,
-        reserve,
-        next_seq,
-        is_repairing: false,
-        active: None,
-        next_segment: NextSegment::Idle,
-        segments: extents,
-        obsolete_before: replay.obsolete_before,
-        last_ordinal: ordinal,
-        last_crc: crc.expect("the last CRC of an intact WAL is known"),
-        durable: ordinal,
+    let state = LogState {
         hard: replay.hard,
         snapshot: replay.snapshot,
         last: replay.terms().last(),
-        opened: Vec::new(),
-        persisted: Ordinal(0),
-        unsynced: Unsynced::default(),
-        backlog: VecDeque::new(),
-        partial: Vec::new(),
-        reported: (DiskSpace::Available, 0),
-        failure: None,
-        _lock: lock,
+        crc: crc.expect("the last CRC of an intact WAL is known"),
     };
+    let from = StartPoint {
+        incarnation,
+        next_seq,
+        segments: extents,
+        obsolete_before: replay.obsolete_before,
+        ordinal,
+        state,
+        is_repairing: false,
+    };
+    let mut writer = Writer::new(log_dir.clone(), options, mark, lock, from)?;
     for (record, location) in writer.start(tail, hard)? {
         let offset = record.location.offset as usize;
         let path = segment_path(dir, record.location.segment);

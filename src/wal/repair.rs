@@ -12,14 +12,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::mark::{Mark, MarkFile};
-use super::next_segment::NextSegment;
 use super::replay::{Gap, Replay, Slot};
 use super::scan::Scan;
 use super::segment::{self, CORRUPT_SUFFIX, SegmentInfo, parse_name};
-use super::writer::Unsynced;
-use super::writer::{DiskSpace, Writer};
+use super::writer::{LogState, StartPoint, Writer};
 use super::{Batch, BatchBuilder, Corruption, Error, LogDir, Options, Ordinal, Record, SegmentMap};
-use crate::disk::{Lock, Reserve, SpaceLimit};
+use crate::disk::{Lock, SpaceLimit};
 use crate::raft::{HardState, Index, Term};
 
 /// A corrupt WAL. The directory stays locked while this value exists, and its segments are not
@@ -232,38 +230,18 @@ impl CorruptLog {
     fn writer(&mut self, mark: MarkFile) -> Result<Writer, Error> {
         // The writer holds the directory lock during the repair.
         let lock = std::mem::replace(&mut self.lock, Box::new(()));
-        let reserve = Reserve::open(
-            Arc::clone(&self.log_dir.disk),
-            &self.log_dir.dir,
-            self.options.segment_bytes,
-        )?;
-        Ok(Writer {
-            log_dir: self.log_dir.clone(),
-            options: Options { prepare_on_thread: false, ..self.options },
-            incarnation: self.incarnation + 1,
-            mark,
-            reserve: Arc::new(reserve),
+        let options = Options { prepare_on_thread: false, ..self.options };
+        let Replay { hard, snapshot, base, .. } = self.replay;
+        let from = StartPoint {
+            incarnation: self.incarnation,
             next_seq: self.last_seq + 1,
-            is_repairing: true,
-            active: None,
-            next_segment: NextSegment::Idle,
             segments: VecDeque::new(),
             obsolete_before: 0,
-            last_ordinal: self.last_ordinal,
-            last_crc: 0,
-            durable: self.last_ordinal,
-            hard: self.replay.hard,
-            snapshot: self.replay.snapshot,
-            last: self.replay.base,
-            opened: Vec::new(),
-            persisted: Ordinal(0),
-            unsynced: Unsynced::default(),
-            backlog: VecDeque::new(),
-            partial: Vec::new(),
-            reported: (DiskSpace::Available, 0),
-            failure: None,
-            _lock: lock,
-        })
+            ordinal: self.last_ordinal,
+            state: LogState { hard, snapshot, last: base, crc: 0 },
+            is_repairing: true,
+        };
+        Writer::new(self.log_dir.clone(), options, mark, lock, from)
     }
 
     /// Renames the corrupt segments for inspection, and deletes those kept by an earlier repair.

@@ -55,44 +55,44 @@ pub enum DiskSpace {
 /// `carried` and written first to the next segment.
 #[derive(Debug)]
 pub struct Writer {
-    pub(super) log_dir: LogDir,
-    pub(super) options: Options,
-    pub(super) incarnation: u64,
+    log_dir: LogDir,
+    options: Options,
+    incarnation: u64,
     pub(super) mark: MarkFile,
-    pub(super) reserve: Arc<Reserve>,
+    reserve: Arc<Reserve>,
     /// The sequence number of the next segment.
-    pub(super) next_seq: u32,
+    next_seq: u32,
     /// Whether this writer is producing a repaired WAL that is not in use yet. See
     /// [`super::CorruptLog::repair`].
-    pub(super) is_repairing: bool,
+    is_repairing: bool,
     /// The segment being written. `None` only until [`super::open`] creates the first one.
-    pub(super) active: Option<ActiveSegment>,
-    pub(super) next_segment: NextSegment,
+    active: Option<ActiveSegment>,
+    next_segment: NextSegment,
     /// All segments, oldest first; the last is the active one.
-    pub(super) segments: VecDeque<SegmentInfo>,
+    segments: VecDeque<SegmentInfo>,
     /// Segments with a lower sequence number were made obsolete by a reset.
     pub(super) obsolete_before: u32,
     /// The on-disk ordinal and `body_crc` of the last encoded record.
-    pub(super) last_ordinal: u64,
-    pub(super) last_crc: u32,
+    last_ordinal: u64,
+    last_crc: u32,
     /// The last on-disk ordinal covered by an fsync.
-    pub(super) durable: u64,
+    durable: u64,
     pub(super) hard: HardState,
     pub(super) snapshot: Option<(Index, Term)>,
     /// The index and term of the last entry, or the log's base if there are no entries.
     pub(super) last: (Index, Term),
-    pub(super) opened: Vec<SegmentMap>,
+    opened: Vec<SegmentMap>,
     /// The ordinal of the last durable [`Record`].
-    pub(super) persisted: Ordinal,
-    pub(super) unsynced: Unsynced,
+    persisted: Ordinal,
+    unsynced: Unsynced,
     /// Records that are waiting for disk space.
-    pub(super) backlog: VecDeque<(Ordinal, Record)>,
+    backlog: VecDeque<(Ordinal, Record)>,
     /// The locations of the entries already encoded from the first batch in `backlog`.
-    pub(super) partial: Vec<EntryLocation>,
+    partial: Vec<EntryLocation>,
     /// The disk space state and first segment in the last report.
-    pub(super) reported: (DiskSpace, u32),
-    pub(super) failure: Option<Error>,
-    pub(super) _lock: Box<dyn Lock>,
+    reported: (DiskSpace, u32),
+    failure: Option<Error>,
+    _lock: Box<dyn Lock>,
 }
 
 /// Carried-over records, in log order, with their new locations.
@@ -100,17 +100,17 @@ pub(super) type MovedRecords = Vec<(TailRecord, EntryLocation)>;
 
 /// WAL writer state for records that are not yet durable.
 #[derive(Debug, Default)]
-pub(super) struct Unsynced {
+struct Unsynced {
     /// The log state as of the last fsync.
-    pub(super) synced: LogState,
+    synced: LogState,
     /// Records whose write failed on a full disk. They are carried over to the next segment.
-    pub(super) carried: Vec<TailRecord>,
+    carried: Vec<TailRecord>,
     /// The ordinal of the last encoded record.
-    pub(super) encoded: Ordinal,
+    encoded: Ordinal,
     /// The on-disk entry locations of each batch not yet reported as durable.
-    pub(super) locations: Vec<(Ordinal, Vec<EntryLocation>)>,
+    locations: Vec<(Ordinal, Vec<EntryLocation>)>,
     /// A pending purge of entries below this index. It is deferred if the mark cannot be written.
-    pub(super) purge_below: Option<Index>,
+    purge_below: Option<Index>,
 }
 
 /// The state repeated at the start of each segment, and the `body_crc` of the last record.
@@ -122,7 +122,59 @@ pub(super) struct LogState {
     pub(super) crc: u32,
 }
 
+/// The existing WAL that a new writer continues.
+pub(super) struct StartPoint {
+    /// The incarnation of the previous writer.
+    pub(super) incarnation: u64,
+    pub(super) next_seq: u32,
+    pub(super) segments: VecDeque<SegmentInfo>,
+    pub(super) obsolete_before: u32,
+    /// The on-disk ordinal of the last record.
+    pub(super) ordinal: u64,
+    pub(super) state: LogState,
+    pub(super) is_repairing: bool,
+}
+
 impl Writer {
+    /// Creates a writer, which has no active segment until [`Writer::start`].
+    pub(super) fn new(
+        log_dir: LogDir,
+        options: Options,
+        mark: MarkFile,
+        lock: Box<dyn Lock>,
+        from: StartPoint,
+    ) -> Result<Writer, Error> {
+        let reserve =
+            Reserve::open(Arc::clone(&log_dir.disk), &log_dir.dir, options.segment_bytes)?;
+        Ok(Writer {
+            log_dir,
+            options,
+            incarnation: from.incarnation + 1,
+            mark,
+            reserve: Arc::new(reserve),
+            next_seq: from.next_seq,
+            is_repairing: from.is_repairing,
+            active: None,
+            next_segment: NextSegment::Idle,
+            segments: from.segments,
+            obsolete_before: from.obsolete_before,
+            last_ordinal: from.ordinal,
+            last_crc: from.state.crc,
+            durable: from.ordinal,
+            hard: from.state.hard,
+            snapshot: from.state.snapshot,
+            last: from.state.last,
+            opened: Vec::new(),
+            persisted: Ordinal(0),
+            unsynced: Unsynced::default(),
+            backlog: VecDeque::new(),
+            partial: Vec::new(),
+            reported: (DiskSpace::Available, 0),
+            failure: None,
+            _lock: lock,
+        })
+    }
+
     /// Writes the records and makes them durable with one fsync, plus one per filled segment and
     /// one for the mark if the term or vote changed. Nothing may be acknowledged before this
     /// returns.
@@ -342,12 +394,7 @@ impl Writer {
         Ok(Some(EntryLocation { segment: active.seq, offset: offset as u32 }))
     }
 
-    pub(super) fn next_header(
-        &self,
-        kind: Kind,
-        flags: u8,
-        (index, term): (Index, Term),
-    ) -> RecordHeader {
+    fn next_header(&self, kind: Kind, flags: u8, (index, term): (Index, Term)) -> RecordHeader {
         RecordHeader {
             kind,
             flags,
@@ -363,7 +410,7 @@ impl Writer {
 
     /// Applies the snapshot marks, purges and resets in the backlog early. They free disk space, so
     /// they must not wait behind records that need space.
-    pub(super) fn apply_purges_early(&mut self) {
+    fn apply_purges_early(&mut self) {
         for (_, record) in &self.backlog {
             match *record {
                 Record::SnapMark { index, term } => {
@@ -417,7 +464,7 @@ impl Writer {
     }
 
     /// Updates the mark file, except during a repair. Returns false if the disk is full.
-    pub(super) fn sync_mark(&mut self) -> Result<bool, Error> {
+    fn sync_mark(&mut self) -> Result<bool, Error> {
         if self.is_repairing { Ok(true) } else { self.write_mark() }
     }
 
@@ -442,7 +489,7 @@ impl Writer {
     }
 
     /// Writes a changed term or vote to the mark file. Returns false if the disk is full.
-    pub(super) fn mark_vote(&mut self) -> Result<bool, Error> {
+    fn mark_vote(&mut self) -> Result<bool, Error> {
         let mark = self.mark.mark();
         let hard = self.hard;
         Ok((mark.term, mark.voted_for) == (hard.term, hard.voted_for) || self.sync_mark()?)
@@ -450,7 +497,7 @@ impl Writer {
 
     /// Persists the commit index for the next recovery: in a `Hard` record if other records are
     /// being written anyway, and otherwise as the commit hint in the mark file.
-    pub(super) fn save_committed(&mut self, (index, term): (Index, Term)) -> Result<(), Error> {
+    fn save_committed(&mut self, (index, term): (Index, Term)) -> Result<(), Error> {
         self.hard.commit_index = self.hard.commit_index.max(index);
         let hard = self.hard;
         let is_written = self.active.as_ref().is_some_and(|active| !active.buffer.is_empty());
@@ -465,7 +512,7 @@ impl Writer {
     /// Starts the next segment, with space for a record of `bytes_min` bytes. Returns false if the
     /// disk is full. The segment gets its final name only once its preamble (hard state, snapshot
     /// mark and position) is durable.
-    pub(super) fn rotate(&mut self, bytes_min: usize) -> Result<bool, Error> {
+    fn rotate(&mut self, bytes_min: usize) -> Result<bool, Error> {
         // At most one segment may exist that the mark does not list.
         let is_listed = self.mark.mark().last_seq == self.next_seq - 1;
         if !is_listed && !self.sync_mark()? {
@@ -646,7 +693,7 @@ impl Writer {
         }
     }
 
-    pub(super) fn prepare_next(&mut self) {
+    fn prepare_next(&mut self) {
         let spec = self.spec(self.options.segment_bytes);
         let is_retry = self.next_segment.has_failed();
         let reserve = Arc::clone(&self.reserve);
