@@ -71,20 +71,22 @@ impl Tree {
     pub(super) fn put<W: Write>(
         &mut self,
         flags: u32,
-        [key, value]: [&[u8]; 2],
+        key: &[u8],
+        value: &[u8],
         pages: &mut Pages<W>,
     ) -> io::Result<()> {
         assert!((1..=KEY_BYTES_MAX).contains(&key.len()), "a key of {} bytes", key.len());
         let last = self.levels[0].last_key();
         assert!(last.is_none_or(|last| last < key), "{key:?} after {last:?}");
-        self.add(0, u64::from(flags), [key, value], pages)
+        self.add(0, u64::from(flags), key, value, pages)
     }
 
     fn add<W: Write>(
         &mut self,
         level: usize,
         link: u64,
-        [key, value]: [&[u8]; 2],
+        key: &[u8],
+        value: &[u8],
         pages: &mut Pages<W>,
     ) -> io::Result<()> {
         if level == self.levels.len() {
@@ -118,7 +120,7 @@ impl Tree {
         let full = std::mem::replace(open, rest);
         let page = pages.add([&full.encode_entries(level, pages.next), &full.rows])?;
         let first = full.entries.first().map_or(0, |entry| entry.key_bytes as usize);
-        self.add(level + 1, page, [&full.rows[..first], &[]], pages)
+        self.add(level + 1, page, &full.rows[..first], &[], pages)
     }
 
     /// Writes the remaining open pages, and returns the ID of the root page.

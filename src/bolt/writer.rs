@@ -74,7 +74,7 @@ impl<W: Write> Writer<W> {
     /// value is 4 GiB or larger.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let (_, tree) = self.open.as_mut().expect("a bucket must be started before adding rows");
-        tree.put(0, [key, value], &mut self.pages)
+        tree.put(0, key, value, &mut self.pages)
     }
 
     /// Writes the remaining pages and returns the actual layout.
@@ -98,6 +98,6 @@ impl<W: Write> Writer<W> {
         let Some((name, tree)) = self.open.take() else { return Ok(()) };
         let root = tree.finish(&mut self.pages)?;
         let value = [root.to_le_bytes(), [0; 8]].concat();
-        self.buckets.put(BUCKET, [&name, &value], &mut self.pages)
+        self.buckets.put(BUCKET, &name, &value, &mut self.pages)
     }
 }

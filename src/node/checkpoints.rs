@@ -408,7 +408,7 @@ impl Node {
         let is_long =
             self.raft.log_bytes() > self.snapshot_interval().saturating_mul(LAGGING_LOG_MAX);
         let followers = self.raft.followers().into_iter();
-        let followers = followers.filter(|&(_, _, alive)| alive).map(|(_, index, _)| index);
+        let followers = followers.filter(|it| it.is_alive).map(|it| it.match_index);
         let starting = self.snapshots.sent.map(|(index, _)| index);
         let needed = followers.chain(starting).filter(|_| !is_long).min();
         needed.unwrap_or(Index(u64::MAX))

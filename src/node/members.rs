@@ -168,11 +168,10 @@ impl Node {
         let committed = self.raft.hard_state().commit_index;
         let mut candidates = self.raft.followers();
         let voters = &self.raft.membership().voters;
-        candidates.retain(|&(id, match_index, is_alive)| {
-            is_alive && match_index >= committed && voters.contains(&id)
-        });
-        let next = candidates.iter().find(|&&(id, ..)| id > own).or(candidates.first());
-        next.map(|&(id, ..)| id)
+        candidates
+            .retain(|it| it.is_alive && it.match_index >= committed && voters.contains(&it.id));
+        let next = candidates.iter().find(|it| it.id > own).or(candidates.first());
+        next.map(|it| it.id)
     }
 
     /// The members as clients see them.
@@ -289,7 +288,7 @@ impl Node {
 
     fn transfer(&mut self, responder: Responder, to: NodeId, output: &mut Output) {
         let is_voter = self.raft.membership().voters.contains(&to);
-        let alive = self.raft.followers().iter().any(|&(id, _, alive)| id == to && alive);
+        let alive = self.raft.followers().iter().any(|it| it.id == to && it.is_alive);
         let response = if to == self.raft.id() {
             Response::Managed(to)
         } else if !is_voter {
@@ -356,9 +355,8 @@ impl Node {
             return None;
         }
         let followers = self.raft.followers().into_iter();
-        let announced = followers.map(|(id, _, is_alive)| {
-            self.levels.get(&id).copied().filter(|_| is_alive).unwrap_or(level)
-        });
+        let announced = followers
+            .map(|it| self.levels.get(&it.id).copied().filter(|_| it.is_alive).unwrap_or(level));
         let to = announced.fold(own, Level::min);
         let is_proposed = self.raised == (self.raft.hard_state().term, to);
         (to > level && !is_proposed).then_some(Command::RaiseLevel { to })

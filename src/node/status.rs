@@ -92,10 +92,10 @@ impl Node {
         status.is_disk_full = self.disk_space != DiskSpace::Available;
         let followers = self.raft.followers().into_iter();
         status.peers.clear();
-        status.peers.extend(followers.map(|(id, match_index, alive)| PeerStatus {
-            id: id.0,
-            match_index: match_index.0,
-            alive,
+        status.peers.extend(followers.map(|follower| PeerStatus {
+            id: follower.id.0,
+            match_index: follower.match_index.0,
+            alive: follower.is_alive,
         }));
     }
 }

@@ -112,7 +112,8 @@ impl Transfer {
     /// for an invalid membership, and I/O errors.
     pub fn install(
         self,
-        (from, data): (NodeId, DataId),
+        from: NodeId,
+        data: DataId,
         cluster: &[u8; 16],
         options: store::Options,
     ) -> Result<ReceivedSnapshot, InstallError> {

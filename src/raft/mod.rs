@@ -117,6 +117,15 @@ pub struct Raft {
     random_state: u64,
 }
 
+/// The leader's view of one follower.
+#[derive(Clone, Copy, Debug)]
+pub struct FollowerStatus {
+    pub id: NodeId,
+    pub match_index: Index,
+    /// Whether the follower responded within the election timeout.
+    pub is_alive: bool,
+}
+
 impl Raft {
     /// Starts as a follower with the recovered state and log entries, all of which are durable. A
     /// sole voter campaigns immediately.
@@ -274,12 +283,18 @@ impl Raft {
         self.log.membership_at(index)
     }
 
-    /// The leader's view of each follower: ID, match index, and whether it was recently active.
-    pub fn followers(&self) -> Vec<(NodeId, Index, bool)> {
+    /// The leader's view of each follower; empty on other nodes.
+    pub fn followers(&self) -> Vec<FollowerStatus> {
         let Role::Leader(leader) = &self.role else { return Vec::new() };
         let timeout = self.config.election_ticks;
         let peers = leader.peers.iter();
-        peers.map(|(&id, p)| (id, p.match_index, p.silent_ticks < timeout)).collect()
+        peers
+            .map(|(&id, p)| FollowerStatus {
+                id,
+                match_index: p.match_index,
+                is_alive: p.silent_ticks < timeout,
+            })
+            .collect()
     }
 
     /// Bytes that this leader has proposed but not committed. Exceeds

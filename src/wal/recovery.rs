@@ -98,7 +98,7 @@ pub fn open_above(
         return Ok(OpenOutcome::Intact(Box::new(opened)));
     }
     scan.apply_tail();
-    let corrupt = CorruptLog::new(log_dir, options, (mark, last_seq), scan, lock);
+    let corrupt = CorruptLog::new(log_dir, options, mark, last_seq, scan, lock);
     Ok(OpenOutcome::Corrupt(Box::new(corrupt)))
 }
 

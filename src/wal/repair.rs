@@ -46,7 +46,8 @@ impl CorruptLog {
     pub(super) fn new(
         log_dir: LogDir,
         options: Options,
-        (mark, last_seq): (Option<MarkFile>, u32),
+        mark: Option<MarkFile>,
+        last_seq: u32,
         scan: Scan,
         lock: Box<dyn Lock>,
     ) -> CorruptLog {
@@ -157,7 +158,8 @@ impl CorruptLog {
     pub fn read(
         &self,
         anchor: (Index, Term),
-        (first, last): (Index, Index),
+        first: Index,
+        last: Index,
         bytes_max: usize,
     ) -> Option<Batch> {
         let term = match self.slot(anchor.0)? {

@@ -50,8 +50,7 @@ fn assert_restored(disk: &MemDisk) {
 fn an_interrupted_restore_is_complete_or_can_be_retried() {
     let (from, path) = snapshot();
     let members = || bootstrap(1).members;
-    let restore =
-        |disk: &MemDisk| node::restore(&options(disk), members(), (&from, &path), SKIPPED);
+    let restore = |disk: &MemDisk| node::restore(&options(disk), members(), &from, &path, SKIPPED);
     for changes in 0.. {
         let disk = MemDisk::new();
         disk.cut_power_after(changes);
@@ -81,6 +80,6 @@ fn a_directory_with_data_is_not_restored_into() {
     let disk = MemDisk::new();
     node::init(&options(&disk), bootstrap(1)).unwrap();
     let members = bootstrap(1).members;
-    let error = node::restore(&options(&disk), members, (&from, &path), SKIPPED).unwrap_err();
+    let error = node::restore(&options(&disk), members, &from, &path, SKIPPED).unwrap_err();
     assert!(matches!(error, Error::NotEmpty(_)), "{error}");
 }

@@ -195,8 +195,8 @@ impl Host {
             process.transfer = Some(transfer);
             return None;
         }
-        let sender = (NodeId(send.from as u64 + 1), send.data);
-        Some(match transfer.install(sender, &CLUSTER, STORE) {
+        let sender = NodeId(send.from as u64 + 1);
+        Some(match transfer.install(sender, send.data, &CLUSTER, STORE) {
             Ok(received) => {
                 let index = received.at.index;
                 process.input.snapshots_received.push(received);

@@ -52,7 +52,8 @@ pub fn init(options: &OpenOptions, bootstrap: Bootstrap) -> Result<(), Error> {
 pub fn restore(
     options: &OpenOptions,
     members: BTreeMap<NodeId, String>,
-    (from, file): (&snapshot::Dir, &Path),
+    from: &snapshot::Dir,
+    file: &Path,
     skipped: u64,
 ) -> Result<Revision, Error> {
     let cluster = options.identity.cluster;

@@ -350,7 +350,7 @@ impl Repair {
 
     /// The entries that a peer requested, if they are verified in this node's corrupt WAL.
     pub fn fetch(&self, want: &FetchEntries) -> Option<Batch> {
-        self.log.as_ref()?.read(want.anchor, (want.first, want.last), FETCH_BYTES_MAX)
+        self.log.as_ref()?.read(want.anchor, want.first, want.last, FETCH_BYTES_MAX)
     }
 
     /// Rewrites the WAL or the snapshot and opens the node. Call this once the outcome is

@@ -70,7 +70,7 @@ pub fn restore(
     skipped: u64,
 ) -> Result<Revision, Error> {
     let options = bootstrap_options(settings)?;
-    Ok(node::restore(&options, initial_members(settings), (from, file), skipped)?)
+    Ok(node::restore(&options, initial_members(settings), from, file, skipped)?)
 }
 
 fn initial_members(settings: &Settings) -> BTreeMap<NodeId, String> {

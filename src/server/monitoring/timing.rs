@@ -151,7 +151,7 @@ impl Timing {
 /// The highest durable log index of each voter, as known to this node.
 fn confirmed(node: &Node) -> BTreeMap<NodeId, Index> {
     let core = node.core();
-    let followers = core.followers().into_iter().map(|(id, index, _)| (id, index));
+    let followers = core.followers().into_iter().map(|it| (it.id, it.match_index));
     let all = followers.chain([(core.id(), core.durable_index())]);
     all.filter(|&(id, _)| core.membership().is_voter(id)).collect()
 }

@@ -173,8 +173,9 @@ impl Receiver {
             let index = blocking(move || transfer.keep(&cluster, &dir)).await??;
             return Ok(Received::Saved(index));
         }
-        let sender = (peer.hello.from, peer.hello.data);
-        let install = move || transfer.install(sender, &cluster, options);
+        let from = peer.hello.from;
+        let data = peer.hello.data;
+        let install = move || transfer.install(from, data, &cluster, options);
         Ok(Received::Loaded(Box::new(blocking(install).await??)))
     }
 

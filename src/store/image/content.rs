@@ -78,8 +78,9 @@ impl Image {
         if is_chunked {
             let mut chunks = ChunkLayout { chunk_bytes: self.chunk_bytes, arenas: Vec::new() };
             for shard in &self.frozen.shards {
-                let to = (&mut writer, &mut files);
-                chunks.arenas.push(chunks::write(shard, self.chunk_bytes, to, on_progress)?);
+                let arena =
+                    chunks::write(shard, self.chunk_bytes, &mut writer, &mut files, on_progress)?;
+                chunks.arenas.push(arena);
             }
             self.small.extend([shards_section(&self.frozen), (Tag::CHUNKS, encode(&chunks))]);
         } else {

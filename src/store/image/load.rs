@@ -178,8 +178,9 @@ impl Content {
         for ((arena, chunks), shard) in arenas.iter().zip(chunks).zip(&shards) {
             let extents;
             (extents, files) = files.split_at(shard.extents as usize);
-            let reserved = (self.reserve(arena.bytes, arenas.len())?, arena.bytes);
-            let tree = match self.read_shard(reserved, shard, (chunk_bytes, &chunks), extents) {
+            let writer = self.reserve(arena.bytes, arenas.len())?;
+            let read = self.read_shard(writer, arena.bytes, shard, chunk_bytes, &chunks, extents);
+            let tree = match read {
                 Err(error) if error.is_lost() && on_corruption == OnCorruption::SkipShard => None,
                 tree => Some(tree?),
             };
@@ -192,9 +193,11 @@ impl Content {
 
     fn read_shard(
         &self,
-        (mut writer, bytes): (ArenaWriter, u64),
+        mut writer: ArenaWriter,
+        bytes: u64,
         shard: &ShardStats,
-        (chunk_bytes, chunks): (u32, &[ChunkSource<'_>]),
+        chunk_bytes: u32,
+        chunks: &[ChunkSource<'_>],
         extents: &[FileSource],
     ) -> Result<Tree, Error> {
         let baseline = chunks::restore(chunks, chunk_bytes, writer.restore(bytes)?)?;

@@ -108,7 +108,8 @@ pub(crate) fn push(writer: &mut ArenaWriter, at: Offset, node: Offset, hash: u64
 /// `to`.
 pub(crate) fn split(
     writer: &mut ArenaWriter,
-    [from, to]: [Offset; 2],
+    from: Offset,
+    to: Offset,
     moves: impl Fn(u64) -> bool,
 ) {
     let arena = std::sync::Arc::clone(writer.arena());

@@ -192,7 +192,7 @@ impl<'a> Cursor<'a> {
     pub(crate) fn between(arena: &'a Arena, first: u64, last: u64) -> Cursor<'a> {
         let cursor = |chunk| Cursor { arena, last, chunk, next: 0, before: ChangeId::default() };
         let mut chunk = records::newest_changes(arena);
-        while !chunk.is_null() && !is_before(arena, (chunk, 0), first) {
+        while !chunk.is_null() && !is_before(arena, chunk, 0, first) {
             let before = Offset(arena.half(chunk, BEFORE_HALF));
             if before.is_null() {
                 return cursor(chunk);
@@ -208,7 +208,7 @@ impl<'a> Cursor<'a> {
     pub(crate) fn skip_to(&mut self, first: u64) {
         while !self.chunk.is_null() {
             let after = Offset(self.arena.half(self.chunk, AFTER_HALF));
-            if after.is_null() || !is_before(self.arena, (after, 0), first) {
+            if after.is_null() || !is_before(self.arena, after, 0, first) {
                 break;
             }
             (self.chunk, self.next) = (after, 0);
@@ -223,7 +223,7 @@ impl<'a> Cursor<'a> {
         let mut high = end;
         while low < high {
             let middle = low + (high - low) / 2;
-            match is_before(self.arena, (self.chunk, middle), first) {
+            match is_before(self.arena, self.chunk, middle, first) {
                 true => low = middle + 1,
                 false => high = middle,
             }
@@ -327,7 +327,7 @@ fn slot(arena: &Arena, chunk: Offset, index: u32) -> Option<(Option<Node<'_>>, V
 }
 
 /// Whether the given slot holds a change with a revision before `first`.
-fn is_before(arena: &Arena, (chunk, at): (Offset, u32), first: u64) -> bool {
+fn is_before(arena: &Arena, chunk: Offset, at: u32, first: u64) -> bool {
     slot(arena, chunk, at).is_some_and(|(_, version)| version.revision() < first)
 }
 

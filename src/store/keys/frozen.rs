@@ -74,9 +74,11 @@ impl FrozenShard {
     /// # Panics
     /// If the arena's previous image is still being read.
     pub(crate) fn of(
-        (writer, baseline): (&mut ArenaWriter, &Arc<Mutex<Baseline>>),
+        writer: &mut ArenaWriter,
+        baseline: &Arc<Mutex<Baseline>>,
         counts: Counts,
-        (fragmented_bytes, dead_bytes): (u64, u64),
+        fragmented_bytes: u64,
+        dead_bytes: u64,
     ) -> FrozenShard {
         let (overwritten, changed) = writer.freeze_image();
         let from = Box::default();
@@ -227,7 +229,7 @@ mod tests {
                     }
                 }
             };
-            let frozen = FrozenShard::of((&mut writer, &Arc::default()), Counts::default(), (0, 0));
+            let frozen = FrozenShard::of(&mut writer, &Arc::default(), Counts::default(), 0, 0);
             disturb(&mut writer);
             let mut read = Vec::new();
             let mut blocks = 0;

@@ -173,8 +173,9 @@ fn split(writer: &mut ArenaWriter, count: u32) {
     records::set_split_sequence(writer, sequence + 1);
     // Orders the store above before those below; pairs with the fence in `find`.
     fence(Ordering::Release);
-    let ends = [count - (1 << count.ilog2()), count].map(|end| bucket_offset(writer.arena(), end));
-    bucket::split(writer, ends, |hash| bucket_of(hash, count + 1) == count);
+    let from = bucket_offset(writer.arena(), count - (1 << count.ilog2()));
+    let to = bucket_offset(writer.arena(), count);
+    bucket::split(writer, from, to, |hash| bucket_of(hash, count + 1) == count);
     records::set_split_sequence(writer, sequence + 2);
 }
 

@@ -135,8 +135,9 @@ impl Tree {
     /// Takes a point-in-time image of the shard for another thread to read.
     pub(crate) fn freeze(&mut self) -> FrozenShard {
         self.changes.end_chunk(&mut self.writer);
-        let bytes = (self.values.fragmented_bytes(), self.compactable_bytes());
-        FrozenShard::of((&mut self.writer, &self.baseline), self.counts, bytes)
+        let fragmented_bytes = self.values.fragmented_bytes();
+        let dead_bytes = self.compactable_bytes();
+        FrozenShard::of(&mut self.writer, &self.baseline, self.counts, fragmented_bytes, dead_bytes)
     }
 
     pub(crate) fn counts(&self) -> Counts {
@@ -238,7 +239,7 @@ impl Tree {
         let version = 0;
         let lease = 0;
         let header = VersionHeader { revision, create_revision, version, lease, tombstone: true };
-        self.change(before, key, (at.sub, header), [&[], &[]]);
+        self.change(before, key, at.sub, header, [&[], &[]]);
         Some(old.lease)
     }
 
@@ -266,7 +267,7 @@ impl Tree {
             live.map_or((revision, 1), |live| (live.create_revision, live.version + 1));
         let lease = new.0;
         let header = VersionHeader { revision, create_revision, version, lease, tombstone: false };
-        self.change(before, key, (at.sub, header), value);
+        self.change(before, key, at.sub, header, value);
         (old, new)
     }
 
@@ -276,7 +277,8 @@ impl Tree {
         &mut self,
         before: Before,
         key: Key<'_>,
-        (sub, header): (u32, VersionHeader),
+        sub: u32,
+        header: VersionHeader,
         value: [&[u8]; 2],
     ) {
         let change = self.push(before, key, header, Content::Bytes(value));

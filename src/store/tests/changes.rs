@@ -73,14 +73,15 @@ fn check(reader: &Reader, log: &[ExpectedChange], random: &mut Random) {
             changes.skip_to(Revision(next.0));
             assert!(collect_changes(changes) == expected[at..], "skipping to {}", next.0);
         }
-        check_revisions(reader, (first, newest), &expected, random);
+        check_revisions(reader, first, newest, &expected, random);
     }
 }
 
 /// Checks that searching the keys' versions finds the same revisions as the change log.
 fn check_revisions(
     reader: &Reader,
-    (first, newest): (Revision, Revision),
+    first: Revision,
+    newest: Revision,
     change: &[ExpectedChange],
     random: &mut Random,
 ) {

@@ -188,7 +188,7 @@ fn a_corrupt_wal_serves_its_trusted_entries() {
     let OpenOutcome::Corrupt(corrupt) = open_corrupt(&disk, &rig) else { panic!("intact") };
     let gap = corrupt.missing()[0];
     let anchor = (Index(60), Term(3));
-    let read = |first, last| corrupt.read(anchor, (first, last), usize::MAX);
+    let read = |first, last| corrupt.read(anchor, first, last, usize::MAX);
     assert!(read(gap.first, gap.last).is_none());
     for (first, last) in [(Index(1), Index(60)), (gap.last.next(), Index(60))] {
         let batch = read(first, last).unwrap();

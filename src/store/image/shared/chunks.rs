@@ -58,7 +58,8 @@ pub(crate) fn bases(shard: &FrozenShard, chunk_bytes: u32) -> Vec<FileId> {
 pub(crate) fn write(
     shard: &FrozenShard,
     chunk_bytes: u32,
-    (writer, files): (&mut Writer, &mut Vec<FileId>),
+    writer: &mut Writer,
+    files: &mut Vec<FileId>,
     on_progress: &mut dyn FnMut(),
 ) -> Result<ChunkedArena, Error> {
     let mut baseline = shard.baseline();
