@@ -88,9 +88,12 @@ impl<'f> Database<'f> {
         mut visit: impl FnMut(Row<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         let Some(Bucket { offset, value }) = self.bucket(bucket)? else { return Ok(()) };
-        let rows = |row: Row<'_>, is_bucket: bool| match is_bucket {
-            true => Err(Error::at(row.offset, "unexpected nested bucket").into()),
-            false => visit(row),
+        let rows = |row: Row<'_>, is_bucket: bool| {
+            if is_bucket {
+                Err(Error::at(row.offset, "unexpected nested bucket").into())
+            } else {
+                visit(row)
+            }
         };
         let mut walk = self.walk(rows);
         if value.len() < BUCKET_BYTES {

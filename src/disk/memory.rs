@@ -328,9 +328,10 @@ struct Content {
 
 impl Content {
     fn touch(&mut self, range: Range<usize>) {
-        self.dirty = match self.dirty.is_empty() {
-            true => range,
-            false => self.dirty.start.min(range.start)..self.dirty.end.max(range.end),
+        self.dirty = if self.dirty.is_empty() {
+            range
+        } else {
+            self.dirty.start.min(range.start)..self.dirty.end.max(range.end)
         };
     }
 
@@ -440,9 +441,8 @@ impl MemDisk {
     /// Simulates a power failure. A modified 512-byte sector survives if `keep(path, sector)` is
     /// true. Unsynced names are lost, and scheduled faults are cancelled.
     pub fn crash_keeping(&self, mut keep: impl FnMut(&Path, usize) -> bool) {
-        self.crash_with(false, |path, sector| match keep(path, sector) {
-            true => SectorFate::Kept,
-            false => SectorFate::Lost,
+        self.crash_with(false, |path, sector| {
+            if keep(path, sector) { SectorFate::Kept } else { SectorFate::Lost }
         });
     }
 
@@ -451,9 +451,10 @@ impl MemDisk {
     pub fn crash_with(&self, keep_names: bool, mut fate: impl FnMut(&Path, usize) -> SectorFate) {
         let mut state = self.lock_state();
         let state = &mut *state;
-        match keep_names {
-            true => state.names_durable = state.names.clone(),
-            false => state.names = state.names_durable.clone(),
+        if keep_names {
+            state.names_durable = state.names.clone();
+        } else {
+            state.names = state.names_durable.clone();
         }
         state.names_changed.clear();
         state.locks.clear();
@@ -466,13 +467,14 @@ impl MemDisk {
                 let start = sector * SECTOR_BYTES;
                 let end = start + fresh.len();
                 let is_same = durable.get(start..end).is_some_and(|old| old == fresh);
-                let kept = match is_same {
-                    true => 0,
-                    false => match fate(path, sector) {
+                let kept = if is_same {
+                    0
+                } else {
+                    match fate(path, sector) {
                         SectorFate::Lost => 0,
                         SectorFate::Kept => fresh.len(),
                         SectorFate::Torn(bytes) => bytes.min(fresh.len()),
-                    },
+                    }
                 };
                 if kept > 0 {
                     durable.resize(durable.len().max(end), 0);

@@ -85,9 +85,10 @@ impl NewFile {
             }
         };
         let replaced = self.replaces.then(|| open_large(&self.at)).flatten();
-        match self.replaces {
-            true => temporary.persist(&self.at),
-            false => temporary.persist_noclobber(&self.at),
+        if self.replaces {
+            temporary.persist(&self.at)
+        } else {
+            temporary.persist_noclobber(&self.at)
         }?;
         // A writable directory need not be readable. If it cannot be synced, a power failure may
         // bring the replaced file back, so that file must not be truncated.

@@ -154,16 +154,17 @@ fn keys(database: &Database<'_>, import: &mut Import) -> Result<(), Error> {
             // `etcdutl snapshot restore --bump-revision` writes an empty row to skip revisions.
             return import.skip_to(revision).map_err(|cause| Error::key(row, b"", revision, cause));
         }
-        let added = match position.is_tombstone {
-            true => import.delete(&record.key, revision),
-            false => import.put(&store::Row {
+        let added = if position.is_tombstone {
+            import.delete(&record.key, revision)
+        } else {
+            import.put(&store::Row {
                 key: &record.key,
                 value: &record.value,
                 revision,
                 create_revision: Revision(record.create_revision.cast_unsigned()),
                 version: record.version.cast_unsigned(),
                 lease: record.lease.cast_unsigned(),
-            }),
+            })
         };
         added.map_err(|cause| Error::key(row, &record.key, revision, cause))
     })

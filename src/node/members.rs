@@ -324,9 +324,10 @@ impl Node {
     pub(super) fn abandon_changes(&mut self) {
         let membership = self.committed_membership().clone();
         for WaitingChange { responder, id, goal } in std::mem::take(&mut self.changes) {
-            responder.respond(match goal.is_reached(id, &membership) {
-                true => Response::Managed(id),
-                false => Response::Refused(Refusal::Unknown),
+            responder.respond(if goal.is_reached(id, &membership) {
+                Response::Managed(id)
+            } else {
+                Response::Refused(Refusal::Unknown)
             });
         }
     }
@@ -372,9 +373,10 @@ impl Node {
         if self.raft.role() != RoleKind::Leader {
             return Err(self.not_leader());
         }
-        Err(match self.has_applied_earlier_terms() {
-            true => Refusal::LevelTooLow { needed, level },
-            false => Refusal::BUSY,
+        Err(if self.has_applied_earlier_terms() {
+            Refusal::LevelTooLow { needed, level }
+        } else {
+            Refusal::BUSY
         })
     }
 

@@ -106,9 +106,10 @@ pub(super) fn check_format(options: &OpenOptions, data: DataId) -> Result<(), Er
     // Ignore corruption here: it is reported when the snapshot is loaded.
     let newest = snapshots.list().ok().and_then(|all| all.into_iter().next());
     let level = newest.map(|(_, path)| snapshots.level(&path));
-    match data == DataId(0) || matches!(level, Some(Err(error)) if error.is_older()) {
-        true => Err(Error::Older(options.dir.clone())),
-        false => Ok(()),
+    if data == DataId(0) || matches!(level, Some(Err(error)) if error.is_older()) {
+        Err(Error::Older(options.dir.clone()))
+    } else {
+        Ok(())
     }
 }
 

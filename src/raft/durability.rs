@@ -48,9 +48,10 @@ impl Durability {
 
     /// Counts the ticks for which pending writes have made no progress.
     pub(super) fn on_tick(&mut self) {
-        match self.last_write > self.durable_write {
-            true => self.stalled_ticks = self.stalled_ticks.saturating_add(1),
-            false => self.stalled_ticks = 0,
+        if self.last_write > self.durable_write {
+            self.stalled_ticks = self.stalled_ticks.saturating_add(1);
+        } else {
+            self.stalled_ticks = 0;
         }
     }
 

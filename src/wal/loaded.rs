@@ -90,9 +90,10 @@ impl UnreadSegment {
     /// # Errors
     /// [`Error::Version`].
     pub(super) fn check_version(&self, is_read_only: bool) -> Result<(), Error> {
-        match self.is_older && !is_read_only {
-            true => Err(Error::Version { path: self.path.clone(), version: OLDER_VERSION }),
-            false => Ok(()),
+        if self.is_older && !is_read_only {
+            Err(Error::Version { path: self.path.clone(), version: OLDER_VERSION })
+        } else {
+            Ok(())
         }
     }
 

@@ -303,15 +303,16 @@ impl Error {
 }
 
 fn version_text(version: u16) -> String {
-    match version <= segment::OLDER_VERSION {
-        true => format!(
+    if version <= segment::OLDER_VERSION {
+        format!(
             "was written by an older quicraft (WAL format version {version}): use `quicraft \
              snapshot restore` to import the data directory into a new cluster"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "uses WAL format version {version}, which this binary does not support: use the \
              quicraft version that wrote it, or a later one"
-        ),
+        )
     }
 }
 

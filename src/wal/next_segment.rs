@@ -70,9 +70,8 @@ impl NextSegment {
         on_thread: bool,
         is_retry: bool,
     ) -> NextSegment {
-        let prepare = move || match reserve.restore(spec.bytes) {
-            true => spec.preallocate().map(Some),
-            false => Ok(None),
+        let prepare = move || {
+            if reserve.restore(spec.bytes) { spec.preallocate().map(Some) } else { Ok(None) }
         };
         if on_thread {
             let thread = std::thread::Builder::new().name("wal-ahead".into());

@@ -240,9 +240,10 @@ fn finish_repair(log_dir: &LogDir, mark: &Mark, names: &[String]) -> Result<(), 
             // Without the mark it is unknown whether the repair was completed.
             continue;
         }
-        match (mark.first_seq..=mark.last_seq).contains(&seq) {
-            true => disk.rename(&path, &segment_path(dir, seq))?,
-            false => disk.remove(&path)?,
+        if (mark.first_seq..=mark.last_seq).contains(&seq) {
+            disk.rename(&path, &segment_path(dir, seq))?
+        } else {
+            disk.remove(&path)?
         }
         is_changed = true;
     }

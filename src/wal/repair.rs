@@ -57,9 +57,10 @@ impl CorruptLog {
         // The mark has the latest term and vote: it is written whenever they change, before any
         // message that depends on the change is sent.
         if let Some(mark) = known.filter(|mark| mark.term >= hard.term) {
-            let voted_for = match mark.term > hard.term {
-                true => mark.voted_for,
-                false => mark.voted_for.or(hard.voted_for),
+            let voted_for = if mark.term > hard.term {
+                mark.voted_for
+            } else {
+                mark.voted_for.or(hard.voted_for)
             };
             replay.hard = HardState { term: mark.term, voted_for, ..hard };
         }

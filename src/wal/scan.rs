@@ -95,9 +95,10 @@ impl Scan {
     /// # Errors
     /// Disk errors, [`Error::Foreign`], [`Error::Version`]. Corruption is collected, not returned.
     pub(super) fn run(&mut self, first_seq: u32, last_seq: u32) -> Result<(), Error> {
-        let mut segment = match first_seq <= last_seq {
-            true => self.open(first_seq)?.map(|first| first.read(Vec::new())).transpose()?,
-            false => None,
+        let mut segment = if first_seq <= last_seq {
+            self.open(first_seq)?.map(|first| first.read(Vec::new())).transpose()?
+        } else {
+            None
         };
         for seq in first_seq..=last_seq {
             let next = if seq < last_seq { self.open(seq + 1)? } else { None };
@@ -339,9 +340,10 @@ impl Scan {
         let first = self.ordinal + 1;
         let end_is_known = last < u64::MAX;
         let last = if end_is_known { last } else { first };
-        let reason = match first == last {
-            true => format!("record {first} is missing or corrupt"),
-            false => format!("records {first} to {last} are missing or corrupt"),
+        let reason = if first == last {
+            format!("record {first} is missing or corrupt")
+        } else {
+            format!("records {first} to {last} are missing or corrupt")
         };
         self.corruptions.push(Corruption::new(&segment.path, offset, reason));
         self.lose_up_to(last);

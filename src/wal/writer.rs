@@ -220,10 +220,12 @@ impl Writer {
     /// Whether the disk has space for more records.
     pub(super) fn space(&mut self) -> DiskSpace {
         self.next_segment.poll();
-        match self.next_segment.has_failed() {
-            _ if self.is_blocked() => DiskSpace::Exhausted,
-            true => DiskSpace::Low,
-            false => DiskSpace::Available,
+        if self.is_blocked() {
+            DiskSpace::Exhausted
+        } else if self.next_segment.has_failed() {
+            DiskSpace::Low
+        } else {
+            DiskSpace::Available
         }
     }
 

@@ -157,9 +157,10 @@ impl Input {
             }),
             _ => false,
         };
-        match is_genuine {
-            true => Error::Version { path: self.source.path.clone(), version },
-            false => self.source.corrupt(8, "invalid format version or header"),
+        if is_genuine {
+            Error::Version { path: self.source.path.clone(), version }
+        } else {
+            self.source.corrupt(8, "invalid format version or header")
         }
     }
 
@@ -188,9 +189,10 @@ impl Input {
     /// Extracts and validates the membership length from the header prefix.
     pub(crate) fn membership_bytes(&self, prefix: &[u8]) -> Result<usize, Error> {
         let bytes = number(prefix, 12, 4) as usize;
-        match bytes > MEMBERSHIP_BYTES_MAX {
-            true => Err(self.source.corrupt(12, "the membership is too long")),
-            false => Ok(bytes),
+        if bytes > MEMBERSHIP_BYTES_MAX {
+            Err(self.source.corrupt(12, "the membership is too long"))
+        } else {
+            Ok(bytes)
         }
     }
 
@@ -206,9 +208,10 @@ impl Input {
         self.digest.add(&header);
         let crc = number(&header, bytes, 4);
         header.truncate(bytes);
-        match u64::from(crc32fast::hash(&header)) == crc {
-            true => Ok(header),
-            false => Err(self.source.corrupt(0, "header checksum mismatch")),
+        if u64::from(crc32fast::hash(&header)) == crc {
+            Ok(header)
+        } else {
+            Err(self.source.corrupt(0, "header checksum mismatch"))
         }
     }
 

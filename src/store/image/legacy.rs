@@ -148,9 +148,10 @@ impl Image {
             return Some(None);
         }
         let head = 2 + usize::from(meta & JUMP != 0);
-        let (create_revision, version, words) = match meta & FIRST != 0 {
-            true => (revision, 1, head),
-            false => (Revision(self.word(at, head)?), self.word(at, head + 1)?, head + 2),
+        let (create_revision, version, words) = if meta & FIRST != 0 {
+            (revision, 1, head)
+        } else {
+            (Revision(self.word(at, head)?), self.word(at, head + 1)?, head + 2)
         };
         let value = self.bytes(at, words, meta & LENGTH)?;
         Some(Some(Row { key, value, revision, create_revision, version, lease: 0 }))

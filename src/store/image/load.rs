@@ -130,9 +130,10 @@ impl Content {
                     if needed > all {
                         return Err(Error::ArenaTooSmall { bytes: all, needed });
                     }
-                    match is_chunked {
-                        true => self.shards = self.read_shards(on_corruption)?,
-                        false => values = self.read_values(bytes)?,
+                    if is_chunked {
+                        self.shards = self.read_shards(on_corruption)?;
+                    } else {
+                        values = self.read_values(bytes)?;
                     }
                 }
                 _ => self.small.push((tag, self.input.read_section(bytes)?)),
@@ -242,9 +243,10 @@ impl Content {
         for (writer, shard) in arenas.into_iter().zip(&stats) {
             let tree = tree(writer, shard, extents.split_off(..shard.extents as usize)?)?;
             // The first shard covers all keys below the second.
-            let from = match shards.is_empty() {
-                true => Box::default(),
-                false => skiplist::first(tree.arena())?.key().into(),
+            let from = if shards.is_empty() {
+                Box::default()
+            } else {
+                skiplist::first(tree.arena())?.key().into()
             };
             shards.push(LoadedShard { from, counts: shard.counts(), tree: Some(tree) });
         }

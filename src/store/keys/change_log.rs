@@ -223,9 +223,10 @@ impl<'a> Cursor<'a> {
         let mut high = end;
         while low < high {
             let middle = low + (high - low) / 2;
-            match is_before(self.arena, self.chunk, middle, first) {
-                true => low = middle + 1,
-                false => high = middle,
+            if is_before(self.arena, self.chunk, middle, first) {
+                low = middle + 1;
+            } else {
+                high = middle;
             }
         }
         self.next = low;

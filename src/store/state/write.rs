@@ -43,10 +43,13 @@ impl WriteContext<'_> {
             }
             Op::Transact(ref txn) => self.transact(txn),
             Op::GrantLease { id, ttl_s } => self.leases.grant(id, ttl_s),
-            Op::RevokeLease { id } => match self.remove_lease(id) {
-                true => Outcome::Written { revision: self.revision.0, existed: true },
-                false => Outcome::LeaseUnknown,
-            },
+            Op::RevokeLease { id } => {
+                if self.remove_lease(id) {
+                    Outcome::Written { revision: self.revision.0, existed: true }
+                } else {
+                    Outcome::LeaseUnknown
+                }
+            }
             Op::RevokeUnused { id } => match self.leases.get(id).map(|lease| lease.keys.is_empty())
             {
                 Some(is_unused) => {

@@ -113,9 +113,10 @@ impl Subject {
         let (path, written) = &self.files[index];
         let is_mark = path.ends_with("wal.mark");
         let is_one_copy = range.end <= 2048 || (range.start >= 2048 && range.end <= 4096);
-        match is_mark || is_one_copy || range.start >= *written {
-            true => Touched::Nothing,
-            false => Touched::Perhaps,
+        if is_mark || is_one_copy || range.start >= *written {
+            Touched::Nothing
+        } else {
+            Touched::Perhaps
         }
     }
 
@@ -177,9 +178,10 @@ fn sectors() -> Table {
                 // looks like corruption.
                 let is_apart = sector * 512 >= subject.files[index].1
                     && second.start >= subject.files[index].1;
-                let touched = match both == [Touched::Nothing; 2] && is_apart {
-                    true => Touched::Nothing,
-                    false => Touched::Perhaps,
+                let touched = if both == [Touched::Nothing; 2] && is_apart {
+                    Touched::Nothing
+                } else {
+                    Touched::Perhaps
                 };
                 subject.check(table.row("two sectors swapped"), touched, |disk| {
                     disk.tamper(path, |bytes| {

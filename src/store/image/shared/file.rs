@@ -87,9 +87,10 @@ impl FileId {
     }
 
     fn compare(&self, source: &Source, hasher: &blake3::Hasher) -> Result<(), Error> {
-        match hasher.finalize() == self.hash && source.offset == source.len {
-            true => Ok(()),
-            false => Err(source.corrupt(source.offset, "shared file hash mismatch")),
+        if hasher.finalize() == self.hash && source.offset == source.len {
+            Ok(())
+        } else {
+            Err(source.corrupt(source.offset, "shared file hash mismatch"))
         }
     }
 

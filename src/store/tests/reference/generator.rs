@@ -106,9 +106,12 @@ impl<'a> Generator<'a> {
 
     fn select(&mut self, oracle: &Oracle) -> Select<'a> {
         let sorts = [Sort::Key, Sort::Version, Sort::CreateRevision, Sort::Revision, Sort::Value];
-        let bounds = |generator: &mut Generator<'a>| match generator.one_in(4) {
-            true => (generator.revision(oracle), generator.one_of([oracle.revision, u64::MAX])),
-            false => (0, u64::MAX),
+        let bounds = |generator: &mut Generator<'a>| {
+            if generator.one_in(4) {
+                (generator.revision(oracle), generator.one_of([oracle.revision, u64::MAX]))
+            } else {
+                (0, u64::MAX)
+            }
         };
         let filter = Filter { revision: bounds(self), create_revision: bounds(self) };
         let at = self.revision(oracle);

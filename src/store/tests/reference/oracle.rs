@@ -93,10 +93,13 @@ impl Oracle {
                 self.leases.insert(id.0, Lease { ttl_s, left_ms: None, is_implicit: false });
                 Outcome::LeaseGranted { ttl_s }
             }
-            Op::RevokeLease { id } => match self.end_lease(id.0) {
-                true => Outcome::Written { revision: self.revision, existed: true },
-                false => Outcome::LeaseUnknown,
-            },
+            Op::RevokeLease { id } => {
+                if self.end_lease(id.0) {
+                    Outcome::Written { revision: self.revision, existed: true }
+                } else {
+                    Outcome::LeaseUnknown
+                }
+            }
             Op::RevokeUnused { id } if !self.leases.contains_key(&id.0) => Outcome::LeaseUnknown,
             Op::RevokeUnused { id } => {
                 let existed = self.keys_of(id.0).is_empty() && self.end_lease(id.0);
