@@ -6,7 +6,6 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use self::content::{Content, SECTOR_BYTES};
 use super::{Access, Disk, Error, File, Lock, Map, Result, Space};
 
 /// An in-memory file system that also tracks the state a crash would leave. Clones share the files.

@@ -15,8 +15,8 @@ use super::effects::Write;
 use super::progress::{LivenessProbe, Progress};
 use super::role::Role;
 use super::{
-    Body, Change, ChangeRefused, Contact, EntryMeta, FENCED_MAX, Index, MEMBERS_MAX, Membership,
-    NodeId, Payload, Raft,
+    Body, Change, Contact, EntryMeta, FENCED_MAX, Index, MEMBERS_MAX, Membership, NodeId, Payload,
+    Raft,
 };
 
 impl Raft {

@@ -9,7 +9,6 @@
 //! An existing segment is never appended to. A corrupt WAL is not opened: [`CorruptLog`] lists the
 //! missing entries and repairs the WAL once they are supplied.
 
-use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,8 +21,8 @@ use super::scan::Scan;
 use super::segment::{self, REPAIR_SUFFIX, STRAY, SegmentInfo, parse, parse_name, segment_path};
 use super::writer::{LogState, StartPoint, Writer};
 use super::{
-    Corruption, Error, Identity, LogDir, OpenedLog, Options, Ordinal, RecoveredState,
-    SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN,
+    Corruption, Error, Identity, LogDir, OpenedLog, Options, RecoveredState, SEGMENT_BYTES_MAX,
+    SEGMENT_BYTES_MIN,
 };
 use crate::disk::{BLOCK_BYTES, Disk, Lock};
 use crate::raft::{HardState, Index};

@@ -9,13 +9,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use super::mark::{Mark, MarkFile};
 use super::replay::{Gap, Replay, Slot};
 use super::scan::Scan;
 use super::segment::{self, CORRUPT_SUFFIX, SegmentInfo, parse_name};
-use super::writer::{LogState, StartPoint, Writer};
+use super::writer::{DiskSpace, LogState, StartPoint, Writer};
 use super::{Batch, BatchBuilder, Corruption, Error, LogDir, Options, Ordinal, Record, SegmentMap};
 use crate::disk::{Lock, SpaceLimit};
 use crate::raft::{HardState, Index, Term};

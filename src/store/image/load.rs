@@ -153,10 +153,11 @@ impl Content {
     /// Reserves an arena for an image of size `bytes`, in a snapshot that has `images` arenas.
     fn reserve(&self, bytes: u64, images: usize) -> Result<ArenaWriter, Error> {
         let Options { arena_bytes, shard_bytes, .. } = self.options;
-        Arena::reserve(match images == 1 || shard_bytes < u64::MAX {
-            true => shard_address_bytes(arena_bytes, bytes, images == 1),
+        Arena::reserve(if images == 1 || shard_bytes < u64::MAX {
+            shard_address_bytes(arena_bytes, bytes, images == 1)
+        } else {
             // Sharding is disabled, so these shards will soon be merged.
-            false => bytes.saturating_mul(2).saturating_add(SPARE_BYTES),
+            bytes.saturating_mul(2).saturating_add(SPARE_BYTES)
         })
     }
 

@@ -450,7 +450,7 @@ impl Tree {
     pub(crate) fn add(&mut self, key: &[u8], sub: u32, header: VersionHeader, value: &[u8]) {
         let key = self.key(key);
         let before = self.before(key);
-        self.change(before, key, (sub, header), [value, &[]]);
+        self.change(before, key, sub, header, [value, &[]]);
     }
 
     /// Adds a new key with all its versions, oldest first. They are not appended to the change log;
