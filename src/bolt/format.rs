@@ -34,7 +34,6 @@ impl Header {
         bytes
     }
 
-    /// Decodes the header at the start of `page`.
     pub(super) fn decode(page: &[u8]) -> Header {
         let [kind, count] = [8, 10].map(|at| number(page, at, 2) as u16);
         Header { id: number(page, 0, 8), kind, count, overflow: number(page, 12, 4) as u32 }

@@ -75,7 +75,6 @@ pub enum Error {
     /// The file is corrupt or not a bbolt database.
     #[error("corrupt at offset {offset}: {reason}")]
     Corrupt { offset: u64, reason: &'static str },
-    /// An I/O error occurred.
     #[error(transparent)]
     Io(#[from] io::Error),
 }

@@ -13,7 +13,6 @@ pub struct AlignedBuffer {
 }
 
 impl AlignedBuffer {
-    /// Appends bytes to the buffer.
     pub fn extend(&mut self, bytes: &[u8]) {
         let end = self.len + bytes.len();
         if self.skip + end.next_multiple_of(BLOCK_BYTES) > self.memory.len() {

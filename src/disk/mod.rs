@@ -53,7 +53,6 @@ pub use read_only::ReadDisk;
 pub use reserve::{Reserve, ReserveLoan};
 pub use signals::{BUS_ERROR, EXIT_BUS, install_sigbus_handler, install_sigxfsz_handler};
 
-/// The result of a disk operation.
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// A failed disk operation. It is `Clone` because the first failure is permanent and is returned
@@ -86,7 +85,6 @@ pub enum Error {
         op: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// The underlying OS error.
         source: Arc<io::Error>,
     },
 }

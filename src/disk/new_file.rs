@@ -62,7 +62,6 @@ impl NewFile {
         Ok(NewFile { file, temporary: Some(temporary), at, replaces })
     }
 
-    /// The open file.
     pub fn file(&self) -> &File {
         &self.file
     }
@@ -166,7 +165,6 @@ pub fn resolve_links(name: &Path) -> Option<PathBuf> {
     Some(at)
 }
 
-/// The directory that a file is in.
 pub fn parent(path: &Path) -> &Path {
     path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }

@@ -64,7 +64,6 @@ impl Reserve {
         self.bytes
     }
 
-    /// The number of bytes currently reserved.
     pub fn reserved_bytes(&self) -> u64 {
         self.state.lock().reserved.unwrap_or(0)
     }

@@ -59,7 +59,6 @@ impl Error {
         Error::Rejected { subject: format!("lease {id}"), offset: row.offset, cause }
     }
 
-    /// The error for a malformed row.
     pub(super) fn corrupt(row: bolt::Row<'_>, reason: &'static str) -> Error {
         Error::Database(bolt::Error::Corrupt { offset: row.offset, reason })
     }

@@ -106,7 +106,6 @@ impl Admission {
         self.own
     }
 
-    /// The ID of this node's data directory.
     pub fn data(&self) -> DataId {
         self.data
     }

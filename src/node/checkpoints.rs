@@ -22,7 +22,6 @@ pub(super) struct Snapshots {
     pub(super) newest: Option<SnapshotAt>,
     /// Whether the newest snapshot was found corrupt, and must be rewritten from the store.
     pub(super) is_corrupt: bool,
-    /// The round in progress.
     round: Option<Round>,
     last_round: LastRound,
     compactions: Compactions,
@@ -127,7 +126,6 @@ impl Snapshots {
         self.round.is_some() || self.compactions.is_running || self.is_writing()
     }
 
-    /// Advances the timers by `ticks`.
     pub(super) fn advance(&mut self, ticks: u32) {
         self.quiet_ticks = self.quiet_ticks.saturating_add(ticks);
         self.last_round.age_ticks = self.last_round.age_ticks.saturating_add(ticks);

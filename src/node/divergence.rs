@@ -28,7 +28,6 @@ pub(super) struct StateComparison {
 pub struct Divergence {
     /// The log index at which the hashes differ.
     pub index: Index,
-    /// This node's hash.
     pub own: u64,
     /// The peers' hashes that differ from this node's.
     pub others: BTreeMap<NodeId, u64>,

@@ -28,7 +28,6 @@ pub struct Input {
     pub clock_ms: u64,
     /// Raft messages from peers, each with its entries.
     pub messages: Vec<(Message, Option<Batch>)>,
-    /// Client requests.
     pub requests: Vec<Request>,
     /// The total size of `requests`, for backpressure.
     pub request_bytes: usize,
@@ -36,7 +35,6 @@ pub struct Input {
     pub arrived_ns: u64,
     /// Writes that the sync thread has completed.
     pub persisted: Vec<Persisted>,
-    /// State hashes of peers.
     pub state_hashes: Vec<(NodeId, StateHash)>,
     /// Peers that announced their addresses.
     pub announced: Vec<(NodeId, Contact)>,
@@ -152,7 +150,6 @@ pub struct Forward {
     /// The leader.
     pub to: NodeId,
     pub responder: Responder,
-    /// The client's identity.
     pub client: Arc<str>,
     pub what: Forwarded,
 }

@@ -297,7 +297,6 @@ impl Node {
         (self.store.applied_index(), self.store.state_hash())
     }
 
-    /// A reader for the store.
     pub fn reader(&self) -> Reader {
         self.store.reader()
     }
@@ -332,7 +331,6 @@ impl Node {
         self.raft.leader()
     }
 
-    /// The current Raft role.
     pub fn role(&self) -> RoleKind {
         self.raft.role()
     }
@@ -346,7 +344,6 @@ impl Node {
         self.snapshots.newest.as_ref()
     }
 
-    /// The current Raft term.
     pub fn term(&self) -> Term {
         self.raft.hard_state().term
     }

@@ -48,7 +48,6 @@ pub struct OpenOptions {
     pub identity: wal::Identity,
     pub log: wal::Options,
     pub store: store::Options,
-    /// The Raft settings.
     pub raft: Config,
     /// The node's names and limits.
     pub settings: Settings,
@@ -320,7 +319,6 @@ pub fn data_id(options: &OpenOptions) -> Result<DataId, Error> {
     Ok(identity(options)?.data)
 }
 
-/// The snapshots of a data directory.
 pub fn snapshots_dir(disk: &Arc<dyn Disk>, data: &Path) -> snapshot::Dir {
     snapshot::Dir::new(Arc::clone(disk), data.join("snapshots")).sharing_files()
 }

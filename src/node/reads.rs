@@ -31,7 +31,6 @@ pub(super) enum ReadKind {
     Lease(LeaseRequest),
 }
 
-/// All waiting reads.
 #[derive(Debug)]
 pub(super) struct Reads {
     next_id: ReadId,

@@ -18,7 +18,6 @@ use crate::raft::{Index, NodeId};
 use crate::store::{Reader, Users};
 use crate::wal::Batch;
 
-/// The node's response to a request.
 #[derive(Debug)]
 pub enum Response {
     /// The replicated outcome of a write.
@@ -41,7 +40,6 @@ pub enum Response {
 /// A view of the store at one revision, for any number of reads outside the node's event loop.
 #[derive(Clone)]
 pub struct ReadView {
-    /// Reads the store.
     pub reader: Reader,
     /// The revision of the view, which is the newest that its reads may return.
     pub at: Revision,

@@ -8,9 +8,7 @@ use crate::raft::Contact;
 /// The names that the node reports to clients, and its limits.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The node's name.
     pub name: String,
-    /// The cluster's name.
     pub cluster: String,
     /// The nodes' addresses in the configuration, by name.
     pub configured: BTreeMap<String, Contact>,

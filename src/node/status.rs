@@ -45,7 +45,6 @@ pub struct Outcomes {
 }
 
 impl Node {
-    /// The current statistics.
     pub fn stats(&self) -> Stats {
         Stats {
             outcomes: self.outcomes,
@@ -58,7 +57,6 @@ impl Node {
         }
     }
 
-    /// The current status of this node.
     pub fn status(&self) -> Status {
         let mut status = blank(&self.settings, self.raft.id());
         self.refresh(&mut status);

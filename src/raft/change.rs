@@ -275,7 +275,6 @@ pub enum ChangeRefused {
     #[error("{id} has not caught up: it is at index {match_index} of {last_index}")]
     Behind {
         id: NodeId,
-        /// The learner's match index.
         match_index: Index,
         /// The last index of the leader's log.
         last_index: Index,

@@ -82,7 +82,6 @@ impl Log {
         self.memberships.last().expect("the base membership is never removed")
     }
 
-    /// The membership in effect at an index.
     pub(super) fn membership_at(&self, index: Index) -> &MembershipAt {
         let after = self.memberships.partition_point(|at| at.index <= index);
         &self.memberships[after.saturating_sub(1)]

@@ -13,10 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{ChangeRefused, DataId, FENCED_MAX, INDEX_MAX, Index, MEMBERS_MAX, NodeId};
 
-/// The members of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The voting members.
     pub voters: BTreeSet<NodeId>,
     /// The previous voters during a joint change, whose quorum is also required; otherwise empty.
     pub outgoing: BTreeSet<NodeId>,
@@ -88,7 +86,6 @@ pub struct Contact {
     pub client_address: String,
 }
 
-/// A membership change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Adds a learner.

@@ -44,7 +44,6 @@ pub enum Body {
         /// The index of the entry that precedes `entries`.
         prev_log_index: Index,
         prev_log_term: Term,
-        /// The leader's commit index.
         commit_index: Index,
         /// Entry metadata. The payloads are sent after the encoded message.
         #[serde(skip)]
@@ -133,7 +132,6 @@ pub struct EntryMeta {
 pub enum Payload {
     /// The no-op entry of a new leader.
     Noop,
-    /// A command for the store.
     Command,
     /// A membership that takes effect at this entry.
     Membership(Membership),
@@ -153,12 +151,9 @@ impl Payload {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId(pub u64);
 
-/// An event for the core.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// One tick has elapsed.
     Tick,
-    /// A message from a peer.
     Receive(Message),
     /// Client commands to append, each represented by the length of its body.
     Propose(Vec<u32>),
@@ -197,7 +192,6 @@ pub enum Event {
     /// Another node reports this membership as committed. That node was queried at a name and
     /// address supplied by the operator. The membership is trusted until the local log catches up.
     MembershipReported(MembershipAt),
-    /// Requests a membership change.
     ChangeMembers {
         change: Change,
         /// Addresses of the current members, recorded with the change if the log lacks them.

@@ -184,7 +184,6 @@ impl Raft {
         raft
     }
 
-    /// Handles one event.
     pub fn step(&mut self, event: Event) {
         self.dispatch(event);
         self.check_invariants();
@@ -278,7 +277,6 @@ impl Raft {
         }
     }
 
-    /// The membership in effect at an index.
     pub fn membership_at(&self, index: Index) -> &MembershipAt {
         self.log.membership_at(index)
     }

@@ -82,11 +82,8 @@ pub enum PeerMessage {
     Appended,
     /// Makes the receiver start an election immediately.
     TimeoutNow,
-    /// Requests a read index.
     ReadIndex,
-    /// Responds to a `ReadIndex`.
     ReadIndexReply,
-    /// Transfers a snapshot.
     Snapshot,
     /// Forwards a client's write.
     Forward,

@@ -99,7 +99,6 @@ pub struct HardState {
     pub commit_index: Index,
 }
 
-/// The kind of a log entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum EntryKind {

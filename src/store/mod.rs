@@ -234,7 +234,6 @@ impl Store {
         self.applied
     }
 
-    /// The current revision.
     pub fn revision(&self) -> Revision {
         self.revision
     }

@@ -99,12 +99,10 @@ impl Batch {
         Ok(Batch { first, buffer: bytes, ends: ends.into(), range })
     }
 
-    /// The index of the first entry.
     pub fn first_index(&self) -> Index {
         self.first
     }
 
-    /// The index of the last entry.
     pub fn last_index(&self) -> Index {
         self.first.plus(self.range.len() as u64 - 1)
     }

@@ -40,7 +40,6 @@ pub(super) const SECTOR_BYTES: usize = 512;
 
 const MAGIC: u16 = 0x5143;
 
-/// The kind of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum Kind {
@@ -95,7 +94,6 @@ pub(super) struct Codec {
 }
 
 impl Codec {
-    /// The codec of the segment with this salt.
     pub(super) fn new(salt: u64) -> Codec {
         let mut pad = [0; BLOCK_BYTES];
         for (i, chunk) in pad.chunks_exact_mut(8).enumerate() {

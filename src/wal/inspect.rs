@@ -42,7 +42,6 @@ pub enum Item {
     Corruption(Corruption),
 }
 
-/// The content of a record.
 #[derive(Clone, Debug)]
 pub enum RecordContent {
     /// A Raft log entry.

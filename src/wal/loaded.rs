@@ -19,7 +19,6 @@ pub(super) struct UnreadSegment {
     /// Whether the segment uses the previous format version.
     pub(super) is_older: bool,
     file: Arc<dyn File>,
-    /// The file's length.
     length: usize,
 }
 

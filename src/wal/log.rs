@@ -224,7 +224,6 @@ impl Log {
         self.terms.term(index)
     }
 
-    /// Bytes of entries in memory.
     pub fn memory_bytes(&self) -> usize {
         self.resident_bytes
     }

@@ -118,7 +118,6 @@ pub enum LogIo {
     Map,
 }
 
-/// WAL options.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// The segment size, from [`SEGMENT_BYTES_MIN`] to [`SEGMENT_BYTES_MAX`]. A segment is made
@@ -212,7 +211,6 @@ pub struct OpenedLog {
 /// The state recovered from the WAL. All of it is durable.
 #[derive(Clone, Debug)]
 pub struct RecoveredState {
-    /// Whether the directory is new.
     pub is_new: bool,
     /// Term, vote and the commit hint.
     pub hard_state: HardState,

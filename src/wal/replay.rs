@@ -37,7 +37,6 @@ pub(super) struct Replay {
 /// What recovery knows about the entry at one index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Slot {
-    /// The entry is intact.
     Intact(EntryMeta, EntryLocation),
     /// The entry is lost, but its term may be known.
     Lost(Option<Term>),
@@ -46,7 +45,6 @@ pub(super) enum Slot {
 /// A range of entries that are lost, or whose local copies may have been superseded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// The first index of the gap.
     pub first: Index,
     /// The last index of the gap, inclusive.
     pub last: Index,

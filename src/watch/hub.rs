@@ -99,7 +99,6 @@ impl Hub {
         behind.max().unwrap_or_default()
     }
 
-    /// The number of watchers.
     pub fn watchers(&self) -> usize {
         self.state.lock().ranges.len()
     }

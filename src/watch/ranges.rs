@@ -67,7 +67,6 @@ impl Keys {
         Keys { bytes: [keys.from, end].concat().into(), from_bytes, to }
     }
 
-    /// Borrows the range.
     #[inline]
     pub(super) fn range(&self) -> KeyRange<'_> {
         let (from, end) = self.bytes.split_at(self.from_bytes.into());
@@ -97,7 +96,6 @@ impl Ranges {
         Ranges { nodes: Vec::new(), free: Vec::new(), root: NONE, seed }
     }
 
-    /// The number of ranges.
     pub(super) fn len(&self) -> usize {
         self.nodes.len() - self.free.len()
     }
@@ -122,7 +120,6 @@ impl Ranges {
         id
     }
 
-    /// Removes a range.
     pub(super) fn remove(&mut self, id: u32) {
         self.root = self.remove_below(self.root, id);
         let node = &mut self.nodes[id as usize];
@@ -147,12 +144,10 @@ impl Ranges {
         }
     }
 
-    /// Whether the range is waiting.
     pub(super) fn is_waiting(&self, id: u32) -> bool {
         self.node(id).is_waiting
     }
 
-    /// Whether any range is waiting.
     pub(super) fn any_waiting(&self) -> bool {
         self.root != NONE && self.node(self.root).widest != NONE
     }

@@ -11,7 +11,6 @@ use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::range::KeyRange;
 use crate::store::{Change, Changes, Reader};
 
-/// The parameters of a watch.
 #[derive(Clone, Copy, Debug)]
 pub struct WatchSpec<'a> {
     /// The watched keys, which must respect the key size limit. An empty range has no changes.

@@ -48,7 +48,6 @@ pub struct Repair {
 /// The data that a repairing node requests from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RepairRequest {
-    /// Log entries.
     Entries(FetchEntries),
     /// The keys of one snapshot shard.
     Keys(FetchKeys),
@@ -227,7 +226,6 @@ impl Repair {
         self.lost.get_or_insert(why);
     }
 
-    /// The number of entries that are still missing.
     pub fn missing_entries(&self) -> u64 {
         let gaps = self.log.iter().flat_map(CorruptLog::missing);
         gaps.map(|gap| gap.last.0 - gap.first.0 + 1).sum()
@@ -255,7 +253,6 @@ impl Repair {
             && self.others().all(|(id, _)| self.tried.contains(&id))
     }
 
-    /// The current state of the repair.
     pub fn outcome(&self) -> Outcome {
         if let Some(why) = &self.lost {
             return Outcome::Lost(why.clone());

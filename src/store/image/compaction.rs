@@ -222,7 +222,6 @@ impl Store {
         self.compactions
     }
 
-    /// The number of shards.
     pub fn shards(&self) -> usize {
         self.space.trees().len()
     }

@@ -234,7 +234,6 @@ impl NewFile {
         FileGroup { dir, pace, state: Arc::default() }.create(name)
     }
 
-    /// Appends to the file.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         bytes.chunks(self.group.dir.step_bytes()).try_for_each(|step| self.write_step(step))
     }

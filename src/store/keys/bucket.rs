@@ -34,7 +34,6 @@ impl<'a> Bucket<'a> {
         Bucket { arena, at }
     }
 
-    /// Finds the skiplist node for `key` in this bucket.
     #[inline]
     pub(crate) fn find(self, key: Key<'_>) -> Option<Node<'a>> {
         self.candidates(key.hash).find(|node| node.key() == key.bytes)

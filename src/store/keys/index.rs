@@ -42,7 +42,6 @@ pub(crate) fn reserve(writer: &mut ArenaWriter, keys: u64) {
 pub(crate) enum Lookup<'a> {
     /// The key's skiplist node.
     Node(Node<'a>),
-    /// The key is not in the index.
     Missing,
     /// A concurrent bucket split may have hidden the key, so the caller must search the skiplist.
     Contended,

@@ -109,7 +109,6 @@ impl Keyspace {
         self.trees[self.shards.number(key)].value_bytes(key)
     }
 
-    /// Whether the key currently exists.
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
         self.trees[self.shards.number(key)].exists(key)
     }

@@ -60,9 +60,7 @@ pub struct Row<'a> {
 /// `to` for a reverse scan.
 #[derive(Clone, Copy, Debug)]
 pub struct Range<'a> {
-    /// The lower bound.
     pub from: Bound<&'a [u8]>,
-    /// The upper bound.
     pub to: Bound<&'a [u8]>,
     /// Whether to scan in descending key order.
     pub reverse: bool,
@@ -113,13 +111,11 @@ impl Reader {
         Revision(self.shards.retained_from())
     }
 
-    /// The value of `key` at revision `at`.
     pub fn get(&self, key: &[u8], at: Revision) -> Option<Versioned<'_>> {
         let at = at.0.min(self.shards.published());
         self.node(key)?.live_at(at).map(Versioned::of)
     }
 
-    /// The row of `key` at revision `at`.
     pub fn row(&self, key: &[u8], at: Revision) -> Option<Row<'_>> {
         let node = self.node(key)?;
         let at = at.0.min(self.shards.published());

@@ -31,7 +31,6 @@ use super::arena::{Arena, ArenaWriter, Offset, word_of};
 use super::hash;
 use crate::proto::limits::KEY_BYTES_MAX;
 
-/// The offset of the root record.
 pub(crate) const ROOT: Offset = Offset(1);
 /// The maximum skiplist height. With a branching factor of 4, it is enough for 4 billion keys.
 pub(crate) const HEIGHT_MAX: usize = 16;
@@ -198,7 +197,6 @@ pub(crate) fn new_node(writer: &mut ArenaWriter, key: &[u8], before: &[Offset]) 
     writer.alloc(&words[..NODE_WORDS + height], [key, &[]])
 }
 
-/// Sets the newest version of the node at `at`.
 pub(crate) fn set_newest(writer: &mut ArenaWriter, at: Offset, version: Offset) {
     writer.set_half(at, NODE_NEWEST_HALF, version.0);
 }

@@ -71,7 +71,6 @@ impl Before {
 }
 
 impl Tree {
-    /// Creates an empty tree in a new arena.
     pub(crate) fn new(arena_bytes: u64, hash_seed: u64) -> Result<Tree, Error> {
         Ok(Tree::in_arena(Arena::reserve(arena_bytes)?, hash_seed))
     }
@@ -172,7 +171,6 @@ impl Tree {
         self.before(self.key(key)).live().map_or(0, |live| live.value_bytes)
     }
 
-    /// Whether the key currently exists.
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
         self.before(self.key(key)).live().is_some()
     }

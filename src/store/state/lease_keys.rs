@@ -11,7 +11,6 @@ use serde_bytes::{ByteBuf, Bytes};
 
 type Key = Box<[u8]>;
 
-/// The keys attached to one lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Keys(Repr);
 

@@ -18,7 +18,6 @@ use crate::proto::command::Outcome;
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{LEASE_TTL_S_MAX, LEASE_TTL_S_MIN, LEASES_MAX};
 
-/// The table of all leases.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Leases {
     /// The leases by ID. Checkpoints clone the map and share the leases copy-on-write.

@@ -96,7 +96,6 @@ impl Sessions {
         self.time_ms
     }
 
-    /// The number of open sessions.
     pub(crate) fn len(&self) -> usize {
         self.open.len()
     }

@@ -29,7 +29,6 @@ pub struct Users {
     pub is_enabled: bool,
     /// The auth revision. It starts at 1 and is incremented by each permission change.
     pub revision: u64,
-    /// The users by name.
     pub users: BTreeMap<String, User>,
     /// The permissions of each role, sorted by key range.
     pub roles: BTreeMap<String, Vec<Permission>>,
@@ -105,7 +104,6 @@ impl Users {
         self.tokens.get(&digest[0])?.get(digest).map(|(user, _)| &**user)
     }
 
-    /// Whether the user has the root role.
     pub fn is_root(&self, user: &str) -> bool {
         self.users.get(user).is_some_and(|user| user.roles.contains(ROOT))
     }
