@@ -28,7 +28,6 @@
 //!
 //! [`Store`]: crate::store::Store
 
-mod changes;
 mod error;
 mod legacy;
 mod load;

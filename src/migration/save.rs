@@ -1,13 +1,12 @@
 //! Exports a store as an etcd snapshot.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::io::{self, Write};
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use prost::Message;
 
-use super::changes::History;
 use super::records::{
     AUTH, BUCKETS, KEYS, KeyValue, LEASES, Lease, META, OLDEST, ROLES, RevisionKey, Role,
     RolePermission, USERS, User, UserOptions,
@@ -18,7 +17,7 @@ use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::proto::limits::LEASE_TTL_S_MIN;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::Permission;
-use crate::store::{Range, Reader, Users};
+use crate::store::{Range, Reader, Users, Versioned};
 
 /// A store at one revision, with its readable history, ready to be exported as an etcd snapshot.
 pub struct Snapshot {
@@ -225,7 +224,62 @@ impl<F: FnMut(Vec<u8>) -> io::Result<()>> Write for ChunkWriter<F> {
     }
 }
 
+/// The readable revisions of a store at one moment.
+///
+/// The versions that were live at the oldest readable revision come first, each as the change that
+/// wrote it, followed by all later changes. Memory use does not grow with the number of keys.
+pub(super) struct History {
+    reader: Reader,
+    oldest: Revision,
+    newest: Revision,
+}
+
+impl History {
+    /// Calls `visit` with each change's revision, key and new value (`None` for a delete).
+    fn each(
+        &self,
+        mut visit: impl FnMut(Revision, &[u8], Option<Versioned<'_>>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut last = None;
+        loop {
+            let next = self.earlier(last, EARLIER_MAX);
+            for &(revision, key) in &next {
+                visit(revision, key, self.reader.get(key, self.oldest))?;
+            }
+            match next.last() {
+                Some(&position) => last = Some(position),
+                None => break,
+            }
+        }
+        self.reader
+            .changes_within(self.oldest..=self.newest)
+            .try_for_each(|change| visit(change.revision(), change.key(), change.now()))
+    }
+
+    /// The next `max` live versions written before the oldest readable revision, in revision order
+    /// after `last`. The store is ordered by key, so each call scans all keys.
+    fn earlier<'s>(
+        &'s self,
+        last: Option<(Revision, &[u8])>,
+        max: usize,
+    ) -> Vec<(Revision, &'s [u8])> {
+        let mut next = BinaryHeap::new();
+        for row in self.reader.scan(Range::ALL, self.oldest) {
+            let position = (row.revision, row.key);
+            if row.revision < self.oldest && last.is_none_or(|last| position > last) {
+                next.push(position);
+                if next.len() > max {
+                    next.pop();
+                }
+            }
+        }
+        next.into_sorted_vec()
+    }
+}
+
 /// The maximum length of a bbolt key.
 const NAME_BYTES_MAX: usize = 32_768;
 /// The chunk size in which etcd streams snapshots.
 const CHUNK_BYTES: usize = 32 << 10;
+/// The number of versions sorted per scan of the store. They take 24 MiB.
+const EARLIER_MAX: usize = 1 << 20;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use aws_lc_rs::digest::{SHA256, digest};
 use prost::Message;
 
-use super::changes::History;
 use super::records::{KEYS, KeyValue, RevisionKey};
+use super::save::History;
 use super::{Error, ImportSummary, Snapshot, load, write};
 use crate::bolt::{Layout, Writer};
 use crate::disk::{Disk, MemDisk, OsDisk};

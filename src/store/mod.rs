@@ -44,7 +44,6 @@ pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
 use self::keys::tree::Tree;
 use self::state::history::History;
 pub use self::state::import::{Import, ImportError};
-pub use self::state::lease_keys::Keys;
 pub use self::state::leases::Lease;
 use self::state::leases::Leases;
 use self::state::once::Once;

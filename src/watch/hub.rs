@@ -3,9 +3,10 @@
 //! A waiting watcher has missed no change up to the hub's current revision. The next change to its
 //! keys notifies it and ends the wait.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
-use super::notifier::Notifier;
 use super::ranges::{Keys, Ranges};
 use crate::lock::Mutex;
 use crate::proto::client::ChangeKinds;
@@ -183,6 +184,55 @@ impl State {
 
     fn subscription_mut(&mut self, id: u32) -> &mut Subscription {
         self.subscriptions[id as usize].as_mut().expect("a live watcher has a subscription")
+    }
+}
+
+/// A queue of watchers that have changes to read, with a waker for the task that serves them.
+#[derive(Debug, Default)]
+pub struct Notifier {
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The numbers of the notified watchers.
+    notified: Vec<u64>,
+    /// The waker of the waiting task.
+    waker: Option<Waker>,
+}
+
+impl Notifier {
+    /// Waits for a notification and returns the numbers of the notified watchers. Cancel safe.
+    pub async fn notified(&self) -> Vec<u64> {
+        poll_fn(|context| self.poll_notified(context)).await
+    }
+
+    /// Takes the numbers of the watchers notified since the last call, without waiting. They may
+    /// include watchers that have since been dropped.
+    pub fn take(&self) -> Vec<u64> {
+        std::mem::take(&mut self.state.lock().notified)
+    }
+
+    fn poll_notified(&self, context: &mut Context<'_>) -> Poll<Vec<u64>> {
+        let mut state = self.state.lock();
+        if state.notified.is_empty() {
+            match &mut state.waker {
+                Some(waker) => waker.clone_from(context.waker()),
+                none => *none = Some(context.waker().clone()),
+            }
+            return Poll::Pending;
+        }
+        Poll::Ready(std::mem::take(&mut state.notified))
+    }
+
+    pub(super) fn notify(&self, number: u64) {
+        let mut state = self.state.lock();
+        state.notified.push(number);
+        let waker = state.waker.take();
+        drop(state);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
     }
 }
 

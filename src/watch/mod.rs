@@ -14,12 +14,10 @@
 //! - Each read does a bounded amount of work, so no watcher starves the others.
 
 mod hub;
-mod notifier;
 mod ranges;
 #[cfg(test)]
 mod tests;
 mod watcher;
 
-pub use hub::Hub;
-pub use notifier::Notifier;
+pub use hub::{Hub, Notifier};
 pub use watcher::{ChangeBatch, Compacted, WatchSpec, Watcher};

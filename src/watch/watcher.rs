@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::hub::Notifier;
 use super::hub::{Hub, Subscription};
-use super::notifier::Notifier;
 use super::ranges::Keys;
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;

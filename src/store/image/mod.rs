@@ -21,7 +21,6 @@ pub(super) mod outgoing;
 pub(super) mod repair;
 pub(super) mod sections;
 mod shared;
-mod sharing;
 pub mod snapshot;
 
-pub(super) use self::sharing::copied_bytes;
+pub(super) use self::copying::copied_bytes;

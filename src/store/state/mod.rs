@@ -8,10 +8,8 @@
 pub(super) mod enrollment;
 pub(super) mod history;
 pub(super) mod import;
-pub(super) mod lease_keys;
 pub(super) mod leases;
 pub(super) mod once;
-mod owners;
 pub(super) mod select;
 pub(super) mod session;
 pub(super) mod state_hash;
