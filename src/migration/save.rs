@@ -229,9 +229,9 @@ impl<F: FnMut(Vec<u8>) -> io::Result<()>> Write for ChunkWriter<F> {
 /// The versions that were live at the oldest readable revision come first, each as the change that
 /// wrote it, followed by all later changes. Memory use does not grow with the number of keys.
 pub(super) struct History {
-    reader: Reader,
-    oldest: Revision,
-    newest: Revision,
+    pub(super) reader: Reader,
+    pub(super) oldest: Revision,
+    pub(super) newest: Revision,
 }
 
 impl History {

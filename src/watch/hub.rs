@@ -187,7 +187,13 @@ impl State {
     }
 }
 
-/// A queue of watchers that have changes to read, with a waker for the task that serves them.
+/// Notifies a frontend that some of its watchers have changes to read.
+///
+/// The hub calls `notify` with a watcher's number. Async code awaits [`Notifier::notified`], and
+/// synchronous code polls [`Notifier::take`].
+///
+/// No notification is lost. One notifier serves a single waiting task and any number of watchers,
+/// such as all those of a connection. A watcher is notified at most once between two reads.
 #[derive(Debug, Default)]
 pub struct Notifier {
     state: Mutex<State>,
@@ -225,7 +231,7 @@ impl Notifier {
         Poll::Ready(std::mem::take(&mut state.notified))
     }
 
-    pub(super) fn notify(&self, number: u64) {
+    fn notify(&self, number: u64) {
         let mut state = self.state.lock();
         state.notified.push(number);
         let waker = state.waker.take();

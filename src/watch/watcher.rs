@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use super::hub::Notifier;
-use super::hub::{Hub, Subscription};
+use super::hub::{Hub, Notifier, Subscription};
 use super::ranges::Keys;
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;
