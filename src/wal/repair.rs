@@ -202,6 +202,8 @@ impl CorruptLog {
         writer.start(Vec::new(), self.replay.hard)?;
         let mut index = self.replay.base.0.next();
         let mut ordinal = Ordinal(0);
+        let path = self.log_dir.dir.clone();
+        let no_space = Error::NoSpace { op: "repair", path, full: SpaceLimit::Disk };
         while index <= last {
             let mut builder = BatchBuilder::new(index);
             while index <= last && builder.byte_len() < COPY_BYTES {
@@ -211,19 +213,11 @@ impl CorruptLog {
             ordinal.0 += 1;
             let persisted = writer.write_all(vec![(ordinal, Record::Entries(builder.finish()))])?;
             if persisted.space == DiskSpace::Exhausted {
-                return Err(Error::NoSpace {
-                    op: "repair",
-                    path: self.log_dir.dir,
-                    full: SpaceLimit::Disk,
-                });
+                return Err(no_space);
             }
         }
         if !writer.write_mark()? {
-            return Err(Error::NoSpace {
-                op: "repair",
-                path: self.log_dir.dir,
-                full: SpaceLimit::Disk,
-            });
+            return Err(no_space);
         }
         self.quarantine_corrupt()
     }

@@ -25,12 +25,7 @@ use crate::wal::{self, BatchBuilder};
 /// [`Error::NotEmpty`] if the directory already holds a node's data, and I/O errors.
 pub fn init(options: &OpenOptions, bootstrap: Bootstrap) -> Result<(), Error> {
     let membership = Membership::initial(bootstrap);
-    let wal::OpenedLog { mut log, mut writer, recovered } = open_fresh(options)?;
-    // A blank WAL left by an interrupted attempt may be reused.
-    if !is_blank(&recovered) {
-        return Err(Error::NotEmpty(options.dir.clone()));
-    }
-    snapshots_dir(&options.disk, &options.dir).create()?;
+    let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
     let mut body = Vec::new();
     proto::encode(&membership, &mut body);
     let mut builder = BatchBuilder::new(Index(1));
@@ -66,12 +61,8 @@ pub fn restore(
     if skipped >= INDEX_MAX - found.index.0 {
         return Err(Error::TooManySkipped { index: found.index, skipped });
     }
-    let wal::OpenedLog { mut log, mut writer, recovered } = open_fresh(options)?;
-    if !is_blank(&recovered) {
-        return Err(Error::NotEmpty(options.dir.clone()));
-    }
+    let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
     let snapshots = snapshots_dir(&options.disk, &options.dir);
-    snapshots.create()?;
     let origin = origin(from.digest(file)?, skipped);
     let membership = Membership::initial(Bootstrap { members, origin });
     let mut encoded = Vec::new();
@@ -96,17 +87,24 @@ pub fn restore(
 /// # Errors
 /// As [`init`].
 pub fn init_learner(options: &OpenOptions) -> Result<(), Error> {
-    let wal::OpenedLog { mut log, mut writer, recovered } = open_fresh(options)?;
-    if !is_blank(&recovered) {
-        return Err(Error::NotEmpty(options.dir.clone()));
-    }
-    snapshots_dir(&options.disk, &options.dir).create()?;
+    let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
     // No election is held in term 1, the term of the bootstrap membership, so starting in it cannot
     // lose a vote.
     let term = Term(1);
     log.save_hard_state(HardState { term, voted_for: None, commit_index: Index(0) });
     writer.write_and_sync(log.take_pending())?;
     Ok(())
+}
+
+/// Creates a blank WAL and the snapshot directory. A blank WAL left by an interrupted attempt is
+/// reused.
+fn create_directory(options: &OpenOptions) -> Result<wal::OpenedLog, Error> {
+    let opened = open_fresh(options)?;
+    if !is_blank(&opened.recovered) {
+        return Err(Error::NotEmpty(options.dir.clone()));
+    }
+    snapshots_dir(&options.disk, &options.dir).create()?;
+    Ok(opened)
 }
 
 /// The origin of a restored cluster. Nodes that were restored from different snapshots, or skipped
