@@ -2,7 +2,6 @@
 
 use super::Error;
 
-/// The header of a bbolt page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) id: u64,
@@ -12,7 +11,6 @@ pub(super) struct Header {
     pub(super) overflow: u32,
 }
 
-/// The content of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) page_bytes: u32,

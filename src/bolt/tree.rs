@@ -184,5 +184,4 @@ impl Entry {
 
 /// The maximum length of a bbolt key.
 const KEY_BYTES_MAX: usize = 32_768;
-/// The minimum number of children of a branch.
 const CHILDREN_MIN: usize = 2;

@@ -17,7 +17,6 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// The length of the file.
     pub fn bytes(self) -> u64 {
         self.pages * PAGE_BYTES as u64
     }

@@ -64,26 +64,20 @@ pub enum Error {
     NoSpace {
         /// The failed operation, as a verb.
         op: &'static str,
-        /// The file or directory.
         path: PathBuf,
         /// The exhausted resource.
         full: SpaceLimit,
     },
-    /// Another process holds the lock.
     #[error(
         "{} is in use by another process: only one node may run on a data directory",
         path.display()
     )]
-    Locked {
-        /// The lock file.
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
     /// Any other I/O error. If a write or fsync failed, the device can no longer be trusted.
     #[error("cannot {op} {}: {source}", path.display())]
     Io {
         /// The failed operation, as a verb.
         op: &'static str,
-        /// The file or directory.
         path: PathBuf,
         source: Arc<io::Error>,
     },

@@ -35,9 +35,6 @@ pub struct NewFile {
 impl NewFile {
     /// Creates a file to be published as `at`. If `replaces` is set, publishing may replace an
     /// existing file.
-    ///
-    /// # Errors
-    /// I/O errors.
     pub fn create(at: PathBuf, mode: u32, replaces: bool) -> io::Result<NewFile> {
         let nameless = OpenOptions::new()
             .read(true)

@@ -12,7 +12,6 @@ use rustix::fs::StatVfsMountFlags;
 pub struct ProcessLoad {
     /// The total user and system CPU time.
     pub cpu: Duration,
-    /// The resident set size.
     pub resident_bytes: u64,
 }
 

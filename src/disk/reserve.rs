@@ -33,9 +33,6 @@ struct State {
 impl Reserve {
     /// Opens the reserve in `dir` without growing it. Its target size is `bytes_max`, or less on a
     /// small disk.
-    ///
-    /// # Errors
-    /// Disk errors.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, bytes_max: u64) -> Result<Reserve> {
         let reserved = match disk.open(&dir.join(FILE)) {
             Ok(file) => Some(file.bytes()?),
@@ -49,9 +46,6 @@ impl Reserve {
     }
 
     /// Deletes the ballast file from a directory that is no longer in use.
-    ///
-    /// # Errors
-    /// Disk errors.
     pub fn discard(disk: &dyn Disk, dir: &Path) -> Result<()> {
         match disk.remove(&dir.join(FILE)) {
             Err(error) if !error.is_not_found() => Err(error),

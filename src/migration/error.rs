@@ -17,7 +17,6 @@ pub enum Error {
          save`. If this is the file `member/snap/db` of a stopped etcd, add --skip-hash-check"
     )]
     BadChecksum,
-    /// The bbolt database is corrupt.
     #[error(transparent)]
     Database(#[from] bolt::Error),
     /// The file is intact, but the store rejects a key or lease in it.

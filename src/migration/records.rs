@@ -23,7 +23,6 @@ pub(super) struct KeyValue {
 pub(super) struct Lease {
     #[prost(int64, tag = "1")]
     pub(super) id: i64,
-    /// The lease TTL in seconds.
     #[prost(int64, tag = "2")]
     pub(super) ttl_s: i64,
     /// The remaining TTL in seconds at the last lease checkpoint. 0 means the full TTL.

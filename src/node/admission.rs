@@ -22,7 +22,6 @@ pub struct Admission {
     level: Level,
 }
 
-/// Why a peer connection is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRejection {
     /// No known membership assigns this ID to a node with this name.

@@ -12,7 +12,6 @@ use crate::proto::peer::StateHash;
 use crate::raft::{EntryKind, Event, Index, RoleKind};
 use crate::wal::{Batch, EntryMeta, Ordinal, Record};
 
-/// A log entry, decoded for the store.
 pub(super) enum DecodedEntry<'a> {
     /// A command, with its owner.
     Command(Principal, Command<'a>),

@@ -97,7 +97,6 @@ struct Backoff {
     pause_ticks: u32,
 }
 
-/// The client requests that wait for a snapshot.
 #[derive(Default)]
 struct SnapshotRequests {
     /// Each request, with the minimum index that the snapshot must cover.

@@ -50,7 +50,6 @@ impl StateComparison {
         self.compare(own.index, id, members)
     }
 
-    /// Records a hash received from a peer.
     pub(super) fn on_peer_hash(
         &mut self,
         from: NodeId,

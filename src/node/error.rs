@@ -13,7 +13,6 @@ pub enum Error {
     Log(#[from] wal::Error),
     #[error(transparent)]
     Snapshot(#[from] store::Error),
-    /// The directory contains no node data.
     #[error(
         "{0} holds no data: to join a running cluster, run `quicraft node --join HOST:PORT` with \
          the client address of any member; if this node has lost its data, run `quicraft node \
@@ -28,7 +27,6 @@ pub enum Error {
          cluster"
     )]
     Older(PathBuf),
-    /// The directory already contains node data.
     #[error(
         "{0} already holds a node's data; nothing was changed. Start that node with `quicraft \
          node`, or use an empty directory for the new cluster"
@@ -77,7 +75,6 @@ pub enum Error {
     Corrupt {
         /// The first corruption found.
         corruption: wal::Corruption,
-        /// The data directory.
         dir: PathBuf,
     },
     /// There is a gap between the newest readable snapshot and the start of the WAL.
@@ -87,7 +84,6 @@ pub enum Error {
          (--rejoin), or restore from a backup"
     )]
     Gap {
-        /// The data directory.
         dir: PathBuf,
         /// The index just before the first entry in the WAL.
         log_base: Index,
@@ -98,12 +94,7 @@ pub enum Error {
     },
     /// The WAL, the snapshot and the membership are inconsistent.
     #[error("{dir}: {reason}")]
-    Inconsistent {
-        /// The data directory.
-        dir: PathBuf,
-        /// A description of the inconsistency.
-        reason: String,
-    },
+    Inconsistent { dir: PathBuf, reason: String },
 }
 
 impl Error {

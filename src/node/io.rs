@@ -80,7 +80,6 @@ pub struct Request {
     pub body: RequestBody,
 }
 
-/// The operation that a request asks for.
 #[derive(Debug)]
 pub enum RequestBody {
     /// Replicate a command.
@@ -121,12 +120,10 @@ pub enum RequestBody {
     },
 }
 
-/// The log position of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotAt {
     /// The last entry that the snapshot covers.
     pub index: Index,
-    /// The term of the entry at `index`.
     pub term: Term,
 }
 
@@ -137,7 +134,6 @@ pub struct ReceivedSnapshot {
     pub data: DataId,
     /// The sender's term.
     pub term: Term,
-    /// The snapshot's log position.
     pub at: SnapshotAt,
     pub membership: Membership,
     /// The store loaded from the snapshot.
@@ -172,7 +168,6 @@ pub struct Output {
     pub log_work: Vec<(Ordinal, Record)>,
     /// Raft messages to send, each with its entries.
     pub messages: Vec<(Message, Vec<Batch>)>,
-    /// Peers that need a snapshot.
     pub send_snapshots: Vec<NodeId>,
     /// Client requests to forward to the leader.
     pub forwards: Vec<Forward>,
@@ -214,7 +209,6 @@ pub struct CompactionJob {
     pub is_for_growth: bool,
 }
 
-/// A checkpoint to be written.
 pub struct CheckpointJob {
     /// The frozen state of the store.
     pub checkpoint: Checkpoint,

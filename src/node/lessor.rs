@@ -33,7 +33,6 @@ pub(super) struct Lessor {
     checks: BTreeSet<(u64, LeaseId)>,
 }
 
-/// The expiry timer of one lease.
 #[derive(Clone, Copy, Debug)]
 struct Timer {
     expires_ms: u64,
@@ -300,7 +299,6 @@ fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
 /// How often the remaining TTL of a lease without keep-alives is checkpointed. A leader change
 /// extends a lease by at most this much.
 const CHECKPOINT_EVERY_MS: u64 = 60_000;
-/// Maximum number of leases checked per turn.
 const CHECKS_PER_TURN_MAX: usize = 10_000;
 /// Maximum number of leases in one log entry.
 const BATCH_LEASES_MAX: usize = 1000;

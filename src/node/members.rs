@@ -193,7 +193,6 @@ impl Node {
         membership.members().into_iter().filter_map(info).collect()
     }
 
-    /// Records the addresses that a member announced.
     pub(super) fn on_announced(&mut self, id: NodeId, contact: Contact) {
         let roster = self.raft.roster();
         self.announced.retain(|&id, _| roster.membership_of(id).is_some());
@@ -308,7 +307,6 @@ impl Node {
         &self.raft.membership_at(self.raft.hard_state().commit_index).membership
     }
 
-    /// Responds to the membership changes that have completed.
     pub(super) fn complete_changes(&mut self) {
         if self.changes.is_empty() {
             return;

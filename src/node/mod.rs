@@ -292,7 +292,6 @@ impl Node {
         &self.raft
     }
 
-    /// The applied index, and the state hash at that index.
     pub fn applied(&self) -> (Index, u64) {
         (self.store.applied_index(), self.store.state_hash())
     }
@@ -326,7 +325,6 @@ impl Node {
         Some(builder.finish())
     }
 
-    /// The current leader, if known.
     pub fn leader(&self) -> Option<raft::NodeId> {
         self.raft.leader()
     }

@@ -39,7 +39,6 @@ use crate::wal::{self, Writer};
 
 /// The options of [`open`] and [`init`](super::init).
 pub struct OpenOptions {
-    /// The data directory.
     pub dir: PathBuf,
     /// The disk that holds the data directory.
     pub disk: Arc<dyn Disk>,
@@ -49,7 +48,6 @@ pub struct OpenOptions {
     pub log: wal::Options,
     pub store: store::Options,
     pub raft: Config,
-    /// The node's names and limits.
     pub settings: Settings,
     /// The initial members from the configuration, by ID, for a node that cannot read its own WAL.
     pub initial_members: BTreeMap<NodeId, String>,
@@ -59,7 +57,6 @@ pub struct OpenOptions {
 
 /// The result of opening a data directory.
 pub enum Opening {
-    /// A node that can run.
     Ready(Box<Opened>),
     /// A node whose data must first be repaired from its peers.
     Repair(Box<Repair>),
@@ -263,7 +260,6 @@ fn open_promise(options: &mut OpenOptions, notes: &mut Vec<String>) -> Result<Pr
     }
 }
 
-/// Assembles a node from its recovered components.
 fn assemble(
     settings: Settings,
     raft: Raft,
@@ -312,9 +308,6 @@ fn check_terms(dir: &Path, term: Term, entries: &[wal::EntryMeta]) -> Result<(),
 }
 
 /// The ID of the data directory, generated when it was created.
-///
-/// # Errors
-/// I/O errors.
 pub fn data_id(options: &OpenOptions) -> Result<DataId, Error> {
     Ok(identity(options)?.data)
 }

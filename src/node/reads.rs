@@ -46,7 +46,6 @@ impl Reads {
         Reads { next_id, rounds: BTreeMap::new(), ready: Vec::new() }
     }
 
-    /// Records the read index of a confirmed round.
     pub(super) fn confirmed(&mut self, id: ReadId, index: Index) {
         if let Some(waiting) = self.rounds.remove(&id) {
             self.ready.push((id, index, waiting));

@@ -93,7 +93,6 @@ impl Responder {
         }
     }
 
-    /// Rejects the request.
     pub fn refuse(self, refusal: Refusal) {
         self.respond(Response::Refused(refusal));
     }

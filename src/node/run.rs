@@ -157,7 +157,6 @@ impl Threads {
         self.checkpoint.put([Job::Compaction(Box::new(job))]);
     }
 
-    /// Queues a checkpoint on the checkpoint thread.
     pub fn checkpoint(&self, job: CheckpointJob) {
         self.checkpoint.put([Job::Checkpoint(Box::new(job))]);
     }

@@ -273,12 +273,7 @@ pub enum ChangeRefused {
     LastVoter(NodeId),
     /// The learner lags too far behind, or was not recently active.
     #[error("{id} has not caught up: it is at index {match_index} of {last_index}")]
-    Behind {
-        id: NodeId,
-        match_index: Index,
-        /// The last index of the leader's log.
-        last_index: Index,
-    },
+    Behind { id: NodeId, match_index: Index, last_index: Index },
     /// Too few of the new voters are reachable.
     #[error(
         "only {active} of the {voters} remaining voters are reachable: the cluster would lose \

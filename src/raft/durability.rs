@@ -41,7 +41,6 @@ impl Durability {
         self.durable_index
     }
 
-    /// Whether term and vote are durable.
     pub(super) fn is_hard_state_durable(&self) -> bool {
         self.durable_write >= self.last_hard
     }

@@ -20,7 +20,6 @@ pub struct Effects {
     pub reads: Vec<(ReadId, Index)>,
     /// Reads that must be retried because leadership could not be confirmed.
     pub reads_refused: Vec<ReadId>,
-    /// Peers that need a snapshot.
     pub send_snapshots: Vec<NodeId>,
     /// Whether the received snapshot replaces the store.
     pub install_snapshot: bool,

@@ -99,7 +99,6 @@ pub enum Change {
         /// Whether the learner replaces the member of the same name, which has lost its data.
         rejoins: bool,
     },
-    /// Promotes a learner to voter.
     Promote(NodeId),
     /// Permanently removes a voter or learner.
     Remove(NodeId),

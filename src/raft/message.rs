@@ -26,19 +26,13 @@ pub enum Body {
     RequestVote {
         /// Whether this is a pre-vote, which changes neither term nor vote.
         pre: bool,
-        /// Index of the candidate's last entry.
         last_log_index: Index,
-        /// Term of the candidate's last entry.
         last_log_term: Term,
         /// Whether the leader requested this election (thesis 3.10), so its followers may vote.
         transfer: bool,
     },
     /// The response to [`Body::RequestVote`].
-    VoteReply {
-        /// Whether this responds to a pre-vote.
-        pre: bool,
-        granted: bool,
-    },
+    VoteReply { pre: bool, granted: bool },
     /// Replicates entries (Raft 5.3).
     AppendEntries {
         /// The index of the entry that precedes `entries`.
@@ -70,7 +64,6 @@ pub enum Body {
         /// The sequence number of the heartbeat round within this term.
         round: u64,
     },
-    /// The response to [`Body::Heartbeat`].
     HeartbeatReply {
         /// The round of the heartbeat.
         round: u64,

@@ -198,7 +198,6 @@ impl Raft {
         self.config.id
     }
 
-    /// The ID of this node's data directory.
     pub fn data(&self) -> DataId {
         self.config.data
     }
@@ -212,7 +211,6 @@ impl Raft {
         self.hard
     }
 
-    /// The current leader, if known.
     pub fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Follower(follower) => follower.leader,
@@ -408,7 +406,6 @@ impl Raft {
         }
     }
 
-    /// Dispatches one event; see [`Raft::step`].
     fn dispatch(&mut self, event: Event) {
         match event {
             Event::Tick => self.on_tick(),

@@ -74,7 +74,6 @@ impl<'a> Roster<'a> {
 pub enum PeerMessage {
     /// Requests a vote or a pre-vote.
     RequestVote,
-    /// Responds to a `RequestVote`.
     VoteReply,
     /// `AppendEntries` or a heartbeat from a leader.
     AppendEntries,
@@ -91,7 +90,6 @@ pub enum PeerMessage {
     Fetch,
     /// Reports the state hash of the sender's store.
     StateHash,
-    /// Requests the committed membership.
     GetMembers,
     /// Requests the receiver's status report.
     GetReport,

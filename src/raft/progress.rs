@@ -8,7 +8,6 @@ use super::Index;
 pub(super) struct Progress {
     /// The highest index known to match the leader's log and to be durable on the follower.
     pub(super) match_index: Index,
-    /// The next entry to send.
     pub(super) next_index: Index,
     pub(super) state: State,
     /// The last index and size of each unacknowledged message.

@@ -62,11 +62,8 @@ pub(super) struct Transfer {
 /// A Raft role without its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoleKind {
-    /// Follows a leader or waits for one.
     Follower,
-    /// Campaigns in a pre-vote.
     PreCandidate,
-    /// Campaigns in an election.
     Candidate,
     Leader,
 }

@@ -122,7 +122,6 @@ impl EntryKind {
     }
 }
 
-/// Maximum number of members in a cluster.
 pub const MEMBERS_MAX: usize = 64;
 /// Maximum number of removed member names. Every membership entry contains all of them.
 pub const FENCED_MAX: usize = 1024;

@@ -10,7 +10,6 @@ use crate::proto::command::Level;
 /// A failure to allocate the store's memory, or to read or write a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The address space could not be reserved.
     #[error(
         "cannot reserve {} MiB of address space for the store: {source}. Raise the address space \
          limit (`ulimit -v`, `ulimit -d` or vm.overcommit_memory), or lower store_max", bytes >> 20

@@ -248,7 +248,6 @@ impl Store {
         self.sessions.time_ms()
     }
 
-    /// The feature level of the cluster.
     pub fn level(&self) -> Level {
         self.level
     }

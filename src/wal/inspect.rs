@@ -21,7 +21,6 @@ pub enum Item {
     /// A segment file and its header fields.
     Segment {
         path: PathBuf,
-        /// The segment's sequence number.
         seq: u32,
         /// How many times the WAL had been opened when the segment was created.
         incarnation: u64,
@@ -44,7 +43,6 @@ pub enum Item {
 
 #[derive(Clone, Debug)]
 pub enum RecordContent {
-    /// A Raft log entry.
     Entry {
         index: Index,
         term: Term,

@@ -40,7 +40,6 @@ struct Resident {
 }
 
 impl Log {
-    /// Creates the log from the recovered state.
     pub(super) fn new(
         terms: Terms,
         snapshot: Index,

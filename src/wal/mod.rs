@@ -231,7 +231,6 @@ pub enum Error {
     /// permanent.
     #[error("cannot {op} {}: {full}", path.display())]
     NoSpace {
-        /// The failed operation.
         op: &'static str,
         /// The file that the operation failed on.
         path: PathBuf,
@@ -243,10 +242,7 @@ pub enum Error {
         "{} is locked: another process is using this data directory; stop it first",
         path.display()
     )]
-    Locked {
-        /// The lock file.
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
     /// Data that this node wrote, and may have acknowledged, is missing or corrupt.
     #[error("{0}. Nothing was changed")]
     Corrupt(Corruption),
@@ -273,7 +269,6 @@ pub enum Error {
     /// The entry was purged because a snapshot covers it.
     #[error("entry {index} was purged (first available: {first})")]
     Purged {
-        /// The requested entry.
         index: Index,
         /// The first readable entry.
         first: Index,
@@ -379,7 +374,6 @@ fn hex(bytes: &[u8]) -> String {
 /// A location in the WAL where the disk returned different bytes than were written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corruption {
-    /// The corrupt file.
     pub path: PathBuf,
     /// The byte offset of the corruption in the file.
     pub offset: u64,

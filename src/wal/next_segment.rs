@@ -18,7 +18,6 @@ pub(super) struct BlankSegment {
     pub(super) bytes: u64,
 }
 
-/// The parameters of a segment to preallocate.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentSpec {
     pub(super) log_dir: LogDir,

@@ -111,9 +111,6 @@ impl CorruptLog {
     /// Permanently discards everything from the first lost entry on. An operator chooses this when
     /// no other node has the lost entries. Returns the last retained index, or `None` if the start
     /// of the WAL is lost too.
-    ///
-    /// # Errors
-    /// Disk errors.
     pub fn salvage(&mut self) -> Result<Option<Index>, Error> {
         if self.replay.is_baseless {
             return Ok(None);

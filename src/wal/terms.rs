@@ -43,7 +43,6 @@ impl Terms {
         run.checked_sub(1).map(|run| self.runs[run].1)
     }
 
-    /// Appends an entry with this term.
     pub(super) fn push(&mut self, term: Term) {
         self.last = self.last.next();
         if self.runs.back().is_none_or(|run| run.1 != term) {

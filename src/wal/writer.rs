@@ -25,7 +25,6 @@ use crate::raft::{HardState, Index, Term};
 pub struct Persisted {
     /// All records up to this ordinal are durable.
     pub durable: Ordinal,
-    /// Whether the disk has space for more records.
     pub space: DiskSpace,
     /// The on-disk locations of the entries of each newly durable batch.
     pub(super) locations: Vec<(Ordinal, Vec<EntryLocation>)>,
@@ -60,7 +59,6 @@ pub struct Writer {
     incarnation: u64,
     pub(super) mark: MarkFile,
     reserve: Arc<Reserve>,
-    /// The sequence number of the next segment.
     next_seq: u32,
     /// Whether this writer is producing a repaired WAL that is not in use yet. See
     /// [`super::CorruptLog::repair`].
@@ -217,7 +215,6 @@ impl Writer {
         &self.reserve
     }
 
-    /// Whether the disk has space for more records.
     pub(super) fn space(&mut self) -> DiskSpace {
         self.next_segment.poll();
         if self.is_blocked() {

@@ -203,7 +203,6 @@ pub struct Notifier {
 struct State {
     /// The numbers of the notified watchers.
     notified: Vec<u64>,
-    /// The waker of the waiting task.
     waker: Option<Waker>,
 }
 

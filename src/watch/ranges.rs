@@ -91,7 +91,6 @@ impl Keys {
 }
 
 impl Ranges {
-    /// An empty set.
     pub(super) fn new(seed: u64) -> Ranges {
         Ranges { nodes: Vec::new(), free: Vec::new(), root: NONE, seed }
     }

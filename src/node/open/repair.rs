@@ -33,7 +33,6 @@ pub struct Repair {
     lost: Option<String>,
     /// The membership from the WAL if intact, else the newest snapshot, else the configuration.
     membership: Membership,
-    /// The members' addresses.
     contacts: BTreeMap<NodeId, Contact>,
     /// Peers that do not have the data currently being requested.
     lacking: BTreeSet<NodeId>,
@@ -236,7 +235,6 @@ impl Repair {
         self.snapshot.is_some()
     }
 
-    /// The number of snapshot shards that are still missing.
     pub fn missing_shards(&self) -> usize {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.shards().0)
     }

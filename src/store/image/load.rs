@@ -45,7 +45,6 @@ pub(super) struct Content {
     pub(super) retained_from: Revision,
 }
 
-/// A shard read from a snapshot.
 pub(super) struct LoadedShard {
     /// The inclusive lower bound of the shard's key range.
     pub(super) from: Box<[u8]>,

@@ -62,7 +62,6 @@ pub struct Description {
     pub revision: Revision,
     /// The oldest revision that has not been compacted.
     pub oldest: Revision,
-    /// The feature level of the cluster.
     pub level: Level,
     pub state_hash: u64,
     /// The snapshot's size, including all its shared files.

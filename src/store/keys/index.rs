@@ -38,7 +38,6 @@ pub(crate) fn reserve(writer: &mut ArenaWriter, keys: u64) {
     records::set_split_sequence(writer, 2 * (count - FIRST_BUCKETS));
 }
 
-/// The result of a hash index lookup.
 pub(crate) enum Lookup<'a> {
     /// The key's skiplist node.
     Node(Node<'a>),
@@ -47,7 +46,6 @@ pub(crate) enum Lookup<'a> {
     Contended,
 }
 
-/// Looks up the skiplist node for `key`.
 pub(crate) fn find<'a>(arena: &'a Arena, key: Key<'_>) -> Lookup<'a> {
     let sequence = records::split_sequence(arena);
     let bucket = Bucket::new(arena, bucket_offset(arena, bucket_of(key.hash, buckets(sequence))));

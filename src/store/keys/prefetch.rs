@@ -11,7 +11,6 @@ use super::arena::Offset;
 use super::records::Node;
 use super::skiplist;
 
-/// The prefetch state of one scan.
 pub(crate) struct Prefetch {
     next: Trigger,
     walkers: usize,

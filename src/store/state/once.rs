@@ -93,7 +93,6 @@ impl Once {
         }
     }
 
-    /// The number of cached writes.
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.writes.len()
