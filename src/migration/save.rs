@@ -258,7 +258,7 @@ impl History {
 
     /// The next `max` live versions written before the oldest readable revision, in revision order
     /// after `last`. The store is ordered by key, so each call scans all keys.
-    fn earlier<'s>(
+    pub(super) fn earlier<'s>(
         &'s self,
         last: Option<(Revision, &[u8])>,
         max: usize,

@@ -2,7 +2,7 @@
 //!
 //! Each command requires a [`Level`] ([`needed`]), and each binary supports the levels up to some
 //! maximum ([`Levels::OWN`]), which a node advertises to its peers. Once all members support a
-//! higher level, the leader raises the cluster's level with a log entry (see `node::level`).
+//! higher level, the leader raises the cluster's level with a log entry (see `node::members`).
 //!
 //! A leader never proposes a command above the cluster's level, so the entry that raises the level
 //! precedes every command that an older binary does not know. An older node can decode that entry,

@@ -196,11 +196,11 @@ impl State {
 /// such as all those of a connection. A watcher is notified at most once between two reads.
 #[derive(Debug, Default)]
 pub struct Notifier {
-    state: Mutex<State>,
+    state: Mutex<NotifierState>,
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct NotifierState {
     /// The numbers of the notified watchers.
     notified: Vec<u64>,
     waker: Option<Waker>,

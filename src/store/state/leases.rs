@@ -222,6 +222,7 @@ fn bytes_of(keys: &Keys) -> u64 {
 
 type Key = Box<[u8]>;
 
+/// The ordered set of keys attached to a lease.
 ///
 /// Most leases have exactly one key, which is stored without a tree, so that 100,000 leases for
 /// locks and service registrations use little memory.

@@ -3,7 +3,7 @@
 //! [`Sessions::begin`] distinguishes a new write from a duplicate. [`PendingWrite::finish`] caches
 //! the outcome of a new write for as long as the client may retry it. [`Sessions::clock`] expires
 //! idle sessions by replicated time, and [`Sessions::open`] evicts a session when there are too
-//! many. Per-principal accounting is in `owners`.
+//! many. Per-principal accounting is in [`Owners`].
 //!
 //! # Invariants
 //!

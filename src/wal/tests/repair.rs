@@ -197,8 +197,8 @@ fn a_corrupt_wal_serves_its_trusted_entries() {
         assert_eq!(batch.entries().collect::<Vec<_>>(), same);
     }
     assert_eq!(read(Index(1), Index(60)).unwrap().last_index(), gap.first.previous());
-    assert!(corrupt.read((Index(60), Term(2)), (Index(1), Index(2)), usize::MAX).is_none());
-    assert!(corrupt.read((Index(61), Term(3)), (Index(1), Index(2)), usize::MAX).is_none());
+    assert!(corrupt.read((Index(60), Term(2)), Index(1), Index(2), usize::MAX).is_none());
+    assert!(corrupt.read((Index(61), Term(3)), Index(1), Index(2), usize::MAX).is_none());
 }
 
 #[test]
