@@ -53,12 +53,13 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use serde::Serialize;
+use tokio::net::lookup_host;
 use tokio::sync::OnceCell;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{Instrument, debug_span};
 
-use self::connections::dial_error::Target;
+use self::connections::dial_error::{DialError, Target};
 use self::connections::response::Response;
 use self::connections::retry::{self, Attempts, NodeResponse, Request};
 use self::connections::routes::Routes;
@@ -73,24 +74,21 @@ use crate::proto::frame::FrameKind;
 use crate::proto::limits::key_is_valid;
 use crate::task::Boxed;
 
-pub use self::cluster::status::{BrowserPass, EndpointHealth, Look, NodeStatus};
+pub use self::cluster::{BrowserPass, EndpointHealth, Look, NodeStatus};
 pub use self::connections::response::ScanEnd;
-pub use self::coordination::election::{Leadership, Observer};
 pub use self::coordination::lease::Lease;
-pub use self::coordination::lock::Lock;
-pub use self::data::condition::{Condition, Relation};
+pub use self::coordination::lock::{Leadership, Lock, Observer};
 pub use self::data::error::Error;
 pub use self::data::keys::{Key, Keys, from_key, key, prefix, prefix_end, range};
-pub use self::data::results::{StepResult, Transacted};
 pub use self::data::rows::{Change, Row, Value};
-pub use self::data::steps::{Action, Delete, Put, Read, Txn};
+pub use self::data::steps::{Action, Condition, Delete, Put, Read, StepResult, Transacted, Txn};
 pub use self::options::{Builder, Options, TIMEOUT_MAX};
 pub use self::requests::leases::Leases;
 pub use self::requests::scan::{ScanRequest, ScanStream};
-pub use self::requests::single_key::{Removed, Write, Written};
 pub use self::requests::snapshot::SnapshotStream;
 pub use self::requests::txn::Transaction;
 pub use self::requests::watch::{Revisions, Watch, WatchStream};
+pub use self::requests::write::{Removed, Write, Written};
 pub use crate::pki::Credentials;
 pub use crate::proto::client::{
     CertificateStatus, ChangeKinds, Consistency, Door, Doors, Manage, MemberInfo, MemberKind,
@@ -101,7 +99,13 @@ pub use crate::proto::handshake::Versions;
 pub use crate::proto::inspect::Finding;
 pub use crate::proto::inspect::{LogLevel, NoLevel};
 pub use crate::proto::lease::{LeaseId, LeaseInfo};
-pub use crate::proto::txn::{Filter, Sort};
+pub use crate::proto::txn::{Filter, Relation, Sort};
+
+/// How long [`Client::close`] waits for background lease revocations.
+const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
+const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long to wait after the first connection for other endpoints to reveal another cluster.
+const OTHER_ENDPOINTS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The position of a write in the cluster-wide history. Later writes have higher revisions.
 pub type Revision = u64;
@@ -328,10 +332,67 @@ impl Client {
             }
         })
     }
+
+    /// Dials all endpoints concurrently, and returns once the client is connected to their cluster.
+    async fn connect_any(&self, deadline: Instant) -> Result<(), Error> {
+        let mut dials = JoinSet::new();
+        let mut silent = self.inner.routes.endpoints();
+        for endpoint in silent.clone() {
+            let routes = Arc::clone(&self.inner.routes);
+            dials.spawn(async move { routes.link_to(endpoint, None).await });
+        }
+        let mut failures = Vec::<DialError>::new();
+        let mut is_reached = false;
+        let mut until = deadline;
+        while let Ok(Some(result)) = timeout_at(until, dials.join_next()).await {
+            match result {
+                Ok(Ok(_)) if !is_reached => {
+                    is_reached = true;
+                    until = until.min(Instant::now() + OTHER_ENDPOINTS_TIMEOUT);
+                    if timeout_at(until, self.knows_all_endpoints()).await == Ok(true) {
+                        return Ok(());
+                    }
+                }
+                Ok(Ok(_)) => {}
+                Ok(Err(error)) => failures.push(error),
+                Err(_) => {}
+            }
+            // Keep waiting while an endpoint is not a known member: it may be in another cluster.
+            if self.inner.routes.has_all_endpoints() {
+                return Ok(());
+            }
+        }
+        if is_reached {
+            let foreign = failures.into_iter().find(DialError::is_foreign_cluster);
+            return foreign.map_or(Ok(()), |foreign| Err(foreign.into_error()));
+        }
+        if let Some(failure) = failures.iter().find(|failure| failure.is_permanent()) {
+            return Err(failure.clone().into_error());
+        }
+        silent.retain(|endpoint| failures.iter().all(|failure| failure.address != *endpoint));
+        failures.extend(silent.iter().map(|endpoint| DialError::silent(endpoint)));
+        let tried = failures.into_iter().map(|failure| (failure.address, failure.reason)).collect();
+        Err(Error::Unreachable { tried })
+    }
+
+    /// Whether every endpoint resolves to the address of a member.
+    async fn knows_all_endpoints(&self) -> bool {
+        if self.inner.routes.has_all_endpoints() {
+            return true;
+        }
+        let mut known = Vec::new();
+        for member in self.members() {
+            known.extend(lookup_host(member.client_address).await.into_iter().flatten());
+        }
+        for endpoint in self.inner.routes.endpoints() {
+            let found = lookup_host(endpoint).await.into_iter().flatten();
+            if !found.into_iter().any(|address| known.contains(&address)) {
+                return false;
+            }
+        }
+        true
+    }
 }
-/// How long [`Client::close`] waits for background lease revocations.
-const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
-const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
 
 fn check_key(key: &[u8]) -> Result<(), Error> {
     if key_is_valid(key) { Ok(()) } else { Err(Error::KeyInvalid { bytes: key.len() }) }

@@ -170,7 +170,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "data",
             "connections",
             "requests",
-            "cluster",
+            "cluster.rs",
             "coordination",
             "options.rs",
             "blocking.rs",

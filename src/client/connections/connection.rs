@@ -13,25 +13,22 @@
 //!
 //! See `routes` for node selection, `retry` for retries, and `watchdog` for failure detection.
 
-mod dedicated;
-
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
+use tokio::task::AbortHandle;
 use tokio::time::sleep;
 
-use self::dedicated::{DedicatedStream, PendingGuard, ResetOnDrop};
 use super::dial_error::DialError;
-use super::shared_task::SharedTask;
 use crate::lock::Mutex;
 use crate::proto::client::{HelloReply, MemberInfo};
 use crate::proto::frame::{Frame, FrameKind, encode_frame, encode_header};
 use crate::proto::limits::{FRAME_BYTES_MAX, LARGE_BYTES};
 use crate::quic::{self, FrameReader, FrameWriter, IdMap, PushError};
-use crate::text;
+use crate::{task, text};
 
 /// The maximum number of pending requests per connection. Further callers wait.
 const IN_FLIGHT_MAX: usize = 8192;
@@ -388,5 +385,89 @@ pub(in crate::client) async fn read(
         Ok(true) => Ok(Some(frames)),
         Ok(false) => Ok(None),
         Err(error) => Err(error.to_string()),
+    }
+}
+
+/// Resets the stream if a request is canceled halfway. Dropping a stream would finish it, and a
+/// truncated frame makes the node close the connection, which would fail all other requests.
+struct ResetOnDrop {
+    send: quinn::SendStream,
+    is_complete: bool,
+}
+
+impl Drop for ResetOnDrop {
+    fn drop(&mut self) {
+        if !self.is_complete {
+            // Fails only if the stream is already closed.
+            let _ = self.send.reset(quinn::VarInt::from_u32(0));
+        }
+    }
+}
+
+/// A request on a dedicated stream.
+pub(in crate::client) struct DedicatedStream<'a> {
+    guard: PendingGuard<'a>,
+    reader: FrameReader,
+    /// A large request's share of the connection's byte budget.
+    _permit: Option<SemaphorePermit<'a>>,
+}
+
+/// Counts a request as pending until dropped.
+struct PendingGuard<'a>(&'a Link);
+
+impl DedicatedStream<'_> {
+    /// Reads the next frames. The end of the stream is an error, because a reply is still expected.
+    pub(in crate::client) async fn read(&mut self) -> Result<Vec<Frame>, ConnectionLost> {
+        let frames = read(&mut self.reader).await;
+        self.guard.0.pending.lock().received_at = Instant::now();
+        match frames {
+            Ok(Some(frames)) => Ok(frames),
+            Ok(None) => Err(ConnectionLost { reason: "the response was truncated".into() }),
+            Err(reason) => Err(ConnectionLost { reason }),
+        }
+    }
+
+    /// Returns the underlying reader. The request no longer counts as pending.
+    pub(in crate::client) fn into_reader(self) -> FrameReader {
+        self.reader
+    }
+}
+
+impl Drop for PendingGuard<'_> {
+    fn drop(&mut self) {
+        self.0.pending.lock().dedicated -= 1;
+    }
+}
+
+/// A task that runs while at least one [`TaskGuard`] exists.
+///
+/// A watch may be idle for hours, and QUIC is slow to detect a dead node, so the watches of a
+/// connection share one task that pings the node (`routes::watchdog`).
+#[derive(Debug, Default)]
+pub(in crate::client) struct SharedTask(Mutex<Weak<TaskGuard>>);
+
+/// Aborts the shared task when the last reference is dropped.
+#[derive(Debug)]
+pub(in crate::client) struct TaskGuard(AbortHandle);
+
+impl SharedTask {
+    /// Returns a guard that keeps the task running, and spawns the task if necessary.
+    pub(in crate::client) fn hold<T>(&self, task: impl FnOnce() -> T) -> Arc<TaskGuard>
+    where
+        T: Future<Output = ()> + Send + 'static,
+    {
+        let mut slot = self.0.lock();
+        if let Some(guard) = slot.upgrade() {
+            return guard;
+        }
+        let guard = Arc::new(TaskGuard(task::spawn(task()).abort_handle()));
+        *slot = Arc::downgrade(&guard);
+        guard
+    }
+}
+
+impl Drop for TaskGuard {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }

@@ -4,15 +4,11 @@
 //! the leader, and detects dead nodes. `connection` multiplexes requests to one node. `transport`
 //! dials over QUIC.
 
-pub(super) mod connect;
 pub(super) mod connection;
 pub(super) mod dial_error;
 pub(super) mod files;
 pub(super) mod renewal;
-pub(super) mod replies;
 pub(super) mod response;
 pub(super) mod retry;
 pub(super) mod routes;
-pub(super) mod shared_task;
-pub(super) mod single_request;
 pub(super) mod transport;

@@ -1,16 +1,21 @@
-//! Decodes reply frames into owned responses.
+//! Decodes reply frames into owned responses, singly or as the stream of a scan, snapshot or watch.
+
+use std::sync::Arc;
+use std::vec::IntoIter;
 
 use bytes::Bytes;
 
+use super::connection::{ConnectionLost, TaskGuard, read};
 use crate::client::Deleted;
-use crate::client::data::results::{StepResult, Transacted};
 use crate::client::data::rows::{Change, Row, Value, owned_row};
+use crate::client::data::steps::{StepResult, Transacted};
 use crate::proto::client::{HelloReply, Refusal, Reply, Status};
 use crate::proto::command::Outcome;
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::inspect::{Finding, Pass, ReportFile};
 use crate::proto::lease::LeaseReply;
 use crate::proto::{Malformed, decode};
+use crate::quic::FrameReader;
 
 /// The summary of a completed scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,6 +151,43 @@ impl Response {
                 Response::Report(files.into_iter().map(own).collect())
             }
         })
+    }
+}
+
+/// The replies that follow the first reply to a streaming request.
+#[derive(Debug)]
+pub(in crate::client) struct Replies {
+    pub(in crate::client) reader: FrameReader,
+    /// Frames that have been received but not yet decoded.
+    pub(in crate::client) arrived: IntoIter<Frame>,
+    /// The ID of the responding node.
+    pub(in crate::client) node_id: u64,
+    /// For a watch, keeps the task running that pings the node to detect its failure.
+    pub(in crate::client) _guard: Option<Arc<TaskGuard>>,
+}
+
+/// Why a reply could not be read.
+#[derive(thiserror::Error, Debug)]
+pub(in crate::client) enum Failure {
+    #[error(transparent)]
+    Lost(#[from] ConnectionLost),
+    #[error(transparent)]
+    Malformed(#[from] Malformed),
+}
+
+impl Replies {
+    /// Returns the next reply, or `None` at the end of the stream. Cancel safe.
+    pub(in crate::client) async fn next(&mut self) -> Result<Option<Response>, Failure> {
+        loop {
+            if let Some(frame) = self.arrived.next() {
+                return Ok(Some(Response::from_frame(&frame)?));
+            }
+            match read(&mut self.reader).await {
+                Ok(Some(frames)) => self.arrived = frames.into_iter(),
+                Ok(None) => return Ok(None),
+                Err(reason) => return Err(ConnectionLost { reason }.into()),
+            }
+        }
     }
 }
 

@@ -1,8 +1,6 @@
 //! The data types of the client API: keys, rows, conditions, transactions and errors.
 
-pub(super) mod condition;
 pub(super) mod error;
 pub(super) mod keys;
-pub(super) mod results;
 pub(super) mod rows;
 pub(super) mod steps;

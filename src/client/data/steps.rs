@@ -1,4 +1,4 @@
-//! Builders for a transaction: its conditions and the steps of both branches.
+//! The conditions and steps of a transaction, and their results.
 //!
 //! [`Txn::wire`] flattens a [`Txn`] into the step list of the wire format, and [`Txn::nest`]
 //! restores the nesting of the flat result list.
@@ -6,12 +6,16 @@
 use std::time::Duration;
 use std::vec::IntoIter;
 
-use super::results::{StepResult, Transacted};
-use crate::client::{Condition, Error, Key, Keys, LeaseId, Revision};
-use crate::proto::client::ScanMode;
+use bytes::Bytes;
+
+use super::rows::{Row, owned_row};
+use crate::client::{Error, Key, Keys, LeaseId, Revision};
+use crate::proto::client::{self, ScanMode};
 use crate::proto::limits::TXN_OPERATIONS_CEILING;
 use crate::proto::range::KeyRange;
-use crate::proto::txn::{self, Filter, NewLease, NewValue, Select, Sort, Step};
+use crate::proto::txn::{
+    self, Compare, Filter, NewLease, NewValue, Operand, Relation, Select, Sort, Step,
+};
 
 /// An atomic transaction. Use [`Txn::new`] to build a nested or reusable transaction, and
 /// [`Client::txn`](crate::client::Client::txn) to build and commit one directly.
@@ -98,6 +102,55 @@ impl Keys {
     /// Reads the keys and their values in key order. Sees earlier steps of the transaction.
     pub fn get(&self) -> Read {
         Read { keys: self.clone(), select: Select::all(KeyRange::ALL) }
+    }
+
+    /// Holds if the key exists, or if the range contains at least one key.
+    pub fn exists(&self) -> Condition {
+        self.version(Relation::Greater, 0)
+    }
+
+    /// Holds if the key does not exist, or if the range is empty.
+    pub fn is_missing(&self) -> Condition {
+        self.version(Relation::Equal, 0)
+    }
+
+    /// Holds if the key has this value.
+    pub fn has_value(&self, value: impl Into<Vec<u8>>) -> Condition {
+        self.value(Relation::Equal, value)
+    }
+
+    /// Holds if the key was last modified at this revision.
+    pub fn has_revision(&self, revision: Revision) -> Condition {
+        self.revision(Relation::Equal, revision)
+    }
+
+    /// Compares the value, in lexicographic byte order.
+    pub fn value(&self, relation: Relation, value: impl Into<Vec<u8>>) -> Condition {
+        Condition { value: value.into(), ..self.condition(relation, Operand::Value(&[])) }
+    }
+
+    /// Compares the version: the number of writes since the key was created.
+    pub fn version(&self, relation: Relation, version: u64) -> Condition {
+        self.condition(relation, Operand::Version(version))
+    }
+
+    /// Compares the revision that created the key.
+    pub fn create_revision(&self, relation: Relation, revision: Revision) -> Condition {
+        self.condition(relation, Operand::CreateRevision(revision))
+    }
+
+    /// Compares the revision that last modified the key.
+    pub fn revision(&self, relation: Relation, revision: Revision) -> Condition {
+        self.condition(relation, Operand::Revision(revision))
+    }
+
+    /// Compares the lease ID, which is [`LeaseId::NONE`] for a key without a lease.
+    pub fn lease(&self, relation: Relation, lease: LeaseId) -> Condition {
+        self.condition(relation, Operand::Lease(lease))
+    }
+
+    fn condition(&self, relation: Relation, operand: Operand<'static>) -> Condition {
+        Condition { keys: self.clone(), relation, operand, value: Vec::new() }
     }
 }
 
@@ -354,6 +407,125 @@ impl Action {
                 Step::Select(Select { keys: keys.wire(), ..*select })
             }
         });
+    }
+}
+
+/// The result of a transaction that was applied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Transacted {
+    /// The new revision, or the current revision if nothing was modified.
+    pub revision: Revision,
+    /// Whether all conditions held.
+    pub succeeded: bool,
+    /// The result of each step of the executed branch, in order. `None` if the results exceed the
+    /// maximum message size, or were compacted before a retry of the already applied transaction
+    /// could read them.
+    pub results: Option<Vec<StepResult>>,
+}
+
+/// The result of one executed transaction step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StepResult {
+    /// A key was written.
+    Put {
+        /// The previous value, if it was requested and the key existed.
+        previous: Option<Row>,
+    },
+    /// Keys were deleted.
+    Deleted {
+        /// The number of deleted keys.
+        count: u64,
+        /// The previous values of the deleted keys, if they were requested.
+        previous: Vec<Row>,
+    },
+    /// Keys were read.
+    Rows {
+        /// The rows that were read.
+        rows: Vec<Row>,
+        /// The number of keys in the range, ignoring the limit and the filter.
+        count: u64,
+        /// Whether the limit truncated the result.
+        more: bool,
+    },
+    /// A nested transaction was executed.
+    Txn {
+        /// Whether all conditions of the nested transaction held.
+        succeeded: bool,
+        /// The result of each executed step of the nested transaction.
+        results: Vec<StepResult>,
+    },
+}
+
+impl StepResult {
+    /// Converts one entry of a node's flat result list, sharing the frame's buffer. The results of
+    /// a nested transaction are left empty, because they follow it in the list.
+    pub(in crate::client) fn from_wire(body: &Bytes, result: client::StepResult<'_>) -> StepResult {
+        let own = |rows: Vec<_>| rows.iter().map(|row| owned_row(body, row)).collect();
+        match result {
+            client::StepResult::If(succeeded) => StepResult::Txn { succeeded, results: Vec::new() },
+            client::StepResult::Put { previous } => {
+                StepResult::Put { previous: previous.map(|row| owned_row(body, &row)) }
+            }
+            client::StepResult::Deleted { count, previous } => {
+                StepResult::Deleted { count, previous: own(previous) }
+            }
+            client::StepResult::Rows { rows, count, more } => {
+                StepResult::Rows { rows: own(rows), count, more }
+            }
+        }
+    }
+
+    /// The rows that were read, or the previous values if they were requested.
+    pub fn rows(&self) -> &[Row] {
+        match self {
+            StepResult::Put { previous } => previous.as_slice(),
+            StepResult::Deleted { previous, .. } => previous,
+            StepResult::Rows { rows, .. } => rows,
+            StepResult::Txn { .. } => &[],
+        }
+    }
+
+    /// Like [`StepResult::rows`], but returns owned rows.
+    pub fn into_rows(self) -> Vec<Row> {
+        match self {
+            StepResult::Put { previous } => previous.into_iter().collect(),
+            StepResult::Deleted { previous: rows, .. } | StepResult::Rows { rows, .. } => rows,
+            StepResult::Txn { .. } => Vec::new(),
+        }
+    }
+}
+
+impl Transacted {
+    /// The [`StepResult::rows`] of the step at this index. Empty if there are no results.
+    pub fn rows(&self, step: usize) -> &[Row] {
+        self.results.as_ref().and_then(|results| results.get(step)).map_or(&[], StepResult::rows)
+    }
+}
+
+/// A transaction condition, created by methods of [`Keys`] such as [`Keys::exists`].
+///
+/// A condition on a range holds if it holds for every key in the range. For a missing key, value
+/// comparisons are always false (even `NotEqual`), and the version, revisions and lease are 0. An
+/// empty range is treated as a missing key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Condition {
+    pub(crate) keys: Keys,
+    relation: Relation,
+    /// The operand to compare with. The bytes of a value operand are stored in `value`.
+    operand: Operand<'static>,
+    value: Vec<u8>,
+}
+
+impl Condition {
+    /// Converts the condition to its wire format.
+    pub(in crate::client) fn wire(&self) -> Compare<'_> {
+        let operand = match self.operand {
+            Operand::Value(_) => Operand::Value(&self.value),
+            number => number,
+        };
+        Compare { keys: self.keys.wire(), relation: self.relation, operand }
     }
 }
 

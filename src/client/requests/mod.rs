@@ -4,8 +4,6 @@ pub(super) mod leases;
 pub(super) mod pending_read;
 pub(super) mod scan;
 pub(super) mod session;
-pub(super) mod single_key;
-pub(super) mod size;
 pub(super) mod snapshot;
 pub(super) mod txn;
 pub(super) mod watch;

@@ -4,26 +4,33 @@
 //! time; further rows wait in the stream's flow-control window. If the node is lost, or ends the
 //! scan because the caller paused for too long, the scan resumes after its last row at the same
 //! revision, possibly on another node.
-
-mod sorted;
-mod source;
+//!
+//! To sort by something other than the key, the client fetches every row of the range. With a
+//! limit, it holds at most twice that many rows (or [`ROWS_MIN`]) in memory.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use bytes::Bytes;
 use futures_core::Stream;
+use tokio::time::timeout;
 
-use self::source::Source;
 use super::pending_read::PendingRead;
 use crate::client::connections::dial_error::Target;
-use crate::client::connections::response::ScanEnd;
-use crate::client::{Client, Error, Row, prefix_end};
-use crate::proto::client::{Consistency, Scan, ScanMode};
+use crate::client::connections::response::{Replies, Response, ScanEnd};
+use crate::client::{Client, Error, Row, ScanMode, Sort, prefix_end};
+use crate::proto::client::{Consistency, Scan};
+use crate::proto::frame::FrameKind;
 use crate::proto::limits::KEY_BYTES_MAX;
-use crate::proto::txn::{Filter, Sort};
+use crate::proto::txn::Filter;
 use crate::task::Boxed;
+
+/// The maximum number of consecutive resumes that yield no row before the scan fails.
+const EMPTY_RESUMES_MAX: u32 = 3;
+/// The minimum number of buffered rows that triggers an intermediate sort and truncation.
+const ROWS_MIN: usize = 4096;
 
 /// The range and options of a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,7 +119,7 @@ impl Client {
         match request.sort {
             _ if request.mode == ScanMode::Count => self.start_scan(request).await,
             Sort::Key => self.start_scan(request).await,
-            _ => sorted::scan(self, request).await,
+            _ => scan(self, request).await,
         }
     }
 
@@ -223,6 +230,212 @@ pub(in crate::client) fn broken(reason: &str) -> Error {
     Error::ScanBroken { reason: reason.into() }
 }
 
+/// The state of a resumable scan.
+#[derive(Debug)]
+struct Source {
+    client: Client,
+    /// The most recent request, whose range is narrowed each time the scan resumes.
+    request: ScanRequest,
+    /// The row limit of the whole scan.
+    limit: u64,
+    /// The reply stream from the current node.
+    replies: Option<Replies>,
+    /// The revision of the scan, once a node has reported it.
+    revision: Option<u64>,
+    /// Rows that have been received but not yet passed to the `ScanStream`.
+    rows: VecDeque<Row>,
+    /// The key of the last row received.
+    last: Option<Bytes>,
+    /// The number of rows received.
+    received: u64,
+    /// The number of times the scan has resumed since the last row was received.
+    empty_resumes: u32,
+    end: Option<ScanEnd>,
+}
+
+/// Why a reply stream stopped yielding rows.
+enum Interruption {
+    /// The scan can be resumed on a new stream.
+    Broken(String),
+    /// The scan has failed permanently.
+    Final(Error),
+}
+
+impl Source {
+    /// Starts the scan and waits for its first reply.
+    async fn start(client: Client, request: ScanRequest) -> Result<Source, Error> {
+        let mut source = Source {
+            client,
+            limit: request.limit,
+            request,
+            replies: None,
+            revision: None,
+            rows: VecDeque::new(),
+            last: None,
+            received: 0,
+            empty_resumes: 0,
+            end: None,
+        };
+        let outcome = source.send().await?;
+        source.resume(outcome).await?;
+        Ok(source)
+    }
+
+    /// Wraps the next [`Source::read`] in a cancel-safe future.
+    fn reading(mut source: Source) -> PendingRead<Source, ()> {
+        PendingRead::new(async move {
+            let read = source.read().await;
+            (source, read)
+        })
+    }
+
+    /// Waits for more rows or for the end of the scan.
+    async fn read(&mut self) -> Result<(), Error> {
+        let outcome = self.receive().await;
+        self.resume(outcome).await
+    }
+
+    /// Sends the scan request and handles the first reply.
+    async fn send(&mut self) -> Result<Result<(), Interruption>, Error> {
+        let request = &self.request;
+        let response =
+            self.client.send(FrameKind::Scan, request.destination(), &request.wire()).await?;
+        self.replies = response.rest;
+        Ok(self.on_response(response.first))
+    }
+
+    /// Waits for the next reply.
+    async fn receive(&mut self) -> Result<(), Interruption> {
+        let Some(replies) = &mut self.replies else {
+            return Err(interrupted("an earlier read failed"));
+        };
+        match timeout(self.client.timeout, replies.next()).await {
+            Ok(Ok(Some(response))) => self.on_response(response),
+            Ok(Ok(None)) => Err(interrupted("the response was truncated")),
+            Ok(Err(failure)) => Err(interrupted(&failure.to_string())),
+            Err(_) => Err(interrupted("timed out waiting for more rows")),
+        }
+    }
+
+    fn on_response(&mut self, response: Response) -> Result<(), Interruption> {
+        match response {
+            Response::ScanBegins { revision } => self.revision = Some(revision),
+            Response::Rows(rows) => {
+                self.received += rows.len() as u64;
+                self.empty_resumes = 0;
+                self.last = rows.last().map(|row| row.key.clone()).or(self.last.take());
+                self.rows.extend(rows);
+            }
+            Response::ScanEnd(end) => {
+                // The node's count covers only the rows sent on this stream.
+                let counted = self.request.mode == ScanMode::Count;
+                let rows = if counted { end.rows } else { self.received };
+                self.end = Some(ScanEnd { rows, ..end });
+            }
+            Response::Refused(refusal) => {
+                return Err(Error::from_refusal(&refusal).map_or_else(
+                    || interrupted("the node aborted the scan under load"),
+                    Interruption::Final,
+                ));
+            }
+            _ => {
+                let node_id = self.replies.take().map_or(0, |replies| replies.node_id);
+                let what = "expected the rows of a scan".into();
+                return Err(Interruption::Final(Error::Protocol { node_id, what }));
+            }
+        }
+        Ok(())
+    }
+
+    /// Resumes the scan after its last row if the stream ended prematurely.
+    async fn resume(&mut self, mut outcome: Result<(), Interruption>) -> Result<(), Error> {
+        loop {
+            let reason = match outcome {
+                Ok(()) => return Ok(()),
+                Err(Interruption::Final(error)) => return Err(error),
+                Err(Interruption::Broken(reason)) => reason,
+            };
+            self.replies = None;
+            // Without a known revision, a resumed scan would read a different state of the store.
+            let Some(revision) = self.revision.filter(|_| self.empty_resumes < EMPTY_RESUMES_MAX)
+            else {
+                return Err(broken(&reason));
+            };
+            self.empty_resumes += 1;
+            if !self.narrow(revision) {
+                self.end = Some(ScanEnd { rows: self.received, revision, more: false });
+                return Ok(());
+            }
+            outcome = self.send().await?;
+        }
+    }
+
+    /// Narrows the request to the remaining rows. Returns false if none can remain.
+    fn narrow(&mut self, revision: u64) -> bool {
+        let request = &mut self.request;
+        request.revision = Some(revision);
+        let Some(last) = self.last.take() else { return true };
+        request.limit = self.limit.saturating_sub(self.received);
+        if request.reverse {
+            request.to = Some(last.to_vec());
+            return true;
+        }
+        let next = key_after(&last);
+        request.from = next.clone().unwrap_or_default();
+        next.is_some()
+    }
+}
+
+fn interrupted(reason: &str) -> Interruption {
+    Interruption::Broken(reason.into())
+}
+
+/// Reads all rows, and returns a stream that yields them in the requested order.
+fn scan(client: &Client, request: ScanRequest) -> Boxed<'_, Result<ScanStream, Error>> {
+    Box::pin(async move {
+        let ScanRequest { limit, reverse, sort, mode, .. } = request;
+        let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+        let needs_values = sort == Sort::Value;
+        let mode_of_all = if needs_values { ScanMode::Rows } else { mode };
+        let all = ScanRequest { limit: u64::MAX, reverse: false, mode: mode_of_all, ..request };
+        let mut stream = client.start_scan(all).await?;
+        let mut rows = Vec::new();
+        let mut count = 0;
+        while let Some(row) = stream.next().await? {
+            rows.push(row);
+            count += 1;
+            if rows.len() >= limit.saturating_mul(2).max(ROWS_MIN) {
+                sort_and_truncate(&mut rows, sort, reverse, limit);
+            }
+        }
+        sort_and_truncate(&mut rows, sort, reverse, limit);
+        if needs_values && mode == ScanMode::Keys {
+            rows.iter_mut().for_each(|row| row.value.clear());
+        }
+        let ScanEnd { revision, .. } =
+            stream.end.ok_or_else(|| broken("the end marker is missing"))?;
+        stream.end = Some(ScanEnd { rows: rows.len() as u64, revision, more: count > rows.len() });
+        stream.rows = VecDeque::from(rows);
+        Ok(stream)
+    })
+}
+
+/// Sorts the rows, breaking ties by key, and truncates them to `limit`.
+fn sort_and_truncate(rows: &mut Vec<Row>, sort: Sort, reverse: bool, limit: usize) {
+    rows.sort_unstable_by(|a, b| {
+        let order = match sort {
+            Sort::Key => a.key.cmp(&b.key),
+            Sort::Version => a.version.cmp(&b.version),
+            Sort::CreateRevision => a.create_revision.cmp(&b.create_revision),
+            Sort::Revision => a.revision.cmp(&b.revision),
+            Sort::Value => a.value.cmp(&b.value),
+        };
+        let order = if reverse { order.reverse() } else { order };
+        order.then_with(|| a.key.cmp(&b.key))
+    });
+    rows.truncate(limit);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -234,5 +447,26 @@ mod tests {
         let next = [&[b'k'; KEY_BYTES_MAX - 2][..], b"b"].concat();
         assert_eq!(key_after(&longest), Some(next));
         assert_eq!(key_after(&[0xff; KEY_BYTES_MAX]), None);
+    }
+    use crate::client::LeaseId;
+
+    #[test]
+    fn rows_are_sorted_with_ties_broken_by_key() {
+        let row = |(key, version): &(&'static str, u64)| Row {
+            key: (*key).into(),
+            value: "".into(),
+            revision: 1,
+            create_revision: 1,
+            version: *version,
+            lease: LeaseId::NONE,
+        };
+        let sorted = |reverse, limit| {
+            let mut rows: Vec<Row> = [("b", 2), ("c", 1), ("a", 2)].iter().map(row).collect();
+            sort_and_truncate(&mut rows, Sort::Version, reverse, limit);
+            rows.into_iter().map(|row| row.key).collect::<Vec<_>>()
+        };
+        assert_eq!(sorted(false, 9), ["c", "a", "b"]);
+        assert_eq!(sorted(true, 9), ["a", "b", "c"]);
+        assert_eq!(sorted(false, 2), ["c", "a"]);
     }
 }

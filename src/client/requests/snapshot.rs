@@ -12,8 +12,7 @@ use tokio::time::timeout;
 
 use super::scan::broken;
 use crate::client::Error;
-use crate::client::connections::replies::Replies;
-use crate::client::connections::response::Response;
+use crate::client::connections::response::{Replies, Response};
 use crate::client::connections::retry::NodeResponse;
 use crate::task::Boxed;
 

@@ -24,13 +24,22 @@
 
 mod resync;
 mod source;
-mod stream;
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use futures_core::Stream;
 
 use self::source::Source;
+use super::pending_read::PendingRead;
 use crate::client::connections::dial_error::Target;
+use crate::client::data::rows::Change;
 use crate::client::{ChangeKinds, Client, Error, Keys, Revision};
 
-pub use self::stream::{Revisions, WatchStream};
+/// The size above which a revision is returned in batches. Transactions are much smaller.
+const REVISION_BYTES_MAX: usize = 64 << 20;
 
 /// A watch builder, created by [`Client::watch`].
 #[derive(Clone, Debug)]
@@ -125,4 +134,164 @@ impl Watch {
     pub async fn start(self) -> Result<WatchStream, Error> {
         Ok(WatchStream::new(Source::start(self).await?))
     }
+}
+
+/// A stream of changes to the watched keys. Dropping it cancels the watch.
+///
+/// It implements `Stream`, but a call of `next` resolves to [`WatchStream::next`].
+///
+/// All methods are cancel safe: dropping a pending call loses no changes.
+#[derive(Debug)]
+pub struct WatchStream {
+    /// Changes that have been received but not yet returned to the caller.
+    buffered: VecDeque<Change>,
+    /// The first revision whose changes have not all been received.
+    next: Revision,
+    reading: PendingRead<Source, Vec<Change>>,
+    /// Whether an error has terminated the `Stream`.
+    is_terminated: bool,
+}
+
+/// A `Stream` of a watch's changes grouped by revision, created by [`WatchStream::revisions`].
+#[derive(Debug)]
+pub struct Revisions(WatchStream);
+
+impl WatchStream {
+    fn new(source: Source) -> WatchStream {
+        let next = source.next();
+        WatchStream {
+            buffered: VecDeque::new(),
+            next,
+            reading: reading(source),
+            is_terminated: false,
+        }
+    }
+
+    /// Waits for the next change.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`], once, if changes were missed because they have been compacted; the
+    /// next call resumes from the oldest retained revision. Other errors, such as
+    /// [`Error::Denied`], mean that no node will serve the watch; the next call retries.
+    pub async fn next(&mut self) -> Result<Change, Error> {
+        poll_fn(|context| self.poll_taking(context, WatchStream::take_change)).await
+    }
+
+    /// Waits for the next revision that modifies a watched key, and returns all its changes.
+    ///
+    /// A revision larger than 64 MiB, which only a very large delete produces, is split into
+    /// several batches. [`WatchStream::revision`] stays below that revision until the last batch.
+    ///
+    /// # Errors
+    /// As [`WatchStream::next`].
+    pub async fn next_revision(&mut self) -> Result<Vec<Change>, Error> {
+        poll_fn(|context| self.poll_taking(context, WatchStream::take_revision)).await
+    }
+
+    /// Waits until changes are available or a progress notification has advanced
+    /// [`WatchStream::revision`], and returns that revision.
+    ///
+    /// # Errors
+    /// As [`WatchStream::next`].
+    pub async fn progress(&mut self) -> Result<Revision, Error> {
+        if self.buffered.is_empty() {
+            poll_fn(|context| self.poll_read(context)).await?;
+        }
+        Ok(self.revision())
+    }
+
+    /// The revision up to which all changes have been returned to the caller.
+    pub fn revision(&self) -> Revision {
+        let next = self.buffered.front().map_or(self.next, |change| change.revision);
+        next.saturating_sub(1)
+    }
+
+    /// Converts to a `Stream` of complete revisions; see [`WatchStream::next_revision`].
+    pub fn revisions(self) -> Revisions {
+        Revisions(self)
+    }
+
+    /// Reads until `take` returns an item.
+    fn poll_taking<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        take: fn(&mut WatchStream) -> Option<T>,
+    ) -> Poll<Result<T, Error>> {
+        loop {
+            if let Some(taken) = take(self) {
+                return Poll::Ready(Ok(taken));
+            }
+            ready!(self.poll_read(context))?;
+        }
+    }
+
+    fn take_change(&mut self) -> Option<Change> {
+        self.buffered.pop_front()
+    }
+
+    /// Takes the changes of the first buffered revision, once it is complete or too large.
+    fn take_revision(&mut self) -> Option<Vec<Change>> {
+        let revision = self.buffered.front()?.revision;
+        let count = self.buffered.partition_point(|change| change.revision == revision);
+        let is_complete = revision < self.next || count < self.buffered.len();
+        let is_long = || self.buffered.iter().map(bytes).sum::<usize>() >= REVISION_BYTES_MAX;
+        (is_complete || is_long()).then(|| self.buffered.drain(..count).collect())
+    }
+
+    /// Waits for more changes or for progress.
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
+        let (source, read) = ready!(self.reading.poll(context));
+        self.next = source.next();
+        self.reading = reading(source);
+        self.buffered.extend(read?);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Polls for a `Stream` item. Any error but [`Error::Compacted`] terminates the stream.
+    fn poll_item<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        take: fn(&mut WatchStream) -> Option<T>,
+    ) -> Poll<Option<Result<T, Error>>> {
+        if self.is_terminated {
+            return Poll::Ready(None);
+        }
+        let item = ready!(self.poll_taking(context, take));
+        self.is_terminated =
+            matches!(&item, Err(error) if !matches!(error, Error::Compacted { .. }));
+        Poll::Ready(Some(item))
+    }
+}
+
+/// For use with the adapters of `futures` and `tokio-stream`. The stream ends after any error but
+/// [`Error::Compacted`].
+impl Stream for WatchStream {
+    type Item = Result<Change, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().poll_item(context, WatchStream::take_change)
+    }
+}
+
+/// The stream ends after any error but [`Error::Compacted`].
+impl Stream for Revisions {
+    type Item = Result<Vec<Change>, Error>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().0.poll_item(context, WatchStream::take_revision)
+    }
+}
+
+/// Wraps the next [`Source::read`] in a cancel-safe future.
+fn reading(mut source: Source) -> PendingRead<Source, Vec<Change>> {
+    PendingRead::new(async move {
+        let read = source.read().await;
+        (source, read)
+    })
+}
+
+/// A lower estimate of the memory that a change uses.
+fn bytes(change: &Change) -> usize {
+    let rows = [&change.now, &change.before].into_iter().flatten();
+    size_of::<Change>() + change.key.len() + rows.map(|row| row.value.len()).sum::<usize>()
 }

@@ -1,4 +1,4 @@
-//! Exactly-once writes: assigns sessions and sequence numbers, and interprets outcomes.
+//! Writes to keys, and the sessions and sequence numbers that apply every write exactly once.
 //!
 //! Each sequence number identifies one operation. A write is retried under a new session only if it
 //! was definitely not applied under the old one: the cluster rejected the session as unknown, and
@@ -14,21 +14,28 @@ use std::time::Duration;
 
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, sleep, timeout_at};
-
 use tracing::{Instrument, debug_span};
 
 use super::session::{Seq, Session};
-use super::size::{Size, name_of};
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::Response;
 use crate::client::connections::retry::{self, Attempts, Request, random_u64};
-use crate::client::{Client, Deleted, Error, Revision, check_key, unexpected};
+use crate::client::data::rows::{Row, Value};
+use crate::client::data::steps::{
+    Action, Put, StepResult, Transacted, Txn, attached, dedicated_lease,
+};
+use crate::client::{
+    Client, Condition, Deleted, Error, Keys, LeaseId, Revision, check_key, key, unexpected,
+};
 use crate::proto::command::{Command, Op, Outcome, SessionId};
 use crate::proto::frame::FrameKind;
 use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, VALUE_BYTES_CEILING};
+use crate::proto::txn::{self, Compare, NewLease, NewValue, Operand, Step};
 use crate::task::Boxed;
 
 const SESSION_FULL_WAIT: Duration = Duration::from_millis(20);
+/// The estimated encoding overhead of one transaction step.
+const STEP_BYTES: usize = 16;
 
 impl Client {
     /// Sets a key to a value.
@@ -253,6 +260,22 @@ impl Client {
     pub fn session(&self) -> Option<SessionId> {
         self.inner.session.lock().get().map(|session| session.id)
     }
+
+    /// Starts a single-key write with conditions or options. Finish it with [`Write::put`],
+    /// [`Write::append`] or [`Write::delete`].
+    pub fn write(&self, key: impl Into<Vec<u8>>) -> Write<'_> {
+        let key = key.into();
+        let conditions = Vec::new();
+        Write { client: self, key, conditions, lease: None, previous: false }
+    }
+
+    /// Deletes the keys atomically, at a single revision.
+    ///
+    /// # Errors
+    /// As [`Client::put`].
+    pub async fn delete_keys(&self, keys: impl Into<Keys>) -> Result<Removed, Error> {
+        removed(self.txn().then(keys.into().delete()).commit().await?)
+    }
 }
 
 /// Converts the final response to the write's result. Sets `unresolved` if an earlier attempt may
@@ -289,4 +312,242 @@ struct PendingWrite<'a> {
     kind: FrameKind,
     /// A lower estimate of the encoded size.
     bytes: usize,
+}
+
+/// The size of an operation in bytes.
+pub(in crate::client) struct Size {
+    /// The length of the longest value that is put or appended.
+    pub(in crate::client) value: usize,
+    /// The total length of all keys and values.
+    pub(in crate::client) all: usize,
+}
+
+impl Size {
+    pub(in crate::client) fn of(op: &Op<'_>) -> Size {
+        match op {
+            Op::Put { key, value } | Op::Append { key, value } => {
+                Size { value: value.len(), all: key.len() + value.len() }
+            }
+            Op::Delete { key } => Size { value: 0, all: key.len() },
+            Op::Transact(txn) => Size::of_txn(txn),
+            Op::GrantLease { .. }
+            | Op::RevokeLease { .. }
+            | Op::RevokeUnused { .. }
+            | Op::Compact { .. }
+            | Op::Users(_) => Size { value: 0, all: 0 },
+        }
+    }
+
+    fn of_txn(txn: &txn::Txn<'_>) -> Size {
+        let of_compare = |compare: &Compare<'_>| match compare.operand {
+            Operand::Value(value) => compare.keys.from.len() + value.len(),
+            _ => compare.keys.from.len(),
+        };
+        let mut size = Size { value: 0, all: 0 };
+        for step in &txn.steps {
+            size.all += STEP_BYTES
+                + match step {
+                    Step::If { compares, .. } => compares.iter().map(of_compare).sum(),
+                    Step::Put {
+                        key,
+                        value: NewValue::Set(value) | NewValue::Append(value),
+                        ..
+                    } => {
+                        size.value = size.value.max(value.len());
+                        key.len() + value.len()
+                    }
+                    Step::Put { key, value: NewValue::Keep, .. } => key.len(),
+                    Step::Delete { keys, .. } => keys.from.len(),
+                    Step::Select(select) => select.keys.from.len(),
+                };
+        }
+        size
+    }
+}
+
+/// The name of an operation in traces.
+fn name_of(op: &Op<'_>) -> &'static str {
+    match op {
+        Op::Put { .. } => "put",
+        Op::Delete { .. } => "delete",
+        Op::Append { .. } => "append",
+        Op::Transact(_) => "transact",
+        Op::GrantLease { .. } => "grant",
+        Op::RevokeLease { .. } => "revoke",
+        Op::Compact { .. } => "compact",
+        Op::Users(_) => "users",
+        Op::RevokeUnused { .. } => "revoke_unused",
+    }
+}
+
+/// A builder for a single-key write, created by [`Client::write`].
+///
+/// ```no_run
+/// # async fn example(client: quicraft::client::Client) -> Result<(), quicraft::client::Error> {
+/// use quicraft::client::Error;
+///
+/// match client.write("owner").if_absent().put("ann").await {
+///     Ok(written) => println!("ann owns it since revision {}", written.revision),
+///     Err(Error::ConditionFailed { found }) => println!("it has an owner: {found:?}"),
+///     Err(error) => return Err(error),
+/// }
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "a write does nothing until `put`, `append` or `delete` is called"]
+pub struct Write<'c> {
+    client: &'c Client,
+    key: Vec<u8>,
+    conditions: Vec<Condition>,
+    /// The lease to set. With `None`, a put clears the key's lease and an append keeps it.
+    lease: Option<NewLease>,
+    previous: bool,
+}
+
+/// The result of a write.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Written {
+    /// The revision of the write.
+    pub revision: Revision,
+    /// The previous value, if it was requested and the key existed.
+    pub previous: Option<Value>,
+    /// The lease that [`Write::ttl`] created for the key, or [`LeaseId::NONE`].
+    pub own_lease: LeaseId,
+}
+
+/// The result of deleting a key or a range of keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Removed {
+    /// The revision of the delete, or the current revision if nothing was deleted.
+    pub revision: Revision,
+    /// The number of deleted keys.
+    pub count: u64,
+    /// The previous values of the deleted keys, if they were requested.
+    pub previous: Vec<Row>,
+}
+
+impl<'a> Write<'a> {
+    /// Writes only if the key does not exist.
+    pub fn if_absent(self) -> Self {
+        self.when(Keys::is_missing)
+    }
+
+    /// Writes only if the key exists.
+    pub fn if_exists(self) -> Self {
+        self.when(Keys::exists)
+    }
+
+    /// Writes only if the key was last modified at this revision.
+    pub fn if_revision(self, revision: Revision) -> Self {
+        self.when(|key| key.has_revision(revision))
+    }
+
+    /// Writes only if the key has this value (compare-and-swap).
+    pub fn if_value(self, value: impl Into<Vec<u8>>) -> Self {
+        self.when(|key| key.has_value(value))
+    }
+
+    /// Adds an arbitrary condition. The write happens only if all conditions hold.
+    pub fn when(mut self, condition: impl FnOnce(&Keys) -> Condition) -> Self {
+        self.conditions.push(condition(&key(&*self.key)));
+        self
+    }
+
+    /// Attaches the key to an existing lease.
+    pub fn lease(mut self, lease: LeaseId) -> Self {
+        self.lease = Some(attached(lease));
+        self
+    }
+
+    /// Expires the key after `ttl`, rounded up to whole seconds (minimum 2). The key gets a
+    /// dedicated lease, which is revoked when the key is deleted or overwritten without it.
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.lease = Some(dedicated_lease(ttl));
+        self
+    }
+
+    /// Keeps the key's current lease, if any. The key must exist.
+    pub fn keep_lease(mut self) -> Self {
+        self.lease = Some(NewLease::Keep);
+        self
+    }
+
+    /// Returns the previous value in the result.
+    pub fn previous(mut self) -> Self {
+        self.previous = true;
+        self
+    }
+
+    /// Sets the key to a value.
+    ///
+    /// # Errors
+    /// [`Error::ConditionFailed`] with the current value if a condition does not hold,
+    /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::put`].
+    pub async fn put(self, value: impl Into<Vec<u8>>) -> Result<Written, Error> {
+        let put = key(&*self.key).put(value);
+        self.commit_put(put).await
+    }
+
+    /// Appends to the key's value, treating a missing key as empty.
+    ///
+    /// # Errors
+    /// As [`Write::put`].
+    pub async fn append(self, value: impl Into<Vec<u8>>) -> Result<Written, Error> {
+        let append = key(&*self.key).append(value);
+        self.commit_put(append).await
+    }
+
+    /// Deletes the key.
+    ///
+    /// # Errors
+    /// As [`Write::put`].
+    pub async fn delete(self) -> Result<Removed, Error> {
+        let delete = key(&*self.key).delete();
+        let delete = if self.previous { delete.previous() } else { delete };
+        removed(self.commit(delete.into()).await?.0)
+    }
+
+    async fn commit_put(self, put: Put) -> Result<Written, Error> {
+        let lease = self.lease.unwrap_or(put.lease);
+        let put = Put { lease, previous: self.previous, ..put };
+        let (Transacted { revision, results, .. }, leases) = self.commit(put.into()).await?;
+        match results.as_deref() {
+            Some([StepResult::Put { previous }]) => Ok(Written {
+                revision,
+                previous: previous.clone().map(Value::from),
+                own_lease: leases.first().copied().unwrap_or_default(),
+            }),
+            _ => Err(Error::ResultsLost { revision }),
+        }
+    }
+
+    /// Executes the action in a transaction that is guarded by the conditions.
+    fn commit(self, action: Action) -> Boxed<'a, Result<(Transacted, Vec<LeaseId>), Error>> {
+        Box::pin(async move {
+            check_key(&self.key)?;
+            let mut txn = Txn { conditions: self.conditions, ..Txn::new() }.then(action);
+            if !txn.conditions.is_empty() {
+                txn = txn.otherwise(key(self.key).get());
+            }
+            let (done, leases) = self.client.transact_at(&txn, Target::Leader).await?;
+            match done.succeeded {
+                true => Ok((done, leases)),
+                false => {
+                    let found = done.rows(0).first().cloned().map(Value::from);
+                    Err(Error::ConditionFailed { found })
+                }
+            }
+        })
+    }
+}
+
+fn removed(done: Transacted) -> Result<Removed, Error> {
+    let revision = done.revision;
+    match done.results.into_iter().flatten().next() {
+        Some(StepResult::Deleted { count, previous }) => Ok(Removed { revision, count, previous }),
+        _ => Err(Error::ResultsLost { revision }),
+    }
 }

@@ -9,8 +9,7 @@ use tracing::{Instrument, Span, debug_span};
 
 use super::Watch;
 use super::resync::{Gap, KnownKeys};
-use crate::client::connections::replies::{Failure, Replies};
-use crate::client::connections::response::Response;
+use crate::client::connections::response::{Failure, Replies, Response};
 use crate::client::connections::retry::Backoff;
 use crate::client::data::rows::Change;
 use crate::client::{Error, Revision, unexpected};

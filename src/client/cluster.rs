@@ -1,4 +1,7 @@
-//! Node status and health requests.
+//! Requests that administer the cluster: membership, node status, diagnostics and certificates.
+//!
+//! A membership change is retried at the leader until it gets a response. Changes are idempotent,
+//! so a retry does not apply one twice.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -6,17 +9,38 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::client::connections::connection::Link;
 use crate::client::connections::dial_error::{DialError, Target};
 use crate::client::connections::response::Response;
+use crate::client::connections::retry::{self, Attempts, Request, send_once};
 use crate::client::connections::routes::Routes;
-use crate::client::connections::single_request::send_once;
-use crate::client::{Client, Error, MemberInfo, Status, unexpected};
+use crate::client::{Client, Error, LogLevel, Status, unexpected};
+use crate::proto::client::{Manage, MemberInfo};
 use crate::proto::frame::FrameKind;
+use crate::proto::handshake::Hello;
 use crate::proto::inspect::{Finding, Inspect, Pass};
 use crate::task::Boxed;
+
+#[cfg(feature = "server")]
+use crate::proto::{
+    certificates::{Authorities, AuthorityStep, CertificateRequest},
+    client::ClusterFingerprint,
+    users::CertificateOwner,
+};
+
+const LEADER_POLL: Duration = Duration::from_millis(20);
+/// Points to the recovery guide, because no leader is ever elected if a majority of disks is lost.
+const LEADERLESS: &str = "no leader. If a majority cannot be restored, bootstrap a new cluster: \
+     docs/recover.md#permanent-loss-of-quorum";
+/// How long to wait for a member to respond. Allows for a heavily loaded machine.
+#[cfg(feature = "server")]
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+const FACTS_TIMEOUT: Duration = Duration::from_millis(500);
+const STATUS: &str = "a status request";
+const INSPECT: &str = "an inspect request";
 
 /// One member of the cluster with its status.
 #[derive(Clone, Debug)]
@@ -52,7 +76,124 @@ pub struct BrowserPass {
     pub is_remote: bool,
 }
 
+/// A member's status, along with its view of the cluster.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Look {
+    /// The member and its status.
+    pub status: NodeStatus,
+    /// The member's view of itself and its peers, as JSON. `None` from an older version.
+    pub facts: Option<Bytes>,
+    /// Whether the member is unreachable because nothing is listening on its port.
+    pub is_closed: bool,
+}
+
 impl Client {
+    /// Fetches the member list from the leader. [`Client::members`] may be stale.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    pub async fn current_members(&self) -> Result<Vec<MemberInfo>, Error> {
+        let hello =
+            |response| if let Response::Hello(hello) = response { Some(hello) } else { None };
+        let kind = FrameKind::Hello;
+        let what = "a member list request";
+        let pending = async {
+            loop {
+                let hello = self.request(kind, Target::Leader, &Hello::OWN, what, hello).await?;
+                if self.inner.routes.on_hello(&hello) {
+                    return Ok(self.members());
+                }
+                // The node was not the leader and redirected us, or there is no leader yet.
+                sleep(LEADER_POLL).await;
+            }
+        };
+        let timed_out = Error::Timeout { may_have_happened: false, last: Some(LEADERLESS.into()) };
+        timeout(self.timeout, pending).await.unwrap_or(Err(timed_out))
+    }
+
+    /// Changes the cluster's membership or leader. Returns the ID of the affected member once the
+    /// change is committed, or once a leadership transfer has started.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] with the reason if the cluster rejects the change. [`Error::Denied`] if
+    /// the certificate lacks the `admin` role. [`Error::Unknown`] or [`Error::Timeout`] if the
+    /// change may or may not have been applied.
+    pub async fn manage(&self, manage: &Manage) -> Result<u64, Error> {
+        self.send_change(manage).await
+    }
+
+    fn send_change<'a>(&'a self, manage: &'a Manage) -> Boxed<'a, Result<u64, Error>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + self.timeout;
+            let encode = |body: &mut Vec<u8>| crate::proto::encode(manage, body);
+            let request =
+                Request { kind: FrameKind::Manage, to: Target::Leader, bytes: 0, encode: &encode };
+            let mut attempts = Attempts::default();
+            let pending = retry::send_with_retry(&self.inner.routes, &request, &mut attempts);
+            match timeout_at(deadline, pending).await {
+                Ok(Ok(response)) => match response.first {
+                    Response::Managed(id) => Ok(id),
+                    _ => Err(unexpected(response.node_id, "a membership change")),
+                },
+                Ok(Err(_)) if attempts.unresolved => Err(Error::Unknown),
+                Ok(Err(error)) => Err(error),
+                Err(_) => Err(attempts.timeout()),
+            }
+        })
+    }
+
+    /// Overrides a node's log level for the duration `time`, either for all log targets or for
+    /// those that start with `target`, such as `server`.
+    ///
+    /// # Errors
+    /// As [`Client::status`]; [`Error::Denied`] if the certificate lacks the `admin` role.
+    pub async fn set_log_level(
+        &self,
+        node_id: u64,
+        target: Option<&str>,
+        level: LogLevel,
+        time: Duration,
+    ) -> Result<(), Error> {
+        let target = target.map(str::to_owned);
+        let for_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let request = Inspect::LogLevel { target, level, for_ms };
+        let is_done =
+            |response| matches!(response, Response::Managed(id) if id == node_id).then_some(());
+        self.inspect(node_id, &request, "a log level change", is_done).await
+    }
+
+    /// Fetches a node's diagnostics bundle: its recent logs, its configuration, and the state of
+    /// its machine. Returns the name and contents of each file.
+    ///
+    /// # Errors
+    /// As [`Client::set_log_level`].
+    pub async fn report(&self, node_id: u64) -> Result<Vec<(String, Bytes)>, Error> {
+        let files =
+            |response| if let Response::Report(files) = response { Some(files) } else { None };
+        self.inspect(node_id, &Inspect::Report, "a diagnostics request", files).await
+    }
+
+    /// Fetches a node's current metrics in the Prometheus text format.
+    ///
+    /// # Errors
+    /// As [`Client::status`].
+    pub async fn metrics(&self, node_id: u64) -> Result<Bytes, Error> {
+        let request = Inspect::Metrics;
+        let what = "a metrics request";
+        self.inspect(node_id, &request, what, Response::only_file).await
+    }
+
+    async fn inspect<T>(
+        &self,
+        node_id: u64,
+        request: &Inspect,
+        what: &str,
+        take: impl FnOnce(Response) -> Option<T>,
+    ) -> Result<T, Error> {
+        self.request(FrameKind::Inspect, Target::Node(node_id), request, what, take).await
+    }
+
     /// Fetches the status of one node, retrying that node until the deadline.
     ///
     /// # Errors
@@ -178,10 +319,7 @@ impl Client {
     }
 
     /// Requests a token from each endpoint in turn. Also returns the endpoint that issued it.
-    pub(in crate::client) async fn request_token(
-        &self,
-        request: &Inspect,
-    ) -> Result<(Pass, String), Error> {
+    async fn request_token(&self, request: &Inspect) -> Result<(Pass, String), Error> {
         let mut last = Error::Unreachable { tried: Vec::new() };
         for address in self.inner.routes.endpoints() {
             match inspect(&self.inner.routes, &address, request, self.timeout).await {
@@ -193,21 +331,6 @@ impl Client {
         Err(last)
     }
 }
-
-/// A member's status, along with its view of the cluster.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Look {
-    /// The member and its status.
-    pub status: NodeStatus,
-    /// The member's view of itself and its peers, as JSON. `None` from an older version.
-    pub facts: Option<Bytes>,
-    /// Whether the member is unreachable because nothing is listening on its port.
-    pub is_closed: bool,
-}
-
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-const FACTS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Fetches a member's status and, optionally, its facts. The flag in an error is true if nothing is
 /// listening on the member's port.
@@ -254,10 +377,7 @@ async fn inspect(
     timeout(limit, pending).await.unwrap_or(Err(timed_out))
 }
 
-const STATUS: &str = "a status request";
-const INSPECT: &str = "an inspect request";
-
-/// Returns the `HOST:PORT` at which a browser can reach a node's HTTP listener `listens`, and
+/// Returns the `HOST:DEFAULT_PORT` at which a browser can reach a node's HTTP listener `listens`, and
 /// whether that is a loopback address although the client's `endpoint` is remote.
 fn host(listens: &str, endpoint: &str) -> (String, bool) {
     let endpoint = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
@@ -269,6 +389,92 @@ fn host(listens: &str, endpoint: &str) -> (String, bool) {
         }
         Ok(address) => (listens.to_owned(), address.ip().is_loopback() && !is_here),
         Err(_) => (listens.to_owned(), false),
+    }
+}
+
+/// The certificate and join requests that only the command-line tool sends.
+#[cfg(feature = "server")]
+impl Client {
+    /// Revokes all certificates issued to `owner` so far.
+    ///
+    /// # Errors
+    /// As [`Client::manage`].
+    pub(crate) async fn revoke(&self, owner: CertificateOwner) -> Result<(), Error> {
+        let done = |response| matches!(response, Response::Managed(_)).then_some(());
+        let request = Inspect::Certificates(CertificateRequest::Revoke { owner });
+        let what = "a revocation";
+        self.request(FrameKind::Inspect, Target::Leader, &request, what, done).await
+    }
+
+    /// Runs one CA rotation step on one node, and returns the CAs that the node then trusts.
+    ///
+    /// # Errors
+    /// As [`Client::status`]; [`Error::Invalid`] with the reason if the node rejects the step.
+    pub(crate) async fn rotate_ca(
+        &self,
+        node_id: u64,
+        step: AuthorityStep,
+    ) -> Result<Authorities, Error> {
+        let request = Inspect::Certificates(CertificateRequest::Authority(step));
+        let what = "a CA rotation request";
+        let state = |response: Response| serde_json::from_slice(&response.only_file()?).ok();
+        self.request(FrameKind::Inspect, Target::Node(node_id), &request, what, state).await
+    }
+
+    /// Renews this client's certificate. Returns the trusted CAs and the new certificate.
+    ///
+    /// # Errors
+    /// As [`Client::status`].
+    pub(crate) async fn new_certificate(&self, public_key: Vec<u8>) -> Result<[Bytes; 2], Error> {
+        let request = Inspect::Certificates(CertificateRequest::Renew { public_key });
+        let what = "a certificate renewal request";
+        let files = |response| match response {
+            Response::Report(files) => {
+                let files: Vec<Bytes> = files.into_iter().map(|(_, text)| text).collect();
+                files.try_into().ok()
+            }
+            _ => None,
+        };
+        self.request(FrameKind::Inspect, Target::Leader, &request, what, files).await
+    }
+
+    /// Has the leader dial the joining node; see [`Inspect::DialBack`]. Returns a finding for each
+    /// of the node's addresses.
+    ///
+    /// # Errors
+    /// As [`Client::current_members`]; [`Error::Invalid`] if the leader runs an older version.
+    pub(crate) async fn dial_back(&self, request: &Inspect) -> Result<Vec<Finding>, Error> {
+        // Ensures that the leader is known and connected, through an endpoint if necessary.
+        self.current_members().await?;
+        let kind = FrameKind::Inspect;
+        let what = "a dial-back request";
+        let findings = |response| match response {
+            Response::Health(findings) => Some(findings),
+            _ => None,
+        };
+        self.request(kind, Target::Leader, request, what, findings).await
+    }
+
+    /// Requests a join token. Returns it with the address at which it can be redeemed.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the node cannot issue certificates, [`Error::Unreachable`] if no node
+    /// responds.
+    pub(crate) async fn invite(&self, request: &Inspect) -> Result<Pass, Error> {
+        Ok(self.request_token(request).await?.0)
+    }
+
+    /// Dials a member once at its advertised client address, and returns that address if the member
+    /// responds.
+    pub(crate) async fn reachable_address(&self, id: u64) -> Option<String> {
+        let member = self.members().into_iter().find(|member| member.id == id)?;
+        let linked = timeout(MEMBER_TIMEOUT, self.inner.routes.link_to_member(&member)).await;
+        matches!(linked, Ok(Ok(_))).then_some(member.client_address)
+    }
+
+    /// The cluster identity reported by the nodes.
+    pub(crate) fn cluster_mark(&self) -> ClusterFingerprint {
+        self.inner.routes.mark()
     }
 }
 
