@@ -1,4 +1,5 @@
-//! Server side of enrollment: generates join tokens and issues certificates for them.
+//! Server side of enrollment: generates join tokens, issues certificates for them, and runs the
+//! steps of a CA rotation.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,18 +7,20 @@ use std::time::{Duration, SystemTime};
 
 use super::message::Request;
 use crate::pki::{
-    Authority, CLOCK_SKEW_MAX, Enrolled, Identity, JoinKind, JoinToken, Terms, Who,
-    check_leaf_name, has_signer, read,
+    Authority, CLOCK_SKEW_MAX, Certificate, Credentials, Enrolled, Error, Identity, JoinKind,
+    JoinToken, Terms, Who, check_leaf_name, distrust, has_signer, read, signer_certificate, trust,
+    trusted, use_signer,
 };
+use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
 use crate::proto::users::Invitation;
 use crate::text;
 
 /// Issues certificates with the node's intermediate CA.
 pub struct Issuer {
     /// The directory that contains the intermediate CA.
-    pub(super) certs: PathBuf,
+    certs: PathBuf,
     /// The lifetime of issued certificates.
-    pub(super) lifetime: Duration,
+    lifetime: Duration,
     /// Whether the node accepts enrollment requests.
     is_open: AtomicBool,
 }
@@ -100,6 +103,45 @@ impl Issuer {
         let bytes = bytes.map_err(|error| error.to_string())?;
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
+
+    /// Runs one rotation step, and returns the CAs that the node's current `credentials` trust.
+    /// Changed files take effect a few seconds later, when the credentials are reloaded.
+    ///
+    /// # Errors
+    /// A message for the operator.
+    pub fn rotate_ca(
+        &self,
+        credentials: &Credentials,
+        step: &AuthorityStep,
+    ) -> Result<Authorities, String> {
+        let dir = &self.certs;
+        let name = credentials.identity().name();
+        let done = match step {
+            AuthorityStep::Status => Ok(()),
+            AuthorityStep::Trust { certificate } => trust(dir, certificate),
+            AuthorityStep::Sign { certificate, key } => {
+                use_signer(dir, name, (certificate, key), self.lifetime)
+            }
+            AuthorityStep::Drop { id } => distrust(dir, name, id),
+        };
+        done.and_then(|()| self.authorities(credentials)).map_err(|error| error.to_string())
+    }
+
+    fn authorities(&self, credentials: &Credentials) -> Result<Authorities, Error> {
+        let known = trusted(&self.certs, credentials)?;
+        let own = known.iter().find(|it| it.is_own).map_or_else(String::new, |it| it.id.clone());
+        let trusted = known.into_iter().map(|it| TrustedAuthority {
+            id: it.id,
+            made_s: seconds(it.certificate.issued_at()),
+            not_after_s: seconds(it.certificate.not_after),
+        });
+        let signer = signer_certificate(&self.certs).ok();
+        let signer = signer.and_then(|der| Certificate::parse(&der).ok());
+        let signs_since_s = signer.map(|signer| seconds(signer.issued_at()));
+        let trusted = trusted.collect();
+        let life_s = self.lifetime.as_secs();
+        Ok(Authorities { trusted, own, signs_since_s, life_s, revoked: Vec::new() })
+    }
 }
 
 /// Chooses the name of an enrolling machine. `is_taken` reports names that are unavailable.
@@ -163,6 +205,11 @@ pub fn check_clock(request: &Request) -> Result<(), String> {
         "this machine's clock is {hours} h {minutes} min {way} the node's: synchronize it with \
          NTP, and run the same command again"
     ))
+}
+
+/// Converts a time to Unix seconds.
+fn seconds(moment: SystemTime) -> u64 {
+    moment.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@
 mod dial;
 mod issuer;
 mod message;
-mod rotation;
 
 pub use dial::enroll;
 pub use issuer::{Issuer, check_clock, name_for};

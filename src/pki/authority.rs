@@ -1,9 +1,10 @@
-//! The certificate authority (CA), which issues certificates into a directory.
+//! The certificate authority (CA), which issues and renews the certificates in a directory. It is
+//! either the root CA or the intermediate CA ("signer"), whose key is stored on the nodes.
 //!
 //! Files are written atomically. Private keys have mode 0600 and use ECDSA P-256, which every TLS
 //! implementation supports and verifies quickly.
 
-use std::fs::{DirBuilder, File};
+use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
@@ -14,7 +15,7 @@ use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
-    PublicKeyData, SanType, SerialNumber,
+    PublicKeyData, SanType, SerialNumber, SubjectPublicKeyInfo,
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -27,16 +28,20 @@ use super::{Certificate, Error, Identity, Problem, Role, Subject};
 use crate::proto::address::is_host_name;
 use crate::{disk, text};
 
+/// How far certificates are backdated, to tolerate machines whose clocks are behind.
+const BACKDATE: Duration = Duration::from_secs(3600);
+/// The key usages of a CA certificate.
+const AUTHORITY_USAGES: [KeyUsagePurpose; 3] =
+    [KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
+pub(super) const HINT: &str = "create the cluster's CA with `quicraft cert init`";
+/// Node and client names contain no dots, so their files cannot collide with these.
+pub(super) const SIGNER_CERTIFICATE: &str = "signer.ca.crt";
+pub(super) const SIGNER_KEY: &str = "signer.ca.key";
+
 /// The validity period of a CA certificate, in days.
 pub const AUTHORITY_DAYS: u32 = 3650;
 /// The default validity period of a node or client certificate, in days.
 pub const LEAF_DAYS_DEFAULT: u32 = 365;
-/// How far certificates are backdated, to tolerate machines whose clocks are behind.
-const BACKDATE: Duration = Duration::from_secs(3600);
-/// The key usages of a CA certificate.
-pub(super) const AUTHORITY_USAGES: [KeyUsagePurpose; 3] =
-    [KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
-pub(super) const HINT: &str = "create the cluster's CA with `quicraft cert init`";
 
 /// A cluster's certificate authority (CA), including its private key.
 #[derive(Debug)]
@@ -49,7 +54,7 @@ pub struct Authority {
     pub(super) chain: String,
     pub(super) certificate: CertificateDer<'static>,
     /// Whether this CA may sign an intermediate CA. CAs created by early versions may not.
-    pub(super) allows_signer: bool,
+    allows_signer: bool,
 }
 
 /// Options for issuing a certificate.
@@ -222,6 +227,132 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, &self.issuer).map_err(issue_error)?.pem() + &self.chain)
     }
+
+    /// Loads the intermediate CA from `dir`, or the root CA if there is no intermediate.
+    ///
+    /// # Errors
+    /// [`Error`] if a file is missing or corrupt, or the key is readable by others.
+    pub fn load(dir: &Path) -> Result<Authority, Error> {
+        if has_signer(dir) { Authority::load_signer(dir) } else { Authority::load_root(dir) }
+    }
+
+    /// Creates an intermediate CA in this CA's directory.
+    ///
+    /// # Errors
+    /// [`Error`] if this CA does not allow intermediates, or if the files cannot be written.
+    #[cfg_attr(not(interior), doc(hidden))]
+    pub fn create_signer(&self) -> Result<(), Error> {
+        let [certificate, key] = self.generate_signer()?;
+        // Write the key last, because its presence marks the intermediate CA as complete.
+        replace_file(&self.dir.join(SIGNER_CERTIFICATE), 0o644, certificate.as_bytes())?;
+        replace_file(&self.dir.join(SIGNER_KEY), 0o600, key.as_bytes())?;
+        sync_dir(&self.dir)
+    }
+
+    /// Generates an intermediate CA under this CA, and returns its certificate and key as PEM.
+    pub(super) fn generate_signer(&self) -> Result<[String; 2], Error> {
+        if !self.allows_signer {
+            let reason = "this CA was created by an older version and cannot sign an intermediate \
+                 CA: pass an empty directory with --certs";
+            return Err(Error::Make(reason.to_owned()));
+        }
+        let key = new_key()?;
+        let title = format!("{} signer", self.cluster());
+        let mut params = params(vec![], &authority_uri(self.cluster()), &title)?;
+        set_validity(&mut params, self.not_after);
+        params.serial_number = Some(serial_number(SystemTime::now(), false)?);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = AUTHORITY_USAGES.to_vec();
+        params.use_authority_key_identifier_extension = true;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(issue_error)?.pem();
+        Ok([certificate, key.serialize_pem()])
+    }
+
+    /// Loads the intermediate CA from `dir`.
+    ///
+    /// # Errors
+    /// As [`Authority::load`].
+    #[cfg_attr(not(interior), doc(hidden))]
+    pub fn load_signer(dir: &Path) -> Result<Authority, Error> {
+        Authority::load_signer_from(dir, SIGNER_CERTIFICATE, SIGNER_KEY)
+    }
+
+    pub(super) fn load_signer_from(
+        dir: &Path,
+        certificate: &str,
+        key: &str,
+    ) -> Result<Authority, Error> {
+        let mut signer = Authority::load_from(dir, certificate, key)?;
+        let certificate = read(&dir.join(certificate), HINT)?;
+        signer.chain = String::from_utf8_lossy(&certificate).into_owned();
+        Ok(signer)
+    }
+
+    /// Issues a PEM certificate for a public key whose private key is on another machine.
+    ///
+    /// # Errors
+    /// [`Error`] for an invalid name, host or key.
+    pub(crate) fn certify(
+        &self,
+        identity: &Identity,
+        hosts: &[String],
+        public_key: &[u8],
+        terms: Terms,
+    ) -> Result<String, Error> {
+        check_leaf_name(identity.name())?;
+        let key = SubjectPublicKeyInfo::from_der(public_key).map_err(issue_error)?;
+        self.sign(identity, hosts, terms, &key)
+    }
+
+    /// Replaces `NAME.crt` with a certificate that has the same identity, role and hosts and is
+    /// valid for `days` from now. Unless `with_new_key` is set, the key is reused and `NAME.key`
+    /// need not be present. Replaced files are backed up as `NAME.crt.old` and `NAME.key.old`.
+    /// Returns the path of the certificate.
+    ///
+    /// # Errors
+    /// [`Error`] if this cluster has no such certificate, or the files cannot be written.
+    pub fn renew(&self, name: &str, days: u32, with_new_key: bool) -> Result<PathBuf, Error> {
+        self.renew_with(name, Terms::now(lifetime_of(days)?, false), with_new_key)
+    }
+
+    /// Like [`Authority::renew`], with explicit validity parameters.
+    pub(crate) fn renew_with(
+        &self,
+        name: &str,
+        terms: Terms,
+        with_new_key: bool,
+    ) -> Result<PathBuf, Error> {
+        check_leaf_name(name)?;
+        let path = self.dir.join(format!("{name}.crt"));
+        let hint =
+            format!("issue one with `quicraft cert node {name}` or `quicraft cert client {name}`");
+        let der = read_certificates(&path, &hint)?.swap_remove(0);
+        let at = |problem| Error::Certificate { path: path.clone(), problem };
+        let old = Certificate::parse(&der).map_err(at)?;
+        let identity = old.identity().map_err(at)?;
+        if identity.cluster != self.cluster() || identity.name() != name {
+            let authority = self.dir.join("ca.crt");
+            return Err(Error::Foreign { path, authority, left_out: String::new() });
+        }
+        let key_path = self.dir.join(format!("{name}.key"));
+        let certificate = if with_new_key {
+            let key = new_key()?;
+            let certificate = self.sign(identity, &old.hosts, terms, &key)?;
+            back_up(&key_path, 0o600)?;
+            back_up(&path, 0o644)?;
+            replace_file(&key_path, 0o600, key.serialize_pem().as_bytes())?;
+            certificate
+        } else {
+            let (_, x509) = X509Certificate::from_der(&der).map_err(|_| at(Problem::Encoding))?;
+            let key = x509.public_key().raw;
+            let certificate = self.certify(identity, &old.hosts, key, terms)?;
+            back_up(&path, 0o644)?;
+            certificate
+        };
+        replace_file(&path, 0o644, certificate.as_bytes())?;
+        sync_dir(&self.dir)?;
+        Ok(path)
+    }
 }
 
 /// Generates a self-signed root CA, and returns its certificate and key as PEM.
@@ -257,7 +388,7 @@ pub(super) fn parse_key(pem: &[u8]) -> Option<KeyPair> {
 }
 
 /// Validates hosts before they go into a certificate, which every peer will see.
-pub(super) fn check_hosts(hosts: &[String]) -> Result<(), Error> {
+fn check_hosts(hosts: &[String]) -> Result<(), Error> {
     let is_host = |host: &String| host.parse::<IpAddr>().is_ok() || is_host_name(host);
     match hosts.iter().find(|host| !is_host(host)) {
         Some(host) => Err(Error::Host(text::part(host))),
@@ -288,7 +419,7 @@ pub(super) fn params(
     Ok(params)
 }
 
-pub(super) fn set_validity(params: &mut CertificateParams, not_after: SystemTime) {
+fn set_validity(params: &mut CertificateParams, not_after: SystemTime) {
     params.not_before = (SystemTime::now() - BACKDATE).into();
     params.not_after = not_after.into();
 }
@@ -330,7 +461,7 @@ fn days(days: u32) -> Duration {
 }
 
 /// Validates a lifetime in days and converts it to a `Duration`.
-pub(super) fn lifetime_of(days_valid: u32) -> Result<Duration, Error> {
+fn lifetime_of(days_valid: u32) -> Result<Duration, Error> {
     match days_valid {
         1..=AUTHORITY_DAYS => Ok(days(days_valid)),
         _ => Err(Error::Days(days_valid)),
@@ -359,4 +490,27 @@ pub(super) fn replace_file(path: &Path, mode: u32, content: &[u8]) -> Result<(),
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), Error> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(Error::io("sync", dir))
+}
+
+/// Whether `dir` contains the key of an intermediate CA.
+pub fn has_signer(dir: &Path) -> bool {
+    dir.join(SIGNER_KEY).symlink_metadata().is_ok()
+}
+
+/// Reads the intermediate CA's certificate from `dir`.
+///
+/// # Errors
+/// [`Error`] if the file is missing or corrupt.
+pub fn signer_certificate(dir: &Path) -> Result<CertificateDer<'static>, Error> {
+    Ok(read_certificates(&dir.join(SIGNER_CERTIFICATE), HINT)?.swap_remove(0))
+}
+
+/// Copies a file to `PATH.old`, if it exists.
+pub(super) fn back_up(path: &Path, mode: u32) -> Result<(), Error> {
+    if fs::exists(path).unwrap_or(true) {
+        let mut old = path.as_os_str().to_owned();
+        old.push(".old");
+        replace_file(Path::new(&old), mode, &read(path, "it was just removed")?)?;
+    }
+    Ok(())
 }

@@ -5,8 +5,11 @@
 //! identifies the file and suggests a fix.
 
 use std::fmt;
+use std::fs::{self, File};
+use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::hmac;
@@ -22,9 +25,10 @@ use super::files::{
     REVOCATION_LISTS, certificates_in, check_key_mode, parse_certificates, parse_lists, read,
 };
 use super::{Certificate, Error, Identity, Problem, Subject, Trust};
+use crate::text;
+
 #[cfg(feature = "server")]
 use crate::proto::users::Revocations;
-use crate::text;
 
 /// A certificate, its private key, and the trusted CAs.
 #[derive(Clone)]
@@ -174,6 +178,23 @@ impl Credentials {
     pub(crate) fn verify_chain(&self, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
         let [leaf, rest @ ..] = chain else { return Err(rustls::Error::NoCertificatesPresented) };
         self.trust.verify_chain(leaf, rest, UnixTime::now())
+    }
+
+    /// The public key, if the certificate is eligible for automatic renewal.
+    pub(crate) fn renewable_key(&self) -> Option<Vec<u8>> {
+        self.certificate().is_auto_renewed().then(|| self.public_key())
+    }
+
+    /// The certificate of the intermediate CA that issued this certificate, if any.
+    #[cfg(feature = "server")]
+    pub(crate) fn signer(&self) -> Option<&[u8]> {
+        self.key.cert.get(1).map(|der| &der[..])
+    }
+
+    /// The public key in the certificate.
+    pub(super) fn public_key(&self) -> Vec<u8> {
+        let own = X509Certificate::from_der(&self.key.cert[0]);
+        own.expect("it was parsed when loaded").1.public_key().raw.to_vec()
     }
 }
 
@@ -328,4 +349,43 @@ fn date(moment: SystemTime) -> String {
     let seconds = moment.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs();
     let time = i64::try_from(seconds).ok().and_then(|s| ASN1Time::from_timestamp(s).ok());
     time.map_or_else(|| "an unknown date".to_owned(), |time| time.to_string())
+}
+
+/// A counter that makes temporary file names unique within this process.
+static WRITTEN: AtomicU64 = AtomicU64::new(0);
+
+/// Installs a renewed certificate of client `name` and the CA bundle in `dir`. The key is
+/// unchanged, so a concurrent reader always finds a matching certificate and key.
+///
+/// # Errors
+/// [`Error`] if the new files do not match the key, or cannot be written.
+pub(crate) fn replace(
+    dir: &Path,
+    name: &str,
+    authorities: &[u8],
+    certificate: &[u8],
+) -> Result<(), Error> {
+    let key = read(&dir.join(format!("{name}.key")), "it was just removed")?;
+    Credentials::from_pem(authorities, certificate, key)?;
+    for (file, content) in
+        [("ca.crt".to_owned(), authorities), (format!("{name}.crt"), certificate)]
+    {
+        let path = dir.join(file);
+        if read(&path, "it was just removed")? != content {
+            // Several clients in one process may share the directory.
+            let number = WRITTEN.fetch_add(1, Ordering::Relaxed);
+            let new = path.with_extension(format!("crt.{}-{number}", std::process::id()));
+            let written = File::create(&new).and_then(|mut file| {
+                file.write_all(content)?;
+                // Without this fsync, a power loss could persist the rename but not the contents.
+                file.sync_all()?;
+                fs::rename(&new, &path)
+            });
+            if let Err(source) = written {
+                let _ = fs::remove_file(&new);
+                return Err(Error::Io { op: "replace", path, source });
+            }
+        }
+    }
+    Ok(())
 }

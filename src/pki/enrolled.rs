@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use super::authority::{
-    check_leaf_name, create_file, issue_error, new_key, parse_key, replace_file, sync_dir,
+    SIGNER_CERTIFICATE, SIGNER_KEY, back_up, check_leaf_name, create_file, issue_error, new_key,
+    parse_key, replace_file, sync_dir,
 };
 use super::files::{check_private, read, read_certificates};
-use super::renewal::back_up;
 use super::rotation::cluster_of;
-use super::{Certificate, Credentials, Error, signer};
+use super::{Certificate, Credentials, Error};
 
 /// The PEM files that a machine receives for its join token. Does not implement `Debug`, because it
 /// may contain the intermediate CA's private key.
@@ -129,8 +129,8 @@ impl Enrolled {
         }
         replace_file(&authorities, 0o644, self.authorities.as_bytes())?;
         if let Some((certificate, key)) = &self.signer {
-            replace_file(&dir.join(signer::CERTIFICATE), 0o644, certificate.as_bytes())?;
-            replace_file(&dir.join(signer::KEY), 0o600, key.as_bytes())?;
+            replace_file(&dir.join(SIGNER_CERTIFICATE), 0o644, certificate.as_bytes())?;
+            replace_file(&dir.join(SIGNER_KEY), 0o600, key.as_bytes())?;
         }
         replace_file(&own("key"), 0o600, key.pem.as_bytes())?;
         replace_file(&own("crt"), 0o644, self.certificate.as_bytes())?;

@@ -1,4 +1,4 @@
-//! Reads PEM files, and checks the permissions of private keys.
+//! Reads PEM files, detects changes to them, and checks the permissions of private keys.
 
 use std::fs;
 use std::io::{self, Read};
@@ -101,5 +101,25 @@ fn open_error(path: &Path, hint: &str, source: io::Error) -> Error {
     match source.kind() {
         io::ErrorKind::NotFound => Error::Missing { path, hint: hint.to_owned() },
         _ => Error::Io { op: "read", path, source },
+    }
+}
+
+/// The file metadata of `ca.crt`, `crl.pem`, `NAME.crt` and `NAME.key`. Comparing stamps
+/// detects changed credentials at the cost of four system calls.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stamp([Option<FileStamp>; 4]);
+
+/// The mtime (seconds and nanoseconds), inode number and size.
+type FileStamp = (i64, i64, u64, u64);
+
+impl Stamp {
+    /// Reads the current metadata of the files.
+    pub fn of(dir: &Path, name: &str) -> Stamp {
+        let certificate = format!("{name}.crt");
+        let key = format!("{name}.key");
+        Stamp(["ca.crt", REVOCATION_LISTS, &certificate, &key].map(|file| {
+            let found = fs::metadata(dir.join(file)).ok()?;
+            Some((found.mtime(), found.mtime_nsec(), found.ino(), found.len()))
+        }))
     }
 }

@@ -30,7 +30,6 @@
 
 #[cfg(feature = "server")]
 mod authority;
-mod auto_renewal;
 mod certificate;
 mod credentials;
 #[cfg(feature = "server")]
@@ -40,12 +39,7 @@ mod identity;
 #[cfg(feature = "server")]
 mod join_token;
 #[cfg(feature = "server")]
-mod renewal;
-#[cfg(feature = "server")]
 mod rotation;
-#[cfg(feature = "server")]
-mod signer;
-mod stamp;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod tests;
@@ -68,20 +62,20 @@ pub(crate) use self::{
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub use self::{
+    authority::{has_signer, signer_certificate},
     enrolled::{Enrolled, NewKey, verify_signature},
     join_token::{InvalidToken, JoinKind, JoinToken},
-    signer::{has_signer, signer_certificate},
 };
 #[cfg(feature = "server")]
 pub use authority::{AUTHORITY_DAYS, Authority, Issue, LEAF_DAYS_DEFAULT};
-pub(crate) use auto_renewal::replace;
 pub use certificate::{Certificate, Subject};
 pub use credentials::Credentials;
+pub(crate) use credentials::replace;
+#[cfg_attr(not(interior), doc(hidden))]
+pub use files::Stamp;
 #[cfg_attr(not(interior), doc(hidden))]
 pub use identity::cluster_id;
 pub use identity::{Identity, Role, Who, check_name, node_dns_name};
-#[cfg_attr(not(interior), doc(hidden))]
-pub use stamp::Stamp;
 #[cfg(feature = "server")]
 pub use token::{Token, draw_token, token_digest};
 pub(crate) use trust::Trust;

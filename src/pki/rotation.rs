@@ -16,10 +16,11 @@ use std::time::{Duration, SystemTime};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::authority::{Terms, generate_root, replace_file, sync_dir};
+use super::authority::{
+    SIGNER_CERTIFICATE, SIGNER_KEY, Terms, generate_root, replace_file, sync_dir,
+};
 use super::credentials::check_authority;
 use super::files::{certificates_in, parse_certificates, read, read_certificates};
-use super::signer;
 use super::{Authority, Certificate, Credentials, Error, Subject, Trust, token_digest};
 
 const AUTHORITIES: &str = "ca.crt";
@@ -141,7 +142,7 @@ pub(crate) fn use_signer(
     let authorities = read(&dir.join(AUTHORITIES), HINT)?;
     let key = read(&dir.join(format!("{name}.key")), HINT)?;
     Credentials::from_pem(authorities, &own, key)?;
-    for (from, to) in [(next, signer::CERTIFICATE), (next_key, signer::KEY)] {
+    for (from, to) in [(next, SIGNER_CERTIFICATE), (next_key, SIGNER_KEY)] {
         fs::rename(dir.join(from), dir.join(to)).map_err(Error::io("replace", &dir.join(to)))?;
     }
     replace_file(&dir.join(format!("{name}.crt")), 0o644, own.as_bytes())?;
