@@ -9,8 +9,6 @@
 //! unreachable, if the output cannot be written, or, with `--stop`, at the first failure. The lines
 //! of a transaction are never run as standalone commands, even after a syntax error.
 
-mod completion;
-
 use std::io::{self, BufRead, IsTerminal, Read};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,22 +16,27 @@ use std::time::Instant;
 
 use clap::error::ErrorKind;
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
-use rustyline::Editor;
+use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
+use rustyline::highlight::Highlighter;
+use rustyline::hint::Hinter;
 use rustyline::history::FileHistory;
+use rustyline::validate::Validator;
+use rustyline::{Context, Editor, Helper};
 
-use self::completion::Commands;
-use super::console::{
+use crate::cli::console::{
     ClientFlags, Failure, Format, Output, Result, eprint_line, one_line, print_line, shell_words,
 };
-use super::data::DataCommand;
-use super::keys::txn::Script;
+use crate::cli::data::DataCommand;
+use crate::cli::keys::txn::Script;
 use crate::client::{Client, Error, Txn};
 use crate::lock::Mutex;
 use crate::proto::limits::VALUE_BYTES_CEILING;
-use crate::task;
-use crate::task::LocalBoxed;
+use crate::task::{self, LocalBoxed};
 use crate::text;
+
+/// Maximum line length: the largest value size. Use `@FILE` for values that exceed it when escaped.
+const LINE_BYTES_MAX: u64 = VALUE_BYTES_CEILING as u64;
 
 /// A parsed input line of the shell.
 #[derive(Debug, Parser)]
@@ -185,9 +188,6 @@ fn read_line() -> io::Result<Vec<u8>> {
     }
     Ok(line)
 }
-
-/// Maximum line length: the largest value size. Use `@FILE` for values that exceed it when escaped.
-const LINE_BYTES_MAX: u64 = VALUE_BYTES_CEILING as u64;
 
 /// Whether a script should stop after this failure because the remaining lines would fail too.
 fn stops_script(failure: &Failure) -> bool {
@@ -346,6 +346,49 @@ fn terminal_failure(error: ReadlineError) -> Failure {
     }
 }
 
+/// Completes command names and their flags from the shell's clap definition.
+struct Commands(clap::Command);
+
+impl Commands {
+    fn complete_line(&self, line: &str) -> (usize, Vec<String>) {
+        let start = line.rfind(' ').map_or(0, |at| at + 1);
+        let word = &line[start..];
+        let choices: Vec<String> = match line[..start].split_whitespace().next() {
+            None => self.0.get_subcommands().map(|it| it.get_name().to_owned()).collect(),
+            // Offer no flags for an empty word, which may become a positional argument.
+            Some(_) if word.is_empty() => Vec::new(),
+            Some(command) => {
+                let flags = self.0.find_subcommand(command).map(clap::Command::get_arguments);
+                let flags = flags.into_iter().flatten().filter_map(clap::Arg::get_long);
+                flags.map(|flag| format!("--{flag}")).collect()
+            }
+        };
+        let matching = choices.iter().filter(|choice| choice.starts_with(word));
+        (start, matching.map(|choice| format!("{choice} ")).collect())
+    }
+}
+
+impl Helper for Commands {}
+impl Highlighter for Commands {}
+impl Validator for Commands {}
+
+impl Hinter for Commands {
+    type Hint = String;
+}
+
+impl Completer for Commands {
+    type Candidate = String;
+
+    fn complete(
+        &self,
+        line: &str,
+        at: usize,
+        _: &Context<'_>,
+    ) -> rustyline::Result<(usize, Vec<String>)> {
+        Ok(self.complete_line(&line[..at]))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -386,5 +429,15 @@ mod tests {
             let error = command(line).unwrap_err().to_string();
             assert!(error.contains(text) && error.lines().count() == 1, "{error}");
         }
+    }
+
+    #[test]
+    fn commands_and_their_flags_are_completed() {
+        let commands = Commands(crate::cli::shell::definition());
+        let all = commands.complete_line("").1;
+        assert_eq!(all.iter().filter(|name| *name == "help ").count(), 1, "{all:?}");
+        assert_eq!(commands.complete_line("s"), (0, vec!["scan ".into(), "status ".into()]));
+        assert_eq!(commands.complete_line("scan --pre"), (5, vec!["--prefix ".into()]));
+        assert_eq!(commands.complete_line("put k"), (4, vec![]));
     }
 }

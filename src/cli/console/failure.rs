@@ -3,10 +3,11 @@
 
 use std::fmt::Display;
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 use std::process::ExitCode;
+use std::time::{Duration, SystemTime};
 
-use super::advice::{client_text, rows_text};
 use super::stderr;
 use crate::client::Error;
 use crate::{config, node, pki, server, wal};
@@ -192,7 +193,7 @@ impl Failure {
     }
 
     /// Whether the failure only sets the exit code and prints no message.
-    pub(crate) fn is_silent(&self) -> bool {
+    fn is_silent(&self) -> bool {
         matches!(self, Failure::NotFound | Failure::ConditionFailed | Failure::OutputClosed)
     }
 
@@ -315,6 +316,75 @@ fn client_code(error: &Error) -> u8 {
     }
 }
 
+/// Returns the user-facing message for a client error.
+fn client_text(error: &Error) -> String {
+    match error {
+        Error::Unreachable { tried } if !tried.is_empty() => {
+            let is_loopback = |(address, _): &(String, String)| {
+                let host = address.rsplit_once(':').map_or(&**address, |(host, _)| host);
+                let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+                host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
+            };
+            let hint = if tried.iter().all(is_loopback) {
+                "is the cluster running? If it runs on other machines, set --endpoints or edit \
+                 client.toml"
+            } else {
+                "is the cluster running, and are these addresses correct? (--endpoints, \
+                 client.toml)"
+            };
+            let none_listening = tried.iter().all(|(_, cause)| cause == "nothing is listening");
+            match none_listening {
+                true => {
+                    let all: Vec<_> = tried.iter().map(|(address, _)| address.as_str()).collect();
+                    format!("Nothing is listening at {}: {hint}", all.join(", "))
+                }
+                false => format!("{error}: {hint}"),
+            }
+        }
+        Error::Denied { role } => {
+            let more = if role == "readonly" { "readwrite" } else { "admin" };
+            format!(
+                "{error}: create a client with more permissions with `quicraft cert client NAME \
+                 --role {more}`, and select it with --name NAME"
+            )
+        }
+        Error::OtherCluster { .. } => format!(
+            "{error}: remove the wrong cluster's addresses from --endpoints or client.toml; to \
+             move a node to the other cluster, run `quicraft node --join HOST:PORT --rejoin` on it"
+        ),
+        Error::BeforeHistory { oldest, ago } => {
+            // Round up to a whole second, so that the printed time is valid as an argument.
+            let oldest_time = SystemTime::now() - *ago + Duration::from_millis(999);
+            format!(
+                "that time is before the start of the history: the oldest available time is {} \
+                 ({} ago), at revision {oldest}",
+                humantime::format_rfc3339_seconds(oldest_time),
+                humantime::format_duration(Duration::from_secs(ago.as_secs())),
+            )
+        }
+        Error::TooManyLeases => format!(
+            "{error}: run `quicraft lease revoke --unused 1h` to revoke leases that have no keys \
+             and have had no keep-alive for an hour"
+        ),
+        Error::NoSpace => {
+            format!("{error}: free disk space or delete keys (see `quicraft status`)")
+        }
+        other => other.to_string(),
+    }
+}
+
+/// Returns the user-facing message for a scan that failed after returning `rows` rows.
+fn rows_text(rows: u64, error: &Error) -> String {
+    match error {
+        _ if rows == 0 => client_text(error),
+        Error::Compacted { oldest } => format!(
+            "scan failed after {rows} rows: its revision has been compacted (oldest available: \
+             {oldest}); to keep more history, raise history_age or history_revisions in node.toml"
+        ),
+        other => format!("scan failed after {rows} rows: {}", client_text(other)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -384,5 +454,23 @@ mod tests {
         assert!(gone.contains("oldest available: 9") && gone.contains("history_age"), "{gone}");
         assert_eq!(text(0, Error::Closed), "the client was closed");
         assert_eq!(text(2, Error::Closed), "scan failed after 2 rows: the client was closed");
+    }
+
+    #[test]
+    fn an_unreachable_cluster_gets_a_hint() {
+        for (address, advice) in [
+            (
+                "127.0.0.1:7001",
+                "? If it runs on other machines, set --endpoints or edit client.toml",
+            ),
+            ("[::1]:7001", "? If it runs on other machines, set --endpoints or edit client.toml"),
+            ("10.0.0.1:7001", ", and are these addresses correct? (--endpoints, client.toml)"),
+        ] {
+            let tried = vec![(address.to_owned(), "nothing is listening".to_owned())];
+            assert_eq!(
+                client_text(&Error::Unreachable { tried }),
+                format!("Nothing is listening at {address}: is the cluster running{advice}")
+            );
+        }
     }
 }

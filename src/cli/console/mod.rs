@@ -1,8 +1,5 @@
 //! Input and output shared by all commands: flags, files, formatting, signals and child processes.
-//!
-//! `failure` defines the exit codes, and `advice` the messages for client library errors.
 
-mod advice;
 pub(super) mod client_file;
 pub(super) mod command;
 pub(super) mod confirm;

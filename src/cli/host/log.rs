@@ -2,20 +2,31 @@
 //!
 //! `dump` and `verify` are read-only; `verify` exits with code 1 if the WAL is corrupt. Only
 //! `salvage --yes` discards entries.
+//!
+//! `salvage --keys` exports all keys without modifying the data, in the format of `scan -o json`,
+//! which `quicraft import` accepts. Values from entries that may be uncommitted are marked with
+//! `"uncommitted":true`.
 
-mod entry;
-mod keys;
-
+use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 
-use crate::cli::console::{Failure, Format, Output, Result};
+use crate::cli::console::{
+    Failure, Format, Output, Result, Target, eprint_line, json_bytes, keys, terminal_text,
+};
+use crate::cli::keys::scan::json_row;
+use crate::client::{LeaseId, Row};
 use crate::disk::{Disk, OsDisk, ReadDisk};
-use crate::node;
+use crate::node::{self, Salvaged};
+use crate::proto::command::{Command, Op, decode_entry};
+use crate::proto::range::{End, KeyRange};
+use crate::proto::txn::{NewValue, Step};
 use crate::raft::{EntryKind, Index, Term};
+use crate::store::{self, Range};
 use crate::wal::{self, Item, OpenOutcome, RecordContent, Report};
 
 /// Subcommands of `quicraft log`.
@@ -78,7 +89,7 @@ pub(crate) fn run(command: &LogCommand) -> Result {
         LogCommand::Dump { bodies, .. } => dump(&log, *bodies, &output),
         LogCommand::Verify(_) => verify(&log, &output),
         LogCommand::Salvage { keys: Some(file), overwrite, .. } => {
-            keys::write(&which.dir, file, *overwrite, &output)
+            export_keys(&which.dir, file, *overwrite, &output)
         }
         LogCommand::Salvage { yes, .. } => salvage(&which.dir, &log, *yes, &output),
     }
@@ -109,7 +120,7 @@ fn text_of(item: &Item, bodies: bool) -> String {
         Item::Record { offset, ordinal, durable, content: what } => {
             let what = match what {
                 RecordContent::Entry { index, term, kind: EntryKind::Command, body } => {
-                    let body = entry::text(body, bodies);
+                    let body = command_text(body, bodies);
                     format!("entry {index} of term {term}: {body}")
                 }
                 RecordContent::Entry { index, term, kind, body } => {
@@ -145,7 +156,7 @@ fn json_of(item: &Item, bodies: bool) -> Json {
                         "index": index.0, "term": term.0, "kind": kind_name, "bytes": body.len(),
                     });
                     if *kind == EntryKind::Command {
-                        entry::add_json(&mut json["entry"], body, bodies);
+                        add_command_json(&mut json["entry"], body, bodies);
                     }
                 }
                 RecordContent::Hard(hard) => {
@@ -278,4 +289,172 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
             || json!({"last": last.0}),
         )
         .map_err(Failure::after_change)
+}
+
+/// Exports the keys to `file`. If part of the WAL is lost, exports the state before the loss and
+/// then fails with a partial success.
+fn export_keys(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Result {
+    let target = Target::open(file, overwrite)?;
+    let found = node::salvage(&read_only_disk(), data).map_err(Failure::refused)?;
+    let staged = target.staging_file()?;
+    let mut lines = BufWriter::new(staged);
+    let (mut count, mut uncommitted) = (0_u64, 0_u64);
+    let reader = found.store.reader();
+    let at = found.store.revision();
+    for row in reader.scan(Range::ALL, at) {
+        let mut line = json_row(&owned_row(&row));
+        count += 1;
+        if row.revision > found.committed_revision {
+            line["uncommitted"] = true.into();
+            uncommitted += 1;
+        }
+        writeln!(lines, "{line}")
+            .map_err(|error| target.staging_failure(Failure::Output(error)))?;
+    }
+    let staged = lines.into_inner().map_err(|error| error.into_error());
+    let staged = staged.map_err(|error| target.staging_failure(Failure::Output(error)))?;
+    let Salvaged { last: (index, term), committed, corruption: damage, .. } = found;
+    let text = format!("{} at revision {at}, up to entry {index} of term {term}", keys(count));
+    let json = || {
+        json!({
+            "keys": count, "revision": at.0, "index": index.0, "term": term.0,
+            "commit_index": committed.0, "uncommitted_keys": uncommitted,
+        })
+    };
+    let summary = if target.is_stdout() { text } else { output.render(|| text, json) };
+    target.publish_staged(staged, &summary)?;
+    if index > committed {
+        eprint_line(format_args!(
+            "entries {} to {index} are not known to be committed: they may include both \
+             acknowledged and unacknowledged writes. Their values are marked \"uncommitted\":true \
+             ({}), and keys that they delete are omitted",
+            committed.next(),
+            keys(uncommitted)
+        ));
+    }
+    match damage {
+        Some(damage) => Err(Failure::Partial(format!(
+            "{damage}; entries after {index} may be lost and were not exported"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn owned_row(row: &store::Row<'_>) -> Row {
+    Row {
+        key: Bytes::copy_from_slice(row.key),
+        value: Bytes::copy_from_slice(row.value),
+        revision: row.revision.0,
+        create_revision: row.create_revision.0,
+        version: row.version,
+        lease: LeaseId(row.lease),
+    }
+}
+
+/// Formats a command as one line. Shows values if `bodies` is set, and only their sizes otherwise.
+fn command_text(body: &[u8], bodies: bool) -> String {
+    let Ok((owner, command)) = decode_entry(body) else {
+        return format!(
+            "unknown command of {} bytes (requires a newer version of Quicraft)",
+            body.len()
+        );
+    };
+    match command {
+        Command::Clock { now_ms } => format!("clock {now_ms} ms"),
+        Command::Compact { below } => format!("compact below {below}"),
+        Command::RaiseLevel { to } => format!("raise the feature level to {to}"),
+        Command::ExpireLeases { ids } => {
+            let ids: Vec<_> = ids.iter().map(ToString::to_string).collect();
+            format!("expire leases {}", ids.join(", "))
+        }
+        Command::CheckpointLeases { left_ms } => {
+            let left = left_ms.iter().map(|(id, left_ms)| format!("{id} has {left_ms} ms left"));
+            format!("leases: {}", left.collect::<Vec<_>>().join(", "))
+        }
+        Command::RenewLease { id } => format!("renew lease {id}"),
+        Command::OpenSession => format!("open a session of {:016x}", owner.0),
+        Command::CloseSession(session) => {
+            format!("close session {} of {:016x}", session.0, owner.0)
+        }
+        Command::Write { session, seq, op, .. } => {
+            let of = format!("session {} of {:016x} number {seq}", session.0, owner.0);
+            format!("{} ({of})", op_text(&op, bodies))
+        }
+        Command::WriteOnce { id, op, .. } => {
+            format!("{} (of {:016x}, once, number {id:016x})", op_text(&op, bodies), owner.0)
+        }
+    }
+}
+
+/// Adds the client operation in the entry, if there is one, to the entry's JSON.
+fn add_command_json(entry: &mut Json, body: &[u8], bodies: bool) {
+    let Ok((_, Command::Write { op, .. } | Command::WriteOnce { op, .. })) = decode_entry(body)
+    else {
+        return;
+    };
+    let (name, key, value) = match &op {
+        Op::Put { key, value } => ("put", key, *value),
+        Op::Append { key, value } => ("append", key, *value),
+        Op::Delete { key } => ("del", key, &[][..]),
+        other => {
+            entry["op"] = json!(op_text(other, bodies));
+            return;
+        }
+    };
+    entry["op"] = name.into();
+    entry["key"] = json_bytes(key);
+    if bodies {
+        entry["value"] = json_bytes(value);
+    }
+}
+
+fn op_text(op: &Op<'_>, bodies: bool) -> String {
+    let write = |name: &str, key, value| {
+        format!("{name} {} {}", terminal_text(key), value_text(value, bodies))
+    };
+    match op {
+        Op::Put { key, value } => write("put", key, value),
+        Op::Append { key, value } => write("append", key, value),
+        Op::Delete { key } => format!("del {}", terminal_text(key)),
+        Op::GrantLease { id, ttl_s } => format!("grant lease {id} for {ttl_s} s"),
+        Op::RevokeLease { id } => format!("revoke lease {id}"),
+        Op::RevokeUnused { id } => format!("revoke lease {id} if it has no keys"),
+        Op::Users(op) => format!("change users and roles: {op:?}"),
+        Op::Compact { revision } => format!("compact below revision {revision}"),
+        Op::Transact(txn) => {
+            let steps: Vec<_> = txn.steps.iter().map(|step| step_text(step, bodies)).collect();
+            format!("transaction: {}", steps.join("; "))
+        }
+    }
+}
+
+fn step_text(step: &Step<'_>, bodies: bool) -> String {
+    match step {
+        Step::If { compares, then, otherwise } => {
+            format!("if {} comparisons hold, {then} steps, else {otherwise}", compares.len())
+        }
+        Step::Put { key, value, .. } => {
+            let (name, value) = match value {
+                NewValue::Set(value) => ("put", value_text(value, bodies)),
+                NewValue::Append(value) => ("append", value_text(value, bodies)),
+                NewValue::Keep => ("touch", String::new()),
+            };
+            format!("{name} {} {value}", terminal_text(key)).trim_end().to_owned()
+        }
+        Step::Delete { keys, .. } => format!("del {}", range_text(keys)),
+        Step::Select(select) => format!("read {}", range_text(&select.keys)),
+    }
+}
+
+fn range_text(keys: &KeyRange<'_>) -> String {
+    let from = terminal_text(keys.from);
+    match keys.to {
+        End::One => from,
+        End::Before(end) => format!("from {from} to {}", terminal_text(end)),
+        End::Open => format!("from {from} on"),
+    }
+}
+
+fn value_text(value: &[u8], bodies: bool) -> String {
+    if bodies { terminal_text(value) } else { format!("{} bytes", value.len()) }
 }

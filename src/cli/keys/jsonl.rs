@@ -7,8 +7,6 @@
 //! An export reads a single revision. If an import contains a key twice, the later line wins. An
 //! import stops at the first line that fails and reports it; all earlier lines have been written.
 
-mod hints;
-
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -25,6 +23,16 @@ use crate::cli::console::{
 use crate::client::{Client, Error, ScanRequest};
 use crate::config::REVISION;
 use crate::proto::limits::key_is_valid;
+
+/// The UTF-8 byte order mark, which some programs write at the start of a file.
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+/// Maximum number of keys tracked to keep writes to the same key in order.
+const KEYS_MAX: usize = 64 * WRITES_MAX;
+/// Maximum number of in-flight writes during an import.
+const WRITES_MAX: usize = 256;
+/// Maximum total size of in-flight writes. Without it, many concurrent large values would all
+/// exceed the operation timeout.
+const BYTES_MAX: usize = 4 << 20;
 
 /// Arguments of `quicraft export`.
 #[derive(Clone, Debug, Args)]
@@ -149,7 +157,7 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
             Ok(_) if args.dry_run => checked += 1,
             Ok(Line { key, value, .. }) => writes.put(number, key, value).await,
             Err(reason) => {
-                break Some(match hints::conversion_hint(line) {
+                break Some(match conversion_hint(line) {
                     Some(hint) => format!("{reason}; {hint}"),
                     None => reason,
                 });
@@ -298,15 +306,30 @@ fn bytes(json: &Json, name: &str) -> Result<Vec<u8>, String> {
     bytes_of(field).map_err(|why| format!("{name:?} is {why}"))
 }
 
-/// The UTF-8 byte order mark, which some programs write at the start of a file.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-/// Maximum number of keys tracked to keep writes to the same key in order.
-const KEYS_MAX: usize = 64 * WRITES_MAX;
-/// Maximum number of in-flight writes during an import.
-const WRITES_MAX: usize = 256;
-/// Maximum total size of in-flight writes. Without it, many concurrent large values would all
-/// exceed the operation timeout.
-const BYTES_MAX: usize = 4 << 20;
+/// Returns a hint with the command that converts a file containing `line` to the import format.
+fn conversion_hint(line: &[u8]) -> Option<&'static str> {
+    let text = line.trim_ascii();
+    let has = |name: &str| text.windows(name.len()).any(|part| part == name.as_bytes());
+    Some(match text {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
+            "the file is UTF-16: convert it with `iconv -f UTF-16 -t UTF-8`"
+        }
+        [0x1f, 0x8b, ..] => "the file is compressed: decompress it with `gunzip`",
+        _ if std::str::from_utf8(text).is_err() => {
+            "if the file has a Windows encoding, convert it with `iconv -f WINDOWS-1252 -t UTF-8`"
+        }
+        [b'{', ..] if has("\"kvs\"") => {
+            "this is the output of `etcdctl get -w json`: convert it with `jq -c '.kvs[] | {key: \
+             {b64: .key}, value: {b64: (.value // \"\")}}'`"
+        }
+        [b'[', ..] => {
+            "expected one object per line, not an array: convert it with `jq -c '.[]'`; for the \
+             output of `consul kv export`, use `jq -c '.[] | {key, value: {b64: .value}}'`"
+        }
+        b"{" => "expected one object per line, not pretty-printed JSON: convert it with `jq -c .`",
+        _ => return None,
+    })
+}
 
 #[cfg(test)]
 mod tests {
@@ -350,5 +373,27 @@ mod tests {
         assert_eq!(stop(bad(), 8, 0), (7, text.into()));
         assert_eq!(stop(late(), 8, 3).0, 7);
         assert!(stop(late(), 8, 3).1.ends_with("(8), and 3 of the later lines"));
+    }
+
+    #[test]
+    fn each_format_gets_its_conversion_command() {
+        for (line, command) in [
+            (&b"["[..], Some("jq -c '.[]'`; for the output of `consul")),
+            (b"[{\"key\": \"a\", \"value\": \"1\"}]", Some("jq -c '.[]'")),
+            (b"{\r", Some("jq -c .`")),
+            (b"{\"header\":{},\"kvs\":[{\"key\":\"YQ==\"}],\"count\":1}", Some("jq -c '.kvs[]")),
+            (b"\xff\xfe{\0", Some("iconv -f UTF-16")),
+            (b"\x1f\x8b\x08", Some("gunzip")),
+            (b"{\"key\": \"a\", \"value\": \"caf\xe9\"}", Some("iconv -f WINDOWS-1252")),
+            (b"{\"key\": \"a\"", None),
+            (b"a,1", None),
+        ] {
+            let found = conversion_hint(line);
+            let fits = match (found, command) {
+                (Some(found), Some(command)) => found.contains(command),
+                (found, command) => found == command,
+            };
+            assert!(fits, "{}: {found:?}", line.escape_ascii());
+        }
     }
 }

@@ -8,11 +8,11 @@
 //! cannot be renewed, the command receives SIGTERM shortly before the lease expires, and it is
 //! killed together with its descendants at expiry.
 
-mod holder;
-
+use std::convert::Infallible;
 use std::ffi::OsString;
+use std::fs;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use clap::Args;
 use rustix::process::Signal;
@@ -24,9 +24,23 @@ use crate::cli::console::{
     ChildCommand, ClientFlags, Failure, Output, Result, Signals, eprint_line, json_bytes,
     print_bytes, push_field, terminal_text,
 };
-use crate::client::{Client, Error, Lock};
+use crate::client::{Client, Error, Lock, Revision, Row, ScanMode, Sort, prefix};
 use crate::config::LEASE_TIME;
 use crate::task::LocalBoxed;
+use crate::text;
+
+const STOPPED: &str = "the command was stopped because the lock was about to expire";
+/// The command receives SIGTERM when 1/`GRACE_DIVISOR` of the lock's TTL remains.
+const GRACE_DIVISOR: u32 = 5;
+/// How many times per TTL the watchdog process is sent the lock's current deadline.
+const RENEWALS: u32 = 8;
+/// How long to wait for a lock before reporting its holder.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
+const PRECISION_S: u64 = 30;
+const AGE_S_MAX: u64 = 30 * 24 * 3600;
+/// Length of a timestamp such as `2026-01-31T12:00:00Z` when truncated after the minutes.
+const MINUTE_CHARS: usize = 16;
 
 /// Arguments of `quicraft lock`.
 #[derive(Clone, Debug, Args)]
@@ -73,7 +87,7 @@ pub(crate) fn lock(args: LockArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| {
         // A lock is an election whose value identifies the holder.
         let name = &args.lock;
-        let value = holder::this_process();
+        let value = this_process();
         campaign(name, value.as_bytes(), args.now, &args.under, client, output).await
     })
 }
@@ -111,10 +125,10 @@ fn campaign<'a>(
         let acquired = tokio::select! {
             acquired = acquired => acquired?,
             () = signals.next() => return Err(Failure::interrupted()),
-            never = holder::report(&client, bytes) => match never {},
+            never = report_holder(&client, bytes) => match never {},
         };
         let Some(lock) = acquired else {
-            return Err(Failure::new(8, holder::refusal(&client, bytes).await));
+            return Err(Failure::new(8, held_message(&client, bytes).await));
         };
         let done = hold(&lock, (name, under), &mut signals, output).await;
         if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
@@ -221,8 +235,105 @@ async fn nearly_lost(lock: &Lock, grace: Duration) {
     }
 }
 
-const STOPPED: &str = "the command was stopped because the lock was about to expire";
-/// The command receives SIGTERM when 1/`GRACE_DIVISOR` of the lock's TTL remains.
-const GRACE_DIVISOR: u32 = 5;
-/// How many times per TTL the watchdog process is sent the lock's current deadline.
-const RENEWALS: u32 = 8;
+/// The lock value that identifies this process to waiters: its host name and PID.
+fn this_process() -> String {
+    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    format!("{}, process {}", host.trim_end(), std::process::id())
+}
+
+/// Reports the lock's holder once the wait gets long, and again whenever the holder changes.
+async fn report_holder(client: &Client, name: &[u8]) -> Infallible {
+    let shown = terminal_text(name);
+    let mut pause = REPORT_DELAY;
+    let mut reported = None;
+    let mut is_unreachable = false;
+    loop {
+        sleep(pause).await;
+        pause = POLL_INTERVAL;
+        match client.leader_of(name).await {
+            Ok(Some(holder)) if is_unreachable || reported.as_ref() != Some(&holder.key) => {
+                eprint_line(format_args!(
+                    "{shown}: waiting for {}",
+                    describe_holder(client, &holder).await
+                ));
+                if let Ok(Some(key)) = older_foreign_key(client, name, &holder).await {
+                    eprint_line(format_args!(
+                        "{shown}: etcd clients also wait for the older key {}, which is not a \
+                         lock key",
+                        terminal_text(&key)
+                    ));
+                }
+                (reported, is_unreachable) = (Some(holder.key), false);
+            }
+            Err(_) if !is_unreachable => {
+                eprint_line(format_args!(
+                    "{shown}: waiting for the cluster, which is not responding"
+                ));
+                is_unreachable = true;
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+}
+
+/// The error message for `--now` when the lock is already held.
+async fn held_message(client: &Client, name: &[u8]) -> String {
+    let refusal = format!("lock {} is held by another client", terminal_text(name));
+    match client.leader_of(name).await {
+        Ok(Some(holder)) => format!("{refusal}: {}", describe_holder(client, &holder).await),
+        // The lock has just been released, or its holder cannot be read.
+        Ok(None) | Err(_) => refusal,
+    }
+}
+
+async fn describe_holder(client: &Client, holder: &Row) -> String {
+    let key = terminal_text(&holder.key);
+    let who = match &holder.value[..] {
+        b"" => key,
+        value => format!("{} ({key})", text::part(&String::from_utf8_lossy(value))),
+    };
+    match written_at(client, holder.create_revision).await {
+        Ok(Some(time)) => {
+            // Show only minutes, because the cluster's timestamps are no more precise.
+            let minute = humantime::format_rfc3339_seconds(time).to_string();
+            format!("{who}, since about {}Z", &minute[..MINUTE_CHARS])
+        }
+        Ok(None) | Err(_) => who,
+    }
+}
+
+/// Returns the oldest key under `NAME/` if it predates the holder's key and so is not a lock key.
+async fn older_foreign_key(
+    client: &Client,
+    name: &[u8],
+    holder: &Row,
+) -> Result<Option<Vec<u8>>, Error> {
+    let all = prefix([name, b"/"].concat()).get().mode(ScanMode::Keys);
+    let found = client.txn().then(all.sort(Sort::CreateRevision).limit(1)).commit().await?;
+    let first = found.rows(0).first().filter(|row| row.create_revision < holder.create_revision);
+    Ok(first.map(|row| row.key.to_vec()))
+}
+
+/// Estimates when a revision was written. Returns `None` if it predates the retained history.
+async fn written_at(client: &Client, revision: Revision) -> Result<Option<SystemTime>, Error> {
+    let now = SystemTime::now();
+    let existed = async |age_s: u64| match client.revision_ago(Duration::from_secs(age_s)).await {
+        Ok(newest) => Ok(newest >= revision),
+        Err(Error::BeforeHistory { oldest, .. }) => Ok(oldest >= revision),
+        Err(error) => Err(error),
+    };
+    // Binary search: the revision existed `least` seconds ago, but not `most` seconds ago.
+    let mut least = 0;
+    let mut most = PRECISION_S;
+    while existed(most).await? {
+        (least, most) = (most, most * 2);
+        if most > AGE_S_MAX {
+            return Ok(None);
+        }
+    }
+    while most - least > PRECISION_S {
+        let middle = least.midpoint(most);
+        if existed(middle).await? { least = middle } else { most = middle }
+    }
+    Ok(Some(now - Duration::from_secs(least)))
+}

@@ -2,8 +2,10 @@
 //!
 //! The transaction is read from a file, standard input or the shell, in the line syntax (`script`)
 //! or as JSON (`json`). Nothing is sent until the entire input has been parsed successfully.
+//!
+//! With `--dry-run`, the cluster evaluates all conditions at a single revision and changes nothing.
+//! Another client may change the outcome before the real transaction is sent.
 
-mod dry_run;
 mod json;
 mod script;
 
@@ -13,13 +15,17 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use serde_json::{Value as Json, json};
 
-pub(crate) use self::script::Script;
 use super::scan::{json_row, write_row};
 use crate::cli::console::{
-    Failure, Output, Result, eprint_line, keys, print_bytes, print_line, source,
+    Failure, Output, Result, eprint_line, keys, print_bytes, print_line, source, terminal_text,
 };
-use crate::client::{Action, Client, Row, ScanMode, StepResult, Txn};
+use crate::client::{Action, Client, Error, Keys, LeaseId, Row, ScanMode, StepResult, Txn};
 use crate::proto::limits::VALUE_BYTES_CEILING;
+
+pub(crate) use self::script::Script;
+
+/// Maximum size of a transaction's text. Large values should be passed as `@FILE`.
+const TEXT_BYTES_MAX: u64 = 2 * VALUE_BYTES_CEILING as u64;
 
 /// Arguments of `quicraft txn`.
 #[derive(Clone, Debug, Args)]
@@ -62,7 +68,7 @@ pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Resu
         None => read(&args.file)?,
     };
     if args.dry_run {
-        return dry_run::run(&txn, client, output).await;
+        return dry_run(&txn, client, output).await;
     }
     let done = client.transact(&txn).await?;
     let results = done.results.as_deref();
@@ -173,5 +179,105 @@ fn result_json(result: &StepResult) -> Json {
     }
 }
 
-/// Maximum size of a transaction's text. Large values should be passed as `@FILE`.
-const TEXT_BYTES_MAX: u64 = 2 * VALUE_BYTES_CEILING as u64;
+/// Prints the branch that would be taken and one line per operation. Fails if the cluster would
+/// reject the transaction.
+async fn dry_run(txn: &Txn, client: &Client, output: &Output) -> Result {
+    txn.check()?;
+    let found = client.transact(&read_only(txn)).await?;
+    let revision = found.revision;
+    let succeeded = found.succeeded;
+    let (case, steps) = branch_of(txn, succeeded);
+    let title = format!("{case}, at revision {revision}");
+    let mut preview = Preview::default();
+    preview.describe(steps, &found.results.unwrap_or_default(), 1);
+    if preview.is_key_missing {
+        return Err(Error::KeyMissing.into());
+    }
+    for lease in preview.leases {
+        client.leases().show(lease).await?;
+    }
+    let steps = preview.lines;
+    match output.is_json() {
+        true => {
+            let steps: Json = steps.iter().map(|line| line.trim_start()).collect();
+            let json = json!({"revision": revision, "succeeded": succeeded, "would": steps});
+            print_line(output.json(&json))?;
+        }
+        false => print_line([vec![title], steps].concat().join("\n"))?,
+    }
+    if succeeded { Ok(()) } else { Err(Failure::ConditionFailed) }
+}
+
+/// Returns a copy of the transaction with each operation replaced by a read of the same keys.
+fn read_only(txn: &Txn) -> Txn {
+    let read = |action: &Action| match action {
+        Action::Put(put) => crate::client::key(&*put.key).get().mode(ScanMode::Keys).into(),
+        Action::Delete(delete) => count_step(&delete.keys),
+        Action::Read(read) => count_step(&read.keys),
+        Action::Txn(txn) => read_only(txn).into(),
+    };
+    Txn {
+        conditions: txn.conditions.clone(),
+        then: txn.then.iter().map(read).collect(),
+        otherwise: txn.otherwise.iter().map(read).collect(),
+    }
+}
+
+fn count_step(keys: &Keys) -> Action {
+    keys.get().mode(ScanMode::Count).into()
+}
+
+/// A description of the operations that a transaction would perform.
+#[derive(Default)]
+struct Preview {
+    lines: Vec<String>,
+    /// Whether an operation requires a key that does not exist.
+    is_key_missing: bool,
+    /// The leases that the operations require.
+    leases: Vec<LeaseId>,
+}
+
+impl Preview {
+    fn describe(&mut self, steps: &[Action], found: &[StepResult], depth: usize) {
+        let indent = "  ".repeat(depth);
+        for (step, found) in steps.iter().zip(found) {
+            let count = if let StepResult::Rows { count, .. } = found { *count } else { 0 };
+            let line = match (step, found) {
+                (Action::Txn(txn), StepResult::Txn { succeeded, results }) => {
+                    let (case, steps) = branch_of(txn, *succeeded);
+                    self.lines.push(format!("{indent}{case}"));
+                    self.describe(steps, results, depth + 1);
+                    continue;
+                }
+                (Action::Txn(_), _) => continue,
+                (Action::Put(put), _) => {
+                    self.leases.extend(put.needs_lease());
+                    let old = match found.rows() {
+                        [] => "new key".to_owned(),
+                        [Row { revision, .. }, ..] => {
+                            format!("last modified at revision {revision}")
+                        }
+                    };
+                    self.is_key_missing |= put.needs_key() && found.rows().is_empty();
+                    format!("{indent}write {} ({old})", terminal_text(&put.key))
+                }
+                (Action::Delete(delete), _) => {
+                    format!("{indent}remove {}: {}", describe_keys(&delete.keys), keys(count))
+                }
+                (Action::Read(read), _) => {
+                    format!("{indent}read {}: {}", describe_keys(&read.keys), keys(count))
+                }
+            };
+            self.lines.push(line);
+        }
+    }
+}
+
+fn describe_keys(keys: &Keys) -> String {
+    let (from, to) = keys.bounds();
+    match to {
+        _ if keys.one().is_some() => terminal_text(from),
+        Some(to) => format!("{} up to {}", terminal_text(from), terminal_text(to)),
+        None => format!("{} and all later keys", terminal_text(from)),
+    }
+}

@@ -15,13 +15,21 @@ use tokio::sync::watch::Receiver;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
-use super::Workload;
-use super::keys::{PREFIX, Rng};
-use super::plan::{ERROR_PAUSE, Plan};
+use super::keys::{KeyPicker, Keys, PREFIX, Rng};
 use super::tally::Tally;
+use super::{BenchArgs, Workload};
 use crate::cli::console::next_result;
-use crate::client::{Client, Error, Keys, LeaseId, ScanRequest, key, prefix};
+use crate::client::{self, Client, Error, LeaseId, Revision, ScanRequest, key, prefix};
 use crate::lock::Mutex;
+
+/// TTL of each client's lease in the `lease` workload.
+const LEASE_TTL: Duration = Duration::from_secs(60);
+/// Maximum timer delay that is excluded from the measured latency.
+const TIMER_SLACK: Duration = Duration::from_millis(2);
+/// How long a client pauses after an error before its next operation.
+const ERROR_PAUSE: Duration = Duration::from_millis(10);
+/// Capacity of the ring buffer; more revisions than a watcher is expected to lag behind.
+const REVISIONS: usize = 1 << 18;
 
 /// Runs the simulated clients of one thread until the plan ends or `stopped` becomes true.
 pub(super) async fn run(
@@ -180,7 +188,7 @@ impl Worker {
 }
 
 /// Watches `keys` and records each delivered change until the plan ends, retrying after errors.
-async fn watch(client: &Client, keys: Keys, plan: &Plan, tally: &Mutex<Tally>) {
+async fn watch(client: &Client, keys: client::Keys, plan: &Plan, tally: &Mutex<Tally>) {
     while let Err(error) = count(client, &keys, plan, tally).await {
         tally.lock().error(&error);
         sleep(ERROR_PAUSE).await;
@@ -189,7 +197,7 @@ async fn watch(client: &Client, keys: Keys, plan: &Plan, tally: &Mutex<Tally>) {
 
 async fn count(
     client: &Client,
-    keys: &Keys,
+    keys: &client::Keys,
     plan: &Plan,
     tally: &Mutex<Tally>,
 ) -> Result<(), Error> {
@@ -206,7 +214,69 @@ async fn count(
     }
 }
 
-/// TTL of each client's lease in the `lease` workload.
-const LEASE_TTL: Duration = Duration::from_secs(60);
-/// Maximum timer delay that is excluded from the measured latency.
-const TIMER_SLACK: Duration = Duration::from_millis(2);
+/// The workload and schedule shared by all simulated clients.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) args: BenchArgs,
+    pub(super) keys: Keys,
+    pub(super) pick: KeyPicker,
+    pub(super) start: Instant,
+    pub(super) measured_from: Instant,
+    pub(super) end: Instant,
+    pub(super) acknowledged: AckTimes,
+}
+
+impl Plan {
+    /// Number of clients that issue operations, as opposed to watching.
+    fn active(&self) -> u32 {
+        if self.args.work.watches() { 1 } else { self.args.clients }
+    }
+
+    /// Maps `number` to a watched key. Each watcher watches one of the lowest-numbered keys.
+    fn watched_key(&self, number: u64) -> String {
+        let watchers = u64::from(self.args.clients - self.active()).min(self.keys.count);
+        self.keys.key(number % watchers)
+    }
+}
+
+/// A ring buffer of the times at which recent writes were acknowledged, for watch workloads. A
+/// change that is delivered before its write is acknowledged has a delay of zero.
+#[derive(Debug)]
+pub(super) struct AckTimes(Box<[Mutex<(Revision, Instant)>]>);
+
+impl AckTimes {
+    pub(super) fn new(start: Instant) -> AckTimes {
+        AckTimes((0..REVISIONS).map(|_| Mutex::new((0, start))).collect())
+    }
+
+    /// Records that the write of `revision` has just been acknowledged.
+    pub(super) fn record(&self, revision: Revision) {
+        *self.0[revision as usize % REVISIONS].lock() = (revision, Instant::now());
+    }
+
+    /// Returns the time since the write of `revision` was acknowledged, or zero if it has not been.
+    pub(super) fn since(&self, revision: Revision, now: Instant) -> Duration {
+        match *self.0[revision as usize % REVISIONS].lock() {
+            (noted, at) if noted == revision => now.saturating_duration_since(at),
+            _ => Duration::ZERO,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn watch_delay_is_measured_from_the_acknowledgement() {
+        let start = Instant::now();
+        let acknowledged = AckTimes::new(start);
+        let later = start + Duration::from_secs(60);
+        assert_eq!(acknowledged.since(7, later), Duration::ZERO, "it is not acknowledged yet");
+        acknowledged.record(7);
+        let delay = acknowledged.since(7, later);
+        assert!(delay <= Duration::from_secs(60) && delay > Duration::ZERO, "{delay:?}");
+        assert_eq!(acknowledged.since(7, start), Duration::ZERO);
+        assert_eq!(acknowledged.since(7 + REVISIONS as u64, later), Duration::ZERO);
+    }
+}

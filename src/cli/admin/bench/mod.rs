@@ -5,15 +5,14 @@
 //! ends the measurement early. However a run ends, it deletes the keys it wrote, unless `--keep` is
 //! given. Comparisons with other systems are in `benches/`.
 //!
-//! `plan` holds the schedule, `keys` generates keys and values, `load` runs the clients, and
-//! `tally` collects the results. `fixture` preloads and deletes the keys, `cpu` samples CPU time,
-//! and `report` formats the output.
+//! `keys` generates keys and values, `load` schedules and runs the clients, and `tally` collects
+//! the results. `fixture` preloads and deletes the keys, `cpu` samples CPU time, and `report`
+//! formats the output.
 
 mod cpu;
 mod fixture;
 mod keys;
 mod load;
-mod plan;
 mod report;
 mod tally;
 #[cfg(test)]
@@ -32,7 +31,7 @@ use tokio::sync::watch;
 use self::cpu::CpuSampler;
 use self::fixture::Fixture;
 use self::keys::{KeyPicker, Keys};
-use self::plan::{AckTimes, Plan};
+use self::load::{AckTimes, Plan};
 use self::report::Report;
 use self::tally::Tally;
 use super::health;
