@@ -77,9 +77,10 @@ enum LineCommand {
 pub(super) fn run(args: ShellArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| {
         let output = Output { in_shell: true, ..*output };
-        match io::stdin().is_terminal() {
-            true => interactive(client, &output).await.map(|()| 0),
-            false => run_script(args, client, &output).await,
+        if io::stdin().is_terminal() {
+            interactive(client, &output).await.map(|()| 0)
+        } else {
+            run_script(args, client, &output).await
         }
     })
 }

@@ -46,13 +46,12 @@ impl Issuer {
     ) -> Result<JoinToken, String> {
         let has_signer = has_signer(&self.certs);
         let signer = signer.filter(|_| has_signer && self.is_open.load(Ordering::Relaxed));
-        let signer = signer.ok_or(match has_signer {
-            true => "this node is not accepting join requests: restart it, and check its logs",
-            false => {
-                "this node cannot issue certificates, because its cluster was not bootstrapped \
+        let signer = signer.ok_or(if has_signer {
+            "this node is not accepting join requests: restart it, and check its logs"
+        } else {
+            "this node cannot issue certificates, because its cluster was not bootstrapped \
                  with `quicraft node --new`: issue them with `quicraft cert` on the machine that \
                  has ca.key"
-            }
         })?;
         JoinToken::generate(joins, signer).map_err(|error| error.to_string())
     }
@@ -166,10 +165,10 @@ pub fn name_for(
         (None, Some(name)) => name.clone(),
     };
     check_leaf_name(&name).map_err(|error| error.to_string())?;
-    match request.name.as_ref().is_some_and(|wanted| *wanted != name) {
-        true => Err(format!("the token is for {name}, but this machine has a different name")),
-        false => Ok(name),
+    if request.name.as_ref().is_some_and(|wanted| *wanted != name) {
+        return Err(format!("the token is for {name}, but this machine has a different name"));
     }
+    Ok(name)
 }
 
 /// Returns the host name if it is valid and free, and otherwise the first free `n1`, `n2`, ...

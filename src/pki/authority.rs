@@ -220,9 +220,10 @@ impl Authority {
         set_validity(&mut params, (terms.issued_at + terms.lifetime).min(self.not_after));
         params.serial_number = Some(serial_number(terms.issued_at, terms.renews)?);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = match identity.is_node() {
-            true => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-            false => vec![ExtendedKeyUsagePurpose::ClientAuth],
+        params.extended_key_usages = if identity.is_node() {
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+        } else {
+            vec![ExtendedKeyUsagePurpose::ClientAuth]
         };
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, &self.issuer).map_err(issue_error)?.pem() + &self.chain)

@@ -129,9 +129,10 @@ impl FrameReader {
         let before = frames.len();
         while frames.len() == before {
             let Some(count) = self.read_chunks().await.map_err(read_error)? else {
-                return match self.decoder.is_at_frame_boundary() {
-                    true => Ok(false),
-                    false => Err(Error::Truncated),
+                return if self.decoder.is_at_frame_boundary() {
+                    Ok(false)
+                } else {
+                    Err(Error::Truncated)
                 };
             };
             for chunk in &mut self.chunks[..count] {

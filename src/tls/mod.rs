@@ -168,9 +168,10 @@ fn verify_identity(der: &[u8], trust: &Trust, cluster: &str) -> Result<Identity,
 }
 
 fn require_node(identity: &Identity) -> Result<(), Rejection> {
-    match identity.is_node() {
-        true => Ok(()),
-        false => Err(Rejection::NotANode { found: identity.name().to_owned() }),
+    if identity.is_node() {
+        Ok(())
+    } else {
+        Err(Rejection::NotANode { found: identity.name().to_owned() })
     }
 }
 

@@ -182,9 +182,10 @@ pub(crate) fn run(command: CertCommand) -> Result {
             .map_err(|failure| if changes { failure.after_change() } else { failure })?;
     }
     output.advice.iter().for_each(eprint_line);
-    match output.errors.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::usage(output.errors.join("\nerror: "))),
+    if output.errors.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::usage(output.errors.join("\nerror: ")))
     }
 }
 
@@ -237,10 +238,8 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
         }
         FileCommand::Renew { name, days, new_key, dir: Dir { dir } } => {
             let path = Authority::load(&dir)?.renew(&name, days, new_key)?;
-            let files = match new_key {
-                true => format!("{name}.crt and {name}.key"),
-                false => format!("{name}.crt"),
-            };
+            let files =
+                if new_key { format!("{name}.crt and {name}.key") } else { format!("{name}.crt") };
             let advice = format!(
                 "Copy {files} to the machine that uses the old certificate. A running node \
                  reloads it within seconds, or immediately on SIGHUP."

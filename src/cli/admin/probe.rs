@@ -15,9 +15,10 @@ pub(crate) async fn run(is_local: bool, client: &Client, output: &Output) -> Res
     let nodes: Vec<_> = nodes.iter().map(|node| (node, problem(node, is_local))).collect();
     for (node, problem) in &nodes {
         let problem = problem.as_deref();
-        let report = match output.is_json() && node.checks.is_ok() {
-            true => client.facts(&node.address).await.ok(),
-            false => None,
+        let report = if output.is_json() && node.checks.is_ok() {
+            client.facts(&node.address).await.ok()
+        } else {
+            None
         };
         // A single node's problem is printed only once, as the error on standard error.
         if problem.is_none() || output.is_json() || nodes.len() > 1 {

@@ -333,12 +333,11 @@ fn client_text(error: &Error) -> String {
                  client.toml)"
             };
             let none_listening = tried.iter().all(|(_, cause)| cause == "nothing is listening");
-            match none_listening {
-                true => {
-                    let all: Vec<_> = tried.iter().map(|(address, _)| address.as_str()).collect();
-                    format!("Nothing is listening at {}: {hint}", all.join(", "))
-                }
-                false => format!("{error}: {hint}"),
+            if none_listening {
+                let all: Vec<_> = tried.iter().map(|(address, _)| address.as_str()).collect();
+                format!("Nothing is listening at {}: {hint}", all.join(", "))
+            } else {
+                format!("{error}: {hint}")
             }
         }
         Error::Denied { role } => {

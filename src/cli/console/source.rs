@@ -17,10 +17,7 @@ use crate::proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_CEILING};
 /// Opens a file, pipe or device for reading. Fails for a directory.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
-    match file.metadata()?.is_dir() {
-        true => Err(io::ErrorKind::IsADirectory.into()),
-        false => Ok(file),
-    }
+    if file.metadata()?.is_dir() { Err(io::ErrorKind::IsADirectory.into()) } else { Ok(file) }
 }
 
 /// Opens an input for random access. `-` means standard input.

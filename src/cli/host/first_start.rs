@@ -114,9 +114,10 @@ fn create_certificates(settings: &Settings, host: &str) -> Result<(), Error> {
                 source,
             })?;
         }
-        let authority = match certs.join("ca.crt").exists() {
-            true => Authority::load_root(certs)?,
-            false => Authority::create(certs, CLUSTER_NAME)?,
+        let authority = if certs.join("ca.crt").exists() {
+            Authority::load_root(certs)?
+        } else {
+            Authority::create(certs, CLUSTER_NAME)?
         };
         authority.create_signer()?;
     }
@@ -210,9 +211,8 @@ pub(crate) async fn print_join_command(overview: Arc<Overview>) {
 /// Renders the configuration file that a node writes on its first start.
 fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<String> {
     let Settings { client_listen, peer_listen, data, .. } = &config.settings;
-    let listen = |key: &str, usual: &SocketAddr| match config.is_given(key) {
-        true => *usual,
-        false => SocketAddr::new(listen_ip(host), usual.port()),
+    let listen = |key: &str, usual: &SocketAddr| {
+        if config.is_given(key) { *usual } else { SocketAddr::new(listen_ip(host), usual.port()) }
     };
     let client = listen("client_listen", client_listen);
     let peer = listen("peer_listen", peer_listen);
@@ -225,10 +225,8 @@ fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<Stri
     check_address(&member.peer_address).map_err(|why| {
         Failure::usage(format!("--host {host} is not reachable from other machines: {why}"))
     })?;
-    let data = match config.is_given("data") {
-        true => data.display().to_string(),
-        false => format!("data/{name}"),
-    };
+    let data =
+        if config.is_given("data") { data.display().to_string() } else { format!("data/{name}") };
     let keys = [
         ("name", name.to_owned()),
         ("data", data),
@@ -254,9 +252,10 @@ pub(super) fn listen_ip(host: &str) -> IpAddr {
         return ip;
     }
     let mut found = (host, 0).to_socket_addrs().ok().into_iter().flatten().peekable();
-    match found.peek().is_some() && found.all(|address| address.is_ipv6()) {
-        true => Ipv6Addr::UNSPECIFIED.into(),
-        false => Ipv4Addr::UNSPECIFIED.into(),
+    if found.peek().is_some() && found.all(|address| address.is_ipv6()) {
+        Ipv6Addr::UNSPECIFIED.into()
+    } else {
+        Ipv4Addr::UNSPECIFIED.into()
     }
 }
 

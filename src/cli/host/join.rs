@@ -204,13 +204,14 @@ pub(crate) fn check_bootstrap(settings: &Settings) -> LocalBoxed<'_, Result> {
             Some(member) if is_formed => {
                 let at = &member.client_address;
                 let is_member = members.iter().any(|member| member.name == settings.name);
-                let next = match is_member {
-                    true => format!(
+                let next = if is_member {
+                    format!(
                         "it already has a member named {}; if that is this node and it has lost its \
                      data, start it with `quicraft node --rejoin`",
                         settings.name
-                    ),
-                    false => format!("to join it, run `quicraft node --join {at}`"),
+                    )
+                } else {
+                    format!("to join it, run `quicraft node --join {at}`")
                 };
                 Err(Failure::refused(format!(
                     "refusing to bootstrap a new cluster, because {} at {at} is a member of a running \

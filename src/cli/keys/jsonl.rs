@@ -253,9 +253,10 @@ impl Writes<'_> {
     /// Collects completed writes, waiting until at most `count` are in flight.
     async fn drain(&mut self, count: usize) {
         loop {
-            let joined = match self.running.len() > count {
-                true => self.running.join_next().await,
-                false => self.running.try_join_next(),
+            let joined = if self.running.len() > count {
+                self.running.join_next().await
+            } else {
+                self.running.try_join_next()
             };
             let (pending, written) = match joined {
                 Some(Ok(written)) => written,

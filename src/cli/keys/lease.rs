@@ -99,9 +99,10 @@ pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output)
         LeaseCommand::Show { id, keys: true } => {
             let mut lines = Vec::new();
             for key in leases.keys(id).await? {
-                match output.is_json() {
-                    true => lines.extend_from_slice(output.json(&json_bytes(&key)).as_bytes()),
-                    false => push_field(&mut lines, &key, output.terminal),
+                if output.is_json() {
+                    lines.extend_from_slice(output.json(&json_bytes(&key)).as_bytes());
+                } else {
+                    push_field(&mut lines, &key, output.terminal);
                 }
                 lines.push(b'\n');
             }

@@ -36,15 +36,16 @@ fn missing(status: &Status, wanted: u64) -> Option<String> {
     let count = wanted.checked_sub(status.applied_index).filter(|&count| count > 0)?;
     let name = terminal_text(status.name.as_bytes());
     let entries = if count == 1 { "1 entry".to_owned() } else { format!("{count} entries") };
-    Some(match is_applying(status, wanted) {
-        true => format!(
+    Some(if is_applying(status, wanted) {
+        format!(
             "{name} is lagging: the result omits {entries} not yet applied; run the command again"
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "{name} has no leader, so the result omits the last {entries} of its Raft log, which \
              may be uncommitted. If the other nodes are permanently lost, stop it and run \
              `quicraft log salvage DIR --keys FILE` to export all keys from its data directory"
-        ),
+        )
     })
 }
 

@@ -117,9 +117,10 @@ fn campaign<'a>(
         let mut signals = Signals::new()?;
         let bytes = name.as_bytes();
         let acquired = async {
-            match now {
-                true => client.try_elect(bytes, value).await,
-                false => client.elect(bytes, value).await.map(Some),
+            if now {
+                client.try_elect(bytes, value).await
+            } else {
+                client.elect(bytes, value).await.map(Some)
             }
         };
         let acquired = tokio::select! {
@@ -152,9 +153,10 @@ async fn observe(election: &OsString, client: &Client, output: &Output) -> Resul
             Err(error) => return Err(error.into()),
         };
         let mut line = Vec::new();
-        match output.is_json() {
-            true => line.extend_from_slice(output.json(&json_row(&leader)).as_bytes()),
-            false => push_field(&mut line, &leader.value, output.terminal),
+        if output.is_json() {
+            line.extend_from_slice(output.json(&json_row(&leader)).as_bytes());
+        } else {
+            push_field(&mut line, &leader.value, output.terminal);
         }
         line.push(b'\n');
         print_bytes(&line)?;
@@ -206,10 +208,12 @@ async fn run(
         tokio::select! {
             biased;
             () = &mut lost => break Error::Lost.into(),
-            () = &mut ended, if !is_terminating => match lock.is_held() {
-                true => return Ok(running.exit_code()?),
-                false => break Error::Lost.into(),
-            },
+            () = &mut ended, if !is_terminating => {
+                if lock.is_held() {
+                    return Ok(running.exit_code()?);
+                }
+                break Error::Lost.into();
+            }
             () = running.all_exited(), if is_terminating => break Failure::new(9, STOPPED),
             () = nearly_lost(lock, under.ttl / GRACE_DIVISOR), if !is_terminating => {
                 eprint_line("cannot renew the lock: stopping the command before the lock expires");

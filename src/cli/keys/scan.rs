@@ -127,10 +127,7 @@ impl ScanArgs {
     pub(crate) fn request(self) -> ScanRequest {
         let keys = named_keys(None, self.prefix.or(self.start), self.from, self.to);
         let (from, to) = keys.bounds();
-        let consistency = match self.local {
-            true => Consistency::Local,
-            false => Consistency::Linearizable,
-        };
+        let consistency = if self.local { Consistency::Local } else { Consistency::Linearizable };
         ScanRequest {
             from: from.to_vec(),
             to: to.map(<[u8]>::to_vec),

@@ -44,9 +44,10 @@ pub(crate) struct TxnArgs {
 impl TxnArgs {
     /// Checks that the input file can be read, before connecting to the cluster.
     pub(crate) fn check(&self) -> Result {
-        match self.is_stdin() {
-            true => Ok(()),
-            false => source::open(&self.file).map(drop).map_err(Failure::io("read", &self.file)),
+        if self.is_stdin() {
+            Ok(())
+        } else {
+            source::open(&self.file).map(drop).map_err(Failure::io("read", &self.file))
         }
     }
 
@@ -101,9 +102,10 @@ fn read(path: &Path) -> Result<Txn> {
     }
     let mut text = Vec::new();
     let limit = TEXT_BYTES_MAX + 1;
-    let read = match is_stdin {
-        true => io::stdin().lock().take(limit).read_to_end(&mut text),
-        false => source::open(path).and_then(|file| file.take(limit).read_to_end(&mut text)),
+    let read = if is_stdin {
+        io::stdin().lock().take(limit).read_to_end(&mut text)
+    } else {
+        source::open(path).and_then(|file| file.take(limit).read_to_end(&mut text))
     };
     read.map_err(Failure::io("read", path))?;
     if text.len() as u64 > TEXT_BYTES_MAX {
@@ -121,10 +123,12 @@ fn read(path: &Path) -> Result<Txn> {
 
 /// Returns the name and the operations of the branch that was taken.
 fn branch_of(txn: &Txn, succeeded: bool) -> (&'static str, &[Action]) {
-    match succeeded {
-        true if txn.is_conditional() => ("then", &txn.then),
-        true => ("done", &txn.then),
-        false => ("else", &txn.otherwise),
+    if !succeeded {
+        ("else", &txn.otherwise)
+    } else if txn.is_conditional() {
+        ("then", &txn.then)
+    } else {
+        ("done", &txn.then)
     }
 }
 
@@ -197,13 +201,12 @@ async fn dry_run(txn: &Txn, client: &Client, output: &Output) -> Result {
         client.leases().show(lease).await?;
     }
     let steps = preview.lines;
-    match output.is_json() {
-        true => {
-            let steps: Json = steps.iter().map(|line| line.trim_start()).collect();
-            let json = json!({"revision": revision, "succeeded": succeeded, "would": steps});
-            print_line(output.json(&json))?;
-        }
-        false => print_line([vec![title], steps].concat().join("\n"))?,
+    if output.is_json() {
+        let steps: Json = steps.iter().map(|line| line.trim_start()).collect();
+        let json = json!({"revision": revision, "succeeded": succeeded, "would": steps});
+        print_line(output.json(&json))?;
+    } else {
+        print_line([vec![title], steps].concat().join("\n"))?
     }
     if succeeded { Ok(()) } else { Err(Failure::ConditionFailed) }
 }

@@ -63,9 +63,10 @@ async fn renew(
     let replaced = pki::replace(&files.certs, &files.name, authorities, certificate);
     replaced.map_err(|error| error.to_string())?;
     files.reload(keyring);
-    match keyring.current().are(old) {
-        true => Err("the new certificate is not usable".to_owned()),
-        false => Ok(()),
+    if keyring.current().are(old) {
+        Err("the new certificate is not usable".to_owned())
+    } else {
+        Ok(())
     }
 }
 

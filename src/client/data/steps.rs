@@ -366,12 +366,13 @@ impl Txn {
 
     /// Takes the results of this transaction from the front of the list.
     fn take_results(&self, flat: &mut IntoIter<StepResult>) -> Option<(bool, Vec<StepResult>)> {
-        let succeeded = match self.is_conditional() {
-            true => match flat.next()? {
+        let succeeded = if self.is_conditional() {
+            match flat.next()? {
                 StepResult::Txn { succeeded, .. } => succeeded,
                 _ => return None,
-            },
-            false => true,
+            }
+        } else {
+            true
         };
         let actions = if succeeded { &self.then } else { &self.otherwise };
         let results = actions.iter().map(|action| match action {

@@ -533,13 +533,11 @@ impl<'a> Write<'a> {
                 txn = txn.otherwise(key(self.key).get());
             }
             let (done, leases) = self.client.transact_at(&txn, Target::Leader).await?;
-            match done.succeeded {
-                true => Ok((done, leases)),
-                false => {
-                    let found = done.rows(0).first().cloned().map(Value::from);
-                    Err(Error::ConditionFailed { found })
-                }
+            if done.succeeded {
+                return Ok((done, leases));
             }
+            let found = done.rows(0).first().cloned().map(Value::from);
+            Err(Error::ConditionFailed { found })
         })
     }
 }

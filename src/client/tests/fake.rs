@@ -306,9 +306,8 @@ impl Node {
     fn hello(&self, leader: Option<u64>, shared: &Shared) -> HelloReply {
         let mut members = self.members.clone();
         let is_standalone = shared.standalone == Some(self.id);
-        members.retain(|member| match is_standalone {
-            true => member.id == self.id,
-            false => !shared.gone.contains(&member.id),
+        members.retain(|member| {
+            if is_standalone { member.id == self.id } else { !shared.gone.contains(&member.id) }
         });
         let is_behind = shared.behind == Some(self.id);
         if is_behind {

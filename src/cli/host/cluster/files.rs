@@ -261,9 +261,10 @@ fn write_client(
 ) -> Result<Option<String>> {
     let path = args.certs.join("client.toml");
     let existed = exists(&path)?;
-    let old = match existed {
-        true => fs::read_to_string(&path).map_err(Failure::io("read", &path))?,
-        false => String::new(),
+    let old = if existed {
+        fs::read_to_string(&path).map_err(Failure::io("read", &path))?
+    } else {
+        String::new()
     };
     let is_own = |address: &SocketAddr| {
         members.iter().any(|member| member.client_address == address.to_string())
