@@ -21,10 +21,11 @@ use crate::tls::{ServerVerifier, pinned_client};
 pub async fn enroll(
     address: &str,
     token: &JoinToken,
-    (request, key): (&Request, &NewKey),
+    request: &Request,
+    key: &NewKey,
 ) -> Result<Welcome, (String, bool)> {
     let verifier = Arc::new(ServerVerifier::from_token(token.clone()));
-    let result = timeout(ENROLL_TIMEOUT, exchange(address, &verifier, (request, key))).await;
+    let result = timeout(ENROLL_TIMEOUT, exchange(address, &verifier, request, key)).await;
     match result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
         Ok(Ok(welcome)) => Ok(welcome),
         Ok(Err(refusal)) => Err((refusal, false)),
@@ -52,7 +53,8 @@ pub async fn enroll(
 async fn exchange(
     address: &str,
     verifier: &Arc<ServerVerifier>,
-    (request, key): (&Request, &NewKey),
+    request: &Request,
+    key: &NewKey,
 ) -> io::Result<Response> {
     let stream = TcpStream::connect(address).await?;
     let settings = pinned_client(ALPN, Arc::clone(verifier)).map_err(io::Error::other)?;

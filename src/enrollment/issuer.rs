@@ -119,7 +119,7 @@ impl Issuer {
             AuthorityStep::Status => Ok(()),
             AuthorityStep::Trust { certificate } => trust(dir, certificate),
             AuthorityStep::Sign { certificate, key } => {
-                use_signer(dir, name, (certificate, key), self.lifetime)
+                use_signer(dir, name, certificate, key, self.lifetime)
             }
             AuthorityStep::Drop { id } => distrust(dir, name, id),
         };

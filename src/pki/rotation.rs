@@ -126,7 +126,8 @@ pub(crate) fn distrust(dir: &Path, name: &str, id: &str) -> Result<(), Error> {
 pub(crate) fn use_signer(
     dir: &Path,
     name: &str,
-    (certificate, key): (&str, &str),
+    certificate: &str,
+    key: &str,
     lifetime: Duration,
 ) -> Result<(), Error> {
     let [next, next_key] = NEXT_SIGNER;

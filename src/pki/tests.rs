@@ -189,7 +189,7 @@ fn expired_and_not_yet_valid_certificates_are_rejected() {
 }
 
 /// Creates another CA for the cluster in `dir`, valid between the given years.
-fn another_authority(dir: &Path, title: &str, (from, to): (i32, i32)) -> String {
+fn another_authority(dir: &Path, title: &str, from: i32, to: i32) -> String {
     let cluster = Authority::load(dir).unwrap().cluster().to_owned();
     let mut params = rcgen::CertificateParams::new(vec![]).unwrap();
     let uri = format!("quicraft://{cluster}/ca");
@@ -209,8 +209,8 @@ fn an_invalid_ca_in_the_bundle_is_ignored_and_reported() {
     let damaged = "-----BEGIN CERTIFICATE-----\n!!!!\n-----END CERTIFICATE-----\n";
     let empty = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     let leaf = fs::read_to_string(dir.path().join("alice.crt")).unwrap();
-    let expired = another_authority(dir.path(), "the \x1b[31mold one", (2020, 2021));
-    let future = another_authority(dir.path(), "the next one", (2090, 2091));
+    let expired = another_authority(dir.path(), "the \x1b[31mold one", 2020, 2021);
+    let future = another_authority(dir.path(), "the next one", 2090, 2091);
     for (other, why) in [
         (&*expired, "2021"),
         (&future, "not valid until Jan  1"),
@@ -346,7 +346,7 @@ fn each_ca_rotation_step_leaves_consistent_files() {
     assert_eq!(next_authority(dir).unwrap(), (second.clone(), certificate.clone()));
     let (id, [signer, key]) = newest_signer(dir).unwrap();
     assert_eq!(id, second);
-    let early = use_signer(dir, "n1", (&signer, &key), LIFE);
+    let early = use_signer(dir, "n1", &signer, &key, LIFE);
     assert!(matches!(early, Err(Error::Foreign { .. })), "{early:?}");
     assert_eq!(trusted(), [(first.clone(), true)]);
     for _ in 0..2 {
@@ -356,7 +356,7 @@ fn each_ca_rotation_step_leaves_consistent_files() {
     assert!(distrust(dir, "n1", &first).is_err(), "the node's certificate needs it");
 
     let before = load();
-    use_signer(dir, "n1", (&signer, &key), LIFE).unwrap();
+    use_signer(dir, "n1", &signer, &key, LIFE).unwrap();
     promote_next(dir).unwrap();
     assert_eq!(trusted(), [(first.clone(), false), (second.clone(), true)]);
     assert_eq!(load().certificate().hosts, before.certificate().hosts);

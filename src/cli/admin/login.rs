@@ -29,7 +29,7 @@ pub(crate) fn run(args: &LoginArgs) -> Result {
     let key = NewKey::load_or_generate(dir)?;
     let request = Request::new(&token, key.public.clone());
     let Welcome { files, endpoints } =
-        runtime()?.block_on(request_certificate(&args.address, &token, (&request, &key)))?;
+        runtime()?.block_on(request_certificate(&args.address, &token, &request, &key))?;
     files.write(dir, &key)?;
     client_file::write(dir, &endpoints)?;
     key.remove();
@@ -63,12 +63,13 @@ pub(crate) fn parse_token(text: &str, joins: JoinKind) -> Result<JoinToken> {
 pub(crate) async fn request_certificate(
     address: &str,
     token: &JoinToken,
-    machine: (&Request, &NewKey),
+    request: &Request,
+    key: &NewKey,
 ) -> Result<Welcome> {
     let deadline = Instant::now() + ENROLL_TIMEOUT;
     let mut is_reported = false;
     loop {
-        let (why, is_transient) = match enroll(address, token, machine).await {
+        let (why, is_transient) = match enroll(address, token, request, key).await {
             Ok(welcome) => return Ok(welcome),
             Err(failed) => failed,
         };

@@ -159,7 +159,7 @@ pub(crate) async fn enroll(
         hosts: certificate_hosts(&host),
         ..Request::new(&token, key.public.clone())
     };
-    let files = request_certificate(via, &token, (&request, &key)).await?.files;
+    let files = request_certificate(via, &token, &request, &key).await?.files;
     files.write(certs, &key)?;
     if !exists {
         write_text(&file, &first_config(&given, &files.name, &host, JOINER_ID)?)?;

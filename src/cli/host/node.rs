@@ -170,7 +170,7 @@ fn serve(args: NodeArgs) -> Result {
     let shutdown = stop::shutdown(args.stop_on_stdin_eof).map_err(runtime_failure)?;
     config.notes.iter().for_each(|note| info!(target: LOG_TARGET, "{note}"));
     config.warnings.iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
-    let ended = run_with_restarts(&runtime, (&config, is_first), &args, shutdown);
+    let ended = run_with_restarts(&runtime, &config, is_first, &args, shutdown);
     // Do not wait for blocking tasks: a DNS lookup may still be in progress.
     runtime.shutdown_background();
     ended
@@ -213,7 +213,8 @@ fn prepare_data<'a>(
 /// Joins the cluster if requested, then runs the node, restarting it after each repair.
 fn run_with_restarts(
     runtime: &Runtime,
-    (config, is_first): (&Config, bool),
+    config: &Config,
+    is_first: bool,
     args: &NodeArgs,
     shutdown: impl Future<Output = ()>,
 ) -> Result {

@@ -29,12 +29,12 @@ const LOG_TARGET: &str = "quicraft::cli::machine::stop";
 /// `on_stdin_end` is set, when standard input closes.
 pub(crate) fn shutdown(on_stdin_end: bool) -> io::Result<impl Future<Output = ()>> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
-    let signals = {
+    let (terminate, interrupt) = {
         let _context = runtime.enter();
-        [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?]
+        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
     };
     let (stop, stopped) = oneshot::channel::<oneshot::Sender<()>>();
-    let listen = move || runtime.block_on(listen(signals, on_stdin_end, stop));
+    let listen = move || runtime.block_on(listen(terminate, interrupt, on_stdin_end, stop));
     thread::Builder::new().name("signals".to_owned()).spawn(listen)?;
     Ok(async move {
         match stopped.await {
@@ -47,7 +47,8 @@ pub(crate) fn shutdown(on_stdin_end: bool) -> io::Result<impl Future<Output = ()
 /// Forwards the first shutdown request through `stop` and waits for the node to acknowledge it.
 /// Exits the process on the second request.
 async fn listen(
-    [mut terminate, mut interrupt]: [Signal; 2],
+    mut terminate: Signal,
+    mut interrupt: Signal,
     on_stdin_end: bool,
     stop: oneshot::Sender<oneshot::Sender<()>>,
 ) {

@@ -39,7 +39,7 @@ pub(crate) async fn run(args: DelArgs, client: &Client, output: &Output) -> Resu
     let DelArgs { keys, prefix, yes, prev } = args;
     match prefix {
         None => named(keys, prev, client, output).await,
-        Some(prefix) => with_prefix(prefix.into_vec(), (yes, prev), client, output).await,
+        Some(prefix) => with_prefix(prefix.into_vec(), yes, prev, client, output).await,
     }
 }
 
@@ -61,7 +61,7 @@ async fn named(names: Vec<OsString>, prev: bool, client: &Client, output: &Outpu
                 eprint_line(format_args!("not found: {}", terminal_text(&key)));
             }
         }
-        print(&key, deleted, (is_one, prev), output)?;
+        print(&key, deleted, is_one, prev, output)?;
     }
     if missing { Err(Failure::NotFound) } else { Ok(()) }
 }
@@ -74,7 +74,7 @@ async fn remove(key: &[u8], prev: bool, client: &Client) -> Result<Removed, Erro
     Ok(Removed { revision, count: existed.into(), previous: Vec::new() })
 }
 
-fn print(key: &[u8], deleted: Removed, (is_one, prev): (bool, bool), output: &Output) -> Result {
+fn print(key: &[u8], deleted: Removed, is_one: bool, prev: bool, output: &Output) -> Result {
     let Removed { revision, count, previous } = deleted;
     if output.is_json() {
         let mut json = json!({"key": json_bytes(key), "revision": revision, "existed": count > 0});
@@ -100,7 +100,8 @@ fn print(key: &[u8], deleted: Removed, (is_one, prev): (bool, bool), output: &Ou
 
 async fn with_prefix(
     from: Vec<u8>,
-    (yes, prev): (bool, bool),
+    yes: bool,
+    prev: bool,
     client: &Client,
     output: &Output,
 ) -> Result {

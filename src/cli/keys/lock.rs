@@ -131,7 +131,7 @@ fn campaign<'a>(
         let Some(lock) = acquired else {
             return Err(Failure::new(8, held_message(&client, bytes).await));
         };
-        let done = hold(&lock, (name, under), &mut signals, output).await;
+        let done = hold(&lock, name, under, &mut signals, output).await;
         if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
             eprint_line(format_args!(
                 "cannot release the lock, so it stays held until its TTL expires: {error}"
@@ -166,7 +166,8 @@ async fn observe(election: &OsString, client: &Client, output: &Output) -> Resul
 /// Holds the lock until the user's command exits or, without a command, until a signal arrives.
 async fn hold(
     lock: &Lock,
-    (name, under): (&OsString, &HoldArgs),
+    name: &OsString,
+    under: &HoldArgs,
     signals: &mut Signals,
     output: &Output,
 ) -> Result<u8> {
@@ -176,7 +177,7 @@ async fn hold(
             "{}: fencing revision {revision}",
             terminal_text(name.as_bytes())
         ));
-        return run(lock, (name, under), signals).await;
+        return run(lock, name, under, signals).await;
     }
     let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
     output.line(|| revision.to_string(), json)?;
@@ -188,11 +189,7 @@ async fn hold(
 
 /// Runs the user's command under the lock. If the lock is lost, the result is a failure regardless
 /// of the command's exit code.
-async fn run(
-    lock: &Lock,
-    (name, under): (&OsString, &HoldArgs),
-    signals: &mut Signals,
-) -> Result<u8> {
+async fn run(lock: &Lock, name: &OsString, under: &HoldArgs, signals: &mut Signals) -> Result<u8> {
     let variables = [
         ("LOCK_NAME", Some(name.clone())),
         ("LOCK_KEY", Some(OsString::from_vec(lock.key().to_vec()))),

@@ -35,7 +35,7 @@ pub(crate) struct UndeleteArgs {
 pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) -> Result {
     let revision = args.at.revision(client).await?;
     let prefix = args.prefix.into_vec();
-    let find = async |mode| DeletedKeys::find(client, &prefix, revision, (mode, args.leased)).await;
+    let find = async |mode| DeletedKeys::find(client, &prefix, revision, mode, args.leased).await;
     let report = |written: u64, Leased { left_out, .. }| {
         let json = || json!({"keys": written, "of_revision": revision, "left_out": left_out});
         output.line(|| format!("{} restored from revision {revision}", keys(written)), json)
@@ -112,7 +112,8 @@ impl DeletedKeys {
         client: &Client,
         prefix: &[u8],
         revision: u64,
-        (mode, leased): (ScanMode, Leased),
+        mode: ScanMode,
+        leased: Leased,
     ) -> Result<DeletedKeys, Error> {
         let range = ScanRequest::prefix(prefix);
         let old = ScanRequest { revision: Some(revision), mode, ..range.clone() };

@@ -35,7 +35,8 @@ pub(super) enum Event {
 /// `run`.
 pub(super) fn start(
     plan: &Plan,
-    (index, run): (usize, u64),
+    index: usize,
+    run: u64,
     rejoins: bool,
     events: SyncSender<Event>,
 ) -> Result<Child> {
@@ -67,7 +68,7 @@ pub(super) fn start(
     command.process_group(0);
     let mut child = command.spawn().map_err(Failure::io("start", Path::new(PROGRAM)))?;
     if let Some(stderr) = child.stderr.take() {
-        thread::spawn(move || forward_log(stderr, log, (index, run), &events));
+        thread::spawn(move || forward_log(stderr, log, index, run, &events));
     }
     Ok(child)
 }
@@ -108,7 +109,8 @@ fn show_status(status: ExitStatus) -> String {
 fn forward_log(
     stderr: ChildStderr,
     mut log: File,
-    (index, run): (usize, u64),
+    index: usize,
+    run: u64,
     events: &SyncSender<Event>,
 ) {
     let mut reader = BufReader::new(stderr);

@@ -57,8 +57,8 @@ impl Supervisor {
         let node = &mut self.nodes[index];
         node.run += 1;
         node.stop_requested = false;
-        let run = (index, node.run);
-        node.process = Some(child::start(&self.plan, run, rejoins, self.sender.clone())?);
+        node.process =
+            Some(child::start(&self.plan, index, node.run, rejoins, self.sender.clone())?);
         Ok(())
     }
 
