@@ -96,11 +96,12 @@ impl Client {
     pub async fn current_members(&self) -> Result<Vec<MemberInfo>, Error> {
         let hello =
             |response| if let Response::Hello(hello) = response { Some(hello) } else { None };
-        let kind = FrameKind::Hello;
         let what = "a member list request";
         let pending = async {
             loop {
-                let hello = self.request(kind, Target::Leader, &Hello::OWN, what, hello).await?;
+                let hello = self
+                    .request(FrameKind::Hello, Target::Leader, &Hello::OWN, what, hello)
+                    .await?;
                 if self.inner.routes.on_hello(&hello) {
                     return Ok(self.members());
                 }
@@ -179,9 +180,7 @@ impl Client {
     /// # Errors
     /// As [`Client::status`].
     pub async fn metrics(&self, node_id: u64) -> Result<Bytes, Error> {
-        let request = Inspect::Metrics;
-        let what = "a metrics request";
-        self.inspect(node_id, &request, what, Response::only_file).await
+        self.inspect(node_id, &Inspect::Metrics, "a metrics request", Response::only_file).await
     }
 
     async fn inspect<T>(
@@ -282,7 +281,7 @@ impl Client {
             let routes = Arc::clone(&self.inner.routes);
             let limit = self.timeout;
             pending.spawn(async move {
-                let checks = match inspect(&routes, &address, &Inspect::Health, limit).await {
+                let checks = match inspect_once(&routes, &address, &Inspect::Health, limit).await {
                     Ok((_, Response::Health(checks))) => Ok(checks),
                     Ok((node_id, _)) => Err(unexpected(node_id, "a health request")),
                     Err(error) => Err(error),
@@ -300,7 +299,8 @@ impl Client {
     /// # Errors
     /// [`Error::Unreachable`] if the node does not respond; other errors if its version is too old.
     pub async fn facts(&self, endpoint: &str) -> Result<Bytes, Error> {
-        let pending = inspect(&self.inner.routes, endpoint, &Inspect::Facts, self.timeout).await;
+        let pending =
+            inspect_once(&self.inner.routes, endpoint, &Inspect::Facts, self.timeout).await;
         let (node_id, response) = pending?;
         response.only_file().ok_or_else(|| unexpected(node_id, "a node state request"))
     }
@@ -311,7 +311,7 @@ impl Client {
     /// [`Error::Invalid`] if the node has no HTTP port, [`Error::Unreachable`] if none responds.
     pub async fn browser_pass(&self) -> Result<BrowserPass, Error> {
         let (pass, endpoint) = self.request_token(&Inspect::Pass).await?;
-        let (host, is_remote) = host(&pass.address, &endpoint);
+        let (host, is_remote) = browser_host(&pass.address, &endpoint);
         let scheme = if pass.is_tls { "https" } else { "http" };
         let url = format!("{scheme}://{host}");
         let ttl = Duration::from_secs(pass.ttl_s.into());
@@ -322,7 +322,7 @@ impl Client {
     async fn request_token(&self, request: &Inspect) -> Result<(Pass, String), Error> {
         let mut last = Error::Unreachable { tried: Vec::new() };
         for address in self.inner.routes.endpoints() {
-            match inspect(&self.inner.routes, &address, request, self.timeout).await {
+            match inspect_once(&self.inner.routes, &address, request, self.timeout).await {
                 Ok((_, Response::Pass(pass))) => return Ok((pass, address)),
                 Ok((node_id, _)) => return Err(unexpected(node_id, "a token request")),
                 Err(error) => last = error,
@@ -361,7 +361,7 @@ async fn status_once(link: &Link, member: &MemberInfo) -> Result<Status, Error> 
 }
 
 /// Sends one `Inspect` request to the node at `address`, without retries.
-async fn inspect(
+async fn inspect_once(
     routes: &Arc<Routes>,
     address: &str,
     request: &Inspect,
@@ -377,9 +377,9 @@ async fn inspect(
     timeout(limit, pending).await.unwrap_or(Err(timed_out))
 }
 
-/// Returns the `HOST:DEFAULT_PORT` at which a browser can reach a node's HTTP listener `listens`, and
+/// Returns the `HOST:PORT` at which a browser can reach a node's HTTP listener `listens`, and
 /// whether that is a loopback address although the client's `endpoint` is remote.
-fn host(listens: &str, endpoint: &str) -> (String, bool) {
+fn browser_host(listens: &str, endpoint: &str) -> (String, bool) {
     let endpoint = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
     let ip = endpoint.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
     let is_here = endpoint == "localhost" || ip.is_ok_and(|ip| ip.is_loopback());
@@ -416,9 +416,8 @@ impl Client {
         step: AuthorityStep,
     ) -> Result<Authorities, Error> {
         let request = Inspect::Certificates(CertificateRequest::Authority(step));
-        let what = "a CA rotation request";
         let state = |response: Response| serde_json::from_slice(&response.only_file()?).ok();
-        self.request(FrameKind::Inspect, Target::Node(node_id), &request, what, state).await
+        self.inspect(node_id, &request, "a CA rotation request", state).await
     }
 
     /// Renews this client's certificate. Returns the trusted CAs and the new certificate.
@@ -446,13 +445,12 @@ impl Client {
     pub(crate) async fn dial_back(&self, request: &Inspect) -> Result<Vec<Finding>, Error> {
         // Ensures that the leader is known and connected, through an endpoint if necessary.
         self.current_members().await?;
-        let kind = FrameKind::Inspect;
         let what = "a dial-back request";
         let findings = |response| match response {
             Response::Health(findings) => Some(findings),
             _ => None,
         };
-        self.request(kind, Target::Leader, request, what, findings).await
+        self.request(FrameKind::Inspect, Target::Leader, request, what, findings).await
     }
 
     /// Requests a join token. Returns it with the address at which it can be redeemed.
@@ -468,8 +466,8 @@ impl Client {
     /// responds.
     pub(crate) async fn reachable_address(&self, id: u64) -> Option<String> {
         let member = self.members().into_iter().find(|member| member.id == id)?;
-        let linked = timeout(MEMBER_TIMEOUT, self.inner.routes.link_to_member(&member)).await;
-        matches!(linked, Ok(Ok(_))).then_some(member.client_address)
+        let dialed = timeout(MEMBER_TIMEOUT, self.inner.routes.link_to_member(&member)).await;
+        matches!(dialed, Ok(Ok(_))).then_some(member.client_address)
     }
 
     /// The cluster identity reported by the nodes.
@@ -492,7 +490,11 @@ mod tests {
             ("[::]:7201", "[fd00::1]:7001", "[fd00::1]:7201", false),
             ("10.0.0.1:7201", "n1.example:7001", "10.0.0.1:7201", false),
         ] {
-            assert_eq!(host(listens, endpoint), (expected.to_owned(), is_remote), "{listens}");
+            assert_eq!(
+                browser_host(listens, endpoint),
+                (expected.to_owned(), is_remote),
+                "{listens}"
+            );
         }
     }
 }

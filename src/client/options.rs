@@ -133,7 +133,6 @@ impl Builder {
     }
 }
 
-/// The default client port.
 const DEFAULT_PORT: u16 = 7001;
 
 /// Normalizes an endpoint to `HOST:PORT`.

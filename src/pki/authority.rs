@@ -30,7 +30,6 @@ use crate::{disk, text};
 
 /// How far certificates are backdated, to tolerate machines whose clocks are behind.
 const BACKDATE: Duration = Duration::from_secs(3600);
-/// The key usages of a CA certificate.
 const AUTHORITY_USAGES: [KeyUsagePurpose; 3] =
     [KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
 pub(super) const HINT: &str = "create the cluster's CA with `quicraft cert init`";
@@ -46,12 +45,12 @@ pub const LEAF_DAYS_DEFAULT: u32 = 365;
 /// A cluster's certificate authority (CA), including its private key.
 #[derive(Debug)]
 pub struct Authority {
-    pub(super) dir: PathBuf,
+    dir: PathBuf,
     cluster: String,
-    pub(super) not_after: SystemTime,
-    pub(super) issuer: Issuer<'static, KeyPair>,
+    not_after: SystemTime,
+    issuer: Issuer<'static, KeyPair>,
     /// The PEM appended to each issued certificate: this CA's own, if it is an intermediate CA.
-    pub(super) chain: String,
+    chain: String,
     pub(super) certificate: CertificateDer<'static>,
     /// Whether this CA may sign an intermediate CA. CAs created by early versions may not.
     allows_signer: bool,
@@ -102,8 +101,11 @@ impl Authority {
         let key_path = dir.join("ca.key");
         let hint = ": this directory already belongs to a cluster; choose another with --certs";
         refuse_existing(&[&certificate_path, &key_path], hint)?;
-        let mut made = DirBuilder::new();
-        made.recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir)
+            .map_err(Error::io("create", dir))?;
 
         let (certificate, key) = generate_root(&format!("{cluster_name}-{}", random_suffix()?))?;
         create_file(&key_path, 0o600, key.as_bytes())?;
@@ -370,8 +372,8 @@ pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
 }
 
 /// Encodes the issue time plus random bytes. Not derived from the key, which a renewal may reuse.
-pub(super) fn serial_number(made: SystemTime, renews: bool) -> Result<SerialNumber, Error> {
-    let time = made.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+fn serial_number(issued_at: SystemTime, renews: bool) -> Result<SerialNumber, Error> {
+    let time = issued_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).to_be_bytes();
     let mut serial = random::<SERIAL_BYTES_RENEWING>()?;
     serial[..SERIAL_TIME_BYTES].copy_from_slice(&time[time.len() - SERIAL_TIME_BYTES..]);
@@ -403,11 +405,7 @@ pub(crate) fn check_leaf_name(name: &str) -> Result<(), Error> {
     if name == "ca" { Err(Problem::Name(name.to_owned()).into()) } else { Ok(()) }
 }
 
-pub(super) fn params(
-    mut names: Vec<String>,
-    uri: &str,
-    title: &str,
-) -> Result<CertificateParams, Error> {
+fn params(mut names: Vec<String>, uri: &str, title: &str) -> Result<CertificateParams, Error> {
     for name in &mut names {
         // Strip the trailing dot of a fully qualified name, which verifiers reject in a
         // certificate.

@@ -70,10 +70,11 @@ impl Certificate {
             [SERIAL_BYTES, SERIAL_BYTES_RENEWING].contains(&(self.serial.len() / 2));
         let time = self.serial.get(..2 * SERIAL_TIME_BYTES).filter(|_| has_timestamp);
         let time = time.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-        let made = time.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
+        let issued_at = time.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
         // A random serial number from another CA may look like a timestamp.
-        let is_plausible = |made: &SystemTime| (self.not_before..self.not_after).contains(made);
-        made.filter(is_plausible).unwrap_or(self.not_before)
+        let is_plausible =
+            |issued_at: &SystemTime| (self.not_before..self.not_after).contains(issued_at);
+        issued_at.filter(is_plausible).unwrap_or(self.not_before)
     }
 
     /// Whether the certificate was issued before a revocation at `moment`. For a certificate issued
@@ -92,11 +93,11 @@ impl Certificate {
     /// certificates issued together are not renewed together. A three-month certificate then has a
     /// month left, so no expiry alert fires.
     pub(crate) fn renewal_at(&self) -> SystemTime {
-        let made = self.issued_at();
-        let all = self.not_after.duration_since(made).unwrap_or_default();
+        let issued_at = self.issued_at();
+        let all = self.not_after.duration_since(issued_at).unwrap_or_default();
         let jitter =
             self.serial.bytes().fold(0, |sum: u32, digit| sum * 7 % 101 + u32::from(digit));
-        made + all * (550 + jitter % 100) / 1000
+        issued_at + all * (550 + jitter % 100) / 1000
     }
 
     /// The time until renewal is due, or zero if it is due now.

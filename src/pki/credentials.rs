@@ -191,7 +191,6 @@ impl Credentials {
         self.key.cert.get(1).map(|der| &der[..])
     }
 
-    /// The public key in the certificate.
     pub(super) fn public_key(&self) -> Vec<u8> {
         let own = X509Certificate::from_der(&self.key.cert[0]);
         own.expect("it was parsed when loaded").1.public_key().raw.to_vec()
@@ -252,20 +251,21 @@ impl Files<'_> {
         certificate.identity().map_err(at)?;
         check_validity(&certificate, self.certificate)?;
         let (roots, left_out) = self.trusted(authorities)?;
-        let mut made = Credentials::assemble(&roots, chain, key).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => Error::KeyMismatch {
-                certificate: self.certificate.to_owned(),
-                key: self.key.to_owned(),
-            },
-            _ => Error::Pem { path: self.key.to_owned(), what: "usable private key" },
-        })?;
+        let mut credentials =
+            Credentials::assemble(&roots, chain, key).map_err(|error| match error {
+                rustls::Error::InconsistentKeys(_) => Error::KeyMismatch {
+                    certificate: self.certificate.to_owned(),
+                    key: self.key.to_owned(),
+                },
+                _ => Error::Pem { path: self.key.to_owned(), what: "usable private key" },
+            })?;
         if !lists.is_empty() {
             let mut store = RootCertStore::empty();
             store.add_parsable_certificates(roots);
             let bad = |_| Error::Pem { path: self.lists.to_owned(), what: "revocation list" };
-            made.trust = Trust::new(store, lists).map_err(bad)?;
+            credentials.trust = Trust::new(store, lists).map_err(bad)?;
         }
-        made.verify_chain(&made.key.cert).map_err(|error| match error {
+        credentials.verify_chain(&credentials.key.cert).map_err(|error| match error {
             rustls::Error::InvalidCertificate(CertificateError::Revoked) => {
                 Error::Revoked { path: self.certificate.to_owned() }
             }
@@ -275,7 +275,7 @@ impl Files<'_> {
                 left_out: left_out.iter().map(|line| format!("; {line}")).collect(),
             },
         })?;
-        Ok(Credentials { left_out, ..made })
+        Ok(Credentials { left_out, ..credentials })
     }
 
     /// Returns the currently valid CAs (at least one), and a warning for each ignored certificate.

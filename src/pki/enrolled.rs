@@ -47,8 +47,11 @@ impl NewKey {
     /// [`Error`] if the key file cannot be read or written.
     pub fn load_or_generate(dir: &Path) -> Result<NewKey, Error> {
         let path = dir.join("new.ca.key");
-        let mut made = DirBuilder::new();
-        made.recursive(true).mode(0o700).create(dir).map_err(Error::io("create", dir))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(dir)
+            .map_err(Error::io("create", dir))?;
         let hint = "it was just removed";
         let key = match path.symlink_metadata() {
             Ok(_) => {

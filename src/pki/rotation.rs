@@ -137,8 +137,8 @@ pub(crate) fn use_signer(
     let old = Credentials::load(dir, name)?;
     let hosts = &old.certificate().hosts;
     // A revocation can extend into the future, so never move the issue time backward.
-    let made = SystemTime::now().max(old.certificate().issued_at());
-    let terms = Terms { issued_at: made, lifetime, renews: old.certificate().is_auto_renewed() };
+    let issued_at = SystemTime::now().max(old.certificate().issued_at());
+    let terms = Terms { issued_at, lifetime, renews: old.certificate().is_auto_renewed() };
     let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
     let authorities = read(&dir.join(AUTHORITIES), HINT)?;
     let key = read(&dir.join(format!("{name}.key")), HINT)?;

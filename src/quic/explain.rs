@@ -158,7 +158,6 @@ pub(super) fn stop_outcome(end: Result<Option<VarInt>, StoppedError>) -> Result<
     }
 }
 
-/// Converts a stream write error.
 pub(super) fn write_error(error: WriteError) -> Error {
     match error {
         WriteError::ConnectionLost(lost) => Error::Lost(explain(&lost)),

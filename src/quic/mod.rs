@@ -208,7 +208,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// Combines several errors into one.
     fn combine(mut errors: Vec<Error>) -> Error {
         if errors.len() == 1 { errors.remove(0) } else { Error::Nowhere(errors) }
     }

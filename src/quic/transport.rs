@@ -93,7 +93,6 @@ pub fn widen(connection: &Connection) {
     connection.set_receive_window(VarInt::from_u32(PEER_WINDOW_BYTES));
 }
 
-/// Limits the pending handshakes of a port.
 pub(super) fn limit_handshakes(config: &mut quinn::ServerConfig) {
     config
         .max_incoming(256)

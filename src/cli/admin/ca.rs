@@ -44,7 +44,6 @@ pub(crate) struct StepArgs {
     now: bool,
 }
 
-/// Runs a `quicraft ca` subcommand.
 pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
     flags.with_client(false, async |client, output| {
         let members = members(client).await?;

@@ -39,7 +39,6 @@ pub(crate) struct DebugArgs {
     wait: Duration,
 }
 
-/// Runs `quicraft debug`.
 pub(crate) fn run(args: &DebugArgs, flags: &ClientFlags) -> Result {
     let work = async |client: &Client, output: &Output| collect(args.clone(), client, output).await;
     flags.with_client(false, work).map_err(|failure| match failure.code() {

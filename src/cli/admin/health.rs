@@ -49,9 +49,9 @@ pub(crate) fn check(evaluation: &Evaluation) -> Result {
 /// Adds a cluster-wide diagnosis to a failure if the cause is that the cluster cannot accept
 /// writes. `reads` says whether the failed command was read-only.
 pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> Failure {
-    use Failure::{At, Client as Asked, Partial, Rows};
+    use Failure::{At, Partial, Rows};
     let code = failure.code();
-    if !matches!(failure, Asked(_) | Rows { .. } | At { .. } | Partial(_))
+    if !matches!(failure, Failure::Client(_) | Rows { .. } | At { .. } | Partial(_))
         || !matches!(code, 3 | 5 | 7)
     {
         return failure;

@@ -32,7 +32,6 @@ fn read(text: &str) -> Result<(Option<String>, LogLevel), NoLevel> {
     }
 }
 
-/// Runs `quicraft log-level`.
 pub(crate) async fn run(args: &LogLevelArgs, client: &Client, output: &Output) -> Result {
     let LogLevelArgs { node, wanted: (target, level), time } = args;
     let id = member::named(&client.members(), node, |_| true)?.id;

@@ -70,7 +70,6 @@ fn default_client_address(peer: &str) -> Result<String> {
     })
 }
 
-/// Runs a `quicraft member` subcommand.
 pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Output) -> Result {
     let (done, name, manage) = match command {
         MemberCommand::List => return list(client, output),

@@ -29,7 +29,6 @@ pub(crate) enum TokenCommand {
     },
 }
 
-/// Runs a `quicraft token` subcommand.
 pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output) -> Result {
     let (name, role) = match command {
         TokenCommand::Node { name } => (name.clone(), None),

@@ -86,7 +86,6 @@ impl Output {
         safe
     }
 
-    /// Prints the revision of a write.
     pub(crate) fn revision(&self, revision: u64) -> Result {
         self.line(|| revision.to_string(), || json!({"revision": revision}))
     }

@@ -31,12 +31,10 @@ impl Signals {
         Ok(Signals(all.map(|number| Ok((number, listen(number)?))).collect::<io::Result<_>>()?))
     }
 
-    /// Waits for the next signal.
     pub(crate) async fn next(&mut self) {
         self.recv().await;
     }
 
-    /// Waits for the next signal, and returns it.
     pub(crate) async fn recv(&mut self) -> ReceivedSignal {
         let signal = poll_fn(|context| {
             let mut all = self.0.iter_mut();

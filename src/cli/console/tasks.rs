@@ -9,8 +9,8 @@ use super::failure::{Failure, Result};
 
 /// Builds a single-threaded Tokio runtime.
 pub(crate) fn runtime() -> Result<Runtime> {
-    let made = Builder::new_current_thread().enable_all().build();
-    made.map_err(|error| Failure::new(1, format!("cannot start the runtime: {error}")))
+    let built = Builder::new_current_thread().enable_all().build();
+    built.map_err(|error| Failure::new(1, format!("cannot start the runtime: {error}")))
 }
 
 /// Returns the result of the next task to finish, or `None` if none is left. Propagates panics.

@@ -61,8 +61,8 @@ pub(crate) fn join(
             for address in [&own.peer_address, &own.client_address] {
                 if check_address(address).is_err() {
                     return Err(Failure::usage(format!(
-                        "cannot join with the address {address}, which other nodes cannot connect to: \
-                     set a reachable address in this node's [[members]] entry"
+                        "cannot join with the address {address}, which other nodes cannot connect \
+                         to: set a reachable address in this node's [[members]] entry"
                     )));
                 }
             }
@@ -206,16 +206,16 @@ pub(crate) fn check_bootstrap(settings: &Settings) -> LocalBoxed<'_, Result> {
                 let is_member = members.iter().any(|member| member.name == settings.name);
                 let next = if is_member {
                     format!(
-                        "it already has a member named {}; if that is this node and it has lost its \
-                     data, start it with `quicraft node --rejoin`",
+                        "it already has a member named {}; if that is this node and it has lost \
+                         its data, start it with `quicraft node --rejoin`",
                         settings.name
                     )
                 } else {
                     format!("to join it, run `quicraft node --join {at}`")
                 };
                 Err(Failure::refused(format!(
-                    "refusing to bootstrap a new cluster, because {} at {at} is a member of a running \
-                 one: {next}",
+                    "refusing to bootstrap a new cluster, because {} at {at} is a member of a \
+                     running one: {next}",
                     member.name
                 )))
             }

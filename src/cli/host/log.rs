@@ -75,7 +75,6 @@ pub(crate) struct LogArgs {
     output: Format,
 }
 
-/// Runs a `quicraft log` subcommand.
 pub(crate) fn run(command: &LogCommand) -> Result {
     let (LogCommand::Dump { which, .. }
     | LogCommand::Verify(which)

@@ -34,7 +34,6 @@ pub(crate) struct DelArgs {
     prev: bool,
 }
 
-/// Runs `quicraft del`.
 pub(crate) async fn run(args: DelArgs, client: &Client, output: &Output) -> Result {
     let DelArgs { keys, prefix, yes, prev } = args;
     match prefix {

@@ -60,7 +60,6 @@ pub(crate) enum LeaseCommand {
 }
 
 impl LeaseCommand {
-    /// Whether the subcommand is read-only.
     pub(crate) fn reads(&self) -> bool {
         matches!(self, LeaseCommand::Show { .. } | LeaseCommand::List)
     }
@@ -72,7 +71,6 @@ pub(crate) fn parse_id(text: &str) -> Result<LeaseId, String> {
     id.ok_or_else(|| "expected a lease ID as shown by `quicraft lease list`".to_owned())
 }
 
-/// Runs a `quicraft lease` subcommand.
 pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output) -> Result {
     let leases = client.leases();
     match command {
@@ -205,7 +203,6 @@ fn list(leases: &[LeaseInfo], output: &Output) -> Result {
     output.line(text, json)
 }
 
-/// Maximum number of concurrent revocations.
 const REVOCATIONS_MAX: usize = 256;
 
 /// Formats a duration with only its two largest units.

@@ -45,7 +45,6 @@ pub(crate) struct PutArgs {
     prev: bool,
 }
 
-/// Runs `quicraft put`.
 pub(crate) async fn run(args: PutArgs, client: &Client, output: &Output) -> Result {
     let PutArgs { key, value, if_absent, if_revision, if_value, ttl, lease, prev } = args;
     let value = read_value(&value, !output.in_shell)?;

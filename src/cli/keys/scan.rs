@@ -123,7 +123,6 @@ pub(crate) struct ScanArgs {
 }
 
 impl ScanArgs {
-    /// Converts the arguments to a scan request.
     pub(crate) fn request(self) -> ScanRequest {
         let keys = named_keys(None, self.prefix.or(self.start), self.from, self.to);
         let (from, to) = keys.bounds();

@@ -62,7 +62,6 @@ impl TxnArgs {
     }
 }
 
-/// Runs `quicraft txn`.
 pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Result {
     let txn = match args.typed {
         Some(txn) => txn,
@@ -206,7 +205,7 @@ async fn dry_run(txn: &Txn, client: &Client, output: &Output) -> Result {
         let json = json!({"revision": revision, "succeeded": succeeded, "would": steps});
         print_line(output.json(&json))?;
     } else {
-        print_line([vec![title], steps].concat().join("\n"))?
+        print_line([vec![title], steps].concat().join("\n"))?;
     }
     if succeeded { Ok(()) } else { Err(Failure::ConditionFailed) }
 }

@@ -31,7 +31,6 @@ pub(crate) struct UndeleteArgs {
     leased: Leased,
 }
 
-/// Runs `quicraft undelete`.
 pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) -> Result {
     let revision = args.at.revision(client).await?;
     let prefix = args.prefix.into_vec();

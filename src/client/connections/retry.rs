@@ -280,7 +280,6 @@ pub(in crate::client) struct Backoff {
 }
 
 impl Backoff {
-    /// Returns the next delay.
     pub(in crate::client) fn next(&mut self) -> Duration {
         let full = (BACKOFF_MIN * (1 << self.doublings)).min(BACKOFF_MAX);
         self.doublings = (self.doublings + 1).min(5);

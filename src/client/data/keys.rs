@@ -51,7 +51,6 @@ impl Keys {
         Keys(users::Keys { from: from.into(), to })
     }
 
-    /// Converts the range to its wire format.
     pub(in crate::client) fn wire(&self) -> KeyRange<'_> {
         self.0.range()
     }

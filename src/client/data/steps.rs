@@ -520,7 +520,6 @@ pub struct Condition {
 }
 
 impl Condition {
-    /// Converts the condition to its wire format.
     pub(in crate::client) fn wire(&self) -> Compare<'_> {
         let operand = match self.operand {
             Operand::Value(_) => Operand::Value(&self.value),

@@ -194,9 +194,9 @@ impl Leases<'_> {
         request: &LeaseRequest,
         take: impl FnOnce(Response) -> Option<T>,
     ) -> Result<T, Error> {
-        let kind = FrameKind::Lease;
-        let what = "a lease request";
-        self.client.request(kind, Target::Leader, request, what, take).await
+        self.client
+            .request(FrameKind::Lease, Target::Leader, request, "a lease request", take)
+            .await
     }
 }
 

@@ -304,7 +304,6 @@ impl Source {
         Ok(self.on_response(response.first))
     }
 
-    /// Waits for the next reply.
     async fn receive(&mut self) -> Result<(), Interruption> {
         let Some(replies) = &mut self.replies else {
             return Err(interrupted("an earlier read failed"));

@@ -265,8 +265,7 @@ impl Client {
     /// [`Write::append`] or [`Write::delete`].
     pub fn write(&self, key: impl Into<Vec<u8>>) -> Write<'_> {
         let key = key.into();
-        let conditions = Vec::new();
-        Write { client: self, key, conditions, lease: None, previous: false }
+        Write { client: self, key, conditions: Vec::new(), lease: None, previous: false }
     }
 
     /// Deletes the keys atomically, at a single revision.

@@ -31,7 +31,6 @@ impl Keys {
         Ok(Keys { count, digits, filler: available - digits })
     }
 
-    /// Returns the key for a key number.
     pub(super) fn key(&self, number: u64) -> String {
         // Multiplying by an odd number is a bijection on the low bits.
         let scattered = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -62,7 +61,6 @@ impl KeyPicker {
         KeyPicker::Zipf { count, zeta, eta }
     }
 
-    /// Picks the next key number.
     pub(super) fn next(&self, rng: &mut Rng) -> u64 {
         match *self {
             KeyPicker::Uniform { count } => rng.below(count),

@@ -98,7 +98,6 @@ impl Report<'_> {
         lines
     }
 
-    /// Formats the report as JSON.
     pub(super) fn json(&self) -> Json {
         let args = self.args;
         let latencies = PERCENTILES.map(|(name, at)| (name, self.tally.percentile_ms(at)));

@@ -31,7 +31,6 @@ impl Default for Tally {
 }
 
 impl Tally {
-    /// Records a successful operation.
     pub(super) fn success(&mut self, latency: Duration) {
         let micros = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.latencies.saturating_record(micros.max(1));
