@@ -33,7 +33,7 @@ pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Runni
     let acceptors = Arc::new(Acceptors::new(&[ALPN], ClientAuth::Off));
     let limiter = TcpLimiter::for_http();
     let refusals = Arc::new(RejectionLog::default());
-    service.issuer.open();
+    service.enrollment.issuer.open();
     let acquire = move || limiter.acquire();
     port.serve(("join", 1), acquire, move |stream, _| {
         let acceptors = Arc::clone(&acceptors);

@@ -42,7 +42,7 @@ pub use clients::certificates::StreamGrant;
 pub use clients::queries::{Position, process_usage};
 pub use clients::requests::Requests;
 pub use clients::retry::retry_until;
-pub use clients::service::Service;
+pub use clients::service::{ClusterView, Service};
 pub use clients::snapshot_source::{Error as SourceError, SnapshotReader, Throttle};
 pub use clients::watch::ActiveWatch;
 pub use error::Error;

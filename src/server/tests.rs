@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::clients::service::Service;
-use super::clients::snapshot_source::Source;
 use super::health::overview::Overview;
-use super::lifecycle::new_service::service;
+use super::lifecycle::new_service::InitialState;
 use super::limits::ports::Gates;
 use super::published::Published;
 use crate::config::Config;
@@ -22,15 +21,15 @@ impl Service {
         let mut settings = Config::parse(Path::new("node.toml"), "").unwrap().settings;
         settings.certs = "nowhere".into();
         settings.value_bytes_max = 1 << 20;
-        let state = (Admission::blank(NodeId(1), DataId(1)), Published::default());
-        let dir = Dir::new(Arc::new(MemDisk::new()), "/nowhere".into());
-        let service = service(
-            (&settings, &Overview::default()),
-            &keyring,
-            (Gates::new(), None),
-            state,
-            (Source { dir, rate: 0 }, 1),
-        );
+        settings.transfer_rate = 0;
+        let state = InitialState {
+            admission: Admission::blank(NodeId(1), DataId(1)),
+            published: Published::default(),
+            snapshot_dir: Dir::new(Arc::new(MemDisk::new()), "/nowhere".into()),
+            hash_seed: 1,
+        };
+        let overview = Overview::default();
+        let service = Service::new(&settings, &overview, keyring, Gates::new(), None, state);
         service.has_caught_up.store(true, Ordering::Relaxed);
         service
     }

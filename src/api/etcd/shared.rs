@@ -96,7 +96,7 @@ impl Shared {
 
     /// The maximum size of a request message.
     pub(super) fn request_bytes_max(&self) -> usize {
-        self.service.value_bytes_max + REQUEST_OVERHEAD_BYTES_MAX
+        self.service.limits.value_bytes_max + REQUEST_OVERHEAD_BYTES_MAX
     }
 }
 

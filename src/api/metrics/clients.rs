@@ -44,7 +44,7 @@ fn add_connections(families: &mut Families, service: &Service, status: &Status) 
         .set(["client"], frontends.client.refused)
         .set(["peer"], frontends.peer.refused);
     let handshakes = families.add("quicraft_handshake_failures_total");
-    let gates = &service.gates;
+    let gates = &service.limits.gates;
     let ports = [
         ("client", &gates.client.handshakes),
         ("peer", &gates.peer.handshakes),

@@ -11,7 +11,7 @@ use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION, cluster_id, member_id};
 use crate::metrics::{Calls, Method};
 use crate::node::{Outcomes, Stats};
 use crate::proto::client::{MemberKind, RoleName, Status};
-use crate::server::{PeerTraffic, Service, process_usage};
+use crate::server::{ClusterView, PeerTraffic, Service, process_usage};
 
 pub(super) fn families(service: &Service, status: &Status) -> Families {
     let mut families = Families::default();
@@ -29,7 +29,7 @@ pub(super) fn families(service: &Service, status: &Status) -> Families {
 }
 
 fn add_server(families: &mut Families, service: &Service, status: &Status) {
-    let (members, leader, _) = service.members();
+    let ClusterView { members, leader, .. } = service.cluster_view();
     let is_learner =
         members.iter().any(|it| it.id == status.node_id && it.kind == MemberKind::Learner);
     let is_leader = status.role == RoleName::Leader;
@@ -48,7 +48,7 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
     for (name, holds) in [
         ("data_corruption", !service.alarms().corrupt),
         ("serializable_read", true),
-        ("linearizable_read", service.findings.newest().takes_writes),
+        ("linearizable_read", service.monitoring.findings.newest().takes_writes),
     ] {
         checks.set(["readyz", name], u64::from(holds));
     }
@@ -59,7 +59,7 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
 }
 
 fn add_store(families: &mut Families, service: &Service, status: &Status) {
-    families.set("etcd_server_quota_backend_bytes", service.store_bytes_max);
+    families.set("etcd_server_quota_backend_bytes", service.limits.store_bytes_max);
     families.set("etcd_mvcc_db_total_size_in_bytes", status.store_bytes);
     // Report no fragmentation: memory is reclaimed automatically, so defrag alerts must not fire.
     families.set("etcd_mvcc_db_total_size_in_use_in_bytes", status.store_bytes);
@@ -74,7 +74,7 @@ fn add_store(families: &mut Families, service: &Service, status: &Status) {
 /// Adds the peer metrics, labelled with the member IDs that `etcdctl member list` shows.
 fn add_peers(families: &mut Families, service: &Service, status: &Status) {
     let cluster = cluster_id(&status.cluster);
-    let peers = service.traffic.read();
+    let peers = service.monitoring.traffic.read();
     let mut add = |family, value: fn(&PeerTraffic) -> Value| {
         let id = |id| format!("{:x}", member_id(cluster, id));
         add_each(families, family, &peers, id, value);

@@ -5,7 +5,7 @@ use crate::health::Name;
 use crate::metrics::{LOG_LINES, LOG_LINES_LOST};
 use crate::node::{Outcomes, Stats};
 use crate::proto::client::{MemberInfo, MemberKind, RoleName, Status};
-use crate::server::{Activity, Phase, Service};
+use crate::server::{Activity, ClusterView, Phase, Service};
 use crate::text;
 
 pub(super) fn add(families: &mut Families, service: &Service, status: &Status) {
@@ -53,7 +53,7 @@ fn add_version(families: &mut Families, status: &Status) {
 }
 
 fn add_role(families: &mut Families, service: &Service, status: &Status) {
-    let (members, leader, _) = service.members();
+    let ClusterView { members, leader, .. } = service.cluster_view();
     let is_leader = status.role == RoleName::Leader;
     families.set("quicraft_has_leader", leader.is_some());
     families.set("quicraft_is_leader", is_leader);
@@ -64,9 +64,13 @@ fn add_role(families: &mut Families, service: &Service, status: &Status) {
         .add("quicraft_elections_started_total")
         .set(["prevote"], events.prevotes.get())
         .set(["vote"], events.elections.get());
-    add_members(families, &members, is_leader.then(|| service.findings.newest().tolerance));
+    add_members(
+        families,
+        &members,
+        is_leader.then(|| service.monitoring.findings.newest().tolerance),
+    );
     let findings = families.add("quicraft_finding");
-    let current = service.findings.newest().findings;
+    let current = service.monitoring.findings.newest().findings;
     for name in Name::all().map(Name::as_str) {
         findings.set([name], current.iter().any(|finding| finding.name == name));
     }

@@ -6,12 +6,12 @@ use crate::proto::client::Status;
 use crate::server::{PeerTraffic, Service};
 
 pub(super) fn add(families: &mut Families, service: &Service, status: &Status) {
-    let (members, ..) = service.members();
+    let members = service.members();
     let name = |id: u64| {
         let member = members.iter().find(|member| member.id == id);
         member.map_or_else(|| format!("id {id}"), |member| member.name.clone())
     };
-    let peers = service.traffic.read();
+    let peers = service.monitoring.traffic.read();
     let mut add = |family, value: fn(&PeerTraffic) -> Value| {
         add_each(families, family, &peers, name, value);
     };

@@ -18,7 +18,7 @@ use crate::task;
 /// Accepts clients until the endpoint is closed.
 pub(super) async fn accept(streams: Arc<Streams>, endpoint: Endpoint, keyring: Keyring) {
     while let Some(incoming) = endpoint.accept().await {
-        let Some(admitted) = streams.service.gates.client.admit(incoming) else { continue };
+        let Some(admitted) = streams.service.limits.gates.client.admit(incoming) else { continue };
         let streams = Arc::clone(&streams);
         let keyring = keyring.clone();
         task::spawn(async move {
@@ -41,7 +41,7 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
     // Wake readers that wait for memory, or they would miss the close and keep their buffers.
     let _end =
         scopeguard::guard(Arc::clone(&partial_frames), |partial_frames| partial_frames.end());
-    let frame_bytes_max = service.value_bytes_max + FRAME_OVERHEAD_BYTES_MAX;
+    let frame_bytes_max = service.limits.value_bytes_max + FRAME_OVERHEAD_BYTES_MAX;
     let mut window = Window::new(Arc::clone(&caller.account));
     widen(&mut window, &connection);
     // Small requests share the first stream. Large ones and scans use others, at lower priority.
@@ -74,7 +74,7 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
 /// Handles a stream error, and closes the connection unless the client merely reset the stream.
 fn on_error(connection: &Connection, stream: &Stream, error: &quic::Error) {
     let client = &stream.caller.identity;
-    let refusals = &stream.service.gates.client.refusals;
+    let refusals = &stream.service.limits.gates.client.refusals;
     let message = format!("disconnecting {client}: {error}");
     match error {
         // The client has reset this stream; its other streams are unaffected.
@@ -100,7 +100,7 @@ fn start(
     caller: &Arc<Caller>,
     limits: &Arc<StreamLimits>,
 ) -> Arc<Stream> {
-    let limit_bytes = REPLY_BYTES_MAX + streams.service.value_bytes_max;
+    let limit_bytes = REPLY_BYTES_MAX + streams.service.limits.value_bytes_max;
     let (writer, driver) = FrameWriter::metered(limit_bytes, Arc::clone(&caller.account.replies));
     // Ignore the driver's error: the stream is closed, which the reader detects as well.
     task::spawn(driver.drive(send));

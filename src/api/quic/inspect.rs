@@ -56,7 +56,7 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
             reply_later(number, stream, async move {
                 let addresses = (peer_address, client_address);
                 let credentials = service.credentials();
-                let dials = &service.dial_back;
+                let dials = &service.enrollment.dial_back;
                 let found = dials.verify(&credentials, &name, addresses, shown).await;
                 found.map(Reply::Health).ok_or(Refusal::BUSY)
             });

@@ -18,7 +18,7 @@ use crate::proto::handshake::{Hello, TailWith, VERSIONS, Versions};
 use crate::proto::limits::{KEY_BYTES_MAX, key_is_valid};
 use crate::quic::{self, FrameReader};
 use crate::raft::ChangeRefused;
-use crate::server::{Awaited, Requests, Service, check_joining};
+use crate::server::{Awaited, ClusterView, Requests, Service, check_joining};
 use crate::task;
 
 /// Reads and handles requests until the stream ends.
@@ -42,7 +42,7 @@ pub(super) async fn serve(
             read = reader.read_batch(&mut frames) => read,
             () = stream.attention.notified() => continue,
         };
-        let slow = &stream.service.slow_clients;
+        let slow = &stream.service.monitoring.slow_clients;
         let client = &stream.caller.identity;
         slow.waited(client, Awaited::Request, reader.take_waited());
         dispatcher.dispatch(&mut frames);
@@ -89,7 +89,7 @@ impl Dispatcher {
             let op = op(frame.kind);
             let result = match frame.kind {
                 _ if index >= capacity => {
-                    service.accounts.count_busy();
+                    service.limits.accounts.count_busy();
                     Err(Refusal::BUSY)
                 }
                 FrameKind::Get => get(&frame, &stream, &mut linearizable, &mut local),
@@ -199,7 +199,7 @@ fn get(
     }
     stream.caller.authorize(&[Access::key(Verb::Read, get.key)])?;
     if stream.caller.account.deferred.is_full() {
-        stream.service.accounts.count_busy();
+        stream.service.limits.accounts.count_busy();
         return Err(Refusal::BUSY);
     }
     let gets = if get.consistency == Consistency::Local { local } else { linearizable };
@@ -224,13 +224,13 @@ fn start_streaming(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
 }
 
 fn hello(service: &Service, version: u16) -> HelloReply {
-    let (members, leader, applied_index) = service.members();
+    let ClusterView { members, leader, applied_index } = service.cluster_view();
     HelloReply {
         version,
         node_id: service.node_id(),
         leader,
         members,
-        value_bytes_max: service.value_bytes_max as u64,
+        value_bytes_max: service.limits.value_bytes_max as u64,
         applied_index,
         tail: TailWith(service.membership.mark()),
     }

@@ -108,13 +108,13 @@ impl Streams {
     fn report_slow(&self, stream: &Stream) {
         let waited = stream.writer.take_longest_wait();
         let client = &stream.caller.identity;
-        self.service.slow_clients.waited(client, Awaited::Response, waited);
+        self.service.monitoring.slow_clients.waited(client, Awaited::Response, waited);
     }
 
     /// Resets streams whose client has left replies unread, or a request incomplete, for too long.
     /// Called once per second.
     pub(super) fn reset_stalled(&self, now: Instant) {
-        let counts = &self.service.accounts.counts;
+        let counts = &self.service.limits.accounts.counts;
         for stream in self.open.lock().values() {
             self.report_slow(stream);
             let Some(code) = stream.stall_code(now) else { continue };
@@ -124,7 +124,7 @@ impl Streams {
             // Report the wait here: it never completes, so nothing else measures it.
             let awaited = if is_unread { Awaited::Response } else { Awaited::Request };
             let client = &stream.caller.identity;
-            self.service.slow_clients.waited(client, awaited, STALL_TIMEOUT);
+            self.service.monitoring.slow_clients.waited(client, awaited, STALL_TIMEOUT);
             stream.writer.abort(code);
             stream.wake();
         }
@@ -250,7 +250,7 @@ impl Stream {
             let capacity = self.writer.available_bytes(STREAM_REPLY_BYTES);
             let capacity = capacity.min(self.caller.account.replies.available_bytes());
             if capacity == 0 && !self.writer.is_closed() {
-                let deferred = &self.service.accounts.counts.deferred_reads;
+                let deferred = &self.service.limits.accounts.counts.deferred_reads;
                 deferred.fetch_add(gets.remaining() as u64, Ordering::Relaxed);
                 return self.state.lock().deferred.push_back(gets);
             }
@@ -273,7 +273,7 @@ impl Stream {
     pub(super) fn read_deferred(&self) {
         let deferred = std::mem::take(&mut self.state.lock().deferred);
         for gets in deferred {
-            let count = &self.service.accounts.counts.deferred_reads;
+            let count = &self.service.limits.accounts.counts.deferred_reads;
             count.fetch_sub(gets.remaining() as u64, Ordering::Relaxed);
             match self.service.read_now() {
                 Ok(view) => self.read(gets, &view),

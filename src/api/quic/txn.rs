@@ -29,7 +29,7 @@ pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
     let request_id = frame.request_id;
     let pending = &stream.caller.account.deferred;
     let result = if pending.is_full() {
-        stream.service.accounts.count_busy();
+        stream.service.limits.accounts.count_busy();
         Err(Reply::Refused(Refusal::BUSY))
     } else {
         // Charge the request to the principal until it has been replied to.
@@ -175,7 +175,7 @@ fn check_query(query: &[u8], caller: &Caller, service: &Service) -> Result<Consi
     if !txn.is_read_only() {
         return Err(Refusal::Invalid { reason: "a query must be read-only".to_owned() });
     }
-    txn.check(service.txn_operations_max)
+    txn.check(service.limits.txn_operations_max)
         .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
     caller.authorize(&accesses::of_txn(&txn))?;
     Ok(consistency)

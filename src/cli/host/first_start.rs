@@ -181,7 +181,7 @@ pub(crate) async fn print_join_command(overview: Arc<Overview>) {
         tokio::time::sleep(POLL_INTERVAL).await;
         let is_running = overview.activity().phase() == Phase::Running;
         let Some(service) = overview.service().filter(|_| is_running) else { continue };
-        let (members, leader, _) = service.members();
+        let crate::server::ClusterView { members, leader, .. } = service.cluster_view();
         if leader.is_none() || members.iter().all(|member| member.id != service.node_id()) {
             continue;
         }

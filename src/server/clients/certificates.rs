@@ -38,8 +38,9 @@ impl Service {
         }
         let service = Arc::clone(self);
         let who = caller.identity.who.clone();
-        let new =
-            task::spawn_blocking(move || service.issuer.certify(who, &[], &public_key, issued_at));
+        let new = task::spawn_blocking(move || {
+            service.enrollment.issuer.certify(who, &[], &public_key, issued_at)
+        });
         let new = new.await.map_err(|_| Refusal::Unknown)?.map_err(invalid)?;
         Ok([new.authorities, new.certificate])
     }
@@ -68,7 +69,7 @@ impl Service {
     pub async fn revoke(&self, caller: &Caller, owner: CertificateOwner) -> Result<(), Refusal> {
         check_name(&owner.name).map_err(|problem| invalid(problem.to_string()))?;
         let CertificateOwner { is_node, name } = &owner;
-        if *is_node && self.members().0.iter().any(|member| member.name == *name) {
+        if *is_node && self.members().iter().any(|member| member.name == *name) {
             return Err(invalid(format!(
                 "{name} is a member: use `quicraft member remove {name}` to revoke its access"
             )));
@@ -109,7 +110,7 @@ impl Service {
     /// # Errors
     /// [`Refusal::Invalid`] if the step cannot be performed.
     pub fn change_authority(&self, step: &AuthorityStep) -> Result<Authorities, Refusal> {
-        let state = self.issuer.rotate_ca(&self.credentials(), step).map_err(invalid)?;
+        let state = self.enrollment.issuer.rotate_ca(&self.credentials(), step).map_err(invalid)?;
         let users = self.users();
         let revoked = users.iter().flat_map(|users| users.enrollment.revocations.iter());
         let revoked =

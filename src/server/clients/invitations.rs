@@ -27,7 +27,7 @@ impl Service {
     /// If the name or role is invalid, or the token cannot be created or committed.
     pub async fn invite(&self, name: Option<String>, role: Option<&str>) -> Result<Pass, Refusal> {
         let id = self.node_id();
-        let own = self.members().0.into_iter().find(|member| member.id == id);
+        let own = self.members().into_iter().find(|member| member.id == id);
         let own = own.ok_or_else(|| invalid("this node is not a member yet"))?;
         let joins = if role.is_some() { JoinKind::Client } else { JoinKind::Node };
         let role = role.map(str::parse::<Role>).transpose();
@@ -37,7 +37,8 @@ impl Service {
             check_leaf_name(name).map_err(|error| invalid(error.to_string()))?;
         }
         let credentials = self.credentials();
-        let token = self.issuer.generate_token(joins, credentials.signer()).map_err(invalid)?;
+        let token =
+            self.enrollment.issuer.generate_token(joins, credentials.signer()).map_err(invalid)?;
         let signer = credentials.signer().map(token_digest).unwrap_or_default();
         let role = role.map(|role| role.to_string());
         let until_ms = wall_clock_ms() + INVITATION_MS;
@@ -71,8 +72,8 @@ impl Service {
         let (who, revoked) = self.redeem(request, Instant::now() + TIMEOUT).await?;
         // Date the certificate after any earlier revocation, regardless of clock skew.
         let issued_at = revoked.map_or(started, |before| started.max(before + CLOCK_SKEW_MAX));
-        let files = self.issuer.issue_files(request, who, issued_at)?;
-        let members = self.members().0;
+        let files = self.enrollment.issuer.issue_files(request, who, issued_at)?;
+        let members = self.members();
         let endpoints = members.into_iter().map(|member| member.client_address).collect();
         Ok(Welcome { files, endpoints })
     }
@@ -103,7 +104,7 @@ impl Service {
                 Some(joiner) if joiner.key != key => return Err(USED.to_owned()),
                 Some(joiner) => joiner.name.clone(),
                 None => {
-                    let members = self.members().0;
+                    let members = self.members();
                     let is_taken = |name: &str| {
                         let who = Who::Node { name: name.to_owned() };
                         let joiners = invitations.values().filter_map(|it| it.joiner.as_ref());

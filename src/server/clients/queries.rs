@@ -45,13 +45,13 @@ impl Service {
 
     /// Connection counters of the QUIC ports, and the memory used by buffered requests.
     pub(crate) fn listener_stats(&self) -> Doors {
-        let counts = &self.accounts.counts;
+        let counts = &self.limits.accounts.counts;
         let count = |count: &AtomicU64| count.load(Ordering::Relaxed);
         Doors {
-            client: self.gates.client.stats(),
-            peer: self.gates.peer.stats(),
-            reply_bytes: self.accounts.replies.bytes() as u64,
-            half_frame_bytes: self.accounts.partial_frames.bytes() as u64,
+            client: self.limits.gates.client.stats(),
+            peer: self.limits.gates.peer.stats(),
+            reply_bytes: self.limits.accounts.replies.bytes() as u64,
+            half_frame_bytes: self.limits.accounts.partial_frames.bytes() as u64,
             held_reads: count(&counts.deferred_reads),
             not_taken: count(&counts.unread_streams),
             half_frames: count(&counts.frame_timeouts),

@@ -30,75 +30,64 @@ use crate::pki::{Credentials, Identity};
 use crate::proto::client::{Consistency, MemberInfo, Refusal, Status};
 use crate::proto::command::Revision;
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
-use crate::proto::report::Start;
 use crate::quic::Keyring;
 use crate::raft::Index;
-use crate::server::{
-    Accounts, Activity, DialBack, Findings, Gates, HttpPort, Membership, ProbeCache, Published,
-    Recorder, SlowClients, SlowSyncs, Tokens, Traffic, TransferFailures, Trends, certificates,
-};
+use crate::server::limits::Limits;
+use crate::server::monitoring::Monitoring;
+use crate::server::{Activity, DialBack, HttpPort, Membership, Published, Tokens, certificates};
 use crate::store::Users;
 use crate::wal::Batch;
 
 /// The node's interface for frontends, and the state that they share.
 pub struct Service {
     pub(crate) inbox: Inbox,
+    pub(crate) published: Mutex<Published>,
     /// The current members, leader and revoked certificates.
     pub membership: Membership,
-    /// Per-principal resource quotas.
-    pub accounts: Accounts,
-    /// Connection limits of the ports.
-    pub gates: Gates,
-    /// Verifies the addresses of joining nodes.
-    pub dial_back: DialBack,
-    /// Maximum size of a value.
-    pub value_bytes_max: usize,
-    /// Maximum number of operations in a transaction.
-    pub txn_operations_max: usize,
+    pub(crate) keyring: Keyring,
+    /// Shared sessions for clients whose protocol has none.
+    pub(crate) session_pool: SessionPool,
+    pub(crate) watches: Watches,
     /// Reads snapshot files for sending to clients and peers.
     pub snapshots: Source,
-    pub(crate) keyring: Keyring,
-    pub(crate) published: Mutex<Published>,
+    /// The URL that this node advertises to etcd clients.
+    pub(crate) etcd_url: Option<String>,
+
     /// Set when a client has performed a local read, bypassing the event loop.
     pub(crate) was_read: AtomicBool,
     /// Whether the etcd user data is known to have caught up since this node last found a leader.
     pub knows_users: AtomicBool,
     /// Whether this node has caught up with all acknowledged writes at least once since it started.
     pub(crate) has_caught_up: AtomicBool,
-    /// Shared sessions for clients whose protocol has none.
-    pub(crate) session_pool: SessionPool,
-    pub(crate) watches: Watches,
-    /// Deduplicates log messages about failed snapshot transfers.
-    pub undelivered: TransferFailures,
-    pub metrics: Arc<Metrics>,
-    /// Detects clients that send requests or read responses slowly.
-    pub slow_clients: SlowClients,
-    /// Recent slow fsyncs of this node and its followers.
-    pub(crate) slow_syncs: SlowSyncs,
-    /// Peer connections and their statistics.
-    pub traffic: Traffic,
+
     /// The node's lifecycle phase and liveness.
     pub activity: Arc<Activity>,
-    /// The cached result of the last readiness check.
-    pub(crate) probe_cache: ProbeCache,
-    /// Store size above which writes that add data are rejected.
-    pub store_bytes_max: u64,
-    /// The URL that this node advertises to etcd clients.
-    pub(crate) etcd_url: Option<String>,
-    /// Settings of the HTTP port.
-    pub(crate) http: HttpPort,
-    /// The UI tokens issued by this node.
-    pub(crate) tokens: Arc<Tokens>,
-    /// Samples and events of the last 10 minutes, for the status page.
-    pub(crate) recorder: Recorder,
-    /// Durations of ongoing problems, for health evaluation.
-    pub(crate) trends: Trends,
-    /// This node's latest evaluation of cluster health.
-    pub findings: Findings,
-    /// How the process was started, for restart hints in health findings.
-    pub(crate) start: Start,
+    pub metrics: Arc<Metrics>,
+    pub monitoring: Monitoring,
+    pub limits: Limits,
+    pub enrollment: Enrollment,
+    pub(crate) ui: UiAccess,
+}
+
+/// What a member needs to admit new nodes and clients.
+pub struct Enrollment {
     /// Issues join tokens and certificates.
     pub issuer: Issuer,
+    /// Verifies the addresses of joining nodes.
+    pub dial_back: DialBack,
+}
+
+/// The port and the tokens with which browsers access the status page.
+pub(crate) struct UiAccess {
+    pub(crate) http: HttpPort,
+    pub(crate) tokens: Arc<Tokens>,
+}
+
+/// The members and the leader, as of one applied index.
+pub struct ClusterView {
+    pub members: Vec<MemberInfo>,
+    pub leader: Option<u64>,
+    pub applied_index: u64,
 }
 
 /// Flushes the gathered requests on drop, so that they are sent even if the call is cancelled. If
@@ -114,7 +103,7 @@ impl Drop for FlushGuard<'_> {
 impl Service {
     /// Creates the [`Caller`] for an authenticated identity, attached to its account.
     pub fn caller(&self, identity: Identity) -> Caller {
-        Caller::new(identity, &self.accounts)
+        Caller::new(identity, &self.limits.accounts)
     }
 
     /// Submits the requests for the node's next turn, or rejects them if the queue is full.
@@ -269,11 +258,14 @@ impl Service {
         self.published().users.clone()
     }
 
-    /// The members, the leader's ID, and the local applied index.
-    pub fn members(&self) -> (Vec<MemberInfo>, Option<u64>, u64) {
+    pub fn members(&self) -> Vec<MemberInfo> {
+        self.published().members.clone()
+    }
+
+    pub fn cluster_view(&self) -> ClusterView {
         let published = self.published();
         let Status { leader, applied_index, .. } = published.status;
-        (published.members.clone(), leader, applied_index)
+        ClusterView { members: published.members.clone(), leader, applied_index }
     }
 
     pub fn node_id(&self) -> u64 {

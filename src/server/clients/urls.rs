@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::service::Service;
+use super::service::{ClusterView, Service};
 use crate::pki::{Identity, Role};
 use crate::proto::command::Op;
 use crate::proto::users::UsersOp;
@@ -72,7 +72,7 @@ impl Service {
     /// Returns an operation that corrects one outdated replicated URL, if there is one.
     fn outdated_url(&self) -> Option<UsersOp> {
         let users = self.users()?;
-        let (members, leader, _) = self.members();
+        let ClusterView { members, leader, .. } = self.cluster_view();
         let members: Vec<u64> = members.iter().map(|member| self.url_number(member.id)).collect();
         let id = self.node_id();
         let own = self.url_number(id);

@@ -57,7 +57,7 @@ impl Service {
         caller.authorize(&accesses)?;
         let Some(permit) = WatchPermit::acquire(&caller.account, keys.from.len() + end_bytes)
         else {
-            self.accounts.count_busy();
+            self.limits.accounts.count_busy();
             return Err(Refusal::BUSY);
         };
         let from = match from {

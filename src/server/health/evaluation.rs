@@ -40,7 +40,7 @@ pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
         for line in lines.next(&evaluation.findings, is_ours, Instant::now()) {
             line.log();
         }
-        service.findings.update(&facts, evaluation);
+        service.monitoring.findings.update(&facts, evaluation);
     }
 }
 

@@ -21,7 +21,10 @@ impl Service {
             // Skip the quorum read: the node may exit before it completes.
             self.condition(true)
         } else {
-            self.probe_cache.get_or_probe(Instant::now(), || service.check_readiness()).await
+            self.monitoring
+                .probe_cache
+                .get_or_probe(Instant::now(), || service.check_readiness())
+                .await
         };
         Facts { condition, ..Facts::of(&self.activity) }
     }

@@ -14,8 +14,8 @@ pub(crate) async fn run(service: Arc<Service>) {
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticker.tick().await;
-        service.accounts.notify_all();
-        service.traffic.sample();
+        service.limits.accounts.notify_all();
+        service.monitoring.traffic.sample();
         service.record();
     }
 }

@@ -89,7 +89,7 @@ impl Driver {
             if self.timing.has_responses() {
                 // Yield so that the frontends can write the responses.
                 tokio::task::yield_now().await;
-                self.timing.written(&self.node, &self.service.accounts);
+                self.timing.written(&self.node, &self.service.limits.accounts);
             }
             if let Some(deadline) = stop_deadline
                 && (!self.is_needed() || Instant::now() >= deadline)
@@ -163,7 +163,12 @@ impl Driver {
         if !output.forwards.is_empty() {
             self.forwarder.send(&self.links, &mut output.forwards);
         }
-        self.timing.stepped(&self.node, output, (arrived_ns, started_ns), &self.service.slow_syncs);
+        self.timing.stepped(
+            &self.node,
+            output,
+            (arrived_ns, started_ns),
+            &self.service.monitoring.slow_syncs,
+        );
         if sends {
             // Let the peer tasks send first, so that replication never waits for apply.
             for _ in 0..YIELDS {
@@ -177,8 +182,14 @@ impl Driver {
         self.dispatch(output);
         self.report(output);
         self.notices.log_due(&self.node);
-        let Service { metrics, traffic, slow_syncs, .. } = &*self.service;
-        self.causes.update(started_ns, &self.node, metrics, traffic, slow_syncs);
+        let Service { metrics, monitoring, .. } = &*self.service;
+        self.causes.update(
+            started_ns,
+            &self.node,
+            metrics,
+            &monitoring.traffic,
+            &monitoring.slow_syncs,
+        );
         self.check_leaderless();
         self.check_consistency(output)?;
         if std::mem::take(&mut output.again) {
@@ -202,7 +213,7 @@ impl Driver {
         let core = self.node.core();
         let slow = self.syncs.turn(core.last_index(), core.durable_index(), now_ns);
         let Some(time) = slow else { return };
-        self.service.slow_syncs.record(core.id(), time);
+        self.service.monitoring.slow_syncs.record(core.id(), time);
         if let Some(leader) = core.leader() {
             self.links.send_sync_time(leader, time);
         }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::driver::Driver;
 use super::leaderless::Leaderless;
-use super::new_service::service;
+use super::new_service::InitialState;
 use super::notices::Notices;
 use super::{Ended, repair};
 use crate::node;
@@ -30,7 +30,7 @@ use crate::server::peers::links::Links;
 use crate::server::peers::{accept, intake};
 use crate::server::setup::{open_options, own_member};
 use crate::server::{
-    Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings, Source, certificates,
+    Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings, certificates,
 };
 use crate::task::{self, Boxed};
 use crate::wal::{self, Writer};
@@ -74,13 +74,14 @@ pub async fn run(
         // A repairing node does not respond to leaders, so it makes no lease promise.
         Opening::Repair(repair) => (repair.admission(), 0, None),
     };
-    let service = Arc::new(service(
-        (settings, overview),
-        &keyring,
-        (gates, Some(ports.peer.clone())),
-        (admission, Published::of(&opening)),
-        (Source { dir, rate: settings.transfer_rate }, store_options.hash_seed),
-    ));
+    let state = InitialState {
+        admission,
+        published: Published::of(&opening),
+        snapshot_dir: dir,
+        hash_seed: store_options.hash_seed,
+    };
+    let peer = Some(ports.peer.clone());
+    let service = Arc::new(Service::new(settings, overview, keyring.clone(), gates, peer, state));
     overview.set_service(Some(Arc::clone(&service)));
     let revocations = service.membership.revocations();
     let endpoints = ports.by_kind();
@@ -104,7 +105,7 @@ pub async fn run(
             let opened = (node, writer, notes);
             let driver = driver(opened, settings, Arc::clone(&service), links, (cluster, started))?;
             let ended = driver.run(shutdown).await;
-            after_run(ended, has_others || service.members().0.len() > 1)
+            after_run(ended, has_others || service.members().len() > 1)
         }
         Opening::Repair(repair) => {
             overview.activity().enter(Phase::Repairing);

@@ -17,3 +17,18 @@ pub(super) mod handshakes;
 pub(super) mod pace;
 pub(super) mod ports;
 pub(super) mod tcp;
+
+use budget::Accounts;
+use ports::Gates;
+
+/// The limits that a node enforces.
+pub struct Limits {
+    /// Per-principal resource quotas.
+    pub accounts: Accounts,
+    /// Connection limits of the ports.
+    pub gates: Gates,
+    pub value_bytes_max: usize,
+    pub txn_operations_max: usize,
+    /// Store size above which writes that add data are rejected.
+    pub store_bytes_max: u64,
+}

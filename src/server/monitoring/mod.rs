@@ -14,3 +14,24 @@ pub(super) mod timing;
 pub(super) mod traffic;
 pub(super) mod trends;
 pub(super) mod undelivered;
+
+use crate::proto::report::Start;
+
+/// What a node records about itself, its peers and its clients.
+pub struct Monitoring {
+    /// Peer connections and their statistics.
+    pub traffic: traffic::Traffic,
+    /// Deduplicates log messages about failed snapshot transfers.
+    pub(crate) undelivered: undelivered::TransferFailures,
+    pub slow_clients: slow::SlowClients,
+    /// Recent slow fsyncs of this node and its followers.
+    pub(crate) slow_syncs: syncs::SlowSyncs,
+    /// The cached result of the last readiness check.
+    pub(crate) probe_cache: checks::ProbeCache,
+    pub(crate) recorder: recorder::Recorder,
+    /// Durations of ongoing problems, for health evaluation.
+    pub(crate) trends: trends::Trends,
+    pub findings: findings::Findings,
+    /// How the process was started, for restart hints in health findings.
+    pub(crate) start: Start,
+}

@@ -38,7 +38,7 @@ impl PeerListener {
     /// Accepts peer connections until the endpoint is closed.
     pub(crate) async fn accept(self: Arc<Self>, endpoint: Endpoint) {
         while let Some(incoming) = endpoint.accept().await {
-            let Some(admitted) = self.service.gates.peer.admit(incoming) else { continue };
+            let Some(admitted) = self.service.limits.gates.peer.admit(incoming) else { continue };
             let listener = Arc::clone(&self);
             task::spawn(async move {
                 let Some((connection, identity, _permit)) = admitted.accept().await else { return };
@@ -65,7 +65,7 @@ impl PeerListener {
             }
             Ok(Err(quic::Error::OtherVersions(theirs))) => {
                 let text = format!("rejected: {}", theirs.disagreement(&name, "this node"));
-                self.service.gates.peer.refusals.warn(&text.clone(), text);
+                self.service.limits.gates.peer.refusals.warn(&text.clone(), text);
                 connection.close(Closing::VersionMismatch.into(), &VERSIONS.to_bytes());
                 return;
             }
@@ -112,12 +112,12 @@ impl PeerListener {
     fn register(&self, connection: &Connection, peer: &RemotePeer) {
         let PeerHello { from, peer_address, client_address, level, .. } = peer.hello.clone();
         quic::widen(connection);
-        self.service.traffic.opened(from, connection);
+        self.service.monitoring.traffic.opened(from, connection);
         self.service.inbox.update(|input| input.levels.push((from, level)));
         let name = peer.name.clone();
         if let Err(why) = check_contact([&peer_address, &client_address]) {
             let text = format!("ignoring the address advertised by {name}: {why}");
-            return self.service.gates.peer.refusals.warn(&format!("{name}: address"), text);
+            return self.service.limits.gates.peer.refusals.warn(&format!("{name}: address"), text);
         }
         let contact = Contact { name, peer_address, client_address };
         self.service.inbox.update(|input| input.announced.push((from, contact)));
@@ -126,7 +126,7 @@ impl PeerListener {
     /// Logs an invalid frame. The sender either runs an incompatible version or is faulty.
     fn on_malformed(&self, name: &str, error: &quic::Error) {
         let text = format!("disconnecting {name}: {error}");
-        self.service.gates.peer.refusals.warn(&text.clone(), text);
+        self.service.limits.gates.peer.refusals.warn(&text.clone(), text);
     }
 
     fn refuse(&self, connection: &Connection, peer: &RemotePeer, rejection: &PeerRejection) {
@@ -137,7 +137,7 @@ impl PeerListener {
             tracing::debug!("{text}");
         } else {
             // Rate-limit by name rather than by ID, because a node can claim any number of IDs.
-            self.service.gates.peer.refusals.warn(&format!("{name}: {rejection}"), text);
+            self.service.limits.gates.peer.refusals.warn(&format!("{name}: {rejection}"), text);
         }
         connection.close(code(rejection).into(), rejection.to_string().as_bytes());
     }
@@ -267,7 +267,7 @@ impl PeerListener {
                     let value = proto::decode(&frame.body, "fsync duration")?;
                     // The duration refers to the `Appended` message that follows.
                     if self.is_allowed(PeerMessage::Appended, peer) {
-                        self.service.slow_syncs.record(from, value);
+                        self.service.monitoring.slow_syncs.record(from, value);
                     }
                     continue;
                 }

@@ -203,7 +203,7 @@ impl Dialler {
     }
 
     fn set_unreachable(&self, silence: Option<Unreachable>) {
-        self.common.service.traffic.set_unreachable(self.to, silence);
+        self.common.service.monitoring.traffic.set_unreachable(self.to, silence);
     }
 
     /// Logs each distinct message once until a connection is stable, so that a peer that stays down
@@ -241,7 +241,7 @@ impl Dialler {
         });
         sent.map_err(|_| quic::Error::Truncated)?;
         let append = open(&connection, APPEND_PRIORITY, APPEND_BYTES_MAX).await?;
-        service.traffic.opened(self.to, &connection);
+        service.monitoring.traffic.opened(self.to, &connection);
         service.inbox.update(|input| input.reached.push((self.to, address)));
         Ok(Established { connection, control, append })
     }

@@ -108,7 +108,7 @@ pub(crate) async fn receive_keys(
 fn decode_request<T: DeserializeOwned>(frame: &Frame, from: &str, service: &Service) -> Option<T> {
     let refuse = |error: &Malformed| {
         let text = format!("invalid request from {from}: {error}");
-        service.gates.peer.refusals.warn(&text.clone(), text);
+        service.limits.gates.peer.refusals.warn(&text.clone(), text);
     };
     proto::decode(&frame.body, "fetch request").inspect_err(refuse).ok()
 }

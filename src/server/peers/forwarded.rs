@@ -36,7 +36,7 @@ pub(crate) async fn receive(
     service: &Service,
     may: impl Fn() -> bool,
 ) {
-    let account = service.accounts.of(&format!("forwarded by {from}"));
+    let account = service.limits.accounts.of(&format!("forwarded by {from}"));
     let (writer, driver) = FrameWriter::metered(QUEUE_BYTES_MAX, Arc::clone(&account.replies));
     let mut writing = std::pin::pin!(driver.drive(send));
     let mut inbound = Inbound {
@@ -71,7 +71,7 @@ pub(crate) async fn receive(
             }
             _ = &mut writing, if is_written => (is_read, is_written) = (false, false),
             found = timeout(TIMEOUT, capacity), if is_read && !has_capacity => if found.is_err() {
-                service.accounts.count_unread_stream();
+                service.limits.accounts.count_unread_stream();
                 writer.abort(STREAM_REPLIES_UNREAD);
             },
         }
@@ -116,7 +116,7 @@ impl Inbound<'_> {
         for (index, frame) in frames.drain(..).enumerate() {
             let responder = self.mailbox.responder(frame.request_id);
             if index >= capacity {
-                self.service.accounts.count_busy();
+                self.service.limits.accounts.count_busy();
                 responder.refuse(Refusal::BUSY);
                 continue;
             }
@@ -140,7 +140,7 @@ impl Inbound<'_> {
                 Err(reason) => {
                     let from = self.from;
                     let text = format!("{from} forwarded an invalid request: {reason}");
-                    let refusals = &self.service.gates.peer.refusals;
+                    let refusals = &self.service.limits.gates.peer.refusals;
                     refusals.warn(&format!("{from}: forward"), text);
                     responder.refuse(Refusal::Invalid { reason });
                 }

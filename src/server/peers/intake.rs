@@ -89,7 +89,7 @@ impl Receiver {
                     Received::Saved(index) => *index,
                 };
                 tracing::info!("received the snapshot at index {index} from {from}");
-                service.undelivered.arrived(id, Direction::From);
+                service.monitoring.undelivered.arrived(id, Direction::From);
                 service.metrics.turns.events.snapshots_received.add(1);
                 match received {
                     Received::Loaded(snapshot) => {
@@ -107,7 +107,7 @@ impl Receiver {
                     remove_unused(self.dir.clone()).await;
                     service.metrics.turns.events.snapshots_no_space.add(1);
                 }
-                service.undelivered.lost((id, Direction::From), from, &error);
+                service.monitoring.undelivered.lost((id, Direction::From), from, &error);
                 let damaged = matches!(&error, Error::NotInstalled(why) if why.is_corruption());
                 SnapshotDone { installed: false, corrupt: damaged }
             }
@@ -239,7 +239,7 @@ async fn remove_unused(dir: snapshot::Dir) {
 /// restarts, which costs little because it is behind and has no current data to serve.
 fn has_memory(bytes: u64, service: &Service) -> bool {
     let own = service.published().status.store_bytes;
-    let max = service.store_bytes_max;
+    let max = service.limits.store_bytes_max;
     // Restarting to release a small store would not help.
     own <= max / 8 || own.saturating_add(bytes) <= max
 }

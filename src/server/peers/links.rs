@@ -50,7 +50,7 @@ impl Links {
     /// Updates the links to exactly these peers and their current addresses.
     pub(crate) fn follow(&mut self, peers: BTreeMap<NodeId, Peer>) {
         let ids: BTreeSet<NodeId> = peers.keys().copied().collect();
-        self.common.service.traffic.follow(&ids);
+        self.common.service.monitoring.traffic.follow(&ids);
         self.links.retain(|id, link| {
             peers.get(id).is_some_and(|peer| peer.name == link.name && link.targets(peer.data))
         });
@@ -90,7 +90,7 @@ impl Links {
     /// Queues messages for sending. Everything queued on a stream is written in one batch.
     pub(crate) fn send(&self, messages: impl Iterator<Item = (Message, Vec<Batch>)>) {
         for (message, batches) in messages {
-            let traffic = &self.common.service.traffic;
+            let traffic = &self.common.service.monitoring.traffic;
             let Some(up) = self.links.get(&message.to).and_then(Link::up) else {
                 traffic.failed(message.to);
                 continue;

@@ -28,7 +28,7 @@ impl Service {
     pub async fn collect_reports(self: &Arc<Service>, last: Duration) -> Facts {
         let query = Question { last_ms: last.as_millis() as u64 };
         let own = self.node_id();
-        let (members, ..) = self.members();
+        let members = self.members();
         let mut queries = JoinSet::new();
         for member in members {
             if member.id == own {
@@ -43,8 +43,8 @@ impl Service {
                 continue;
             }
             let id = NodeId(member.id);
-            let link = self.traffic.link(id);
-            let silence = self.traffic.silence(id);
+            let link = self.monitoring.traffic.link(id);
+            let silence = self.monitoring.traffic.silence(id);
             queries.spawn(async move {
                 let report = match &link {
                     None => Err(silence.unwrap_or_default()),
@@ -73,8 +73,8 @@ impl Service {
         drop(published);
         let load = disk::process_load().unwrap_or_default();
         let now_ms = clock_ms();
-        self.trends.record(&status, now_ms);
-        self.recorder.record((&status, &members), (&self.metrics, load), now_ms);
+        self.monitoring.trends.record(&status, now_ms);
+        self.monitoring.recorder.record(&status, &members, &self.metrics, load, now_ms);
     }
 
     /// Builds this node's report on itself and its peers, with recent samples and events.
@@ -82,7 +82,7 @@ impl Service {
         let now_ms = wall_clock_ms();
         let steady_ms = clock_ms();
         let (mut samples, mut events) =
-            self.recorder.since(steady_ms.saturating_sub(query.last_ms));
+            self.monitoring.recorder.since(steady_ms.saturating_sub(query.last_ms));
         // Convert monotonic times only now, because the wall clock may have been adjusted.
         let on_wall = |at_ms: u64| now_ms.saturating_sub(steady_ms.saturating_sub(at_ms));
         samples.iter_mut().for_each(|sample| sample.at_ms = on_wall(sample.at_ms));
@@ -107,30 +107,30 @@ impl Service {
         Report {
             now_ms,
             status,
-            store_bytes_max: self.store_bytes_max,
+            store_bytes_max: self.limits.store_bytes_max,
             disk_free_bytes: space.as_ref().map(|space| space.free_bytes),
             disk_bytes: space.as_ref().map(|space| space.size_bytes),
             samples,
             events,
-            clients: self.accounts.clients(),
-            start: Some(self.start.clone()),
+            clients: self.limits.accounts.clients(),
+            start: Some(self.monitoring.start.clone()),
             silent_ms: Some(self.activity.stall_time().as_millis() as u64),
-            leaderless_ms: Some(self.trends.leaderless_ms(steady_ms)),
-            uncommitted_ms: Some(self.trends.uncommitted_ms(steady_ms)),
+            leaderless_ms: Some(self.monitoring.trends.leaderless_ms(steady_ms)),
+            uncommitted_ms: Some(self.monitoring.trends.uncommitted_ms(steady_ms)),
             is_store_full: Some(numbers.is_store_full),
             waits_for_room: Some(numbers.waits_for_space),
             is_corrupt: self.alarms().corrupt,
             snapshot_failure,
             peers: Some(self.peers(steady_ms)),
-            findings: self.findings.newest().findings,
+            findings: self.monitoring.findings.newest().findings,
         }
     }
 
     /// This node's view of the other members.
     fn peers(&self, now_ms: u64) -> Vec<Peer> {
-        let each = self.traffic.silences().into_iter().map(|(id, silence)| {
-            let behind = self.trends.behind(id.0, now_ms).map(|behind| {
-                let snapshot = self.traffic.snapshot(id);
+        let each = self.monitoring.traffic.silences().into_iter().map(|(id, silence)| {
+            let behind = self.monitoring.trends.behind(id.0, now_ms).map(|behind| {
+                let snapshot = self.monitoring.traffic.snapshot(id);
                 let gets_snapshot = matches!(snapshot, Transfer::Running);
                 let why = if let Transfer::Failed(why) = snapshot { Some(why) } else { None };
                 Behind { gets_snapshot, why, ..behind }
@@ -140,7 +140,7 @@ impl Service {
                 is_reached: silence.is_none(),
                 is_closed: silence.as_ref().is_some_and(|silence| silence.is_closed),
                 why: silence.map(|silence| silence.why),
-                start: self.findings.start(id.0),
+                start: self.monitoring.findings.start(id.0),
                 behind,
             }
         });

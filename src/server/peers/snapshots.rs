@@ -94,7 +94,7 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
     task::spawn(async move {
         let to = request.to;
         let name = request.name.clone();
-        service.traffic.set_transfer(to, Transfer::Running);
+        service.monitoring.traffic.set_transfer(to, Transfer::Running);
         let sent = match (connection, request.newest) {
             (Some(connection), Some(index)) => {
                 send_to(&connection, index, request, &service.snapshots).await
@@ -103,18 +103,18 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
             (_, None) => Err(snapshot_source::Error::None.into()),
         };
         let end = sent.as_ref().err().map(ToString::to_string);
-        service.traffic.set_transfer(to, end.map_or(Transfer::Done, Transfer::Failed));
+        service.monitoring.traffic.set_transfer(to, end.map_or(Transfer::Done, Transfer::Failed));
         let events = &service.metrics.turns.events;
         let sent = match sent {
             Ok(index) => {
                 tracing::info!("sent the snapshot at index {index} to {name}");
-                service.undelivered.arrived(to, Direction::To);
+                service.monitoring.undelivered.arrived(to, Direction::To);
                 events.snapshots_sent.add(1);
                 SendResult::Arrived(index)
             }
             Err(error) => {
                 if !matches!(error, Error::NotConnected) {
-                    service.undelivered.lost((to, Direction::To), &name, &error);
+                    service.monitoring.undelivered.lost((to, Direction::To), &name, &error);
                 }
                 events.snapshots_lost.add(1);
                 events.snapshots_no_space.add(matches!(error, Error::NoSpace { .. }).into());

@@ -48,7 +48,7 @@ pub(crate) async fn serve(
         return Ok(());
     }
     let accepted = acceptors.accept(stream, shared.keyring.current()).await;
-    let stream = accepted.inspect_err(|error| service.gates.etcd.failed_tcp(error))?;
+    let stream = accepted.inspect_err(|error| service.limits.gates.etcd.failed_tcp(error))?;
     let chain = stream.get_ref().1.peer_certificates().map(<[CertificateDer<'_>]>::to_vec);
     let Some(chain) = chain else {
         return serve_http(stream, &permit, anonymous(service), &shared).await;
@@ -58,7 +58,7 @@ pub(crate) async fn serve(
     if !permit.assign_to(&caller.account) {
         let text =
             format!("refused on the etcd port: {} has too many connections", caller.identity);
-        service.gates.client.refusals.warn(&text.clone(), text);
+        service.limits.gates.client.refusals.warn(&text.clone(), text);
         return Ok(());
     }
     let who = caller.identity.who.clone();
@@ -123,7 +123,7 @@ async fn serve_http(
         biased;
         ended = served => ended,
         () = budget.stalled() => {
-            shared.service.accounts.count_unread_stream();
+            shared.service.limits.accounts.count_unread_stream();
             Err(io::ErrorKind::TimedOut.into())
         }
     }

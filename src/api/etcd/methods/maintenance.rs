@@ -22,7 +22,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
     if status.leader.is_none() {
         errors.push("etcdserver: no leader".to_owned());
     }
-    let (members, ..) = call.service().members();
+    let members = call.service().members();
     let own = members.iter().find(|member| member.id == status.node_id);
     let store_bytes = status.store_bytes.max(1) as i64;
     Ok(pb::StatusResponse {
@@ -37,7 +37,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
         db_size_in_use: store_bytes,
         is_learner: own.is_some_and(|own| own.kind == MemberKind::Learner),
         storage_version: CLUSTER_VERSION.to_owned(),
-        db_size_quota: call.service().store_bytes_max as i64,
+        db_size_quota: call.service().limits.store_bytes_max as i64,
         downgrade_info: Some(pb::DowngradeInfo::default()),
     })
 }
@@ -119,7 +119,7 @@ pub(crate) async fn move_leader(
     if service.position().leader != Some(service.node_id()) {
         return Err(errors::NOT_LEADER.into());
     }
-    let (members, ..) = service.members();
+    let members = service.members();
     let to = members.iter().find(|to| call.shared.member_id(to.id) == request.target_id);
     let to = to.ok_or(errors::BAD_TRANSFEREE)?.id;
     let manage = || service.manage(&call.caller, Manage::Transfer { to });

@@ -43,7 +43,7 @@ pub(crate) async fn remove(
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse> {
     let MemberInfo { id, kind, .. } = find(&call, request.id)?;
-    let (members, ..) = call.service().members();
+    let members = call.service().members();
     let voters = members.iter().filter(|member| member.kind == MemberKind::Voter).count();
     if kind == MemberKind::Voter && voters == 1 {
         return Err(errors::LAST_VOTER.into());
@@ -71,7 +71,7 @@ pub(crate) async fn promote(
 
 fn find(call: &Call, id: u64) -> Result<MemberInfo> {
     call.authorize(Verb::Manage)?;
-    let (members, ..) = call.service().members();
+    let members = call.service().members();
     let mut members = members.into_iter();
     members
         .find(|it| call.shared.member_id(it.id) == id)
@@ -99,7 +99,7 @@ async fn manage(call: &Call, manage: Manage) -> Result<()> {
 /// Returns the current members, with a header whose revision is 0, as in etcd.
 fn members_now(call: &Call) -> (Option<pb::ResponseHeader>, Vec<pb::Member>) {
     let header = pb::ResponseHeader { revision: 0, ..call.shared.header_now() };
-    let (members, ..) = call.service().members();
+    let members = call.service().members();
     (Some(header), members.iter().map(|member| describe(call, member)).collect())
 }
 

@@ -18,7 +18,7 @@ use crate::store::{StepResult, TxnOutcome};
 
 /// Runs a transaction. A read-only transaction does not go through the Raft log.
 pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
-    let (txn, is_serializable) = flatten(&request, call.service().txn_operations_max)?;
+    let (txn, is_serializable) = flatten(&request, call.service().limits.txn_operations_max)?;
     if txn.steps.iter().any(has_many_rows) {
         // Wait first: once the transaction is applied, it can no longer be rejected.
         call.ready().await?;

@@ -83,7 +83,7 @@ impl ConnectionBudget {
 
     /// Records how long the node waited for this client, for the slow-client log.
     fn waited(&self, awaited: Awaited, took: Duration) {
-        self.service.slow_clients.waited(&self.client, awaited, took);
+        self.service.monitoring.slow_clients.waited(&self.client, awaited, took);
     }
 }
 

@@ -118,7 +118,7 @@ impl Reporter {
         let status = match self.overview.service() {
             _ if is_over => "stopped".to_owned(),
             Some(service) if phase == Phase::Running => {
-                role_text(&service.status(), &service.members().0)
+                role_text(&service.status(), &service.members())
             }
             _ => activity.to_string(),
         };

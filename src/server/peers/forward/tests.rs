@@ -227,7 +227,7 @@ async fn unread_responses_are_bounded_and_block_no_other_stream() {
     let invalid = frame(FrameKind::Forward, 1, &Identity::node(CLUSTER, "n2").to_string(), b"");
     let burst = invalid.repeat(1000);
     let flood = async { while send.write_all(&burst).await.is_ok() {} };
-    let account = leader.service.accounts.of("forwarded by n2");
+    let account = leader.service.limits.accounts.of("forwarded by n2");
     let fills = async {
         while account.replies.bytes() < 1 << 20 {
             tokio::time::sleep(Duration::from_millis(10)).await;
