@@ -121,7 +121,7 @@ pub static KEYS: [Key; 32] = keys! {
         "Listen address for the etcd API, or off";
     "etcd_advertise" "HOST:PORT" => settings.etcd.advertise: ETCD_ADVERTISE,
         "Address advertised to etcd clients";
-    "etcd_tls" "HOW" => settings.etcd.tls: ETCD_TLS,
+    "etcd_tls" "MODE" => settings.etcd.tls: ETCD_TLS,
         "TLS mode of the etcd port: mutual, server or off";
     "etcd_insecure" "BOOL" => settings.etcd.is_insecure: BOOLEAN,
         "Allow etcd_tls to be off on a non-loopback address: true or false";
@@ -159,13 +159,13 @@ pub static KEYS: [Key; 32] = keys! {
         "Rate limit for sending snapshots, in bytes per second";
     "store_max" "SIZE" => store_max: Or("auto", size(1 << 20, STORE_BYTES_CEILING)),
         "Store size above which writes that add data are rejected";
-    "log_io" "HOW" => settings.log_io: LOG_IO,
+    "log_io" "MODE" => settings.log_io: LOG_IO,
         "I/O method for the WAL: write or map";
     "lease_reads" "BOOL" => settings.lease_reads: BOOLEAN,
         "Serve reads under a leader lease, without a quorum round trip: true or false";
     "slow_request" "DURATION" => settings.slow_request: SLOW_REQUEST,
         "Threshold for the slow-request log; 0s disables it";
-    "log_format" "FORM" => log_format: LOG_FORMAT,
+    "log_format" "FORMAT" => log_format: LOG_FORMAT,
         "Log format: text or json";
     "log_level" "LEVEL" => log_level: LOG_LEVEL,
         "Minimum log level: error, warn, info, debug, trace or off";
