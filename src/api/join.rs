@@ -35,7 +35,7 @@ pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Runni
     let refusals = Arc::new(RejectionLog::default());
     service.enrollment.issuer.open();
     let acquire = move || limiter.acquire();
-    port.serve(("join", 1), acquire, move |stream, _| {
+    port.serve("join", 1, acquire, move |stream, _| {
         let acceptors = Arc::clone(&acceptors);
         let service = Arc::clone(&service);
         let refusals = Arc::clone(&refusals);
@@ -53,9 +53,10 @@ async fn serve(
     let mut stream = acceptors.accept(stream, service.credentials()).await?;
     let request: Request = receive(&mut stream).await?;
     let secret = channel_binding(stream.get_ref().1)?;
-    let response: Response = match verify_signature(&request.public_key, &secret, &request.proof) {
-        true => service.enroll(&request).await,
-        false => Err("the joining machine did not prove that it holds its private key".to_owned()),
+    let response: Response = if verify_signature(&request.public_key, &secret, &request.proof) {
+        service.enroll(&request).await
+    } else {
+        Err("the joining machine did not prove that it holds its private key".to_owned())
     };
     match &response {
         Ok(Welcome { files, .. }) => {

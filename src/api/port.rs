@@ -3,7 +3,7 @@
 //! [`Port::bind`] binds the port, and [`Port::serve`] passes each accepted connection to the
 //! frontend. TLS is handled separately, in `tls`.
 //!
-//! Each connection holds a permit ([`Place`]), and is closed when it is evicted to admit another
+//! Each connection holds a permit ([`TcpPermit`]), and is closed when it is evicted to admit another
 //! connection.
 
 use std::io;
@@ -56,7 +56,8 @@ impl Port {
     /// If the worker threads cannot be started.
     pub(super) fn serve<F: Future<Output = io::Result<()>> + Send + 'static>(
         &self,
-        (name, threads): (&str, usize),
+        name: &str,
+        threads: usize,
         acquire: impl Fn() -> Option<TcpPermit> + Send + 'static,
         handler: impl Fn(TcpStream, Arc<TcpPermit>) -> F + Send + 'static,
     ) -> io::Result<Running> {

@@ -18,7 +18,7 @@ use crate::server::Member;
 
 /// The offset from a client port to its peer port is a multiple of this.
 const PEER_PORT_STEP: u16 = 100;
-const FORM: &str = "expected lines such as `node0ip=10.0.0.1` and `node0port=29016`";
+const EXPECTED: &str = "expected lines such as `node0ip=10.0.0.1` and `node0port=29016`";
 
 #[derive(Default)]
 struct Pair {
@@ -39,7 +39,7 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<(Member, usize)>, Err
         }
     }
     if pairs.is_empty() {
-        return Err(syntax(path, 1, format!("no nodes in this file; {FORM}")));
+        return Err(syntax(path, 1, format!("no nodes in this file; {EXPECTED}")));
     }
     if let Some((missing, (i, pair))) = (0..).zip(&pairs).find(|(index, (i, _))| index != *i) {
         let reason = format!(
@@ -62,12 +62,12 @@ pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<(Member, usize)>, Err
 
 /// Parses one line, or returns the reason it is invalid.
 fn read_line(pairs: &mut BTreeMap<u16, Pair>, number: usize, line: &str) -> Result<(), String> {
-    let (key, value) = line.split_once('=').ok_or(FORM)?;
+    let (key, value) = line.split_once('=').ok_or(EXPECTED)?;
     let key = key.trim();
     let value = value.trim();
-    let rest = key.strip_prefix("node").ok_or(FORM)?;
-    let (digits, what) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).ok_or(FORM)?);
-    let node = digits.parse().map_err(|_| FORM)?;
+    let rest = key.strip_prefix("node").ok_or(EXPECTED)?;
+    let (digits, what) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit()).ok_or(EXPECTED)?);
+    let node = digits.parse().map_err(|_| EXPECTED)?;
     let pair = pairs.entry(node).or_default();
     pair.line = number;
     let twice = match what {
@@ -77,7 +77,7 @@ fn read_line(pairs: &mut BTreeMap<u16, Pair>, number: usize, line: &str) -> Resu
             let port = value.parse().ok().filter(|port| *port > 0);
             pair.port.replace(port.ok_or("expected a port from 1 to 65535")?).is_some()
         }
-        _ => return Err(FORM.to_owned()),
+        _ => return Err(EXPECTED.to_owned()),
     };
     if twice { Err(format!("{key} appears twice")) } else { Ok(()) }
 }

@@ -180,7 +180,8 @@ impl Config {
     /// Parses and sets the value of one key.
     fn set(&mut self, key: &'static Key, value: &str, origin: Origin) -> Result<(), Error> {
         if key.field.set(self, value).is_none() {
-            let (key, allowed) = (key.name.to_owned(), key.field.allowed());
+            let allowed = key.field.allowed();
+            let key = key.name.to_owned();
             return Err(Error::BadValue { origin, key, value: value.to_owned(), allowed });
         }
         self.origins.insert(key.name, origin);

@@ -192,9 +192,10 @@ fn partitioned(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
         }
         let name = text::part(&seen.member.name);
         let peers = || report.peers.iter().flatten();
-        let what = match peers().any(|peer| peer.is_reached) {
-            true => "has no leader",
-            false => "cannot reach any other member",
+        let what = if peers().any(|peer| peer.is_reached) {
+            "has no leader"
+        } else {
+            "cannot reach any other member"
         };
         let text = format!("{name} {what}: writes succeed without {name}");
         let reason = |peer: &Peer| {

@@ -109,7 +109,8 @@ pub(super) fn finding(
     members: Vec<String>,
     text: String,
 ) -> Finding {
-    let (name, page) = (name.as_str().to_owned(), name.page().to_owned());
+    let page = name.page().to_owned();
+    let name = name.as_str().to_owned();
     Finding { name, severity, members, text, page, ..Finding::default() }
 }
 

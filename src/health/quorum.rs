@@ -42,7 +42,7 @@ impl<'a> Quorum<'a> {
         let found = leader(facts);
         let (leader, term) = found.map_or((None, 0), |(leader, term)| (Some(leader), term));
         let confirms = |voter: &&&MemberView| {
-            leader.is_some_and(|leader| confirms(facts, voter, (leader, term)))
+            leader.is_some_and(|leader| confirms(facts, voter, leader, term))
         };
         let confirming = voters.iter().filter(confirms).copied().collect();
         let waits = leader.and_then(|leader| leader.report.as_ref().ok()?.uncommitted_ms);
@@ -111,7 +111,7 @@ fn leader(facts: &Facts) -> Option<(&MemberView, u64)> {
     (named.report.is_err() && !facts.is_closed(named)).then_some((named, newest.term))
 }
 
-fn confirms(facts: &Facts, voter: &MemberView, (leader, term): (&MemberView, u64)) -> bool {
+fn confirms(facts: &Facts, voter: &MemberView, leader: &MemberView, term: u64) -> bool {
     if voter.member.id == leader.member.id {
         return voter.report.as_ref().map_or(true, |report| !is_stalled(report.silent_ms));
     }

@@ -145,10 +145,8 @@ fn certificate(name: &str, soonest: &CertificateStatus, quorum: &Quorum<'_>) -> 
     let members = if is_ca { Vec::new() } else { vec![name.to_owned()] };
     let found = finding(kind, severity, members, text);
     // Use the member's name in the command, because a reported certificate name is untrusted.
-    let command = match is_ca {
-        true => "quicraft cert show".to_owned(),
-        false => format!("quicraft cert renew {name}"),
-    };
+    let command =
+        if is_ca { "quicraft cert show".to_owned() } else { format!("quicraft cert renew {name}") };
     Some(with_command(found, command, "where ca.key is stored"))
 }
 

@@ -60,8 +60,9 @@ pub(super) fn start(facts: &Facts, down: &MemberView, found: Finding) -> Finding
 fn shell_quote(text: &str) -> String {
     let text = text::part(text);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "@%+=:,./_-".contains(c);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text,
-        false => format!("'{}'", text.replace('\'', r"'\''")),
+    if !text.is_empty() && text.chars().all(is_plain) {
+        text
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
     }
 }

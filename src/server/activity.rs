@@ -86,7 +86,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    fn new((done, total): (u64, u64), took: Duration) -> Progress {
+    fn new(done: u64, total: u64, took: Duration) -> Progress {
         let done = done.min(total);
         let percent = u128::from(done) * 100 / u128::from(total.max(1));
         let left = took.as_millis() * u128::from(total - done) / u128::from(done.max(1));
@@ -152,10 +152,13 @@ impl Activity {
         let took = Duration::from_millis(clock_ms().saturating_sub(state.since_ms));
         let (before, last) = state.replay;
         match phase {
-            Phase::Reading => Some(Progress::new(state.disk.read_bytes(), took)),
+            Phase::Reading => {
+                let (done, total) = state.disk.read_bytes();
+                Some(Progress::new(done, total, took))
+            }
             Phase::Replaying => {
                 let done = self.replayed.load(Ordering::Relaxed).saturating_sub(before);
-                Some(Progress::new((done, last - before), took))
+                Some(Progress::new(done, last - before, took))
             }
             Phase::Joining | Phase::Repairing | Phase::Running | Phase::Stopping => None,
         }
@@ -244,7 +247,7 @@ mod tests {
 
     #[test]
     fn a_recovery_reports_its_progress() {
-        let of = |done, total, s| Progress::new((done, total), Duration::from_secs(s)).to_string();
+        let of = |done, total, s| Progress::new(done, total, Duration::from_secs(s)).to_string();
         assert_eq!(of(0, 0, 0), "0%");
         assert_eq!(of(41, 100, 0), "41%");
         assert_eq!(of(25, 100, 4), "25%, 13 s left");

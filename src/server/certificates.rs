@@ -22,7 +22,8 @@ use crate::task::{self, Boxed};
 /// Watches the certificate files. The [`Stamp`] is their state when the keyring was loaded.
 pub(super) fn watch(
     settings: &Settings,
-    (keyring, seen): (Keyring, Stamp),
+    keyring: Keyring,
+    seen: Stamp,
     endpoints: [(PortKind, Endpoint); 2],
     revocations: watch::Receiver<Arc<Revocations>>,
 ) -> Boxed<'static, ()> {

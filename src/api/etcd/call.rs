@@ -101,9 +101,8 @@ impl Call {
     /// If this node has been without a leader for too long. Only clients that require a leader get
     /// `no leader`, because etcd client libraries do not reopen a stream after that error.
     pub(super) fn read_changes(&self) -> Result<ReadView> {
-        self.service().read_changes().map_err(|_| match self.requires_leader {
-            true => errors::NO_LEADER.into(),
-            false => errors::TIMED_OUT.into(),
+        self.service().read_changes().map_err(|_| {
+            if self.requires_leader { errors::NO_LEADER.into() } else { errors::TIMED_OUT.into() }
         })
     }
 
@@ -289,11 +288,12 @@ impl Call {
             Ok(None) => false,
             Err(_) => true,
         };
-        match self.is_stream {
-            _ if is_same => Ok(()),
-            false => Err(errors::AUTH_OLD_REVISION.into()),
-            true => Err(errors::PERMISSIONS_CHANGED.into()),
+        if is_same {
+            return Ok(());
         }
+        let error =
+            if self.is_stream { errors::PERMISSIONS_CHANGED } else { errors::AUTH_OLD_REVISION };
+        Err(error.into())
     }
 
     /// Checks that the caller may read the entire store. Among etcd users, only root may.
@@ -338,9 +338,10 @@ impl Call {
 }
 
 pub(super) fn permissions_of(users: &Users, name: &str) -> Permissions {
-    match users.is_root(name) {
-        true => Permissions::root(),
-        false => Permissions::of(users.permissions_of(name).collect::<Vec<_>>().into_iter()),
+    if users.is_root(name) {
+        Permissions::root()
+    } else {
+        Permissions::of(users.permissions_of(name).collect::<Vec<_>>().into_iter())
     }
 }
 

@@ -74,7 +74,7 @@ impl Port {
             Phase::Stopping => None,
             _ => limiter.acquire(),
         };
-        self.port.serve(("api", self.settings.etcd.threads), acquire, move |stream, permit| {
+        self.port.serve("api", self.settings.etcd.threads, acquire, move |stream, permit| {
             endpoint::connection::serve(stream, Arc::clone(&shared), permit)
         })
     }

@@ -22,7 +22,7 @@
 //! - The port responds during recovery and repair, and while the node's event loop is stuck.
 //! - Other web sites cannot read responses, even through DNS rebinding (`hosts`).
 //! - The number of connections, the header size and the time for each step are bounded. Idle
-//!   connections are evicted, so they cannot lock other clients out ([`Places`]).
+//!   connections are evicted, so they cannot lock other clients out ([`TcpLimiter`]).
 
 mod access;
 mod connection;
@@ -62,5 +62,5 @@ pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<p
     let site = Arc::clone(site);
     // One dedicated thread is enough, and it responds however busy the other frontends are.
     let handler = move |stream, permit| connection::serve(stream, Arc::clone(&site), permit);
-    Port::bind(address, "HTTP")?.serve(("http", 1), move || limiter.acquire(), handler).map(Some)
+    Port::bind(address, "HTTP")?.serve("http", 1, move || limiter.acquire(), handler).map(Some)
 }

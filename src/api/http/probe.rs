@@ -36,9 +36,10 @@ pub(super) fn is_local(only: Option<&str>) -> bool {
 
 /// `/startupz`: whether recovery has finished, and its progress.
 pub(super) fn startupz(activity: &Activity) -> Response<Body> {
-    match activity.phase().is_started() {
-        true => text(StatusCode::OK, "ok\n"),
-        false => text(StatusCode::SERVICE_UNAVAILABLE, format!("the node {activity}\n")),
+    if activity.phase().is_started() {
+        text(StatusCode::OK, "ok\n")
+    } else {
+        text(StatusCode::SERVICE_UNAVAILABLE, format!("the node {activity}\n"))
     }
 }
 
@@ -64,8 +65,9 @@ fn respond(checks: &[Check], facts: &Facts, query: Query<'_>) -> Response<Body> 
     if !query.has("verbose") {
         lines = lines.split_inclusive('\n').filter(|line| line.starts_with("[-]")).collect();
     }
-    match is_good {
-        true => text(StatusCode::OK, lines + "ok\n"),
-        false => text(StatusCode::SERVICE_UNAVAILABLE, lines),
+    if is_good {
+        text(StatusCode::OK, lines + "ok\n")
+    } else {
+        text(StatusCode::SERVICE_UNAVAILABLE, lines)
     }
 }

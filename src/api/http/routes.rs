@@ -57,9 +57,10 @@ pub(crate) async fn respond<B>(
     requester: &Requester,
     request: &Request<B>,
 ) -> Response<Body> {
-    let found = match is_host_allowed(site, requester, request) {
-        true => dispatch(site, requester, request).await,
-        false => Err(text(StatusCode::MISDIRECTED_REQUEST, UNKNOWN_HOST)),
+    let found = if is_host_allowed(site, requester, request) {
+        dispatch(site, requester, request).await
+    } else {
+        Err(text(StatusCode::MISDIRECTED_REQUEST, UNKNOWN_HOST))
     };
     let (Ok(mut response) | Err(mut response)) = found;
     add_security_headers(&mut response);

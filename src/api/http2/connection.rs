@@ -202,7 +202,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 return Err(io::ErrorKind::TimedOut.into());
             } else {
                 self.is_pinged = true;
-                frame::write(&mut self.frames.streams.lock().out, (frame::PING, 0), 0, &[0; 8]);
+                frame::write(&mut self.frames.streams.lock().out, frame::PING, 0, 0, &[0; 8]);
                 self.idle_timer.as_mut().reset(Instant::now() + PING_TIMEOUT);
             }
         }

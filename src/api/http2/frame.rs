@@ -74,23 +74,23 @@ pub(super) fn number(bytes: [u8; 4]) -> u32 {
 }
 
 /// Appends a frame. The payload must not exceed the maximum frame size.
-pub(super) fn write(out: &mut Vec<u8>, (kind, flags): (u8, u8), stream: u32, payload: &[u8]) {
+pub(super) fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     Header { length: payload.len(), kind, flags, stream }.write(out);
     out.put_slice(payload);
 }
 
 /// Appends a RST_STREAM frame.
 pub(super) fn reset(out: &mut Vec<u8>, stream: u32, code: Code) {
-    write(out, (RST_STREAM, 0), stream, &(code as u32).to_be_bytes());
+    write(out, RST_STREAM, 0, stream, &(code as u32).to_be_bytes());
 }
 
 /// Appends a WINDOW_UPDATE frame that lets the client send `bytes` more.
 pub(super) fn window_update(out: &mut Vec<u8>, stream: u32, bytes: usize) {
-    write(out, (WINDOW_UPDATE, 0), stream, &(bytes as u32).to_be_bytes());
+    write(out, WINDOW_UPDATE, 0, stream, &(bytes as u32).to_be_bytes());
 }
 
 /// Appends a GOAWAY frame: streams with IDs above `last` will not be processed.
 pub(super) fn go_away(out: &mut Vec<u8>, last: u32, code: Code) {
     let payload = (u64::from(last) << 32) | code as u64;
-    write(out, (GO_AWAY, 0), 0, &payload.to_be_bytes());
+    write(out, GO_AWAY, 0, 0, &payload.to_be_bytes());
 }

@@ -66,7 +66,7 @@ impl Frames {
         self.shutdown = Shutdown::Announced;
         let out = &mut self.streams.lock().out;
         frame::go_away(out, STREAM_MAX, Code::NoError);
-        frame::write(out, (frame::PING, 0), 0, &SHUTDOWN_PING);
+        frame::write(out, frame::PING, 0, 0, &SHUTDOWN_PING);
     }
 
     /// Whether the graceful shutdown is complete: all responses have been written.
@@ -160,9 +160,10 @@ impl Frames {
         let mut streams = self.streams.lock();
         if id <= self.last {
             // Trailers are ignored. The client may not know yet that the stream is closed.
-            return match is_last {
-                true => streams.recv_data(u64::from(id), &[], 0, true),
-                false => Err(Code::Protocol),
+            return if is_last {
+                streams.recv_data(u64::from(id), &[], 0, true)
+            } else {
+                Err(Code::Protocol)
             };
         }
         self.last = id;
@@ -235,7 +236,7 @@ impl Frames {
         }
         // Apply only the last value, because each change visits every stream.
         new_window.map_or(Ok(()), |bytes| streams.set_initial_window(bytes))?;
-        frame::write(&mut streams.out, (frame::SETTINGS, frame::ACK), 0, &[]);
+        frame::write(&mut streams.out, frame::SETTINGS, frame::ACK, 0, &[]);
         Ok(())
     }
 
@@ -248,7 +249,7 @@ impl Frames {
         }
         let out = &mut self.streams.lock().out;
         if !header.has(frame::ACK) {
-            frame::write(out, (frame::PING, frame::ACK), 0, payload);
+            frame::write(out, frame::PING, frame::ACK, 0, payload);
         } else if self.shutdown == Shutdown::Announced && payload == SHUTDOWN_PING {
             self.shutdown = Shutdown::Draining;
             frame::go_away(out, self.last, Code::NoError);
@@ -293,7 +294,7 @@ fn write_settings(out: &mut Vec<u8>) {
         payload.put_u16(name);
         payload.put_u32(value as u32);
     }
-    frame::write(out, (frame::SETTINGS, 0), 0, &payload);
+    frame::write(out, frame::SETTINGS, 0, 0, &payload);
     frame::window_update(out, 0, WINDOW_BYTES - DEFAULT_WINDOW_BYTES);
 }
 

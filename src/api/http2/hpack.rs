@@ -168,9 +168,10 @@ fn text(rest: &mut &[u8]) -> Result<Bytes, DecodeError> {
     let length = number(rest, 7)?;
     let (text, tail) = rest.split_at_checked(length).ok_or(DecodeError)?;
     *rest = tail;
-    match is_coded {
-        true => huffman::decode(text).map(Bytes::from).ok_or(DecodeError),
-        false => Ok(Bytes::copy_from_slice(text)),
+    if is_coded {
+        huffman::decode(text).map(Bytes::from).ok_or(DecodeError)
+    } else {
+        Ok(Bytes::copy_from_slice(text))
     }
 }
 

@@ -41,7 +41,8 @@ static CODE: LazyLock<Code> = LazyLock::new(|| {
     let mut bytes: Vec<u16> = (0..=EOS).collect();
     bytes.sort_by_key(|&byte| LENGTHS[usize::from(byte)]);
     let mut words = [Codewords::default(); LENGTH_MAX + 1];
-    let (mut first, mut index) = (0, 0);
+    let mut first = 0;
+    let mut index = 0;
     for (length, of_length) in words.iter_mut().enumerate() {
         let count = LENGTHS.iter().filter(|&&it| usize::from(it) == length).count() as u32;
         let end = u64::from(first + count) << (LENGTH_MAX - length);

@@ -59,7 +59,7 @@ impl State {
             if parts.peek().is_none() {
                 flags |= frame::END_HEADERS;
             }
-            frame::write(&mut self.out, (kind, flags), stream, part);
+            frame::write(&mut self.out, kind, flags, stream, part);
             (kind, flags) = (frame::CONTINUATION, 0);
         }
     }

@@ -154,13 +154,13 @@ impl Frames {
         let server = server(far, pending());
         let mut client = Frames(near);
         client.0.write_all(PREFACE).await.unwrap();
-        client.send((frame::SETTINGS, 0), 0, &[]).await;
+        client.send(frame::SETTINGS, 0, 0, &[]).await;
         (client, server)
     }
 
-    async fn send(&mut self, kind: (u8, u8), stream: u32, payload: &[u8]) {
+    async fn send(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let mut out = Vec::new();
-        frame::write(&mut out, kind, stream, payload);
+        frame::write(&mut out, kind, flags, stream, payload);
         // The server may have closed the connection.
         let _ = self.0.write_all(&out).await;
     }
@@ -211,9 +211,9 @@ async fn a_protocol_violation_gets_goaway_with_its_error_code() {
         ((frame::PUSH_PROMISE, 0), 1, POST, Code::Protocol),
         ((frame::PING, 0), 0, &[0; 20_000], Code::FrameSize),
     ];
-    for (kind, stream, payload, expected) in cases {
+    for ((kind, flags), stream, payload, expected) in cases {
         let (mut client, server) = Frames::start().await;
-        client.send(kind, stream, payload).await;
+        client.send(kind, flags, stream, payload).await;
         assert_eq!(client.code(frame::GO_AWAY).await, expected as u8, "{kind:?} {payload:x?}");
         assert!(server.await.unwrap().is_err());
     }
@@ -222,21 +222,21 @@ async fn a_protocol_violation_gets_goaway_with_its_error_code() {
 #[tokio::test]
 async fn a_stream_error_resets_only_that_stream() {
     let (mut client, _server) = Frames::start().await;
-    client.send((frame::HEADERS, COMPLETE), 1, &POST[1..]).await;
+    client.send(frame::HEADERS, COMPLETE, 1, &POST[1..]).await;
     assert_eq!(client.code(frame::RST_STREAM).await, Code::Protocol as u8);
     // DATA on a stream that both sides have closed.
-    client.send((frame::HEADERS, COMPLETE), 3, POST).await;
+    client.send(frame::HEADERS, COMPLETE, 3, POST).await;
     client.next(frame::HEADERS).await;
-    client.send((frame::DATA, 0), 3, b"a").await;
+    client.send(frame::DATA, 0, 3, b"a").await;
     assert_eq!(client.code(frame::RST_STREAM).await, Code::StreamClosed as u8);
     // A body that does not match its `Content-Length`.
     let fields = [POST, b"\x0f\x0d\x013"].concat();
-    client.send((frame::HEADERS, frame::END_HEADERS), 5, &fields).await;
-    client.send((frame::DATA, frame::END_STREAM), 5, b"ab").await;
+    client.send(frame::HEADERS, frame::END_HEADERS, 5, &fields).await;
+    client.send(frame::DATA, frame::END_STREAM, 5, b"ab").await;
     assert_eq!(client.code(frame::RST_STREAM).await, Code::Protocol as u8);
     // A padded header block that is split across two frames.
-    client.send((frame::HEADERS, frame::END_STREAM | frame::PADDED), 7, b"\x02\x83\x86ab").await;
-    client.send((frame::CONTINUATION, frame::END_HEADERS), 7, &POST[2..]).await;
+    client.send(frame::HEADERS, frame::END_STREAM | frame::PADDED, 7, b"\x02\x83\x86ab").await;
+    client.send(frame::CONTINUATION, frame::END_HEADERS, 7, &POST[2..]).await;
     assert_eq!(client.next(frame::HEADERS).await.0.stream, 7);
 }
 
@@ -245,10 +245,10 @@ async fn a_reset_stream_frees_its_task() {
     let (mut client, _server) = Frames::start().await;
     // More requests than the limit on concurrent streams.
     for number in 0..30_000 {
-        client.send((frame::HEADERS, COMPLETE), 2 * number + 1, NEVER).await;
-        client.send((frame::RST_STREAM, 0), 2 * number + 1, &[0; 4]).await;
+        client.send(frame::HEADERS, COMPLETE, 2 * number + 1, NEVER).await;
+        client.send(frame::RST_STREAM, 0, 2 * number + 1, &[0; 4]).await;
     }
-    client.send((frame::HEADERS, COMPLETE), 60_001, POST).await;
+    client.send(frame::HEADERS, COMPLETE, 60_001, POST).await;
     let (header, _) = client.next(frame::HEADERS).await;
     assert_eq!(header.stream, 60_001);
 }
@@ -261,9 +261,9 @@ async fn reading_resumes_when_a_stalled_client_drains_its_responses() {
     let (mut from, mut to) = tokio::io::split(near);
     to.write_all(PREFACE).await.unwrap();
     let mut bytes = Vec::new();
-    frame::write(&mut bytes, (frame::SETTINGS, 0), 0, &[]);
+    frame::write(&mut bytes, frame::SETTINGS, 0, 0, &[]);
     for number in 0..20_000 {
-        frame::write(&mut bytes, (frame::HEADERS, COMPLETE), 2 * number + 1, POST);
+        frame::write(&mut bytes, frame::HEADERS, COMPLETE, 2 * number + 1, POST);
     }
     let sending = tokio::spawn(async move {
         to.write_all(&bytes).await.unwrap();
@@ -286,7 +286,7 @@ async fn reading_resumes_when_a_stalled_client_drains_its_responses() {
     // The server has nothing left to send by now, and must still read this PING.
     sleep(Duration::from_millis(300)).await;
     let mut ping = Vec::new();
-    frame::write(&mut ping, (frame::PING, 0), 0, b"the last");
+    frame::write(&mut ping, frame::PING, 0, 0, b"the last");
     to.write_all(&ping).await.unwrap();
     timeout(TIMEOUT, reading).await.expect("timed out waiting for the PING response").unwrap();
 }
@@ -304,7 +304,7 @@ proptest! {
             let (mut client, server) = Frames::start().await;
             let mut bytes = Vec::new();
             for (kind, flags, stream, payload) in &frames {
-                frame::write(&mut bytes, (*kind, *flags), *stream, payload);
+                frame::write(&mut bytes, *kind, *flags, *stream, payload);
             }
             for part in bytes.chunks(part) {
                 let _ = client.0.write_all(part).await;

@@ -92,9 +92,10 @@ impl Families {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
         let mut text = String::new();
-        let written = match is_open {
-            true => text::encode(&mut text, &registry),
-            false => prometheus_text::encode(&mut text, &registry),
+        let written = if is_open {
+            text::encode(&mut text, &registry)
+        } else {
+            prometheus_text::encode(&mut text, &registry)
         };
         written.expect("writing to memory does not fail");
         let kind = if is_open { OPEN_METRICS } else { prometheus_text::CONTENT_TYPE };

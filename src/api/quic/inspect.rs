@@ -54,10 +54,10 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
             let checked = check_joining(&name, addresses, who);
             checked.map_err(|reason| Refusal::Invalid { reason })?;
             reply_later(number, stream, async move {
-                let addresses = (peer_address, client_address);
                 let credentials = service.credentials();
                 let dials = &service.enrollment.dial_back;
-                let found = dials.verify(&credentials, &name, addresses, shown).await;
+                let found =
+                    dials.verify(&credentials, &name, peer_address, client_address, shown).await;
                 found.map(Reply::Health).ok_or(Refusal::BUSY)
             });
         }

@@ -70,7 +70,7 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
             if !std::mem::replace(&mut has_started, true) {
                 reply(buffer, request_id, &Reply::ScanStart { revision: at.0 });
             }
-            let rows = page(scan, (&ready, at), &mut cursor);
+            let rows = page(scan, &ready, at, &mut cursor);
             if !rows.is_empty() {
                 reply(buffer, request_id, &Reply::Rows(rows));
             }
@@ -95,7 +95,8 @@ fn keys<'a>(scan: &Scan<'a>) -> KeyRange<'a> {
 /// Returns the rows of the next page. A page may be empty even though more rows follow.
 fn page<'r>(
     scan: &Scan<'_>,
-    (reader, at): (&'r Reader, Revision),
+    reader: &'r Reader,
+    at: Revision,
     cursor: &mut Cursor,
 ) -> Vec<Row<'r>> {
     let after = cursor.after.take();
@@ -203,7 +204,7 @@ mod tests {
             let mut cursor = Cursor { after: None, rows: 0, is_finished: false, more: false };
             let mut pages = 0;
             while !cursor.is_finished {
-                page(&scan, (&reader, store.revision()), &mut cursor);
+                page(&scan, &reader, store.revision(), &mut cursor);
                 pages += 1;
             }
             assert_eq!((cursor.rows, cursor.more), (1, false));

@@ -246,8 +246,9 @@ fn run_with_restarts(
             let open_frontends = |service, endpoint, keyring| {
                 open = Some(frontends.open(service, endpoint, keyring))
             };
-            let node = (&config.settings, &*overview);
-            let ended = server::run(node, open_frontends, &mut shutdown, &rejoin).await;
+            let ended =
+                server::run(&config.settings, &overview, open_frontends, &mut shutdown, &rejoin)
+                    .await;
             drop(open);
             // Do not restart during a shutdown. The next start will repair the data.
             let is_stopping = overview.activity().phase() == Phase::Stopping;

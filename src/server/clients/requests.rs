@@ -35,9 +35,10 @@ impl Requests {
         let authorized = authorize_command(caller, &command);
         let owner = caller.owner();
         let bytes = command.len();
-        let body = match anywhere {
-            true => RequestBody::WriteAnywhere { owner, command, client: caller.uri() },
-            false => RequestBody::Write { owner, command },
+        let body = if anywhere {
+            RequestBody::WriteAnywhere { owner, command, client: caller.uri() }
+        } else {
+            RequestBody::Write { owner, command }
         };
         self.add_authorized(authorized, Request { responder, body }, bytes);
     }

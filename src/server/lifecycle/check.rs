@@ -14,16 +14,15 @@ pub fn check(settings: &Settings, must_exist: bool) -> Vec<Result<String, Error>
     };
     let mut results = vec![Ok(format!("certificates of {}", credentials.identity()))];
     let data = settings.data.display();
-    let checked = match must_exist {
-        true => open_options(settings, &credentials)
+    let checked = if must_exist {
+        open_options(settings, &credentials)
             .and_then(|options| Ok(node::check(&options)?))
-            .map(|()| format!("data directory {data}")),
-        false => node::holds_data(&crate::disk::OsDisk, &settings.data)
-            .map(|exists| match exists {
-                true => format!("data directory {data} (already exists)"),
-                false => format!("data directory {data} (not created yet)"),
-            })
-            .map_err(Error::from),
+            .map(|()| format!("data directory {data}"))
+    } else {
+        let state = |exists| if exists { "already exists" } else { "not created yet" };
+        node::holds_data(&crate::disk::OsDisk, &settings.data)
+            .map(|exists| format!("data directory {data} ({})", state(exists)))
+            .map_err(Error::from)
     };
     if let Err(Error::Data(node::Error::Log(wal::Error::Locked { .. }))) = checked {
         results.push(Ok(format!(

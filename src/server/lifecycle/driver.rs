@@ -166,7 +166,8 @@ impl Driver {
         self.timing.stepped(
             &self.node,
             output,
-            (arrived_ns, started_ns),
+            arrived_ns,
+            started_ns,
             &self.service.monitoring.slow_syncs,
         );
         if sends {

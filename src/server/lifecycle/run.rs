@@ -43,7 +43,8 @@ use crate::wal::{self, Writer};
 /// # Errors
 /// See [`Error`]. No error loses an acknowledged write.
 pub async fn run(
-    (settings, overview): (&Settings, &Overview),
+    settings: &Settings,
+    overview: &Overview,
     start_frontends: impl FnOnce(Arc<Service>, Endpoint, Keyring),
     shutdown: &mut (impl Future<Output = ()> + Unpin),
     join: &JoinFn<'_>,
@@ -68,7 +69,7 @@ pub async fn run(
         Opening::Ready(opened) => {
             dir = dir.with_reserve(opened.writer.reserve());
             let limit = intake::file_bytes_max(settings.snapshot_store_bytes_max);
-            let receiver = Receiver::new(dir.clone(), cluster, (store_options, limit));
+            let receiver = Receiver::new(dir.clone(), cluster, store_options, limit);
             (Admission::of(&opened.node), opened.node.core().promise_ms(), Some(receiver))
         }
         // A repairing node does not respond to leaders, so it makes no lease promise.
@@ -85,7 +86,7 @@ pub async fn run(
     overview.set_service(Some(Arc::clone(&service)));
     let revocations = service.membership.revocations();
     let endpoints = ports.by_kind();
-    let watch = certificates::watch(settings, (keyring.clone(), seen), endpoints, revocations);
+    let watch = certificates::watch(settings, keyring.clone(), seen, endpoints, revocations);
     let links = Links::new(LinkContext {
         endpoint: ports.peer.clone(),
         own,
@@ -101,9 +102,12 @@ pub async fn run(
     let result = match opening {
         Opening::Ready(opened) => {
             let Opened { node, writer, notes, promise } = *opened;
+            for note in notes {
+                tracing::warn!("{note}");
+            }
             background.spawn(Box::pin(shorten_promise(promise)));
-            let opened = (node, writer, notes);
-            let driver = driver(opened, settings, Arc::clone(&service), links, (cluster, started))?;
+            let driver =
+                driver(node, writer, settings, Arc::clone(&service), links, cluster, started)?;
             let ended = driver.run(shutdown).await;
             after_run(ended, has_others || service.members().len() > 1)
         }
@@ -167,15 +171,14 @@ async fn shorten_promise(promise: Promise) {
 
 /// Starts the background threads and builds the event-loop driver.
 fn driver(
-    (node, writer, notes): (Node, Writer, Vec<String>),
+    node: Node,
+    writer: Writer,
     settings: &Settings,
     service: Arc<Service>,
     links: Links,
-    (cluster, started): ([u8; 16], Instant),
+    cluster: [u8; 16],
+    started: Instant,
 ) -> Result<Driver, Error> {
-    for note in notes {
-        tracing::warn!("{note}");
-    }
     let wake = {
         let service = Arc::clone(&service);
         Arc::new(move || service.inbox.notifier.notify_one())

@@ -24,11 +24,12 @@ impl Membership {
 pub(crate) fn mark_of(admission: &Admission) -> ClusterFingerprint {
     let members = &admission.committed().membership;
     let bootstrap = admission.bootstrap().map_or(0, |bootstrap| short_digest(bootstrap).max(1));
-    ClusterFingerprint { bootstrap, bindings: members.data.iter().map(binding).collect() }
+    let bindings = members.data.iter().map(|(id, data)| binding(id, data)).collect();
+    ClusterFingerprint { bootstrap, bindings }
 }
 
 /// A member's ID, and the digest of its binding to a data directory.
-pub(crate) fn binding((id, data): (&NodeId, &DataId)) -> (u64, u64) {
+pub(crate) fn binding(id: &NodeId, data: &DataId) -> (u64, u64) {
     (id.0, short_digest(&(id, data)))
 }
 

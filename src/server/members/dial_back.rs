@@ -24,7 +24,7 @@ use crate::proto::inspect::{CLIENT_ADDRESS, Finding, PEER_ADDRESS};
 use crate::quic::{self, PortKind};
 use crate::server::limits::ports::Ports;
 use crate::server::setup::{generate_data_id, load_credentials};
-use crate::server::{Error, Gate, Gates, Settings};
+use crate::server::{Error, Gate, Gates, Member, Settings};
 use crate::task;
 
 /// Keeps a joining node's ports open so that a member can dial back.
@@ -123,10 +123,9 @@ pub struct DialBack {
 }
 
 impl DialBack {
-    pub(crate) fn new(endpoint: Option<Endpoint>, settings: &[crate::server::Member]) -> DialBack {
-        let address =
-            |member: &crate::server::Member| (member.name.clone(), member.peer_address.clone());
-        let configured = settings.iter().map(address).collect();
+    pub(crate) fn new(endpoint: Option<Endpoint>, members: &[Member]) -> DialBack {
+        let address = |member: &Member| (member.name.clone(), member.peer_address.clone());
+        let configured = members.iter().map(address).collect();
         DialBack { endpoint, configured, permits: Semaphore::new(DIALS_MAX) }
     }
 
@@ -136,7 +135,8 @@ impl DialBack {
         &self,
         credentials: &Credentials,
         name: &str,
-        (peer, client): (String, String),
+        peer: String,
+        client: String,
         nonce: u64,
     ) -> Option<Vec<Finding>> {
         let _permit = self.permits.try_acquire().ok()?;
@@ -145,8 +145,8 @@ impl DialBack {
         let peers: Vec<String> = [peer].into_iter().chain(configured.cloned()).collect();
         let clients = [client];
         let (peer, client) = tokio::join!(
-            self.verify_port((credentials, name), &peers, PortKind::Peer, nonce),
-            self.verify_port((credentials, name), &clients, PortKind::Client, nonce),
+            self.verify_port(credentials, name, &peers, PortKind::Peer, nonce),
+            self.verify_port(credentials, name, &clients, PortKind::Client, nonce),
         );
         let finding = |check: &str, result: Result<(), String>| Finding {
             check: check.to_owned(),
@@ -158,7 +158,8 @@ impl DialBack {
     /// Checks that the node with this nonce is listening on one of the addresses.
     async fn verify_port(
         &self,
-        (credentials, name): (&Credentials, &str),
+        credentials: &Credentials,
+        name: &str,
         addresses: &[String],
         kind: PortKind,
         nonce: u64,

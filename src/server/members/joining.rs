@@ -49,9 +49,10 @@ fn bootstrap_options(settings: &Settings) -> Result<node::OpenOptions, Error> {
     let credentials = load_credentials(settings)?;
     // An initial member with an ID assigned by a join would be valid in neither cluster.
     if Joined::read(&OsDisk, &settings.data)?.is_some() {
-        return Err(match node::holds_data(&OsDisk, &settings.data)? {
-            true => node::Error::NotEmpty(settings.data.clone()).into(),
-            false => Error::Joining(settings.data.clone()),
+        return Err(if node::holds_data(&OsDisk, &settings.data)? {
+            node::Error::NotEmpty(settings.data.clone()).into()
+        } else {
+            Error::Joining(settings.data.clone())
         });
     }
     open_options(settings, &credentials)
@@ -104,7 +105,7 @@ pub fn is_foreign(settings: &Settings, theirs: &ClusterFingerprint) -> Result<bo
         return Ok(false);
     }
     let options = open_options(settings, &load_credentials(settings)?)?;
-    let (id, own) = binding((&options.raft.id, &node::data_id(&options)?));
+    let (id, own) = binding(&options.raft.id, &node::data_id(&options)?);
     match theirs.bindings.get(&id) {
         Some(bound) => Ok(*bound != own),
         // An initial member of another cluster, or a member that was removed from this one.

@@ -50,8 +50,10 @@ impl Recorder {
     /// Records the sample and events of the past second.
     pub(crate) fn record(
         &self,
-        (status, members): (&Status, &[MemberInfo]),
-        (metrics, load): (&Metrics, ProcessLoad),
+        status: &Status,
+        members: &[MemberInfo],
+        metrics: &Metrics,
+        load: ProcessLoad,
         at_ms: u64,
     ) {
         let mut records = self.0.lock();
@@ -204,8 +206,7 @@ mod tests {
             (status(Candidate, true), two(), vec!["n1 has no leader"]),
         ] {
             at_ms += 1000;
-            let process = (&Metrics::default(), ProcessLoad::default());
-            recorder.record((&status, &members), process, at_ms);
+            recorder.record(&status, &members, &Metrics::default(), ProcessLoad::default(), at_ms);
             let (_, events) = recorder.since(at_ms);
             let found: Vec<&str> = events.iter().map(|event| &event.text[..]).collect();
             assert_eq!(found, texts, "at {at_ms}");
@@ -221,7 +222,7 @@ mod tests {
         let metrics = Metrics::default();
         let status = status(RoleName::Follower, true);
         for at_ms in 0..2 * SAMPLES_MAX as u64 {
-            recorder.record((&status, &[]), (&metrics, ProcessLoad::default()), at_ms);
+            recorder.record(&status, &[], &metrics, ProcessLoad::default(), at_ms);
         }
         let (samples, _) = recorder.since(0);
         assert_eq!((samples.len(), samples[0].at_ms), (SAMPLES_MAX, SAMPLES_MAX as u64));

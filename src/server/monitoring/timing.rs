@@ -37,7 +37,8 @@ impl Timing {
     /// Takes the slow-request threshold; 0 disables the slow-request log.
     pub(crate) fn new(metrics: &Arc<Metrics>, slow_ns: u64) -> Timing {
         let (writes, reads, confirmed) = Default::default();
-        let (metrics, slow) = (Arc::clone(metrics), SlowLog::new(slow_ns, metrics));
+        let slow = SlowLog::new(slow_ns, metrics);
+        let metrics = Arc::clone(metrics);
         Timing { metrics, writes, reads, confirmed, applying_ns: 0, tick: None, last: 0, slow }
     }
 
@@ -61,7 +62,8 @@ impl Timing {
         &mut self,
         node: &Node,
         output: &mut Output,
-        (arrived_ns, started_ns): (u64, u64),
+        arrived_ns: u64,
+        started_ns: u64,
         syncs: &SlowSyncs,
     ) {
         let writes = std::mem::take(&mut output.writes);

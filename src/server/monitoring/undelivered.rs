@@ -25,12 +25,7 @@ pub(crate) enum Direction {
 
 impl TransferFailures {
     /// Logs a failed transfer unless its cause is a repeat. `name` is the peer's name.
-    pub(crate) fn lost(
-        &self,
-        (id, direction): (NodeId, Direction),
-        name: &str,
-        error: &dyn Display,
-    ) {
+    pub(crate) fn lost(&self, id: NodeId, direction: Direction, name: &str, error: &dyn Display) {
         let text = match direction {
             Direction::To => format!("cannot send a snapshot to {name}: {error}"),
             Direction::From => format!("cannot receive a snapshot from {name}: {error}"),

@@ -84,7 +84,7 @@ impl PeerListener {
             Ok(_) => self.register(&connection, &peer),
         }
         reader.set_frame_bytes_max(PEER_FRAME_BYTES_MAX);
-        self.spawn_read(&connection, (reader, frames), &peer);
+        self.spawn_read(&connection, reader, frames, &peer);
         let changed = async {
             loop {
                 if admission.changed().await.is_err() {
@@ -164,7 +164,7 @@ impl PeerListener {
                 stream = connection.accept_uni() => {
                     let Ok(stream) = stream else { return };
                     let reader = FrameReader::new(stream, PEER_FRAME_BYTES_MAX);
-                    self.spawn_read(connection, (reader, Vec::new()), peer);
+                    self.spawn_read(connection, reader, Vec::new(), peer);
                 }
                 stream = connection.accept_bi() => {
                     let Ok((send, recv)) = stream else { return };
@@ -200,7 +200,7 @@ impl PeerListener {
         match (kind, &self.receiver) {
             (PeerMessage::Forward, _) => {
                 let is_allowed = || self.is_allowed(kind, peer);
-                forwarded::receive((first, frames), send, from, &self.service, is_allowed).await;
+                forwarded::receive(first, frames, send, from, &self.service, is_allowed).await;
             }
             (PeerMessage::Fetch, _) if first.kind == FrameKind::FetchKeys => {
                 fetch::receive_keys(&first, send, from, &self.service).await;
@@ -229,7 +229,8 @@ impl PeerListener {
     fn spawn_read(
         self: &Arc<Self>,
         connection: &Connection,
-        (reader, frames): (FrameReader, Vec<Frame>),
+        reader: FrameReader,
+        frames: Vec<Frame>,
         peer: &Arc<RemotePeer>,
     ) {
         let connection = connection.clone();

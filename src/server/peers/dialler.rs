@@ -147,9 +147,10 @@ impl Dialler {
                     if since.elapsed() >= STABLE_AFTER {
                         (wait, reported) = (BACKOFF_MIN, Vec::new());
                     }
-                    let lost = match has_stopped {
-                        true => format!("{name} has shut down"),
-                        false => format!("lost connection to {name}: {}", quic::explain(&reason)),
+                    let lost = if has_stopped {
+                        format!("{name} has shut down")
+                    } else {
+                        format!("lost connection to {name}: {}", quic::explain(&reason))
                     };
                     self.report(&mut reported, lost);
                     self.common.service.inbox.update(|input| input.unreachable.push(self.to));

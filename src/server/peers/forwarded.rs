@@ -30,7 +30,8 @@ use crate::server::{Account, Caller, Requests, Service};
 
 /// Handles forwarded requests, starting with `first`, until the stream ends or `may` is false.
 pub(crate) async fn receive(
-    (first, mut frames): (Frame, Frames),
+    first: Frame,
+    mut frames: Frames,
     send: SendStream,
     from: &str,
     service: &Service,
@@ -51,7 +52,8 @@ pub(crate) async fn receive(
     let mut batch = vec![first];
     let mut responses = Vec::new();
     inbound.submit(&mut batch);
-    let (mut is_read, mut is_written) = (true, true);
+    let mut is_read = true;
+    let mut is_written = true;
     // Writes stay charged to the account until they complete, even if their stream has closed.
     while is_read || inbound.open > 0 {
         let has_capacity =

@@ -55,7 +55,8 @@ impl Receiver {
     pub(crate) fn new(
         dir: snapshot::Dir,
         cluster_id: [u8; 16],
-        (store, bytes_max): (store::Options, u64),
+        store: store::Options,
+        bytes_max: u64,
     ) -> Receiver {
         let receiver = Receiver { dir, cluster_id, store, bytes_max, unfinished: Arc::default() };
         receiver.schedule_cleanup();
@@ -75,8 +76,7 @@ impl Receiver {
         let id = peer.hello.from;
         let result = match self.unfinished.try_lock() {
             Ok(mut unfinished) => {
-                let streams = (&mut frames, &mut send);
-                self.transfer(&first, streams, peer, service, &mut unfinished).await
+                self.transfer(&first, &mut frames, &mut send, peer, service, &mut unfinished).await
             }
             Err(_) => Err(Error::Busy),
         };
@@ -107,7 +107,7 @@ impl Receiver {
                     remove_unused(self.dir.clone()).await;
                     service.metrics.turns.events.snapshots_no_space.add(1);
                 }
-                service.monitoring.undelivered.lost((id, Direction::From), from, &error);
+                service.monitoring.undelivered.lost(id, Direction::From, from, &error);
                 let damaged = matches!(&error, Error::NotInstalled(why) if why.is_corruption());
                 SnapshotDone { installed: false, corrupt: damaged }
             }
@@ -119,7 +119,8 @@ impl Receiver {
     async fn transfer(
         &self,
         first: &Frame,
-        (frames, send): (&mut Frames, &mut SendStream),
+        frames: &mut Frames,
+        send: &mut SendStream,
         peer: &RemotePeer,
         service: &Service,
         unfinished: &mut Option<Unfinished>,

@@ -114,7 +114,7 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
             }
             Err(error) => {
                 if !matches!(error, Error::NotConnected) {
-                    service.monitoring.undelivered.lost((to, Direction::To), &name, &error);
+                    service.monitoring.undelivered.lost(to, Direction::To, &name, &error);
                 }
                 events.snapshots_lost.add(1);
                 events.snapshots_no_space.add(matches!(error, Error::NoSpace { .. }).into());
@@ -137,8 +137,7 @@ async fn send_to(
     let (mut stream, response) = connection.open_bi().await.map_err(lost)?;
     streams::deprioritize(&stream);
     let responses = Frames::of(response, FRAME_OVERHEAD_BYTES_MAX);
-    let sent =
-        send_file(&mut file, (&mut stream, responses), request.term, source.throttle()).await;
+    let sent = send_file(&mut file, &mut stream, responses, request.term, source.throttle()).await;
     match sent {
         Err(Error::Refused | Error::Write(_)) if is_out_of_space(&stream).await => {
             Err(Error::NoSpace { bytes })
@@ -155,7 +154,8 @@ async fn is_out_of_space(stream: &SendStream) -> bool {
 
 async fn send_file(
     file: &mut SnapshotReader,
-    (stream, mut responses): (&mut SendStream, Frames),
+    stream: &mut SendStream,
+    mut responses: Frames,
     term: Term,
     throttle: Throttle,
 ) -> Result<Index, Error> {

@@ -12,9 +12,10 @@ use crate::api::etcd::wire::open_requests::{OpenRequest, ResponseBody};
 pub(crate) async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     let CallRequest { call, request } = &*inbound;
     let has_many_headers = request.headers().len() > HEADERS_MAX;
-    let started = match has_many_headers {
-        true => Err(Status::resource_exhausted("the request has too many headers")),
-        false => OpenRequest::start(&call.budget),
+    let started = if has_many_headers {
+        Err(Status::resource_exhausted("the request has too many headers"))
+    } else {
+        OpenRequest::start(&call.budget)
     };
     let load = match started {
         Ok(load) => load,

@@ -10,9 +10,10 @@ use crate::api::etcd::messages::health::{HealthCheckRequest, HealthCheckResponse
 
 /// Reports the health of the server as a whole, which the empty service name denotes.
 pub(crate) async fn check(_call: Call, request: HealthCheckRequest) -> Result<HealthCheckResponse> {
-    match request.service.is_empty() {
-        true => Ok(HealthCheckResponse { status: ServingStatus::Serving.into() }),
-        false => Err(Status::not_found("unknown service")),
+    if request.service.is_empty() {
+        Ok(HealthCheckResponse { status: ServingStatus::Serving.into() })
+    } else {
+        Err(Status::not_found("unknown service"))
     }
 }
 
@@ -23,9 +24,10 @@ pub(crate) async fn watch(
     responses: Responses<HealthCheckResponse>,
 ) -> Result<()> {
     let request = requests.only().await?;
-    let status = match request.service.is_empty() {
-        true => ServingStatus::Serving,
-        false => ServingStatus::ServiceUnknown,
+    let status = if request.service.is_empty() {
+        ServingStatus::Serving
+    } else {
+        ServingStatus::ServiceUnknown
     };
     responses.send(HealthCheckResponse { status: status.into() }).await;
     pending().await

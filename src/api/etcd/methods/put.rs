@@ -54,10 +54,7 @@ pub(crate) fn step(request: &pb::PutRequest) -> Result<Step<'_>> {
     if request.ignore_lease && request.lease != 0 {
         return Err(errors::LEASE_PROVIDED.into());
     }
-    let value = match request.ignore_value {
-        true => NewValue::Keep,
-        false => NewValue::Set(&request.value),
-    };
+    let value = if request.ignore_value { NewValue::Keep } else { NewValue::Set(&request.value) };
     let lease = match request.lease {
         _ if request.ignore_lease => NewLease::Keep,
         0 => NewLease::None,

@@ -32,10 +32,9 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnRe
     };
     let response = || {
         let results = view.reader.results_within(&txn, done, RESPONSE_BYTES_MAX);
-        let results = results.ok_or_else(|| match txn.is_read_only() {
-            true => errors::RESPONSE_TOO_LARGE,
-            // The transaction is already applied, so the error must not claim a rejection.
-            false => errors::UNKNOWN_OUTCOME,
+        let results = results.ok_or_else(|| {
+            // A write is already applied, so its error must not claim a rejection.
+            if txn.is_read_only() { errors::RESPONSE_TOO_LARGE } else { errors::UNKNOWN_OUTCOME }
         })?;
         Results::new(results, done).respond(&request)
     };

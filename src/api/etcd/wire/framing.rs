@@ -71,7 +71,8 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
         let has_gzip = request.headers().get(ENCODING).is_some_and(|name| name == GZIP);
         let body = request.into_body();
         let unread = BytesMut::new();
-        let (budget, weight) = (None, None);
+        let budget = None;
+        let weight = None;
         Messages { body, has_gzip, inflated: 0, unread, budget, weight, bytes_max }
     }
 

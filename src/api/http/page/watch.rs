@@ -57,13 +57,13 @@ pub(super) async fn respond(
     let end = prefix_end(&prefix);
     let keys = KeyRange::between(&prefix, end.as_deref());
     let watch = Watch { keys, from, previous: false, kinds: ChangeKinds::All };
-    let right = service.stream_grant(&caller, until);
+    let grant = service.stream_grant(&caller, until);
     let subscription = Subscription::start(&service, &caller, &watch).await?;
     let (events, response) = stream::open();
     let node = Arc::downgrade(&service);
     task::spawn(async move {
         // Stops if the browser disconnects, or if this node can no longer serve the watch.
-        let _ = send_changes(subscription, &events, (node, right)).await;
+        let _ = send_changes(subscription, &events, node, grant).await;
         drop((caller, permit));
     });
     Ok(response)
@@ -72,10 +72,11 @@ pub(super) async fn respond(
 async fn send_changes(
     mut subscription: Subscription,
     events: &Events,
-    (node, right): (Weak<Service>, StreamGrant),
+    node: Weak<Service>,
+    grant: StreamGrant,
 ) -> Result<(), Disconnected> {
     // A repair replaces the service, which ends the watch.
-    while let Some(service) = node.upgrade().filter(|service| right.is_valid(service)) {
+    while let Some(service) = node.upgrade().filter(|service| grant.is_valid(service)) {
         let read = subscription.read(&service, |batch| {
             let changes: Vec<Change> = batch.changes.iter().map(change).collect();
             let until = (!batch.is_fragment).then_some(batch.until.0);

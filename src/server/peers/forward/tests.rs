@@ -70,7 +70,7 @@ async fn serve(port: Endpoint, service: Arc<Service>) {
         tokio::spawn(async move {
             let mut frames = Frames::of(receive, FRAME_BYTES_MAX);
             let Ok(first) = frames.next().await else { return };
-            forwarded::receive((first, frames), send, "n2", &service, || true).await;
+            forwarded::receive(first, frames, send, "n2", &service, || true).await;
         });
     }
 }
