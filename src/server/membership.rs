@@ -6,6 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aws_lc_rs::digest::{SHA256, digest};
+use serde::Serialize;
 use tokio::sync::watch;
 
 use super::error::Error;
@@ -13,10 +15,11 @@ use crate::lock::Mutex;
 use crate::node::Admission;
 use crate::pki::{self, Who};
 use crate::proto::address::check_address;
+use crate::proto::client::ClusterFingerprint;
 use crate::proto::peer::PeerHello;
 use crate::proto::users::Revocations;
-use crate::raft::{NodeId, Term};
-use crate::text;
+use crate::raft::{DataId, NodeId, Term};
+use crate::{proto, text};
 
 /// The cluster's members and leader, as seen by connection tasks.
 pub struct Membership {
@@ -106,6 +109,12 @@ impl Membership {
         // The sender lives as long as self.
         let _ = admission.wait_for(|admission| admission.is_fenced(name)).await;
     }
+
+    /// The fingerprint of this node's cluster; empty until the node's member ID is bound to it.
+    pub fn mark(&self) -> ClusterFingerprint {
+        let admission = self.admission.borrow().clone();
+        if admission.is_bound() { mark_of(&admission) } else { ClusterFingerprint::default() }
+    }
 }
 
 /// Checks that a member's advertised addresses can be dialed.
@@ -133,6 +142,29 @@ pub fn check_joining(name: &str, addresses: [&String; 2], who: &Who) -> Result<(
         return Err(format!("{own} cannot join as {name}"));
     }
     check_contact(addresses)
+}
+
+/// The fingerprint that distinguishes this cluster from others with the same CA. It contains only
+/// digests, because data directory IDs are disclosed only to other nodes, and it has no bindings
+/// until the cluster is bootstrapped.
+pub(crate) fn mark_of(admission: &Admission) -> ClusterFingerprint {
+    let members = &admission.committed().membership;
+    let bootstrap = admission.bootstrap().map_or(0, |bootstrap| short_digest(bootstrap).max(1));
+    let bindings = members.data.iter().map(|(id, data)| binding(id, data)).collect();
+    ClusterFingerprint { bootstrap, bindings }
+}
+
+/// A member's ID, and the digest of its binding to a data directory.
+pub(crate) fn binding(id: &NodeId, data: &DataId) -> (u64, u64) {
+    (id.0, short_digest(&(id, data)))
+}
+
+/// Hashes the encoding used in the Raft log, which is stable across versions.
+fn short_digest(value: &impl Serialize) -> u64 {
+    let mut bytes = Vec::new();
+    proto::encode(value, &mut bytes);
+    let digest = digest(&SHA256, &bytes);
+    u64::from_le_bytes(*digest.as_ref().first_chunk().expect("the digest has at least 8 bytes"))
 }
 
 /// How long a new connection from a removed node stays open.

@@ -29,7 +29,6 @@ mod members;
 mod membership;
 mod monitoring;
 mod peers;
-mod published;
 mod settings;
 mod setup;
 #[cfg(test)]
@@ -39,12 +38,11 @@ mod tokens;
 pub use activity::{Activity, Phase, Progress};
 pub use clients::caller::Caller;
 pub use clients::certificates::StreamGrant;
-pub use clients::queries::{Position, process_usage};
 pub use clients::requests::Requests;
 pub use clients::retry::retry_until;
-pub use clients::service::{ClusterView, Service};
+pub use clients::service::{ClusterView, Position, Service};
 pub use clients::snapshot_source::{Error as SourceError, SnapshotReader, Throttle};
-pub use clients::watch::ActiveWatch;
+pub use clients::watches::ActiveWatch;
 pub use error::Error;
 pub use health::overview::Overview;
 pub use joined::KnownMember;
@@ -66,8 +64,13 @@ pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{Peer as PeerTraffic, Traffic, TrafficTotals};
 pub use settings::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, Settings};
 
+pub use crate::disk::process_usage;
+
 pub(crate) use self::{
-    clients::{inbox::Inbox, session_pool::SessionPool, snapshot_source::Source, watches::Watches},
+    clients::{
+        inbox::Inbox, service::Published, session_pool::SessionPool, snapshot_source::Source,
+        watches::Watches,
+    },
     limits::{budget::Accounts, gate::Gate, ports::Gates},
     membership::Membership,
     monitoring::{
@@ -78,6 +81,5 @@ pub(crate) use self::{
         trends::Trends,
         undelivered::{Direction, TransferFailures},
     },
-    published::Published,
     tokens::Tokens,
 };

@@ -2,8 +2,8 @@
 //! loop.
 //!
 //! `caller` identifies the sender, `requests` authorizes requests, and `inbox` queues them for the
-//! next turn. `writes` and `session_pool` serve clients whose protocol has no sessions. `watches`
-//! and `watch` serve watches, `browsers` issues UI tokens, and `invitations` handles join tokens.
+//! next turn. `session_pool` serves clients whose protocol has no sessions, and `watches` has the
+//! state that watches share. `browsers` issues UI tokens, and `invitations` handles join tokens.
 //! `retry` retries a request while the cluster has no leader.
 
 mod browsers;
@@ -11,13 +11,10 @@ pub(super) mod caller;
 pub(super) mod certificates;
 pub(super) mod inbox;
 mod invitations;
-pub(super) mod queries;
 pub(super) mod requests;
 pub(super) mod retry;
 pub(super) mod service;
 pub(super) mod session_pool;
 pub(super) mod snapshot_source;
 pub(super) mod urls;
-pub(super) mod watch;
 pub(super) mod watches;
-mod writes;

@@ -7,36 +7,45 @@
 //!
 //! A request reaches the node only if its caller is authorized.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
 use tokio::task::yield_now;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use super::caller::Caller;
+use super::caller::{Caller, invalid};
 use super::inbox::Inbox;
 use super::requests::Requests;
-use super::retry::retry_until;
-use super::session_pool::SessionPool;
+use super::retry::{Backoff, is_transient, retry_until};
+use super::session_pool::{Number, SessionPool};
 use super::snapshot_source::Source;
-use super::watches::Watches;
+use super::watches::{ActiveWatch, Watches};
 use crate::auth::{Access, Verb};
+use crate::disk::{Disk, OsDisk, Space};
 use crate::enrollment::Issuer;
 use crate::lock::Mutex;
 use crate::metrics::Metrics;
-use crate::node::{ReadView, Request, RequestBody, Responder, Response};
+use crate::node::{Opening, ReadView, Request, RequestBody, Responder, Response, Stats};
 use crate::pki::{Credentials, Identity};
-use crate::proto::client::{Consistency, MemberInfo, Refusal, Status};
-use crate::proto::command::Revision;
+use crate::proto;
+use crate::proto::client::{Consistency, Doors, Manage, MemberInfo, Refusal, Status, Watch};
+use crate::proto::command::{Command, Op, Outcome, Revision, SessionId};
+use crate::proto::lease::LeaseRequest;
+use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
+use crate::proto::range::End;
+use crate::proto::txn::range_is_valid;
 use crate::quic::Keyring;
-use crate::raft::Index;
+use crate::raft::{Index, NodeId};
 use crate::server::limits::Limits;
+use crate::server::limits::budget::WatchPermit;
+use crate::server::limits::pace::Permit;
 use crate::server::monitoring::Monitoring;
-use crate::server::{Activity, DialBack, HttpPort, Membership, Published, Tokens, certificates};
+use crate::server::{Activity, DialBack, HttpPort, Membership, Tokens, certificates};
 use crate::store::Users;
 use crate::wal::Batch;
+use crate::watch::{Notifier, WatchSpec, Watcher};
 
 /// The node's interface for frontends, and the state that they share.
 pub struct Service {
@@ -126,10 +135,7 @@ impl Service {
 
     /// Submits the request that `add` builds, and waits for the response. Concurrent calls are
     /// batched into one turn, because a turn costs more than a request.
-    pub(super) async fn request_with(
-        &self,
-        add: impl FnOnce(&mut Requests, Responder),
-    ) -> Response {
+    async fn request_with(&self, add: impl FnOnce(&mut Requests, Responder)) -> Response {
         let mut batch = Requests::default();
         let (responder, response) = Responder::oneshot();
         add(&mut batch, responder);
@@ -283,11 +289,252 @@ impl Service {
     pub(crate) fn published(&self) -> MutexGuard<'_, Published> {
         self.published.lock()
     }
+
+    /// Applies an operation at most once, for a client whose protocol has no sessions. If the
+    /// leader fails, the operation is resent with the same session and sequence number. A retry by
+    /// the client itself is a new operation, and is not deduplicated.
+    ///
+    /// # Errors
+    /// The refusal, if the write fails. Only with [`Refusal::Unknown`] may it have been applied.
+    pub async fn apply(
+        &self,
+        caller: &Caller,
+        op: &Op<'_>,
+        until: Instant,
+    ) -> Result<Outcome, Refusal> {
+        // A session can be evicted when the session table is full, but rarely twice in a row.
+        for _ in 0..SESSIONS_TRIED {
+            let shared = self.session_pool.of(caller.owner());
+            let opened = shared.id.get_or_try_init(|| self.open_session(caller, until)).await;
+            let session = *opened?;
+            let number = timeout_at(until, shared.number()).await.map_err(|_| Refusal::BUSY)?;
+            let Number { seq, acked_below, .. } = number;
+            let command = Command::Write { session, seq, acked_below, op: op.clone() };
+            match self.write_with_retry(caller, encode(&command), until).await? {
+                Some(outcome) => return Ok(outcome),
+                None => self.session_pool.forget(caller.owner(), &shared),
+            }
+        }
+        Err(Refusal::BUSY)
+    }
+
+    /// Resends a command until its outcome is known. Returns `None` if its session had expired.
+    async fn write_with_retry(
+        &self,
+        caller: &Caller,
+        command: Bytes,
+        until: Instant,
+    ) -> Result<Option<Outcome>, Refusal> {
+        let mut may_be_applied = false;
+        let mut backoff = Backoff::default();
+        loop {
+            let response = timeout_at(until, self.write(caller, command.clone(), true)).await;
+            let refusal = match response.unwrap_or(Response::Refused(Refusal::Unknown)) {
+                Response::Applied(Outcome::SessionUnknown) if !may_be_applied => return Ok(None),
+                Response::Applied(Outcome::SessionUnknown | Outcome::SequenceStale) => {
+                    return Err(Refusal::Unknown);
+                }
+                Response::Applied(Outcome::SessionFull) => Refusal::BUSY,
+                Response::Applied(outcome) => return Ok(Some(outcome)),
+                Response::Refused(refusal) => refusal,
+                _ => Refusal::Unknown,
+            };
+            may_be_applied |= refusal == Refusal::Unknown;
+            if !is_transient(&refusal) || !backoff.wait(until).await {
+                return Err(if may_be_applied { Refusal::Unknown } else { refusal });
+            }
+        }
+    }
+
+    async fn open_session(&self, caller: &Caller, until: Instant) -> Result<SessionId, Refusal> {
+        match self.write_with_retry(caller, encode(&Command::OpenSession), until).await {
+            Ok(Some(Outcome::SessionOpened(id))) => Ok(id),
+            // Safe to retry, because the operation itself has not been sent.
+            Ok(_) | Err(Refusal::Unknown) => Err(Refusal::NotLeader { leader: None }),
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// Starts a watch that signals the notifier with `number`. Watches may share a notifier. The
+    /// first read reveals whether the start revision has been compacted. A watch that starts at the
+    /// next revision sees every write acknowledged after it started.
+    ///
+    /// # Errors
+    /// If the range is invalid, access is denied, the quota is exhausted, or there is no leader.
+    pub async fn watch(
+        &self,
+        caller: &Caller,
+        watch: &Watch<'_>,
+        notifier: Arc<Notifier>,
+        number: u64,
+    ) -> Result<ActiveWatch, Refusal> {
+        let Watch { keys, from, previous, kinds } = *watch;
+        let end_bytes = if let End::Before(end) = keys.to { end.len() } else { 0 };
+        // A range bound just after the longest possible key is one byte longer than that key.
+        if keys.from.len().max(end_bytes) > KEY_BYTES_MAX + 1 {
+            return Err(Refusal::TooLarge { limit: KEY_BYTES_MAX as u64 });
+        }
+        if !range_is_valid(&keys) {
+            return Err(invalid("keys must be 1 to 4096 bytes long"));
+        }
+        if keys.is_empty() {
+            return Err(invalid("the range is empty: its end must be greater than its start"));
+        }
+        let accesses = [Access::range(Verb::Read, keys)];
+        caller.authorize(&accesses)?;
+        let Some(permit) = WatchPermit::acquire(&caller.account, keys.from.len() + end_bytes)
+        else {
+            self.limits.accounts.count_busy();
+            return Err(Refusal::BUSY);
+        };
+        let from = match from {
+            Some(from) => Revision(from),
+            None => self.read(caller, &accesses, Consistency::Linearizable).await?.at.next(),
+        };
+        let watched = WatchSpec { keys, from, kinds, previous };
+        let watcher = Watcher::new(&self.watches.hub, &watched, notifier, number);
+        Ok(ActiveWatch { watcher, from, _permit: permit })
+    }
+
+    /// Number of revisions by which the slowest watch is behind.
+    pub fn watch_lag(&self) -> u64 {
+        self.watches.hub.lag()
+    }
+
+    /// Waits for a permit to build a watch response, so that watches do not slow down writes.
+    pub async fn watch_permit(&self) -> Permit<'_> {
+        self.watches.pacer.acquire().await
+    }
+
+    /// Returns a read view from which watches read their events.
+    ///
+    /// # Errors
+    /// [`Refusal::NotLeader`] if all watches on this node must be cancelled.
+    pub fn read_changes(&self) -> Result<ReadView, Refusal> {
+        let view = self.published().view.clone();
+        let is_leaderless = self.watches.is_leaderless();
+        view.filter(|_| !is_leaderless).ok_or(Refusal::NotLeader { leader: None })
+    }
+
+    /// This node's current term, revision and leader.
+    pub fn position(&self) -> Position {
+        let published = self.published();
+        let term = published.status.term;
+        let leader = published.status.leader;
+        let newest = published.view.as_ref().map(|view| view.reader.latest().0);
+        Position { term, leader, revision: newest.unwrap_or(published.status.revision) }
+    }
+
+    /// Size and free space of the data disk, if the OS reports them.
+    pub fn space(&self) -> Option<Space> {
+        // The snapshot directory may not exist until the first snapshot is taken.
+        let found = self.snapshots.dir.path().ancestors().find_map(|path| OsDisk.space(path).ok());
+        found.filter(|space| space.size_bytes < u64::MAX)
+    }
+
+    /// Connection counters of the QUIC ports, and the memory used by buffered requests.
+    fn listener_stats(&self) -> Doors {
+        let counts = &self.limits.accounts.counts;
+        let count = |count: &AtomicU64| count.load(Ordering::Relaxed);
+        Doors {
+            client: self.limits.gates.client.stats(),
+            peer: self.limits.gates.peer.stats(),
+            reply_bytes: self.limits.accounts.replies.bytes() as u64,
+            half_frame_bytes: self.limits.accounts.partial_frames.bytes() as u64,
+            held_reads: count(&counts.deferred_reads),
+            not_taken: count(&counts.unread_streams),
+            half_frames: count(&counts.frame_timeouts),
+            busy: count(&counts.busy) + self.inbox.busy(),
+        }
+    }
+
+    /// Statistics from the last turn that are not part of the status.
+    pub fn numbers(&self) -> Stats {
+        self.published().numbers
+    }
+
+    /// Sends a lease query or keep-alive to the leader.
+    ///
+    /// # Errors
+    /// The refusal, if the request is rejected.
+    pub async fn lease(&self, caller: &Caller, request: LeaseRequest) -> Result<Response, Refusal> {
+        match self
+            .request_with(|batch, responder| batch.add_lease(caller, responder, request, false))
+            .await
+        {
+            Response::Refused(refusal) => Err(refusal),
+            response => Ok(response),
+        }
+    }
+
+    /// Changes the membership or transfers leadership. A follower forwards the request.
+    ///
+    /// # Errors
+    /// The refusal, if the request is rejected.
+    pub async fn manage(&self, caller: &Caller, manage: Manage) -> Result<NodeId, Refusal> {
+        let accesses = [Access::all(Verb::Manage)];
+        let body = RequestBody::Manage { manage, client: Some(caller.uri()) };
+        match self.request(caller, &accesses, body).await {
+            Response::Managed(id) => Ok(id),
+            Response::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::Unknown),
+        }
+    }
+}
+
+/// The node's state after the last turn.
+#[derive(Default)]
+pub(crate) struct Published {
+    pub(crate) status: Status,
+    pub(crate) members: Vec<MemberInfo>,
+    /// The read view for local reads; `None` during a WAL repair.
+    pub(crate) view: Option<ReadView>,
+    /// The etcd API's users; `None` during a WAL repair.
+    pub(crate) users: Option<Arc<Users>>,
+    pub(crate) numbers: Stats,
+}
+
+impl Published {
+    /// The state before the first turn, or during a WAL repair.
+    pub(crate) fn of(opening: &Opening) -> Published {
+        match opening {
+            Opening::Ready(opened) => Published {
+                status: opened.node.status(),
+                members: opened.node.member_infos(),
+                view: Some(opened.node.read_view()),
+                users: Some(Arc::clone(opened.node.users())),
+                numbers: opened.node.stats(),
+            },
+            Opening::Repair(repair) => Published {
+                status: repair.status(),
+                members: repair.member_infos(),
+                ..Published::default()
+            },
+        }
+    }
+}
+
+fn encode(command: &Command<'_>) -> Bytes {
+    let mut bytes = Vec::new();
+    proto::encode(command, &mut bytes);
+    bytes.into()
+}
+
+/// A node's current term, revision and leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    pub term: u64,
+    /// The latest revision in the node's store.
+    pub revision: u64,
+    /// The leader's ID, if known.
+    pub leader: Option<u64>,
 }
 
 /// How often to yield before flushing a batch: once for calls that are already runnable, and once
 /// for calls whose requests arrive in the meantime.
 const YIELDS: usize = 2;
+/// Maximum number of sessions that one write tries.
+const SESSIONS_TRIED: usize = 3;
 
 #[cfg(test)]
 mod tests {

@@ -1,4 +1,4 @@
-//! Shared sessions, one per principal, that `writes` uses for clients whose protocol has none.
+//! Shared sessions, one per principal, for clients whose protocol has none.
 //!
 //! # Invariants
 //!

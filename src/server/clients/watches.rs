@@ -1,19 +1,30 @@
 //! State shared by all watches on a node: the latest revision, pacing, and leader contact.
 //!
-//! `watch` starts a watch, and [`crate::watch`] reads its events.
+//! A node that has had no leader for too long cancels its watches, so that clients resume them on
+//! another node. [`crate::watch`] reads the events of a watch.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use crate::proto::command::Revision;
+use crate::server::limits::budget::WatchPermit;
 use crate::server::limits::pace::Pacer;
-use crate::watch::Hub;
+use crate::watch::{Hub, Watcher};
 
-/// State shared by all watches on the node.
 pub(crate) struct Watches {
     pub(crate) hub: Arc<Hub>,
     pub(crate) pacer: Pacer,
     /// Whether the node has had no leader for too long.
     is_leaderless: AtomicBool,
+}
+
+/// An active watch, which holds part of its client's watch quota.
+pub struct ActiveWatch {
+    /// Reads the watch's events.
+    pub watcher: Watcher,
+    /// The first revision that the watch reports.
+    pub from: Revision,
+    pub(super) _permit: WatchPermit,
 }
 
 impl Watches {

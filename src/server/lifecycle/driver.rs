@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::leaderless::Leaderless;
 use super::notices::Notices;
 use crate::node::run::{Threads, clock_ns};
 use crate::node::{Admission, Divergence, Input, MembersVersion, Node, Output};
@@ -378,6 +377,24 @@ impl Driver {
     }
 }
 
+/// Tracks how long the node has been without a leader.
+pub(crate) struct Leaderless {
+    /// How long to wait without a leader before querying peers for the membership.
+    timeout: Duration,
+    /// When the node last had a leader.
+    since: Instant,
+    next_discovery: Instant,
+    /// When to next log the initial members that are unreachable.
+    next_log: Instant,
+}
+
+impl Leaderless {
+    pub(crate) fn new(timeout: Duration) -> Leaderless {
+        let now = Instant::now();
+        Leaderless { timeout, since: now, next_discovery: now, next_log: now + BOOTSTRAP_GRACE }
+    }
+}
+
 /// How long shutdown waits for a leadership transfer and for pending etcd requests.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node without a leader keeps its watches open.
@@ -390,3 +407,5 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 const YIELDS_BEFORE: usize = 2;
 /// Number of yields to other tasks between sending messages and applying entries.
 const YIELDS: usize = 4;
+/// Delay before missing initial members are first logged. A normal bootstrap finishes sooner.
+const BOOTSTRAP_GRACE: Duration = Duration::from_secs(2);

@@ -1,12 +1,11 @@
 //! The lifecycle of a node, from startup to shutdown.
 //!
 //! `run` is the entry point. `new_service` builds the service once the data is loaded, and `driver`
-//! runs the event loop. `repair` runs a node whose WAL or snapshot is corrupt. `notices` and
-//! `leaderless` log status messages for the operator.
+//! runs the event loop. `repair` runs a node whose WAL or snapshot is corrupt. `notices` logs
+//! status messages for the operator.
 
 pub(super) mod check;
 pub(super) mod driver;
-pub(super) mod leaderless;
 pub(super) mod new_service;
 pub(super) mod notices;
 pub(super) mod repair;

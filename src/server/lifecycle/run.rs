@@ -2,13 +2,13 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quinn::Endpoint;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::driver::Driver;
-use super::leaderless::Leaderless;
+use super::driver::{Driver, Leaderless};
 use super::new_service::InitialState;
 use super::notices::Notices;
 use super::{Ended, repair};
@@ -17,7 +17,7 @@ use crate::node::run::Threads;
 use crate::node::{Admission, Node, Opened, Opening, Promise};
 use crate::quic::Keyring;
 use crate::server::clients::urls;
-use crate::server::health::{evaluation, housekeeping};
+use crate::server::health::evaluation;
 use crate::server::limits::ports::Ports;
 use crate::server::members::joining;
 use crate::server::monitoring::slow::lasting::SustainedCauses;
@@ -133,7 +133,7 @@ fn spawn_background(
 ) -> JoinSet<()> {
     let work: [Boxed<'static, ()>; 4] = [
         certificates,
-        Box::pin(housekeeping::run(Arc::clone(service))),
+        Box::pin(housekeeping(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),
         Box::pin(evaluation::run(Arc::clone(service), Arc::clone(&overview.finding_log))),
     ];
@@ -216,3 +216,17 @@ fn driver(
         replays: Some(committed),
     })
 }
+
+/// Wakes requests that are waiting for buffer space, and samples node and peer statistics.
+async fn housekeeping(service: Arc<Service>) {
+    let mut ticker = interval(HOUSEKEEPING_INTERVAL);
+    ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticker.tick().await;
+        service.limits.accounts.notify_all();
+        service.monitoring.traffic.sample();
+        service.record();
+    }
+}
+
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::pin::Pin;
 
-use super::cluster_mark::{binding, mark_of};
 use super::replaced_data::set_aside;
 use crate::disk::OsDisk;
 use crate::pki::Credentials;
@@ -14,6 +13,7 @@ use crate::proto::client::{ClusterFingerprint, Manage};
 use crate::proto::command::Revision;
 use crate::raft::{Bootstrap, NodeId};
 use crate::server::joined::Joined;
+use crate::server::membership::{binding, mark_of};
 use crate::server::setup::{
     check_writable, generate_data_id, load_credentials, open_options, own_member,
 };

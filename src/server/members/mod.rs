@@ -1,10 +1,8 @@
 //! Bootstrapping, joining and rejoining a cluster.
 //!
 //! `joining` creates the data directory, and `dial_back` verifies a joining node's addresses.
-//! `cluster_mark` distinguishes clusters that share a CA. `replaced_data` preserves the data of a
-//! replaced member.
+//! `replaced_data` preserves the data of a replaced member.
 
-mod cluster_mark;
 pub(super) mod dial_back;
 pub(super) mod joining;
 mod replaced_data;

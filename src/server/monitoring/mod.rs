@@ -6,7 +6,6 @@
 pub(super) mod checks;
 pub(super) mod findings;
 pub(super) mod recorder;
-mod sampler;
 pub(super) mod slow;
 mod stages;
 pub(super) mod syncs;

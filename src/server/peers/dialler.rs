@@ -2,14 +2,20 @@
 //!
 //! Failed dials are retried with exponential backoff. A connection that is unresponsive, or whose
 //! certificates have expired, is closed only after a replacement has been dialed.
+//!
+//! Detects a dead peer link before QUIC does, by noticing that no packets arrive.
+//!
+//! A connection with a full congestion window sends only probes, with exponential backoff. After a
+//! partition heals, it can stay silent for as long as the partition lasted, and its idle timeout is
+//! longer still. The dialler therefore races a new connection against the silent one.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quinn::{Connection, ConnectionError, Endpoint};
 use tokio::time::{sleep, timeout};
 
-use super::liveness::{self, hedged};
 use crate::health::Unreachable;
 use crate::lock::Mutex;
 use crate::proto::closing::Closing;
@@ -21,8 +27,7 @@ use crate::proto::peer::{LeasePromise, PeerHello};
 use crate::quic::{self, FrameWriter, PortKind};
 use crate::raft::{DataId, NodeId};
 use crate::server::{Member, Phase, Service};
-use crate::task;
-use crate::{proto, server, text};
+use crate::{proto, server, task, text};
 
 /// State shared by all peer links.
 pub(crate) struct LinkContext {
@@ -174,7 +179,7 @@ impl Dialler {
     /// changed or expired. Returns the new connection and the reason.
     async fn dial_replacement(&self, connection: &Connection) -> (Established, &'static str) {
         let keyring = &self.common.service.keyring;
-        let mut silence = liveness::SilenceDetector::default();
+        let mut silence = SilenceDetector::default();
         let with = keyring.current();
         loop {
             let (why, pause) = tokio::select! {
@@ -273,6 +278,73 @@ fn jittered(wait: Duration) -> Duration {
     wait / 2 + wait.mul_f64(f64::from(nanos % 1000) / 2000.0)
 }
 
+/// Detects an unresponsive connection from its packet counters.
+#[derive(Default)]
+struct SilenceDetector {
+    /// Number of ack-eliciting frames sent.
+    sent: u64,
+    /// Number of datagrams received.
+    received: u64,
+    /// When a frame was first seen to be sent since the last received datagram.
+    unacked_since: Option<Instant>,
+}
+
+impl SilenceDetector {
+    /// Completes once sent frames have gone unacknowledged for [`SILENCE`].
+    async fn wait_silent(&mut self, connection: &Connection) {
+        while self.poll(connection).is_none_or(|for_how_long| for_how_long < SILENCE) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Completes once a datagram has arrived.
+    async fn wait_responsive(&mut self, connection: &Connection) {
+        while self.poll(connection).is_some() {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// How long the connection has been silent, if an acknowledgement is outstanding.
+    fn poll(&mut self, connection: &Connection) -> Option<Duration> {
+        let stats = connection.stats();
+        // ACK frames are not acknowledged, and neither are MTU probes that exceed the path MTU.
+        let sent = stats.frame_tx.stream + stats.frame_tx.ping;
+        let sent = sent.saturating_sub(stats.path.sent_plpmtud_probes);
+        self.on_counts(sent, stats.udp_rx.datagrams, Instant::now())
+    }
+
+    fn on_counts(&mut self, sent: u64, received: u64, now: Instant) -> Option<Duration> {
+        if received != self.received {
+            (self.sent, self.received, self.unacked_since) = (sent, received, None);
+        } else if sent != self.sent {
+            self.sent = sent;
+            self.unacked_since.get_or_insert(now);
+        }
+        self.unacked_since.map(|since| now.saturating_duration_since(since))
+    }
+}
+
+/// Runs staggered, overlapping attempts, returns the first result, and cancels the rest. New
+/// handshakes start at shorter intervals than one handshake's backed-off retransmissions.
+fn hedged<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
+    attempt: impl Fn() -> F + Copy + Send + 'a,
+    hedges: usize,
+) -> Pin<Box<dyn Future<Output = T> + Send + 'a>> {
+    Box::pin(async move {
+        if hedges == 0 {
+            return attempt().await;
+        }
+        let later = async move {
+            sleep(HEDGE_AFTER).await;
+            hedged(attempt, hedges - 1).await
+        };
+        tokio::select! {
+            result = attempt() => result,
+            result = later => result,
+        }
+    })
+}
+
 const SILENT: &str = "the connection is unresponsive";
 /// Number of recent log messages remembered for deduplication.
 const REPORTED_MAX: usize = 8;
@@ -291,3 +363,45 @@ const APPEND_PRIORITY: i32 = 10;
 const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// Queue limit of the append stream: the Raft replication window plus one maximum-size entry.
 const APPEND_BYTES_MAX: usize = FRAME_BYTES_MAX + (16 << 20);
+/// Longer than a heartbeat round trip on any network, and than most pauses on a busy machine.
+const SILENCE: Duration = Duration::from_millis(400);
+/// Polling is cheap: it only takes a lock.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Delay between the starts of hedged attempts.
+const HEDGE_AFTER: Duration = Duration::from_millis(250);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_starts_at_the_first_unacknowledged_frame() {
+        let started = Instant::now();
+        let at = |ms| started + Duration::from_millis(ms);
+        let ms = Duration::from_millis;
+        let mut silence = SilenceDetector::default();
+        assert_eq!(silence.on_counts(5, 5, at(0)), None);
+        assert_eq!(silence.on_counts(5, 5, at(5000)), None, "nothing was sent");
+        assert_eq!(silence.on_counts(6, 5, at(5100)), Some(ms(0)));
+        assert_eq!(silence.on_counts(7, 5, at(5300)), Some(ms(200)));
+        assert_eq!(silence.on_counts(8, 6, at(5400)), None, "a datagram arrived");
+        assert_eq!(silence.on_counts(8, 6, at(9000)), None);
+    }
+
+    #[tokio::test]
+    async fn a_later_attempt_wins_where_an_earlier_one_hangs() {
+        use std::sync::atomic::{AtomicUsize, Ordering};
+        let started = AtomicUsize::new(0);
+        let attempt = || {
+            let number = started.fetch_add(1, Ordering::Relaxed);
+            async move {
+                if number < 2 {
+                    std::future::pending::<()>().await;
+                }
+                number
+            }
+        };
+        assert_eq!(hedged(attempt, 2).await, 2);
+        assert_eq!(started.load(Ordering::Relaxed), 3);
+    }
+}

@@ -1,6 +1,6 @@
 //! Connections between nodes.
 //!
-//! `links` and `dialler` maintain an outgoing connection to each member, and `liveness` detects
+//! `links` and `dialler` maintain an outgoing connection to each member, and detect
 //! dead ones. `accept` handles incoming connections. Besides Raft messages, connections carry
 //! snapshots (`snapshots`, `intake`), client writes forwarded to the leader (`forward`,
 //! `forwarded`), repair data (`fetch`), membership queries (`discovery`) and health reports
@@ -14,7 +14,6 @@ pub(super) mod forward;
 mod forwarded;
 pub(super) mod intake;
 pub(super) mod links;
-mod liveness;
 mod reports;
 pub(super) mod snapshots;
 mod streams;
