@@ -13,7 +13,7 @@ use std::thread::available_parallelism;
 
 use rustix::process::{Resource, getrlimit};
 
-use super::units::show_size;
+use super::forms::show_size;
 
 /// A limit in bytes, and its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

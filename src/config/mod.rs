@@ -21,8 +21,6 @@ mod file;
 mod forms;
 mod keys;
 mod machine;
-mod print;
-mod units;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -44,8 +42,8 @@ pub use forms::{
     Bounds, LEASE_TIME, REVISION, SKIPPED_REVISIONS, VALUE_SIZE, ValueFormat, WAIT, WAIT_OR_NONE,
     count, size,
 };
+pub use forms::{parse_size, parse_time, show_size};
 pub use keys::{KEYS, Key};
-pub use units::{parse_size, parse_time, show_size};
 
 /// The configuration of `quicraft node`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -31,7 +31,7 @@ fn the_sample_explains_all_keys_and_has_their_defaults() {
     assert_eq!(values(&of_sample), values(&defaults));
     for key in &KEYS {
         let about = key.about();
-        let value = print::toml(&key.field.show(&defaults));
+        let value = file::toml(&key.field.show(&defaults));
         assert!(about.ends_with('.') && !about.contains(['\n', '#']), "{about}");
         let entry = format!("\n{} = {value}\n", key.name);
         assert!(keys::SAMPLE.contains(&entry), "the sample lacks {entry}");

@@ -10,7 +10,6 @@
 mod calls;
 mod histogram;
 mod requests;
-mod slow;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -19,8 +18,7 @@ use crate::lock::Mutex;
 
 pub use calls::{CODES, Calls, Method, Versions};
 pub use histogram::{BUCKETS, Histogram, Sizes, bound};
-pub use requests::{Op, RequestResult, Requests};
-pub use slow::{Cause, SlowRequests};
+pub use requests::{Cause, Op, RequestResult, Requests, SlowRequests};
 
 /// A monotonically increasing counter.
 #[derive(Debug, Default)]

@@ -36,9 +36,8 @@ mod tests;
 mod tokens;
 
 pub use activity::{Activity, Phase, Progress};
-pub use clients::caller::Caller;
+pub use clients::caller::{Caller, Requests};
 pub use clients::certificates::StreamGrant;
-pub use clients::requests::Requests;
 pub use clients::retry::retry_until;
 pub use clients::service::{ClusterView, Position, Service};
 pub use clients::snapshot_source::{Error as SourceError, SnapshotReader, Throttle};

@@ -26,7 +26,6 @@
 
 mod access;
 mod connection;
-mod health;
 mod hosts;
 mod metrics;
 mod page;

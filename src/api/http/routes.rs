@@ -10,7 +10,7 @@ use super::page::{self, Endpoint, File};
 use super::query::Query;
 use super::response::{Body, add_security_headers, json, text};
 use super::site::Site;
-use super::{health, hosts, metrics, probe};
+use super::{hosts, metrics, probe};
 use crate::server::Facts;
 
 /// The endpoint that a path refers to.
@@ -96,7 +96,7 @@ async fn dispatch<B>(
         }
         Route::Readyz(only) => probe::readyz(&site.overview.facts().await, only, query),
         Route::Startupz => probe::startupz(site.overview.activity()),
-        Route::Health => health::respond(&site.overview.facts().await, query),
+        Route::Health => probe::health(&site.overview.facts().await, query),
         Route::Version => {
             json(StatusCode::OK, concat!("{\"quicraft\":\"", env!("CARGO_PKG_VERSION"), "\"}"))
         }

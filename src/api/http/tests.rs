@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::probe;
 use super::query::Query;
-use super::{health, probe};
 use crate::server::{Activity, Alarms, Condition, Facts, Phase};
 
 /// Returns the status codes of `/livez`, `/readyz`, `/health` and `/startupz`.
@@ -13,7 +13,7 @@ fn codes(facts: &Facts) -> [u16; 4] {
     let responses = [
         probe::livez(facts, Query("")),
         probe::readyz(facts, None, Query("")),
-        health::respond(facts, Query("")),
+        probe::health(facts, Query("")),
         probe::startupz(&activity),
     ];
     responses.map(|response| response.status().as_u16())
@@ -73,6 +73,6 @@ fn checks_can_be_excluded_or_run_individually() {
     assert_eq!(code(Some("serializable_read"), "verbose"), 200);
     assert_eq!(code(Some("linearizable_read"), ""), 503);
     assert_eq!(code(Some("nothing"), ""), 404);
-    let health = |query| health::respond(&facts, Query(query)).status().as_u16();
+    let health = |query| probe::health(&facts, Query(query)).status().as_u16();
     assert_eq!((health(""), health("serializable=true")), (503, 200));
 }

@@ -13,14 +13,13 @@ use hyper::body::Body;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
+use super::dispatch::Frames;
 use super::frame::{self, Code};
-use super::frames::Frames;
 use super::limits::{
     BURST_BYTES_MAX, CLOSE_TIMEOUT, OUT_BYTES_MAX, PING_INTERVAL, PING_TIMEOUT, READ_BYTES,
 };
-use super::receive::Incoming;
 use super::reply;
-use super::streams::{AbortOnDrop, Streams};
+use super::streams::{AbortOnDrop, Incoming, Streams};
 
 /// The connection preface that every HTTP/2 client sends first.
 pub(in crate::api) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";

@@ -3,7 +3,7 @@
 //! [`serve`] takes a connection's stream and a request handler. A request body is an [`Incoming`].
 //! Stream priorities, which clients have abandoned, and server push are not supported.
 //!
-//! `connection` reads from the socket, and `frames` processes each frame. `hpack` and
+//! `connection` reads from the socket, and `dispatch` processes each frame. `hpack` and
 //! `header_block` decode the request headers. Each request runs in a task, in which `reply` appends
 //! the response to the shared output buffer in `streams`. The connection sends that buffer in
 //! batches.
@@ -14,18 +14,16 @@
 //! - A request's task is dropped when the client resets the stream or disconnects.
 
 mod connection;
+mod dispatch;
 mod frame;
-mod frames;
 mod header_block;
 mod hpack;
 mod huffman;
 mod limits;
-mod receive;
 mod reply;
-mod send;
 mod streams;
 #[cfg(test)]
 mod tests;
 
 pub(super) use connection::{PREFACE, serve};
-pub(super) use receive::Incoming;
+pub(super) use streams::Incoming;

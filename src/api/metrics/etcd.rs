@@ -6,7 +6,7 @@
 
 use super::Families;
 use super::family::Value;
-use super::peers::add_each;
+use super::native::add_each;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION, cluster_id, member_id};
 use crate::metrics::{Calls, Method};
 use crate::node::{Outcomes, Stats};

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use quinn::{Connection, Endpoint, SendStream};
 
-use super::stream_limits::StreamLimits;
-use super::streams::{Stream, Streams};
-use super::{replies, requests};
+use super::requests;
+use super::streams::{Stream, StreamLimits, Streams, send_replies};
 use crate::pki::Identity;
 use crate::proto::closing::Closing;
 use crate::proto::handshake::VERSIONS;
@@ -108,7 +107,7 @@ fn start(
     let streams = Arc::clone(streams);
     let responding = Arc::clone(&stream);
     task::spawn(async move {
-        replies::run(&responding).await;
+        send_replies(&responding).await;
         streams.forget(&responding);
     });
     stream

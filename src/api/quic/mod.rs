@@ -3,7 +3,7 @@
 //! [`open`] serves the native port. The first stream of a connection carries all small requests.
 //! Large requests, scans, watches and snapshots each use a dedicated stream, at a lower priority.
 //!
-//! Each stream has two tasks: `requests` reads frames and calls the service, and `replies` sends
+//! Each stream has two tasks: `requests` reads frames and calls the service, and `streams` sends
 //! the responses. While a client does not read its replies, its requests are not read either, and
 //! after a timeout its stream is reset (`streams`).
 //!
@@ -12,13 +12,10 @@
 mod clients;
 mod gets;
 mod inspect;
-mod metric_labels;
-mod replies;
 mod requests;
 mod rows;
 mod scan;
 mod snapshot;
-mod stream_limits;
 mod streams;
 #[cfg(test)]
 mod tests;

@@ -4,8 +4,7 @@
 use std::sync::Arc;
 
 use super::gets::Gets;
-use super::metric_labels::{end, op};
-use super::streams::Stream;
+use super::streams::{Stream, code_label, op_label};
 use super::{inspect, scan, snapshot, txn, watch};
 use crate::auth::{Access, Verb};
 use crate::metrics::{Op, RequestResult};
@@ -86,7 +85,7 @@ impl Dispatcher {
         let [mut linearizable, mut local] = [(); 2].map(|()| Gets::default());
         for (index, frame) in frames.drain(..).enumerate() {
             let request_id = frame.request_id;
-            let op = op(frame.kind);
+            let op = op_label(frame.kind);
             let result = match frame.kind {
                 _ if index >= capacity => {
                     service.limits.accounts.count_busy();
@@ -115,7 +114,7 @@ impl Dispatcher {
         if local.remaining() > 0 {
             local.charge(account);
             let read = service.read_now();
-            let ended = read.as_ref().map_or_else(end, |_| RequestResult::Ok);
+            let ended = read.as_ref().map_or_else(code_label, |_| RequestResult::Ok);
             service.metrics.requests.count(Op::Get, ended, local.remaining());
             match read {
                 Ok(view) => stream.read(local, &view),

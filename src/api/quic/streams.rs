@@ -8,7 +8,7 @@
 //! - A request is charged to its principal until it completes, even after its stream is closed.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -16,14 +16,14 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::gets::{Gets, reply};
-use super::metric_labels::end;
-use super::stream_limits::StreamLimits;
 use crate::lock::Mutex;
 use crate::metrics::{Op, RequestResult};
-use crate::node::{Mailbox, ReadView};
+use crate::node::{Mailbox, ReadView, Response};
 use crate::proto::client::{Refusal, Reply};
+use crate::proto::frame::FrameKind;
 use crate::proto::{STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
-use crate::quic::{FrameWriter, IdMap, Progress, PushError};
+use crate::quic::{CLIENT_STREAMS_MAX, Connection, FrameWriter, IdMap, Progress, PushError};
+use crate::raft::NodeId;
 use crate::server::{Awaited, Caller, Service};
 
 /// The registry of all open streams on the native port.
@@ -311,7 +311,7 @@ impl Stream {
     /// `None` if the reply has already been sent or the client has disconnected.
     pub(super) fn finish(&self, request_id: u64, op: Op, last: Option<Reply<'_>>) {
         let ended = if let Some(Reply::Refused(refusal)) = &last {
-            end(refusal)
+            code_label(refusal)
         } else {
             RequestResult::Ok
         };
@@ -382,6 +382,146 @@ impl Stream {
             is_long(state.partial_frame.map(|(_, since)| since)).then_some(STREAM_PARTIAL_FRAME)
         };
         state.ended
+    }
+}
+
+/// The reply task of a stream. It queues the responses of each turn in a single write, until the
+/// stream has finished.
+pub(super) async fn send_replies(stream: &Stream) {
+    let mut mail = Vec::new();
+    while !stream.is_finished() {
+        let has_deferred = stream.has_deferred();
+        tokio::select! {
+            biased;
+            () = stream.mailbox.notifier().notified() => {}
+            _ = stream.wait_for_capacity(STREAM_REPLY_BYTES / 2), if has_deferred => stream.read_deferred(),
+        }
+        if stream.writer.is_closed() && stream.has_deferred() {
+            stream.read_deferred();
+        }
+        stream.mailbox.take(&mut mail);
+        if !mail.is_empty() {
+            respond(stream, &mut mail);
+        }
+    }
+}
+
+/// Sends the node's responses, and reads the values of gets that have been granted a read view.
+fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
+    let is_short = |(_, response): &&(u64, Response)| {
+        matches!(response, Response::Applied(_) | Response::Managed(_))
+    };
+    let count = mail.iter().filter(is_short).count();
+    let requests = &stream.service.metrics.requests;
+    if count > 0 {
+        requests.count(Op::Write, RequestResult::Ok, count);
+        // Ignore the error: the client has disconnected.
+        let _ = stream.push(|buffer| {
+            for (number, response) in &*mail {
+                match *response {
+                    Response::Applied(outcome) => reply(buffer, *number, &Reply::Outcome(outcome)),
+                    Response::Managed(NodeId(id)) => reply(buffer, *number, &Reply::Managed { id }),
+                    _ => {}
+                }
+            }
+        });
+        stream.complete(count);
+    }
+    for (number, response) in mail.drain(..) {
+        match response {
+            Response::Applied(_) | Response::Managed(_) => {}
+            // These responses go only to tasks that await them directly, never to a mailbox.
+            Response::Snapshot(_) | Response::Fetched(_) => {}
+            Response::Lease(found) => stream.finish(number, Op::Write, Some(Reply::Lease(found))),
+            Response::ReadView(view) => match stream.take_waiting(number) {
+                Some(gets) => {
+                    requests.count(Op::Get, RequestResult::Ok, gets.remaining());
+                    stream.read(gets, &view);
+                }
+                None => stream.complete(1),
+            },
+            Response::Refused(refusal) => match stream.take_waiting(number) {
+                Some(gets) => {
+                    requests.count(Op::Get, code_label(&refusal), gets.remaining());
+                    stream.reject(gets, &refusal);
+                }
+                None => stream.finish(number, Op::Write, Some(Reply::Refused(refusal))),
+            },
+        }
+    }
+}
+
+/// Returns the `op` label for a request frame.
+pub(super) fn op_label(kind: FrameKind) -> Op {
+    match kind {
+        FrameKind::Get => Op::Get,
+        FrameKind::Scan => Op::Scan,
+        FrameKind::Transact | FrameKind::TransactAnywhere | FrameKind::Query => Op::Transaction,
+        FrameKind::Watch => Op::Watch,
+        FrameKind::GetSnapshot => Op::Snapshot,
+        FrameKind::Status | FrameKind::Hello | FrameKind::Inspect => Op::Status,
+        _ => Op::Write,
+    }
+}
+
+/// Returns the `code` label for a rejected request.
+pub(super) fn code_label(refusal: &Refusal) -> RequestResult {
+    match refusal {
+        Refusal::NotLeader { .. } => RequestResult::NotLeader,
+        Refusal::Busy { .. } => RequestResult::Busy,
+        Refusal::TooLarge { .. } => RequestResult::TooLarge,
+        Refusal::NoSpace => RequestResult::NoSpace,
+        Refusal::Unknown => RequestResult::Unknown,
+        Refusal::Compacted { .. } => RequestResult::Compacted,
+        Refusal::Denied { .. } => RequestResult::Denied,
+        Refusal::Invalid { .. } => RequestResult::Invalid,
+        Refusal::LevelTooLow { .. } => RequestResult::LevelTooLow,
+    }
+}
+
+/// The concurrent stream limit of one connection: a fixed number for requests, plus one per watch.
+/// quinn allocates state for every permitted stream, so the limit is raised only as needed.
+#[derive(Default)]
+pub(super) struct StreamLimits {
+    /// The connection; `None` in tests without a network.
+    connection: Option<Connection>,
+    watches: AtomicU32,
+    permitted: AtomicU32,
+}
+
+/// Counts a stream as a watch stream until dropped.
+pub(super) struct StreamPermit {
+    limits: Arc<StreamLimits>,
+}
+
+impl StreamLimits {
+    pub(super) fn new(connection: Connection) -> Arc<StreamLimits> {
+        let watches = AtomicU32::new(0);
+        let permitted = AtomicU32::new(CLIENT_STREAMS_MAX);
+        Arc::new(StreamLimits { connection: Some(connection), watches, permitted })
+    }
+
+    /// Counts a stream as a watch stream while the permit lives, and raises the connection's limit
+    /// so that the watch does not reduce the streams available for requests.
+    pub(super) fn take(self: &Arc<StreamLimits>) -> StreamPermit {
+        let watches = self.watches.fetch_add(1, Ordering::Relaxed) + 1;
+        let needed = watches + CLIENT_STREAMS_MAX;
+        // quinn announces new stream credit only in batches of 1/8 of the limit, so always keep 25%
+        // of headroom.
+        if self.permitted.load(Ordering::Relaxed) < needed + needed / 4 {
+            let permitted = needed + needed / 2;
+            self.permitted.store(permitted, Ordering::Relaxed);
+            if let Some(connection) = &self.connection {
+                connection.set_max_concurrent_bi_streams(permitted.into());
+            }
+        }
+        StreamPermit { limits: Arc::clone(self) }
+    }
+}
+
+impl Drop for StreamPermit {
+    fn drop(&mut self) {
+        self.limits.watches.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use super::replies;
 use super::requests::Dispatcher;
-use super::streams::{STALL_TIMEOUT, STREAM_REPLY_BYTES, STREAM_REQUESTS_MAX, Stream, Streams};
+use super::streams::{
+    STALL_TIMEOUT, STREAM_REPLY_BYTES, STREAM_REQUESTS_MAX, Stream, Streams, send_replies,
+};
 use crate::node::{Input, ReadView, Response};
 use crate::pki::{Authority, Credentials, Identity, Issue, Role};
 use crate::proto::client::{Consistency, Get, Scan, ScanMode};
@@ -60,7 +61,7 @@ impl Frontend {
         let streams = Arc::clone(&self.streams);
         let responding = Arc::clone(&stream);
         tokio::spawn(async move {
-            replies::run(&responding).await;
+            send_replies(&responding).await;
             streams.forget(&responding);
         });
         TestStream { stream, dispatcher, _driver: driver }

@@ -1,4 +1,5 @@
-//! Certificate operations on a running cluster: client renewal, revocation and CA rotation.
+//! Client credentials on a running cluster: certificate renewal, UI tokens, revocation and CA
+//! rotation.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -7,11 +8,14 @@ use tokio::time::Instant;
 
 use super::caller::{Caller, invalid};
 use super::service::Service;
-use crate::pki::{Who, check_name};
+use crate::auth::{Access, Verb};
+use crate::pki::{Identity, Role, Who, check_name};
 use crate::proto::certificates::{Authorities, AuthorityStep, Revoked};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
+use crate::proto::inspect::Pass;
 use crate::proto::users::{CertificateOwner, Revocation, UsersOp};
+use crate::server::tokens::{Holder, TTL};
 use crate::store::Users;
 use crate::task;
 
@@ -46,12 +50,12 @@ impl Service {
     }
 
     /// The revocation cutoff: this owner's certificates issued before it are invalid.
-    pub(super) fn revoked_before(&self, who: &Who) -> Option<SystemTime> {
+    fn revoked_before(&self, who: &Who) -> Option<SystemTime> {
         revoked_before(&*self.users()?, who)
     }
 
     /// Whether the owner has a newer revocation than `known`. Always false during a repair.
-    pub(super) fn has_revoked_since(&self, known: Option<SystemTime>, who: &Who) -> bool {
+    fn has_revoked_since(&self, known: Option<SystemTime>, who: &Who) -> bool {
         self.users().is_some_and(|users| revoked_before(&users, who) != known)
     }
 
@@ -116,6 +120,35 @@ impl Service {
         let revoked =
             revoked.map(|(owner, it)| Revoked { owner: owner.clone(), before_ms: it.before_ms });
         Ok(Authorities { revoked: revoked.collect(), ..state })
+    }
+
+    /// Issues a UI token that gives a browser the caller's read permissions.
+    ///
+    /// # Errors
+    /// If the caller is not a client with read permission, or the HTTP port is disabled.
+    pub fn issue_ui_token(&self, caller: &Caller) -> Result<Pass, Refusal> {
+        caller.authorize(&[Access::all(Verb::Read)])?;
+        let no_port = "the HTTP port of this node is disabled: set http_listen in its node.toml";
+        let address = self.ui.http.listen.ok_or_else(|| invalid(no_port))?;
+        let Who::Client { name, .. } = &caller.identity.who else {
+            return Err(invalid("UI tokens are issued only to clients"));
+        };
+        let identity = Identity::client(&caller.identity.cluster, name, Role::ReadOnly);
+        let revoked = self.revoked_before(&identity.who);
+        let token = self.ui.tokens.issue(identity, revoked, Instant::now())?;
+        let is_tls = self.ui.http.is_tls;
+        let ttl_s = TTL.as_secs() as u32;
+        Ok(Pass { is_tls, address: address.to_string(), token, ttl_s })
+    }
+
+    /// Returns the client that a valid token was issued to, and the token's expiry time.
+    pub fn token_holder(&self, token: &str) -> Option<(Caller, Instant)> {
+        let Holder { identity, revoked, until } = self.ui.tokens.find(token, Instant::now())?;
+        if self.has_revoked_since(revoked, &identity.who) {
+            // Revoking a client's certificates also invalidates its earlier UI tokens.
+            return None;
+        }
+        Some((self.caller(identity), until))
     }
 }
 

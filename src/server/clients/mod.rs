@@ -1,17 +1,15 @@
 //! The interface for frontends: [`service::Service`], and the path of a request into the event
 //! loop.
 //!
-//! `caller` identifies the sender, `requests` authorizes requests, and `inbox` queues them for the
-//! next turn. `session_pool` serves clients whose protocol has no sessions, and `watches` has the
-//! state that watches share. `browsers` issues UI tokens, and `invitations` handles join tokens.
-//! `retry` retries a request while the cluster has no leader.
+//! `caller` identifies the sender and authorizes its requests, and `inbox` queues them for the next
+//! turn. `session_pool` serves clients whose protocol has no sessions, and `watches` has the state
+//! that watches share. `certificates` and `invitations` issue credentials. `retry` retries a
+//! request while the cluster has no leader.
 
-mod browsers;
 pub(super) mod caller;
 pub(super) mod certificates;
 pub(super) mod inbox;
 mod invitations;
-pub(super) mod requests;
 pub(super) mod retry;
 pub(super) mod service;
 pub(super) mod session_pool;

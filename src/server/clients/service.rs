@@ -14,9 +14,8 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use super::caller::{Caller, invalid};
+use super::caller::{Caller, Requests, invalid};
 use super::inbox::Inbox;
-use super::requests::Requests;
 use super::retry::{Backoff, is_transient, retry_until};
 use super::session_pool::{Number, SessionPool};
 use super::snapshot_source::Source;

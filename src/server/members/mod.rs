@@ -1,8 +1,6 @@
 //! Bootstrapping, joining and rejoining a cluster.
 //!
 //! `joining` creates the data directory, and `dial_back` verifies a joining node's addresses.
-//! `replaced_data` preserves the data of a replaced member.
 
 pub(super) mod dial_back;
 pub(super) mod joining;
-mod replaced_data;

@@ -9,7 +9,8 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::Request;
+use http::header::{CONTENT_TYPE, ORIGIN};
+use http::{Method, Request, Response};
 use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
@@ -18,14 +19,15 @@ use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
+use tonic::Status;
 use tonic::body::Body;
 
 use super::grpc::CallRequest;
-use super::requests;
+use super::{http as plain, json, routes};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::shared::Shared;
 use crate::api::etcd::wire::counted_stream::CountedStream;
-use crate::api::etcd::wire::open_requests::ConnectionBudget;
+use crate::api::etcd::wire::open_requests::{ConnectionBudget, OpenRequest, ResponseBody};
 use crate::api::http::BusyBody;
 use crate::api::http2;
 use crate::api::tls::reject_plaintext;
@@ -94,7 +96,7 @@ async fn serve_http(
         let call = Call::new(Arc::clone(shared), Arc::clone(&caller), Arc::clone(&budget));
         let busy = permit.start_request();
         // Boxed, because the future of a request is moved several times.
-        let responding = Box::pin(requests::respond(Box::new(CallRequest { call, request })));
+        let responding = Box::pin(respond(Box::new(CallRequest { call, request })));
         async move { responding.await.map(|body| BusyBody { body, _busy: busy }) }
     };
     // On shutdown, open calls complete here and the client sends new ones to other nodes.
@@ -144,6 +146,45 @@ fn http() -> Builder {
     http
 }
 
+async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
+    let CallRequest { call, request } = &*inbound;
+    let has_many_headers = request.headers().len() > HEADERS_MAX;
+    let started = if has_many_headers {
+        Err(Status::resource_exhausted("the request has too many headers"))
+    } else {
+        OpenRequest::start(&call.budget)
+    };
+    let load = match started {
+        Ok(load) => load,
+        Err(status) => {
+            // Only gRPC clients look for an error in a response with HTTP status 200.
+            let refused =
+                if is_grpc(request) { status.into_http() } else { json::error_response(&status) };
+            return refused.map(|body| ResponseBody::new(body, None));
+        }
+    };
+    let response = if is_grpc(request) {
+        routes::grpc(inbound).await
+    } else if request.uri().path().starts_with("/v3") {
+        // Boxed, because every request's future is as large as the largest branch.
+        Box::pin(json::respond(inbound.call, inbound.request)).await
+    } else {
+        Box::pin(plain::respond(inbound.call, inbound.request)).await
+    };
+    ResponseBody::of(response, load)
+}
+
+/// Whether to treat a request as gRPC. Browser requests never are, for the same reason as in
+/// `json`. Only POST qualifies, because browsers omit `Origin` from same-origin GET requests.
+fn is_grpc(request: &Request<Body>) -> bool {
+    let headers = request.headers();
+    let kind = headers.get(CONTENT_TYPE).filter(|_| !headers.contains_key(ORIGIN));
+    let rest = kind.and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
+    // `application/grpc-web` is a different protocol.
+    request.method() == Method::POST
+        && rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
+}
+
 /// The client name of connections without a certificate.
 const ANONYMOUS: &str = "anybody";
 /// How long a client may take to send enough bytes to distinguish HTTP/1 from HTTP/2.
@@ -152,3 +193,6 @@ const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a request's headers.
 const HEADER_BYTES_MAX: usize = 64 << 10;
+/// The maximum number of headers, the same as hyper's HTTP/1 limit. In HTTP/2 a single byte can
+/// repeat a header, which then occupies 70 bytes of memory while the request is pending.
+const HEADERS_MAX: usize = 100;

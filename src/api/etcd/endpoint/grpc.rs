@@ -16,7 +16,7 @@ use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::wire::framing::{Messages, Requests};
 use crate::api::etcd::wire::open_requests::{IsStream, PartialBody};
 use crate::api::etcd::wire::responses::Responses;
-use crate::api::etcd::wire::{body, framing, responses};
+use crate::api::etcd::wire::{framing, responses};
 use crate::metrics::Calls;
 use crate::task::Boxed;
 
@@ -70,7 +70,7 @@ impl Method {
         };
         let response = within_limits(inbound, handler).await;
         recorder.finish(response.as_ref().map_or_else(Status::code, |_| Code::Ok));
-        response.map_or_else(Status::into_http, body::unary)
+        response.map_or_else(Status::into_http, responses::unary)
     }
 }
 
@@ -88,7 +88,7 @@ where
 {
     encoded(service, name, json, move |call, request| {
         let response = handler(call, request);
-        async move { body::frame(&response.await?) }
+        async move { responses::frame(&response.await?) }
     })
 }
 
@@ -225,7 +225,7 @@ where
     let (responses, sent) = responses::channel(Arc::clone(&call.budget.events));
     let requests = Requests::of(request, STREAM_REQUEST_BYTES_MAX, &call.budget);
     let work = handler(call, requests, responses);
-    let mut response = body::stream(sent, async move {
+    let mut response = responses::stream(sent, async move {
         let ended = match deadline {
             None => work.await,
             Some(deadline) => {

@@ -1,12 +1,11 @@
 //! Routes each request on the etcd port from its connection to its handler.
 //!
-//! `connection` authenticates the client, and `requests` chooses between `grpc`, `json` and plain
-//! `http`. `routes` is the method table. `fuzz` has the entry points for fuzzers.
+//! `connection` authenticates the client, and chooses between `grpc`, `json` and plain `http`.
+//! `routes` is the method table. `fuzz` has the entry points for fuzzers.
 
 pub(super) mod connection;
 pub mod fuzz;
 mod grpc;
 mod http;
 mod json;
-mod requests;
 pub(super) mod routes;

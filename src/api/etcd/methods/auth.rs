@@ -1,12 +1,20 @@
-//! `Auth/AuthEnable`, `AuthDisable`, `AuthStatus` and `Authenticate`: turn etcd authentication on
-//! and off, and log users in.
+//! The `Auth` service: turns etcd authentication on and off, logs users in, and manages users and
+//! roles.
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use bytes::Bytes;
 use tonic::{Code, Status};
 
 use super::{Call, Result, errors, pb};
+use crate::api::etcd::keys::end;
+use crate::api::etcd::messages::authpb;
+use crate::api::etcd::messages::authpb::permission;
 use crate::api::etcd::tokens;
+use crate::auth::Verb;
 use crate::pki::token_digest;
-use crate::proto::users::UsersOp;
+use crate::proto::range::{End, KeyRange};
+use crate::proto::users::{Keys, Permission, ROOT, Secret, UsersOp};
 
 /// Enables authentication.
 pub(crate) async fn enable(call: Call, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse> {
@@ -59,4 +67,201 @@ pub(crate) async fn authenticate(
         return Err(errors::WRONG_PASSWORD.into());
     }
     Ok(pb::AuthenticateResponse { header: Some(call.shared.header_now()), token })
+}
+
+/// Adds a user.
+pub(crate) async fn user_add(
+    call: Call,
+    request: pb::AuthUserAddRequest,
+) -> Result<pb::AuthUserAddResponse> {
+    let pb::AuthUserAddRequest { name, password, options, hashed_password } = request;
+    if name.is_empty() {
+        return Err(errors::USER_EMPTY.into());
+    }
+    // Authorize before hashing the password, which is expensive.
+    call.authorize(Verb::Manage)?;
+    let password = match options {
+        Some(options) if options.no_password => None,
+        _ => Some(hash_password(&call, password, &hashed_password).await?),
+    };
+    call.change_users(UsersOp::AddUser { name, password }).await?;
+    Ok(pb::AuthUserAddResponse { header: Some(call.shared.header_now()) })
+}
+
+/// Returns the roles of a user. Users may query their own account.
+pub(crate) async fn user_get(
+    call: Call,
+    request: pb::AuthUserGetRequest,
+) -> Result<pb::AuthUserGetResponse> {
+    call.confirm_auth().await?;
+    let is_own = matches!(&call.user, Ok(Some(user)) if user.name == request.name);
+    if !is_own {
+        call.authorize(Verb::Manage)?;
+    }
+    let users = call.users().await?;
+    let user = users.users.get(&request.name).ok_or(errors::USER_UNKNOWN)?;
+    let header = Some(call.shared.header_now());
+    let roles = user.roles.iter().cloned().collect();
+    Ok(pb::AuthUserGetResponse { header, roles })
+}
+
+/// Lists the users.
+pub(crate) async fn user_list(
+    call: Call,
+    _: pb::AuthUserListRequest,
+) -> Result<pb::AuthUserListResponse> {
+    call.confirm_auth().await?;
+    call.authorize(Verb::Manage)?;
+    let users = call.users().await?.users.keys().cloned().collect();
+    Ok(pb::AuthUserListResponse { header: Some(call.shared.header_now()), users })
+}
+
+/// Deletes a user.
+pub(crate) async fn user_delete(
+    call: Call,
+    request: pb::AuthUserDeleteRequest,
+) -> Result<pb::AuthUserDeleteResponse> {
+    call.change_users(UsersOp::DeleteUser { name: request.name }).await?;
+    Ok(pb::AuthUserDeleteResponse { header: Some(call.shared.header_now()) })
+}
+
+/// Changes a user's password.
+pub(crate) async fn change_password(
+    call: Call,
+    request: pb::AuthUserChangePasswordRequest,
+) -> Result<pb::AuthUserChangePasswordResponse> {
+    call.authorize(Verb::Manage)?;
+    let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request;
+    let password = hash_password(&call, password, &hashed_password).await?;
+    call.change_users(UsersOp::ChangePassword { name, password }).await?;
+    Ok(pb::AuthUserChangePasswordResponse { header: Some(call.shared.header_now()) })
+}
+
+/// Grants a role to a user.
+pub(crate) async fn grant_role(
+    call: Call,
+    request: pb::AuthUserGrantRoleRequest,
+) -> Result<pb::AuthUserGrantRoleResponse> {
+    let pb::AuthUserGrantRoleRequest { user, role } = request;
+    call.change_users(UsersOp::GrantRole { user, role }).await?;
+    Ok(pb::AuthUserGrantRoleResponse { header: Some(call.shared.header_now()) })
+}
+
+/// Revokes a role from a user.
+pub(crate) async fn revoke_role(
+    call: Call,
+    request: pb::AuthUserRevokeRoleRequest,
+) -> Result<pb::AuthUserRevokeRoleResponse> {
+    let pb::AuthUserRevokeRoleRequest { name: user, role } = request;
+    call.change_users(UsersOp::RevokeRole { user, role }).await?;
+    Ok(pb::AuthUserRevokeRoleResponse { header: Some(call.shared.header_now()) })
+}
+
+/// Hashes a password, unless the client has supplied the hash.
+async fn hash_password(call: &Call, password: String, hashed: &str) -> Result<Secret> {
+    if hashed.is_empty() {
+        return call.shared.passwords.hash(password).await;
+    }
+    let decoded = BASE64_STANDARD.decode(hashed).ok().and_then(|it| String::from_utf8(it).ok());
+    decoded.map(Secret).ok_or_else(|| errors::INVALID_AUTH.into())
+}
+
+/// Adds a role without permissions.
+pub(crate) async fn role_add(
+    call: Call,
+    request: pb::AuthRoleAddRequest,
+) -> Result<pb::AuthRoleAddResponse> {
+    if request.name.is_empty() {
+        return Err(errors::ROLE_EMPTY.into());
+    }
+    call.change_users(UsersOp::AddRole { name: request.name }).await?;
+    Ok(pb::AuthRoleAddResponse { header: Some(call.shared.header_now()) })
+}
+
+/// Returns the permissions of a role. Users may query the roles that they have.
+pub(crate) async fn role_get(
+    call: Call,
+    request: pb::AuthRoleGetRequest,
+) -> Result<pb::AuthRoleGetResponse> {
+    call.confirm_auth().await?;
+    let users = call.users().await?;
+    let own = call.user.as_ref().ok().and_then(Option::as_ref);
+    let own = own.and_then(|user| users.users.get(&user.name));
+    if !own.is_some_and(|user| user.roles.contains(&request.role)) {
+        call.authorize(Verb::Manage)?;
+    }
+    let permissions = users.roles.get(&request.role).ok_or(errors::ROLE_UNKNOWN)?;
+    let perm = match &*request.role {
+        ROOT => {
+            vec![describe(&Permission { reads: true, writes: true, keys: KeyRange::ALL.into() })]
+        }
+        _ => permissions.iter().map(describe).collect(),
+    };
+    Ok(pb::AuthRoleGetResponse { header: Some(call.shared.header_now()), perm })
+}
+
+/// Lists the roles.
+pub(crate) async fn role_list(
+    call: Call,
+    _: pb::AuthRoleListRequest,
+) -> Result<pb::AuthRoleListResponse> {
+    call.confirm_auth().await?;
+    call.authorize(Verb::Manage)?;
+    let roles = call.users().await?.roles.keys().cloned().collect();
+    Ok(pb::AuthRoleListResponse { header: Some(call.shared.header_now()), roles })
+}
+
+/// Deletes a role and revokes it from all users.
+pub(crate) async fn role_delete(
+    call: Call,
+    request: pb::AuthRoleDeleteRequest,
+) -> Result<pb::AuthRoleDeleteResponse> {
+    call.change_users(UsersOp::DeleteRole { name: request.role }).await?;
+    Ok(pb::AuthRoleDeleteResponse { header: Some(call.shared.header_now()) })
+}
+
+/// Grants a permission to a role.
+pub(crate) async fn grant_permission(
+    call: Call,
+    request: pb::AuthRoleGrantPermissionRequest,
+) -> Result<pb::AuthRoleGrantPermissionResponse> {
+    let given = request.perm.ok_or(errors::PERMISSION_MISSING)?;
+    let (reads, writes) = match given.perm_type() {
+        permission::Type::Read => (true, false),
+        permission::Type::Write => (false, true),
+        permission::Type::Readwrite => (true, true),
+    };
+    let permission = Permission { reads, writes, keys: keys(&given.key, &given.range_end) };
+    call.change_users(UsersOp::GrantPermission { role: request.name, permission }).await?;
+    Ok(pb::AuthRoleGrantPermissionResponse { header: Some(call.shared.header_now()) })
+}
+
+/// Revokes a permission from a role.
+pub(crate) async fn revoke_permission(
+    call: Call,
+    request: pb::AuthRoleRevokePermissionRequest,
+) -> Result<pb::AuthRoleRevokePermissionResponse> {
+    let keys = keys(&request.key, &request.range_end);
+    call.change_users(UsersOp::RevokePermission { role: request.role, keys }).await?;
+    Ok(pb::AuthRoleRevokePermissionResponse { header: Some(call.shared.header_now()) })
+}
+
+/// Parses the key range of a permission. Unlike in KV requests, `key` may be empty.
+fn keys(key: &[u8], range_end: &[u8]) -> Keys {
+    KeyRange { from: key, to: end(range_end) }.into()
+}
+
+fn describe(permission: &Permission) -> authpb::Permission {
+    let kind = match (permission.reads, permission.writes) {
+        (true, false) => permission::Type::Read,
+        (false, _) => permission::Type::Write,
+        (true, true) => permission::Type::Readwrite,
+    };
+    let KeyRange { from, to } = permission.keys.range();
+    let range_end = match to {
+        End::One => Bytes::new(),
+        End::Open => Bytes::from_static(&[0]),
+        End::Before(end) => Bytes::copy_from_slice(end),
+    };
+    authpb::Permission { perm_type: kind.into(), key: Bytes::copy_from_slice(from), range_end }
 }

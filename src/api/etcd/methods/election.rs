@@ -2,8 +2,7 @@
 
 use tonic::{Code, Status};
 
-use super::queue::{QueueEntry, entries, lease_or_new, write_if};
-use super::wait::{next, subscribe};
+use super::queue::{QueueEntry, entries, lease_or_new, next_events, subscribe, write_if};
 use super::{Call, Requests, Responses, Result, keys};
 use crate::api::etcd::messages::mvccpb::KeyValue;
 use crate::api::etcd::messages::v3electionpb as pb;
@@ -81,7 +80,8 @@ pub(crate) async fn observe(
         let (leader, at) = find(&call.with_new_deadline(), &queue).await?;
         let Some(leader) = leader else {
             let keys = queue.keys();
-            next(&call, &mut subscribe(&call, keys, at.next(), ChangeKinds::Puts).await?).await?;
+            next_events(&call, &mut subscribe(&call, keys, at.next(), ChangeKinds::Puts).await?)
+                .await?;
             continue;
         };
         let keys = KeyRange::key(&leader.key);
@@ -97,7 +97,7 @@ pub(crate) async fn observe(
                 break;
             }
             responses.wait_for_capacity().await;
-            let events = next(&call, &mut changes).await?;
+            let events = next_events(&call, &mut changes).await?;
             values.extend(events.into_iter().filter_map(|event| event.kv));
             // Only a deleted key has version 0. Later events belong to a different leader.
             if let Some(end) = values.iter().position(|kv| kv.version == 0) {

@@ -1,14 +1,22 @@
-//! `Lease/LeaseGrant`, `LeaseRevoke`, `LeaseTimeToLive` and `LeaseLeases`.
+//! The `Lease` service: grants, renews, revokes and lists leases.
+//!
+//! Revoking a lease deletes its keys, so a user needs write permission for all of them. The same
+//! applies to renewing the lease or attaching a key to it. Permissions are checked when the request
+//! arrives: a key that is attached later is not considered.
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
+use bytes::Bytes;
 use tonic::Status;
 
-use super::lease_keys::{self, query};
-use super::{Call, Result, errors, pb};
-use crate::auth::Permissions;
+use super::{Call, Requests, Responses, Result, errors, pb};
+use crate::api::etcd::call::User;
+use crate::auth::{Access, Permissions, Verb};
+use crate::node::Response;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::LEASE_TTL_S_MAX;
+use crate::proto::txn::{NewLease, Step, Txn};
+use crate::server::retry_until;
 
 /// Grants a lease, with a random ID if the client supplies none.
 pub(crate) async fn grant(
@@ -24,7 +32,7 @@ pub(crate) async fn grant(
         let id = if request.id == 0 { random_id()? } else { request.id };
         match call.apply(&Op::GrantLease { id: LeaseId(id as u64), ttl_s }).await? {
             Outcome::LeaseGranted { ttl_s } => {
-                let header = Some(lease_keys::newest(&call, before));
+                let header = Some(newest_header(&call, before));
                 let ttl = ttl_s as i64;
                 return Ok(pb::LeaseGrantResponse { header, id, ttl, error: String::new() });
             }
@@ -40,7 +48,7 @@ pub(crate) async fn revoke(
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse> {
     let id = LeaseId(request.id as u64);
-    lease_keys::check(&call, id).await?;
+    check_revoke(&call, id).await?;
     let (header, _) = call.write(&Op::RevokeLease { id }).await?;
     Ok(pb::LeaseRevokeResponse { header })
 }
@@ -53,13 +61,13 @@ pub(crate) async fn time_to_live(
     let id = LeaseId(request.id as u64);
     let before = call.header().await?;
     let reply = query(&call, LeaseRequest::Show { id }).await?;
-    let header = Some(lease_keys::newest(&call, before));
+    let header = Some(newest_header(&call, before));
     let LeaseReply::Lease(lease) = reply else {
         let unknown =
             pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() };
         return Ok(unknown);
     };
-    let keys = if request.keys { lease_keys::list(&call, id).await? } else { Vec::new() };
+    let keys = if request.keys { readable_keys(&call, id).await? } else { Vec::new() };
     Ok(pb::LeaseTimeToLiveResponse {
         header,
         id: request.id,
@@ -84,13 +92,13 @@ pub(crate) async fn leases(
         call.confirm_auth().await?;
         let found = all(&call.as_frontend()).await?;
         for lease in found.iter().filter(|lease| lease.keys > 0) {
-            lease_keys::list(&call, lease.id).await?;
+            readable_keys(&call, lease.id).await?;
         }
         found
     };
     all.sort_by_key(|lease| lease.left_ms);
     let leases = all.into_iter().map(|lease| pb::LeaseStatus { id: lease.id.0 as i64 }).collect();
-    Ok(pb::LeaseLeasesResponse { header: Some(lease_keys::newest(&call, before)), leases })
+    Ok(pb::LeaseLeasesResponse { header: Some(newest_header(&call, before)), leases })
 }
 
 /// Returns all leases, ordered by ID.
@@ -115,4 +123,106 @@ fn random_id() -> Result<i64> {
     let filled = SystemRandom::new().fill(&mut bytes);
     filled.map_err(|_| Status::internal("cannot generate random bytes"))?;
     Ok((i64::from_le_bytes(bytes) & i64::MAX).max(1))
+}
+
+/// Responds to each keep-alive in order. An unknown lease gets a TTL of 0 rather than an error.
+pub(crate) async fn keep_alive(
+    mut call: Call,
+    mut requests: Requests<pb::LeaseKeepAliveRequest>,
+    responses: Responses<pb::LeaseKeepAliveResponse>,
+) -> Result<()> {
+    while let Some(pb::LeaseKeepAliveRequest { id }) = requests.message().await? {
+        call.reset_deadline();
+        call.confirm_auth().await?;
+        call.auth_is_current = true;
+        call.recheck_auth()?;
+        if let Ok(Some(User { token: Some(token), .. })) = &call.user {
+            // As in etcd, a keep-alive extends the auth token: some clients never reauthenticate.
+            call.shared.tokens.refresh(token);
+        }
+        check_revoke(&call, LeaseId(id as u64)).await?;
+        let ttl = renew(&call, LeaseId(id as u64)).await?;
+        // As in etcd, the header has the local revision. No client waits for a revision here.
+        let header = Some(call.shared.header_now());
+        responses.send(pb::LeaseKeepAliveResponse { header, id, ttl }).await;
+    }
+    Ok(())
+}
+
+/// Resets the TTL of a lease and returns it in seconds, or 0 if the lease does not exist.
+pub(crate) async fn renew(call: &Call, id: LeaseId) -> Result<i64> {
+    let request = LeaseRequest::KeepAlive { id };
+    let renewal =
+        retry_until(call.deadline, || call.service().lease(&call.caller, request.clone()));
+    match renewal.await.map_err(errors::of_read)? {
+        Response::Applied(Outcome::LeaseGranted { ttl_s }) => Ok(ttl_s as i64),
+        Response::Applied(Outcome::LeaseUnknown) => Ok(0),
+        other => Err(Status::internal(format!("unexpected response: {other:?}"))),
+    }
+}
+
+/// Returns the newer of `before` and the current header. A new leader may learn only during the
+/// call which writes were acknowledged before it.
+fn newest_header(call: &Call, before: pb::ResponseHeader) -> pb::ResponseHeader {
+    let now = call.shared.header_now();
+    if now.revision > before.revision { now } else { before }
+}
+
+/// Sends a lease query to the leader.
+pub(crate) async fn query(call: &Call, request: LeaseRequest) -> Result<LeaseReply> {
+    call.confirm_auth().await?;
+    let response =
+        retry_until(call.deadline, || call.service().lease(&call.caller, request.clone()));
+    match response.await.map_err(errors::of_read)? {
+        Response::Lease(reply) => Ok(reply),
+        other => Err(Status::internal(format!("unexpected response: {other:?}"))),
+    }
+}
+
+/// Returns all keys attached to a lease.
+///
+/// # Errors
+/// If the caller lacks read permission for any of the keys.
+async fn readable_keys(call: &Call, id: LeaseId) -> Result<Vec<Bytes>> {
+    authorized_keys(call, id, Verb::Read).await
+}
+
+/// Checks that the caller may revoke a lease.
+///
+/// # Errors
+/// If the caller lacks write permission for any key attached to the lease.
+async fn check_revoke(call: &Call, id: LeaseId) -> Result<()> {
+    if call.caller.user().is_none_or(Permissions::is_root) {
+        // Root and callers without an etcd user may write either all keys or none.
+        return Ok(());
+    }
+    authorized_keys(call, id, Verb::Write).await.map(drop)
+}
+
+/// Checks that the caller may revoke every lease to which a transaction attaches a key.
+pub(crate) async fn check_txn(call: &Call, txn: &Txn<'_>) -> Result<()> {
+    for step in &txn.steps {
+        if let Step::Put { lease: NewLease::Attach(id), .. } = step {
+            check_revoke(call, *id).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns all keys attached to a lease, if the caller has the given permission for each.
+async fn authorized_keys(call: &Call, id: LeaseId, verb: Verb) -> Result<Vec<Bytes>> {
+    let frontend = call.as_frontend();
+    let mut keys = Vec::<Bytes>::new();
+    loop {
+        let after = keys.last().map_or_else(Vec::new, |key| key.to_vec());
+        let page = query(&frontend, LeaseRequest::Keys { id, after }).await?;
+        let LeaseReply::Keys { keys: found, more } = page else { break };
+        keys.extend(found.into_iter().map(|key| Bytes::from(key.into_vec())));
+        if !more {
+            break;
+        }
+    }
+    let accesses: Vec<_> = keys.iter().map(|key| Access::key(verb, key)).collect();
+    call.caller.authorize(&accesses).map_err(errors::of_read)?;
+    Ok(keys)
 }

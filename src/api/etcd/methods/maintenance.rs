@@ -1,18 +1,29 @@
-//! `Maintenance/Status`, `Alarm`, `Defragment`, `MoveLeader` and `Downgrade`.
+//! The `Maintenance` service: status, alarms, leadership transfer, hashes and snapshots.
 
+use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
+use crc32fast::Hasher;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::{Call, Result, errors, pb};
+use super::{Call, Requests, Responses, Result, errors, lease, long_reads, pb};
+use crate::api::blocking::spawn_blocking_with;
+use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::alarm_request::AlarmAction;
 use crate::api::etcd::messages::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::auth::Verb;
+use crate::migration::Snapshot;
+use crate::node::ReadView;
 use crate::proto::client::{Manage, MemberKind, Refusal};
+use crate::proto::command::Revision;
 use crate::proto::users::{Alarm, AlarmKind, UsersOp};
 use crate::server::retry_until;
+use crate::store::Range;
 
 /// Returns the status of this node.
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
@@ -166,8 +177,96 @@ fn is_version(text: &str) -> bool {
     [2, 3].contains(&parts.len()) && parts.iter().all(|part| part.parse::<u32>().is_ok())
 }
 
+/// Hashes all keys at a revision. The hash is equal on all members, but differs from etcd's.
+pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
+    let view = read_view(&call)?;
+    let at = revision(&view, request.revision)?;
+    let compacted = match view.reader.oldest() {
+        oldest if oldest == Revision::default() => -1,
+        oldest => oldest.0 as i64,
+    };
+    let header = Some(call.shared.header(view.at));
+    let hash = hash_at(view, at).await?;
+    Ok(pb::HashKvResponse { header, hash, compact_revision: compacted, hash_revision: at.0 as i64 })
+}
+
+/// Hashes all keys at the latest revision.
+pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashResponse> {
+    let view = read_view(&call)?;
+    let at = view.at;
+    let header = Some(call.shared.header(view.at));
+    Ok(pb::HashResponse { header, hash: hash_at(view, at).await? })
+}
+
+fn read_view(call: &Call) -> Result<ReadView> {
+    call.authorize_copy()?;
+    call.service().read_now().map_err(errors::of_read)
+}
+
+/// Computes the hash by a full scan of the store on a blocking thread.
+async fn hash_at(view: ReadView, at: Revision) -> Result<u32> {
+    let work = move || {
+        let mut hasher = Hasher::new();
+        for row in view.reader.scan(Range::ALL, at) {
+            let numbers = [row.revision.0, row.create_revision.0, row.version, row.lease];
+            for number in numbers.into_iter().chain([row.key.len() as u64, row.value.len() as u64])
+            {
+                hasher.update(&number.to_le_bytes());
+            }
+            hasher.update(row.key);
+            hasher.update(row.value);
+        }
+        // Clients interpret a hash of 0 as missing.
+        hasher.finalize().max(1)
+    };
+    long_reads::full_scan(work).await
+}
+
+static TRANSFERS: Semaphore = Semaphore::const_new(TRANSFERS_MAX);
+
+/// Sends the file in chunks. The transfer is aborted if the client stalls, because it occupies a
+/// thread and pins a view of the store.
+pub(crate) async fn snapshot(
+    call: Call,
+    mut requests: Requests<pb::SnapshotRequest>,
+    responses: Responses<pb::SnapshotResponse>,
+) -> Result<()> {
+    requests.only().await?;
+    call.authorize_copy()?;
+    let permit = TRANSFERS.try_acquire().map_err(|_| errors::TOO_MANY_REQUESTS)?;
+    let view = call.read_view(&[], false).await?;
+    let leases = lease::all(&call).await?;
+    let users = call.users().await?;
+    let read = move || Snapshot::new(view.reader, view.at, leases, users);
+    let snapshot = long_reads::full_scan(read).await?;
+    let runtime = Handle::current();
+    let (sending, mut chunks) = mpsc::channel(1);
+    let sent = spawn_blocking_with(permit, move || {
+        let mut left = snapshot.bytes();
+        snapshot.chunks(|chunk| {
+            left -= chunk.len() as u64;
+            let version = CLUSTER_VERSION.to_owned();
+            let blob = Bytes::from(chunk);
+            let response =
+                pb::SnapshotResponse { header: None, remaining_bytes: left, blob, version };
+            let queued = runtime.block_on(sending.send_timeout(response, CHUNK_TIMEOUT));
+            queued.map_err(|_| io::ErrorKind::TimedOut.into())
+        })
+    });
+    // Send from this task, not the thread: the call's deadline is checked only while it runs.
+    while let Some(chunk) = chunks.recv().await {
+        responses.send(chunk).await;
+    }
+    let gone = |_| Status::cancelled("the client disconnected or stopped reading");
+    sent.await.map_err(|_| errors::STOPPED)?.map_err(gone)
+}
+
 /// How often to check whether a leadership transfer has completed.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a snapshot transfer waits for the client to accept a chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum number of concurrent snapshot transfers. Each occupies a shared blocking thread.
+const TRANSFERS_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {

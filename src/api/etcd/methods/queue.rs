@@ -9,9 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use super::wait::{next, subscribe};
-use super::{Call, Result, errors, keep_alive, keys, lease, lease_keys, pb};
-use crate::proto::client::ChangeKinds;
+use super::watch::event;
+use super::{Call, Result, errors, keys, lease, pb};
+use crate::api::etcd::messages::mvccpb::Event;
+use crate::api::subscription::Subscription;
+use crate::proto::client::{ChangeKinds, Refusal, Watch};
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::proto::queue::Queue;
@@ -96,7 +98,7 @@ impl QueueEntry {
             drop(view);
             let keys = KeyRange::key(&before);
             let mut end = subscribe(&self.call, keys, at.next(), ChangeKinds::Deletes).await?;
-            next(&self.call, &mut end).await?;
+            next_events(&self.call, &mut end).await?;
             has_waited = true;
         }
         if !has_waited {
@@ -150,7 +152,7 @@ async fn renew_lease(call: &Call, lease: Option<i64>) -> Infallible {
         if let Some(lease) = lease {
             let id = LeaseId(lease as u64);
             // Ignore a failure: renewals are a third of the TTL apart.
-            let _ = keep_alive::renew(&call.with_new_deadline(), id).await;
+            let _ = lease::renew(&call.with_new_deadline(), id).await;
         }
     }
 }
@@ -177,10 +179,50 @@ pub(crate) async fn write_if(
     let compare = Compare { keys: KeyRange::key(key), relation: Relation::Equal, operand };
     let condition = Step::If { compares: vec![compare], then: 1, otherwise: 0 };
     let txn = Txn { steps: vec![condition, step] };
-    lease_keys::check_txn(call, &txn).await?;
+    lease::check_txn(call, &txn).await?;
     let (_, view, done) = call.transact(txn).await?;
     Ok((done.has_changed, view.reader, done.revision))
 }
 
+/// Subscribes to changes of these keys, starting at revision `from`.
+pub(crate) async fn subscribe(
+    call: &Call,
+    keys: KeyRange<'_>,
+    from: Revision,
+    kinds: ChangeKinds,
+) -> Result<Subscription> {
+    let watch = Watch { keys, from: Some(from.0), previous: false, kinds };
+    let started = Subscription::start(call.service(), &call.caller, &watch).await;
+    started.map_err(errors::of_read)
+}
+
+/// Waits for the next changes. The result is never empty.
+pub(crate) async fn next_events(call: &Call, keys: &mut Subscription) -> Result<Vec<Event>> {
+    loop {
+        let events: Vec<Event> = match keys.read(call.service(), |news| {
+            news.changes.iter().map(|change| event(change, false)).collect()
+        }) {
+            Ok(events) => events,
+            Err(Refusal::NotLeader { .. }) if call.requires_leader => {
+                return Err(errors::NO_LEADER.into());
+            }
+            // As in etcd, a queue entry survives a period without a leader.
+            Err(Refusal::NotLeader { .. }) => {
+                sleep(LEADER_POLL_INTERVAL).await;
+                continue;
+            }
+            Err(refusal) => return Err(errors::of_read(refusal)),
+        };
+        // Check after the read, so that no change made after a permission was revoked is sent.
+        call.recheck_auth()?;
+        if !events.is_empty() {
+            return Ok(events);
+        }
+        keys.changed().await;
+    }
+}
+
 /// The TTL of a lease that the server creates for a client, in seconds.
 const LEASE_TTL_S: i64 = 60;
+/// How often a waiting call checks whether the cluster has a leader again.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{Call, Requests, Responses, Result, errors, keys, long_reads, pb, select};
+use super::{Call, Requests, Responses, Result, errors, keys, kv, long_reads, pb};
 use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
 use crate::api::etcd::messages::mvccpb::KeyValue;
@@ -28,7 +28,7 @@ pub(crate) async fn range_stream(
     let mut request = requests.only().await?;
     let property = check(&request)?;
     request.sort_target = SortTarget::Key as i32;
-    let query = select::of(&request)?;
+    let query = kv::store_query(&request)?;
     let accesses = [Access::range(Verb::Read, query.keys)];
     let mut view = call.read_view(&accesses, request.serializable).await?;
     let at = revision(&view, request.revision)?;
@@ -108,8 +108,8 @@ fn check(request: &pb::RangeRequest) -> Result<Sort> {
     let refused = |what: &str| {
         Err(Status::new(Code::Unimplemented, format!("RangeStream does not support {what}")))
     };
-    match select::sort(request)? {
-        (SortOrder::None, _) | (SortOrder::Ascend, Sort::Key) if select::has_filters(request) => {
+    match kv::sort(request)? {
+        (SortOrder::None, _) | (SortOrder::Ascend, Sort::Key) if kv::has_filters(request) => {
             refused("revision filters")
         }
         (SortOrder::None, property) | (SortOrder::Ascend, property @ Sort::Key) => Ok(property),

@@ -5,7 +5,7 @@
 
 use tonic::Status;
 
-use super::{Call, Result, delete_range, errors, keys, lease_keys, long_reads, pb, put, select};
+use super::{Call, Result, errors, keys, kv, lease, long_reads, pb};
 use crate::api::etcd::messages::etcdserverpb::compare::{
     CompareResult, CompareTarget, TargetUnion,
 };
@@ -27,7 +27,7 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnRe
         let (view, done) = call.query(&txn, is_serializable).await?;
         (txn, view, done)
     } else {
-        lease_keys::check_txn(&call, &txn).await?;
+        lease::check_txn(&call, &txn).await?;
         call.transact(txn).await?
     };
     let response = || {
@@ -101,10 +101,10 @@ impl<'a> Flattener<'a> {
                 // A negative revision counts as compacted here; in a plain range it means latest.
                 let revision = (request.revision != 0)
                     .then(|| u64::try_from(request.revision).unwrap_or_default());
-                Step::Select(txn::Select { revision, ..select::of(request)? })
+                Step::Select(txn::Select { revision, ..kv::store_query(request)? })
             }
-            Some(Request::RequestPut(request)) => put::step(request)?,
-            Some(Request::RequestDeleteRange(request)) => delete_range::step(request)?,
+            Some(Request::RequestPut(request)) => kv::put_step(request)?,
+            Some(Request::RequestDeleteRange(request)) => kv::delete_step(request)?,
             Some(Request::RequestTxn(request)) => {
                 // In etcd, a nested transaction always goes through the Raft log.
                 self.is_serializable = false;
@@ -191,7 +191,7 @@ impl<'a> Results<'a> {
         }
         let response = match (&operation.request, self.left.next()) {
             (Some(Request::RequestRange(request)), Some(StepResult::Rows(found))) => {
-                Response::ResponseRange(select::response(request, self.header(), found))
+                Response::ResponseRange(kv::range_response(request, self.header(), found))
             }
             (Some(Request::RequestPut(_)), Some(StepResult::Put(previous))) => {
                 self.now = self.after;

@@ -199,7 +199,7 @@ mod tests {
 
     use super::*;
     use crate::api::etcd::messages::etcdserverpb::LeaseGrantRequest as Sent;
-    use crate::api::etcd::wire::body::frame;
+    use crate::api::etcd::wire::responses::frame;
 
     /// A request body that arrives in the given chunks.
     struct Chunks(VecDeque<Bytes>);

@@ -1,8 +1,7 @@
 //! The byte and message layer of etcd connections. `counted_stream` counts bytes, `framing` decodes
-//! gRPC requests, `body` encodes responses, and `rows` encodes range responses. `open_requests`
-//! accounts for open requests, and `responses` buffers the messages of streams.
+//! gRPC requests, `responses` encodes responses, and `rows` encodes range responses.
+//! `open_requests` accounts for open requests.
 
-pub(super) mod body;
 pub(super) mod counted_stream;
 pub(super) mod framing;
 pub(super) mod open_requests;

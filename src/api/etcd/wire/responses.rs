@@ -1,18 +1,148 @@
-//! Passes the messages of a streaming response from the handler to the connection.
+//! Encodes gRPC responses as an HTTP body, with the status in the trailers. [`unary`] builds a
+//! response with one message, and [`stream`] a response whose handler sends to [`Responses`].
 //!
 //! A large message is charged as unread from its creation until its last byte has been sent. A
 //! client that is not reading can hold one such message per request.
 
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
-use bytes::Bytes;
-use prost::Message;
+use bytes::{BufMut, Bytes, BytesMut};
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, HeaderValue, Response};
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use prost::{EncodeError, Message};
 use tokio::task::coop::consume_budget;
+use tonic::Status;
+use tonic::body::Body;
 
+use super::framing::HEADER_BYTES;
+use crate::api::etcd::errors::Result;
 use crate::lock::Mutex;
 use crate::quic::{Meter, MeterGuard};
+
+/// Builds a unary response from a message that is already framed (see [`frame`]).
+pub(crate) fn unary(message: Bytes) -> Response<Body> {
+    response(UnaryBody { message: Some(message), is_finished: false })
+}
+
+/// Builds a streaming response from the messages that `work` sends; its result is the status. While
+/// the client is not reading, `work` is not polled, so its timeouts do not fire.
+pub(crate) fn stream<A: Message + 'static>(
+    responses: Outlet<A>,
+    work: impl Future<Output = Result<()>> + Send + 'static,
+) -> Response<Body> {
+    response(StreamBody { work: Box::pin(work), responses, ended: None, is_finished: false })
+}
+
+fn response<B>(body: B) -> Response<Body>
+where
+    B: HttpBody<Data = Bytes, Error = Status> + Send + 'static,
+{
+    let mut response = Response::new(Body::new(body));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
+
+/// Encodes a response message with its gRPC frame header.
+pub(crate) fn frame<A: Message>(response: &A) -> Result<Bytes> {
+    frame_of(response.encoded_len(), |frame| response.encode(frame))
+}
+
+/// Frames a message of `length` bytes, which `encode` appends to the buffer.
+pub(crate) fn frame_of(
+    length: usize,
+    encode: impl FnOnce(&mut BytesMut) -> Result<(), EncodeError>,
+) -> Result<Bytes> {
+    let counted = u32::try_from(length);
+    let counted = counted.map_err(|_| Status::resource_exhausted("the response is too large"))?;
+    let mut frame = BytesMut::with_capacity(HEADER_BYTES + length);
+    frame.put_u8(0);
+    frame.put_u32(counted);
+    encode(&mut frame).map_err(|error| Status::internal(error.to_string()))?;
+    Ok(frame.freeze())
+}
+
+struct UnaryBody {
+    message: Option<Bytes>,
+    is_finished: bool,
+}
+
+struct StreamBody<A> {
+    work: Pin<Box<dyn Future<Output = Result<()>> + Send>>,
+    responses: Outlet<A>,
+    /// The result of `work`, once it has completed.
+    ended: Option<Result<()>>,
+    is_finished: bool,
+}
+
+impl HttpBody for UnaryBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Polled {
+        if let Some(message) = self.message.take() {
+            return Poll::Ready(Some(Ok(Frame::data(message))));
+        }
+        let was_finished = std::mem::replace(&mut self.is_finished, true);
+        Poll::Ready((!was_finished).then(|| trailers(Ok(()))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.is_finished
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let mut hint = SizeHint::new();
+        hint.set_lower(self.message.as_ref().map_or(0, Bytes::len) as u64);
+        hint
+    }
+}
+
+impl<A: Message> HttpBody for StreamBody<A> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        if self.is_finished {
+            return Poll::Ready(None);
+        }
+        let mut next = self.responses.lock().take();
+        if next.is_none() && self.ended.is_none() {
+            if let Poll::Ready(ended) = self.work.as_mut().poll(context) {
+                self.ended = Some(ended);
+            }
+            next = self.responses.lock().take();
+        }
+        let ended = match next.map(|(response, _weight)| frame(&response)) {
+            Some(Ok(message)) => return Poll::Ready(Some(Ok(Frame::data(message)))),
+            Some(Err(status)) => Err(status),
+            None => match self.ended.take() {
+                Some(ended) => ended,
+                None => return Poll::Pending,
+            },
+        };
+        self.is_finished = true;
+        Poll::Ready(Some(trailers(ended)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.is_finished
+    }
+}
+
+type Polled = Poll<Option<Result<Frame<Bytes>>>>;
+
+fn trailers(ended: Result<()>) -> Result<Frame<Bytes>> {
+    let mut trailers = HeaderMap::with_capacity(2);
+    match ended {
+        Ok(()) => drop(trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"))),
+        Err(status) => status.add_header(&mut trailers)?,
+    }
+    Ok(Frame::trailers(trailers))
+}
 
 /// An encoded response message together with its memory charge.
 struct Encoded {
@@ -80,3 +210,43 @@ impl<A: Message> Responses<A> {
 
 /// Messages up to this size are not accounted for: the request limit already bounds their total.
 const SHORT_BYTES: usize = 1024;
+
+#[cfg(test)]
+mod tests {
+    use http_body_util::BodyExt;
+
+    use super::*;
+    use crate::api::etcd::messages::etcdserverpb::LeaseGrantRequest as Sent;
+    use crate::api::etcd::wire::responses;
+    use crate::quic::Meter;
+
+    fn sent(ttl: i64) -> Sent {
+        Sent { ttl, id: 7 }
+    }
+
+    #[tokio::test]
+    async fn a_stream_ends_with_its_handlers_status_even_if_the_sender_is_dropped() {
+        let (sending, responses) = responses::channel::<Sent>(Meter::new(0));
+        let work = async move {
+            drop(sending);
+            tokio::task::yield_now().await;
+            Err::<(), _>(Status::aborted("timed out"))
+        };
+        let body = stream(responses, work).into_body().collect().await.unwrap();
+        assert_eq!(body.trailers().unwrap()["grpc-status"], "10");
+    }
+
+    #[tokio::test]
+    async fn a_long_stream_yields_to_other_tasks() {
+        let (sending, responses) = responses::channel::<Sent>(Meter::new(0));
+        let work = async move {
+            for ttl in 0..1000 {
+                sending.send(sent(ttl)).await;
+            }
+            Ok(())
+        };
+        let other = tokio::spawn(async {});
+        stream(responses, work).into_body().collect().await.unwrap();
+        assert!(other.is_finished());
+    }
+}

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
-use super::body::frame_of;
+use super::responses::frame_of;
 use crate::api::etcd::errors::Result;
 use crate::api::etcd::messages::etcdserverpb::{RangeResponse, ResponseHeader};
 use crate::api::etcd::messages::mvccpb::KeyValue;
@@ -90,7 +90,7 @@ mod tests {
 
     use super::*;
     use crate::api::etcd::keys;
-    use crate::api::etcd::wire::body;
+    use crate::api::etcd::wire::responses;
     use crate::proto::command::Revision;
 
     type Texts = (Vec<u8>, Vec<u8>);
@@ -120,7 +120,7 @@ mod tests {
                 more,
                 count: found.count as i64,
             };
-            prop_assert_eq!(frame(header, &found).unwrap(), body::frame(&message).unwrap());
+            prop_assert_eq!(frame(header, &found).unwrap(), responses::frame(&message).unwrap());
         }
     }
 }

@@ -11,18 +11,16 @@
 //! | `watch` | a stream of key changes | `prefix`, `from_revision` |
 //!
 //! `status_cache` polls the members. `cluster` builds the status from their reports, using
-//! `member`, `series` and `clients`. `keys` reads the store, `watch` streams its changes, and
+//! `series`. `keys` reads the store, `watch` streams its changes, and
 //! `stream` implements server-sent events. Keys and values are encoded as base64url, because they
 //! may contain arbitrary bytes.
 //!
 //! Every request is authorized with the permissions of the client, which `access` authenticates.
 //! The page runs only its own scripts, and renders keys and values only as text.
 
-mod clients;
 mod cluster;
 mod files;
 mod keys;
-mod member;
 mod series;
 mod status_cache;
 mod stream;

@@ -13,8 +13,7 @@ use serde::Serialize;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-use super::cluster::view;
-use super::member::LastReport;
+use super::cluster::{LastReport, view};
 use super::series::{self, ClusterEvent, Series};
 use super::{stream, write};
 use crate::api::http::response::Body;

@@ -1,0 +1,341 @@
+//! Collects the metrics under Quicraft's names: Raft, peers, storage, clients and the process.
+
+use std::time::Duration;
+
+use super::Families;
+use super::family::Value;
+use crate::health::Name;
+use crate::metrics::{LOG_LINES, LOG_LINES_LOST};
+use crate::node::run::clock_ns;
+use crate::node::{Outcomes, Stats};
+use crate::proto::client::{MemberInfo, MemberKind, RoleName, Status};
+use crate::server::{Activity, ClusterView, PeerTraffic, Phase, Service, process_usage};
+use crate::text;
+
+/// Collects all native metrics. Only a few exist during recovery, when there is no service yet.
+pub fn native(activity: &Activity, service: Option<&Service>) -> Families {
+    let mut families = Families::default();
+    add_state(&mut families, activity, service);
+    if let Some(service) = service {
+        let status = service.status();
+        add_node(&mut families, service, &status);
+        add_peers(&mut families, service, &status);
+        add_storage(&mut families, service, &status);
+        add_clients(&mut families, service, &status);
+    }
+    add_log_messages(&mut families);
+    add_process(&mut families);
+    families
+}
+
+fn add_node(families: &mut Families, service: &Service, status: &Status) {
+    add_version(families, status);
+    add_role(families, service, status);
+    add_log(families, service, status);
+    add_times(families, service);
+}
+
+/// Adds the node's state, which is available even while the node has no service.
+fn add_state(families: &mut Families, activity: &Activity, service: Option<&Service>) {
+    let current = match activity.phase() {
+        Phase::Joining => "joining",
+        Phase::Reading | Phase::Replaying => "recovering",
+        Phase::Repairing => "repairing",
+        Phase::Stopping => "stopping",
+        Phase::Running => match service.map(|service| service.status().role) {
+            Some(RoleName::Leader) => "leader",
+            Some(RoleName::PreCandidate | RoleName::Candidate) => "candidate",
+            _ => "follower",
+        },
+    };
+    let states = families.add("quicraft_node_state");
+    for state in STATES {
+        states.set([state], state == current);
+    }
+    families.set("quicraft_repairs_total", activity.repairs.get());
+}
+
+/// Adds the counters of the process's log messages.
+fn add_log_messages(families: &mut Families) {
+    let lines = families.add("quicraft_log_messages_total");
+    for (level, count) in ["error", "warn", "info", "debug"].into_iter().zip(&LOG_LINES) {
+        lines.set([level], count.get());
+    }
+    families.set("quicraft_log_messages_lost_total", LOG_LINES_LOST.get());
+}
+
+fn add_version(families: &mut Families, status: &Status) {
+    let (version, commit) = text::release(&status.version);
+    families
+        .add("quicraft_build_info")
+        .set([version, &status.name, &status.cluster, commit], 1_u64);
+    families.set("quicraft_feature_level", u64::from(status.level.0));
+}
+
+fn add_role(families: &mut Families, service: &Service, status: &Status) {
+    let ClusterView { members, leader, .. } = service.cluster_view();
+    let is_leader = status.role == RoleName::Leader;
+    families.set("quicraft_has_leader", leader.is_some());
+    families.set("quicraft_is_leader", is_leader);
+    families.set("quicraft_term", status.term);
+    let events = &service.metrics.turns.events;
+    families.set("quicraft_leader_changes_total", events.leaders.get());
+    families
+        .add("quicraft_elections_started_total")
+        .set(["prevote"], events.prevotes.get())
+        .set(["vote"], events.elections.get());
+    add_members(
+        families,
+        &members,
+        is_leader.then(|| service.monitoring.findings.newest().tolerance),
+    );
+    let findings = families.add("quicraft_finding");
+    let current = service.monitoring.findings.newest().findings;
+    for name in Name::all().map(Name::as_str) {
+        findings.set([name], current.iter().any(|finding| finding.name == name));
+    }
+}
+
+fn add_members(families: &mut Families, members: &[MemberInfo], tolerance: Option<usize>) {
+    let count = |kind| members.iter().filter(|member| member.kind == kind).count();
+    families
+        .add("quicraft_members")
+        .set(["voter"], count(MemberKind::Voter))
+        .set(["learner"], count(MemberKind::Learner))
+        .set(["leaving"], count(MemberKind::Leaving));
+    families.set_known("quicraft_failure_tolerance", tolerance);
+}
+
+fn add_log(families: &mut Families, service: &Service, status: &Status) {
+    families.set("quicraft_last_log_index", status.last_log_index);
+    families.set("quicraft_durable_index", status.durable_index);
+    families.set("quicraft_commit_index", status.commit_index);
+    families.set("quicraft_applied_index", status.applied_index);
+    let Stats { outcomes, writes_open, .. } = service.numbers();
+    let Outcomes { applied, refused, unknown } = outcomes;
+    families
+        .add("quicraft_proposals_total")
+        .set(["applied"], applied)
+        .set(["refused"], refused)
+        .set(["unknown"], unknown);
+    families.set("quicraft_proposals_in_flight", writes_open);
+}
+
+fn add_times(families: &mut Families, service: &Service) {
+    let turns = &service.metrics.turns;
+    families.set("quicraft_commit_duration_seconds", &turns.commit);
+    families.set("quicraft_read_round_duration_seconds", &turns.read_round);
+    families
+        .add("quicraft_request_duration_seconds")
+        .set(["write"], &turns.writes)
+        .set(["read"], &turns.reads);
+    families.set("quicraft_queue_duration_seconds", &turns.queue);
+    families.set("quicraft_turn_duration_seconds", &turns.turn);
+    families.set("quicraft_apply_duration_seconds", &turns.apply);
+    families.set("quicraft_turn_entries", &turns.entries);
+    families.set("quicraft_heartbeat_late_seconds", &turns.heartbeat_late);
+    let slow = families.add("quicraft_slow_requests_total");
+    for (cause, count) in service.metrics.slow.counts() {
+        slow.set([cause], count);
+    }
+}
+
+fn add_peers(families: &mut Families, service: &Service, status: &Status) {
+    let members = service.members();
+    let name = |id: u64| {
+        let member = members.iter().find(|member| member.id == id);
+        member.map_or_else(|| format!("id {id}"), |member| member.name.clone())
+    };
+    let peers = service.monitoring.traffic.read();
+    let mut add = |family, value: fn(&PeerTraffic) -> Value| {
+        add_each(families, family, &peers, name, value);
+    };
+    add("quicraft_peer_connected", |peer| peer.is_connected.into());
+    add("quicraft_peer_rtt_seconds", |peer| Value::times(peer.rtt, peer.rtt_sum));
+    add("quicraft_peer_sent_bytes_total", |peer| peer.totals.sent_bytes.into());
+    add("quicraft_peer_received_bytes_total", |peer| peer.totals.received_bytes.into());
+    add("quicraft_peer_send_failures_total", |peer| peer.failures.into());
+    add("quicraft_peer_lost_packets_total", |peer| peer.totals.lost_packets.into());
+    add("quicraft_peer_congestion_window_bytes", |peer| peer.window_bytes.into());
+    let lag = families.add("quicraft_peer_lag_entries");
+    // Skip peers whose match index a new leader has not learned yet.
+    for peer in status.peers.iter().filter(|peer| peer.match_index > 0) {
+        lag.set([&name(peer.id)], status.commit_index.saturating_sub(peer.match_index));
+    }
+}
+
+/// Adds a family with a series for each peer.
+pub(super) fn add_each(
+    families: &mut Families,
+    family: &'static str,
+    peers: &[PeerTraffic],
+    name: impl Fn(u64) -> String,
+    value: fn(&PeerTraffic) -> Value,
+) {
+    let family = families.add(family);
+    for peer in peers {
+        family.set([&name(peer.id.0)], value(peer));
+    }
+}
+
+fn add_storage(families: &mut Families, service: &Service, status: &Status) {
+    add_store(families, service, status);
+    add_disk(families, service, status);
+    add_snapshots(families, service, status);
+}
+
+fn add_store(families: &mut Families, service: &Service, status: &Status) {
+    let numbers = service.numbers();
+    families.set("quicraft_store_keys", status.keys);
+    families.set("quicraft_store_bytes", status.store_bytes);
+    families.set("quicraft_store_dead_bytes", numbers.dead_bytes);
+    families.set("quicraft_store_max_bytes", service.limits.store_bytes_max);
+    families.set("quicraft_revision", status.revision);
+    families.set("quicraft_oldest_revision", status.oldest_revision);
+    families.set("quicraft_sessions", numbers.sessions);
+    families.set("quicraft_leases", status.leases);
+    families.set("quicraft_state_mismatches_total", service.metrics.turns.events.divergences.get());
+}
+
+fn add_disk(families: &mut Families, service: &Service, status: &Status) {
+    let log = &service.metrics.log;
+    families.set("quicraft_wal_sync_duration_seconds", &log.sync);
+    let running = Duration::from_nanos(log.running_ns(clock_ns()));
+    families.set("quicraft_wal_sync_in_progress_seconds", running);
+    families.set("quicraft_wal_bytes", status.log_bytes);
+    let space = service.space();
+    families.set_known("quicraft_disk_free_bytes", space.map(|space| space.free_bytes));
+    families.set_known("quicraft_disk_size_bytes", space.map(|space| space.size_bytes));
+    let Stats { is_disk_full, waits_for_space, .. } = service.numbers();
+    families
+        .add("quicraft_disk_room")
+        .set(["ample"], !is_disk_full)
+        .set(["reserve"], is_disk_full && !waits_for_space)
+        .set(["none"], waits_for_space);
+}
+
+fn add_snapshots(families: &mut Families, service: &Service, status: &Status) {
+    let checkpoints = &service.metrics.checkpoints;
+    let events = &service.metrics.turns.events;
+    families.set("quicraft_snapshot_index", status.snapshot_index);
+    let succeeded_s = Some(checkpoints.succeeded_s.get()).filter(|&at_s| at_s > 0);
+    families.set_known("quicraft_snapshot_last_success_timestamp_seconds", succeeded_s);
+    families.set("quicraft_checkpoint_duration_seconds", &checkpoints.took);
+    families.set("quicraft_checkpoint_failures_total", checkpoints.failed.get());
+    families
+        .add("quicraft_snapshot_transfers_total")
+        .set(["sent"], events.snapshots_sent.get())
+        .set(["lost"], events.snapshots_lost.get())
+        .set(["no_room"], events.snapshots_no_space.get())
+        .set(["received"], events.snapshots_received.get());
+}
+
+fn add_clients(families: &mut Families, service: &Service, status: &Status) {
+    add_requests(families, service);
+    add_connections(families, service, status);
+    families.set("quicraft_watches", status.watches);
+    families.set("quicraft_watch_lag_revisions", service.watch_lag());
+    families.set("quicraft_watches_compacted_total", service.metrics.watches_compacted.get());
+    let certificates = families.add("quicraft_certificate_expiry_timestamp_seconds");
+    let (authorities, own): (Vec<_>, Vec<_>) =
+        status.certificates.iter().partition(|certificate| certificate.name == "ca");
+    for (subject, found) in [("node", own), ("authority", authorities)] {
+        if let Some(first) = found.iter().map(|certificate| certificate.not_after_s).min() {
+            certificates.set([subject], first);
+        }
+    }
+}
+
+fn add_requests(families: &mut Families, service: &Service) {
+    let requests = families.add("quicraft_requests_total");
+    for (op, code, count) in service.metrics.requests.counts() {
+        requests.set(["quicraft", op, code], count);
+    }
+    let calls = service.metrics.calls.get();
+    for method in calls.iter().flat_map(|calls| &calls.methods) {
+        for (code, count) in method.codes().filter(|&(_, count)| count > 0) {
+            requests.set(["etcd", &snake_case(method.name), &snake_case(code)], count);
+        }
+    }
+}
+
+fn add_connections(families: &mut Families, service: &Service, status: &Status) {
+    let frontends = &status.doors;
+    families
+        .add("quicraft_connections")
+        .set(["client"], frontends.client.connections)
+        .set(["peer"], frontends.peer.connections);
+    families
+        .add("quicraft_connections_refused_total")
+        .set(["client"], frontends.client.refused)
+        .set(["peer"], frontends.peer.refused);
+    let handshakes = families.add("quicraft_handshake_failures_total");
+    let gates = &service.limits.gates;
+    let ports = [
+        ("client", &gates.client.handshakes),
+        ("peer", &gates.peer.handshakes),
+        ("etcd", &gates.etcd),
+    ];
+    for (port, counted) in ports {
+        for (reason, count) in counted.counts() {
+            handshakes.set([port, reason], count);
+        }
+    }
+    families
+        .add("quicraft_streams_ended_total")
+        .set(["unread"], frontends.not_taken)
+        .set(["incomplete"], frontends.half_frames);
+    families
+        .add("quicraft_buffer_bytes")
+        .set(["replies"], frontends.reply_bytes)
+        .set(["requests"], frontends.half_frame_bytes);
+}
+
+/// Converts a name to snake case: `DeleteRange` to `delete_range`, and `OK` to `ok`.
+fn snake_case(name: &str) -> String {
+    let mut words = String::new();
+    let mut is_after_lower = false;
+    for letter in name.chars() {
+        if letter.is_ascii_uppercase() && is_after_lower {
+            words.push('_');
+        }
+        is_after_lower = !letter.is_ascii_uppercase();
+        words.push(letter.to_ascii_lowercase());
+    }
+    words
+}
+
+/// Adds the process metrics, if the operating system provides them.
+pub(super) fn add_process(families: &mut Families) {
+    let Some(usage) = process_usage() else { return };
+    families.set("process_cpu_seconds_total", usage.load.cpu.as_secs_f64());
+    families.set("process_resident_memory_bytes", usage.load.resident_bytes);
+    families.set("process_virtual_memory_bytes", usage.virtual_bytes);
+    families.set("process_open_fds", usage.open_files);
+    if let Some(files_max) = usage.files_max {
+        families.set("process_max_fds", files_max);
+    }
+    families.set("process_start_time_seconds", usage.started);
+}
+
+const STATES: [&str; 7] =
+    ["joining", "recovering", "repairing", "follower", "candidate", "leader", "stopping"];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn etcd_names_are_converted_to_snake_case() {
+        for (name, expected) in [
+            ("Put", "put"),
+            ("DeleteRange", "delete_range"),
+            ("LeaseTimeToLive", "lease_time_to_live"),
+            ("HashKV", "hash_kv"),
+            ("OK", "ok"),
+            ("DeadlineExceeded", "deadline_exceeded"),
+        ] {
+            assert_eq!(snake_case(name), expected);
+        }
+    }
+}
