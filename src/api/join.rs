@@ -39,7 +39,10 @@ pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Runni
         let acceptors = Arc::clone(&acceptors);
         let service = Arc::clone(&service);
         let refusals = Arc::clone(&refusals);
-        async move { timeout(CONNECTION_TIMEOUT, serve(stream, &acceptors, &service, &refusals)).await? }
+        async move {
+            let served = serve(stream, &acceptors, &service, &refusals);
+            timeout(CONNECTION_TIMEOUT, served).await?
+        }
     })
 }
 

@@ -3,8 +3,8 @@
 //! [`Port::bind`] binds the port, and [`Port::serve`] passes each accepted connection to the
 //! frontend. TLS is handled separately, in `tls`.
 //!
-//! Each connection holds a permit ([`TcpPermit`]), and is closed when it is evicted to admit another
-//! connection.
+//! Each connection holds a permit ([`TcpPermit`]), and is closed when it is evicted to admit
+//! another connection.
 
 use std::io;
 use std::net::SocketAddr;

@@ -23,7 +23,6 @@ pub enum Op {
     Status,
 }
 
-/// The result of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestResult {
     /// The request succeeded.
@@ -91,12 +90,12 @@ impl fmt::Display for Cause {
     }
 }
 
-/// The number of slow requests for each cause. Written by both the node's thread and the API threads.
+/// The number of slow requests for each cause.
+/// Both the node's thread and the API threads write these counters.
 #[derive(Debug, Default)]
 pub struct SlowRequests([Counter; CAUSES.len()]);
 
 impl SlowRequests {
-    /// Counts slow requests with this cause.
     pub fn count(&self, cause: Cause, requests: u64) {
         self.0[cause as usize].add_shared(requests);
     }

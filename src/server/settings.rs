@@ -19,7 +19,6 @@ pub struct Member {
     pub client_address: String,
 }
 
-/// Settings for the etcd port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdPort {
     /// The listen address; `None` disables the etcd port.

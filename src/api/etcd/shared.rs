@@ -72,7 +72,6 @@ impl Shared {
         }
     }
 
-    /// Returns the etcd member ID of a node.
     pub(super) fn member_id(&self, node: u64) -> u64 {
         member_id(self.cluster_id, node)
     }

@@ -38,7 +38,6 @@ pub(super) enum Code {
     EnhanceYourCalm = 11,
 }
 
-/// The header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) length: usize,

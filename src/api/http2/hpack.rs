@@ -332,7 +332,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_are_decoded_or_rejected(blocks in prop::collection::vec(any::<Vec<u8>>(), 0..8)) {
+        fn arbitrary_bytes_are_decoded_or_rejected(
+            blocks in prop::collection::vec(any::<Vec<u8>>(), 0..8),
+        ) {
             let decoder = &mut Decoder::default();
             for block in blocks {
                 if read(decoder, &block).is_err() {

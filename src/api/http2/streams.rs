@@ -45,7 +45,6 @@ pub(super) struct State {
     unreleased: usize,
 }
 
-/// The state of an open stream.
 pub(super) struct Stream {
     /// The stream's send window. A settings change can make it negative.
     send_window: i64,
@@ -103,7 +102,6 @@ impl Streams {
 }
 
 impl State {
-    /// Registers a new stream.
     pub(super) fn open_stream(&mut self, id: u64, is_complete: bool, missing: Option<u64>) {
         let stream = Stream {
             send_window: self.initial_window,

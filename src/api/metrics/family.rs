@@ -34,7 +34,6 @@ pub struct Family {
 /// The value of a series.
 #[derive(Clone, Copy, Debug)]
 pub enum Value {
-    /// An integer.
     Integer(u64),
     /// A floating-point number.
     Float(f64),

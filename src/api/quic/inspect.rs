@@ -48,16 +48,14 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
             changed.map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
             stream.reply_directly(number, &done);
         }
-        Inspect::DialBack { name, peer_address, client_address, nonce: shown } => {
+        Inspect::DialBack { name, peer_address: peer, client_address: client, nonce } => {
             let who = &caller.identity.who;
-            let addresses = [&peer_address, &client_address];
-            let checked = check_joining(&name, addresses, who);
+            let checked = check_joining(&name, [&peer, &client], who);
             checked.map_err(|reason| Refusal::Invalid { reason })?;
             reply_later(number, stream, async move {
                 let credentials = service.credentials();
                 let dials = &service.enrollment.dial_back;
-                let found =
-                    dials.verify(&credentials, &name, peer_address, client_address, shown).await;
+                let found = dials.verify(&credentials, &name, peer, client, nonce).await;
                 found.map(Reply::Health).ok_or(Refusal::BUSY)
             });
         }

@@ -394,7 +394,9 @@ pub(super) async fn send_replies(stream: &Stream) {
         tokio::select! {
             biased;
             () = stream.mailbox.notifier().notified() => {}
-            _ = stream.wait_for_capacity(STREAM_REPLY_BYTES / 2), if has_deferred => stream.read_deferred(),
+            _ = stream.wait_for_capacity(STREAM_REPLY_BYTES / 2), if has_deferred => {
+                stream.read_deferred();
+            }
         }
         if stream.writer.is_closed() && stream.has_deferred() {
             stream.read_deferred();

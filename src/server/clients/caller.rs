@@ -42,12 +42,10 @@ impl Caller {
         Caller { identity, certificate: None, account, uri, owner, principal }
     }
 
-    /// The principal that owns the caller's sessions.
     pub(crate) fn owner(&self) -> Principal {
         self.owner
     }
 
-    /// The identity URI from the certificate.
     pub(crate) fn uri(&self) -> Arc<str> {
         Arc::clone(&self.uri)
     }
@@ -79,7 +77,6 @@ impl Caller {
     }
 }
 
-/// Builds the refusal for an invalid request.
 pub(super) fn invalid(reason: impl Into<String>) -> Refusal {
     Refusal::Invalid { reason: reason.into() }
 }
@@ -127,11 +124,8 @@ impl Requests {
     ) {
         let access = accesses::of_lease(&request);
         let client = (!forwarded).then(|| caller.uri());
-        self.add(
-            caller,
-            &[access],
-            Request { responder, body: RequestBody::Lease { request, client } },
-        );
+        let body = RequestBody::Lease { request, client };
+        self.add(caller, &[access], Request { responder, body });
     }
 
     fn add_authorized(&mut self, authorized: Result<(), Refusal>, request: Request, bytes: usize) {
@@ -145,7 +139,6 @@ impl Requests {
     }
 }
 
-/// Checks that the caller is authorized to run this command.
 fn authorize_command(caller: &Caller, command: &[u8]) -> Result<(), Refusal> {
     let decoded: Command<'_> = crate::proto::decode(command, "command")
         .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;

@@ -415,7 +415,6 @@ impl Service {
         view.filter(|_| !is_leaderless).ok_or(Refusal::NotLeader { leader: None })
     }
 
-    /// This node's current term, revision and leader.
     pub fn position(&self) -> Position {
         let published = self.published();
         let term = published.status.term;
@@ -457,10 +456,8 @@ impl Service {
     /// # Errors
     /// The refusal, if the request is rejected.
     pub async fn lease(&self, caller: &Caller, request: LeaseRequest) -> Result<Response, Refusal> {
-        match self
-            .request_with(|batch, responder| batch.add_lease(caller, responder, request, false))
-            .await
-        {
+        let add = |batch: &mut Requests, to| batch.add_lease(caller, to, request, false);
+        match self.request_with(add).await {
             Response::Refused(refusal) => Err(refusal),
             response => Ok(response),
         }
@@ -519,13 +516,11 @@ fn encode(command: &Command<'_>) -> Bytes {
     bytes.into()
 }
 
-/// A node's current term, revision and leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     pub term: u64,
     /// The latest revision in the node's store.
     pub revision: u64,
-    /// The leader's ID, if known.
     pub leader: Option<u64>,
 }
 

@@ -26,7 +26,6 @@ impl Source {
     }
 }
 
-/// An error reading a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The snapshot was removed or never existed.

@@ -55,7 +55,6 @@ impl Overview {
         }
     }
 
-    /// Sets or clears the current service.
     pub(crate) fn set_service(&self, service: Option<Arc<Service>>) {
         let before = std::mem::replace(&mut *self.service.lock(), service);
         // Dropping the old service can be slow, so do it outside the lock.

@@ -1,6 +1,5 @@
 //! Runs a node, from its settings to graceful shutdown.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +58,7 @@ pub async fn run(
     let cluster = options.identity.cluster;
     let has_others = options.has_others;
     let store_options = options.store;
-    let mut dir = node::snapshots_dir(&options.disk, &settings.data);
+    let mut snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
     let gates = Gates::new();
     let ports = Ports::bind(settings, &credentials, &gates)?;
@@ -67,20 +66,17 @@ pub async fn run(
     let opening = node::open(options)?;
     let (admission, promise_ms, receiver) = match &opening {
         Opening::Ready(opened) => {
-            dir = dir.with_reserve(opened.writer.reserve());
+            snapshot_dir = snapshot_dir.with_reserve(opened.writer.reserve());
             let limit = intake::file_bytes_max(settings.snapshot_store_bytes_max);
-            let receiver = Receiver::new(dir.clone(), cluster, store_options, limit);
+            let receiver = Receiver::new(snapshot_dir.clone(), cluster, store_options, limit);
             (Admission::of(&opened.node), opened.node.core().promise_ms(), Some(receiver))
         }
         // A repairing node does not respond to leaders, so it makes no lease promise.
         Opening::Repair(repair) => (repair.admission(), 0, None),
     };
-    let state = InitialState {
-        admission,
-        published: Published::of(&opening),
-        snapshot_dir: dir,
-        hash_seed: store_options.hash_seed,
-    };
+    let published = Published::of(&opening);
+    let hash_seed = store_options.hash_seed;
+    let state = InitialState { admission, published, snapshot_dir, hash_seed };
     let peer = Some(ports.peer.clone());
     let service = Arc::new(Service::new(settings, overview, keyring.clone(), gates, peer, state));
     overview.set_service(Some(Arc::clone(&service)));

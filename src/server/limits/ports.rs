@@ -37,7 +37,6 @@ impl Ports {
         Ok(Ports { client, peer })
     }
 
-    /// Both endpoints, each with its kind.
     pub(crate) fn by_kind(&self) -> [(PortKind, Endpoint); 2] {
         [(PortKind::Client, self.client.clone()), (PortKind::Peer, self.peer.clone())]
     }
@@ -56,9 +55,7 @@ impl Ports {
 
 /// Admission control for the node's ports.
 pub struct Gates {
-    /// The gate of the native client port.
     pub client: Arc<Gate>,
-    /// The gate of the peer port.
     pub peer: Arc<Gate>,
     /// Failed handshakes on the etcd port.
     pub etcd: Handshakes,

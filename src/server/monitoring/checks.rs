@@ -26,21 +26,13 @@ use crate::task;
 /// A health check. The module documentation describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// `turn`
     Turn,
-    /// `started`
     Started,
-    /// `not_stopping`
     NotStopping,
-    /// `not_repairing`
     NotRepairing,
-    /// `non_learner`
     NonLearner,
-    /// `data_corruption`
     DataCorruption,
-    /// `serializable_read`
     SerializableRead,
-    /// `linearizable_read`
     LinearizableRead,
 }
 

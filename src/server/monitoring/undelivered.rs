@@ -12,7 +12,7 @@ use crate::raft::NodeId;
 
 /// The last failure cause and its time, per peer and direction.
 #[derive(Debug, Default)]
-pub struct TransferFailures(Mutex<BTreeMap<(NodeId, Direction), (String, Instant)>>);
+pub(crate) struct TransferFailures(Mutex<BTreeMap<(NodeId, Direction), (String, Instant)>>);
 
 /// The direction of a snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

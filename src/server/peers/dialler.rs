@@ -102,6 +102,7 @@ impl Dialler {
     /// Connects and reconnects until the task is aborted.
     pub(crate) async fn run(self) {
         let name = &self.name;
+        let service = &self.common.service;
         let mut wait = BACKOFF_MIN;
         let mut reported = Vec::new();
         let mut has_stopped = false;
@@ -123,7 +124,7 @@ impl Dialler {
                         (up, why) = self.dial_replacement(&connection) => {
                             self.report(&mut reported, format!("reconnecting to {name}: {why}"));
                             connection.close(Closing::Done.into(), b"replaced by another one");
-                            self.common.service.inbox.update(|input| input.unreachable.push(self.to));
+                            service.inbox.update(|input| input.unreachable.push(self.to));
                             next = Some(up);
                             continue;
                         }
@@ -133,18 +134,12 @@ impl Dialler {
                         has_stopped = closed.error_code == Closing::Stopping.into();
                         let by = name.clone();
                         if closed.error_code == Closing::Removed.into() {
-                            self.common.service.membership.shut_down(server::Error::Removed { by });
+                            service.membership.shut_down(server::Error::Removed { by });
                         } else if closed.error_code == Closing::OtherData.into() {
-                            self.common
-                                .service
-                                .membership
-                                .shut_down(server::Error::Superseded { by });
+                            service.membership.shut_down(server::Error::Superseded { by });
                         } else if closed.error_code == Closing::TooOld.into() {
                             let why = text::part(&String::from_utf8_lossy(&closed.reason));
-                            self.common
-                                .service
-                                .membership
-                                .shut_down(server::Error::TooOld { by, why });
+                            service.membership.shut_down(server::Error::TooOld { by, why });
                         }
                     }
                     // Reset the backoff only after a stable connection, so that a peer that
@@ -158,7 +153,7 @@ impl Dialler {
                         format!("lost connection to {name}: {}", quic::explain(&reason))
                     };
                     self.report(&mut reported, lost);
-                    self.common.service.inbox.update(|input| input.unreachable.push(self.to));
+                    service.inbox.update(|input| input.unreachable.push(self.to));
                 }
                 // Failures are expected after the peer has shut down.
                 Err(error) => {
@@ -185,13 +180,17 @@ impl Dialler {
             let (why, pause) = tokio::select! {
                 () = silence.wait_silent(connection) => (SILENT, BACKOFF_MAX),
                 () = keyring.changed(&with) => ("certificates were reloaded", STABLE_AFTER),
-                _ = quic::invalidated(connection, keyring) => ("certificate is invalid", STABLE_AFTER),
+                _ = quic::invalidated(connection, keyring) => {
+                    ("certificate is invalid", STABLE_AFTER)
+                }
             };
             if why == SILENT {
                 self.set_unreachable(Some(Unreachable::timed_out(connection.remote_address())));
             }
             tokio::select! {
-                () = silence.wait_responsive(connection), if why == SILENT => self.set_unreachable(None),
+                () = silence.wait_responsive(connection), if why == SILENT => {
+                    self.set_unreachable(None);
+                }
                 connected = hedged(|| self.connect(), HEDGES) => match connected {
                     Ok(up) => return (up, why),
                     Err(error) => {

@@ -85,7 +85,6 @@ pub(crate) async fn receive(
     }
 }
 
-/// A forwarded client request.
 enum ClientRequest<'a> {
     /// An encoded command.
     Write(&'a [u8]),
@@ -133,11 +132,8 @@ impl Inbound<'_> {
                 Ok((client, ClientRequest::Manage(manage))) => {
                     let body = RequestBody::Manage { manage, client: None };
                     let accesses = [Access::all(Verb::Manage)];
-                    self.requests.add(
-                        &self.callers[client],
-                        &accesses,
-                        Request { responder, body },
-                    );
+                    let request = Request { responder, body };
+                    self.requests.add(&self.callers[client], &accesses, request);
                 }
                 Err(reason) => {
                     let from = self.from;

@@ -40,7 +40,6 @@ pub(crate) struct Receiver {
     unfinished: Arc<tokio::sync::Mutex<Option<Unfinished>>>,
 }
 
-/// The result of a completed snapshot transfer.
 enum Received {
     /// The snapshot is loaded, and the node can switch to its store.
     Loaded(Box<ReceivedSnapshot>),

@@ -148,7 +148,6 @@ impl Service {
     }
 }
 
-/// Requests a report from a peer.
 async fn request_report(
     connection: &Connection,
     query: Question,

@@ -77,7 +77,6 @@ impl Error {
     }
 }
 
-/// A request to send a snapshot to a peer.
 pub(crate) struct SendRequest {
     pub(crate) to: NodeId,
     /// The receiver's name.

@@ -16,13 +16,11 @@ use crate::pki::token_digest;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::{Keys, Permission, ROOT, Secret, UsersOp};
 
-/// Enables authentication.
 pub(crate) async fn enable(call: Call, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse> {
     call.change_users(UsersOp::Enable).await?;
     Ok(pb::AuthEnableResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Disables authentication.
 pub(crate) async fn disable(
     call: Call,
     _: pb::AuthDisableRequest,
@@ -69,7 +67,6 @@ pub(crate) async fn authenticate(
     Ok(pb::AuthenticateResponse { header: Some(call.shared.header_now()), token })
 }
 
-/// Adds a user.
 pub(crate) async fn user_add(
     call: Call,
     request: pb::AuthUserAddRequest,
@@ -105,7 +102,6 @@ pub(crate) async fn user_get(
     Ok(pb::AuthUserGetResponse { header, roles })
 }
 
-/// Lists the users.
 pub(crate) async fn user_list(
     call: Call,
     _: pb::AuthUserListRequest,
@@ -116,7 +112,6 @@ pub(crate) async fn user_list(
     Ok(pb::AuthUserListResponse { header: Some(call.shared.header_now()), users })
 }
 
-/// Deletes a user.
 pub(crate) async fn user_delete(
     call: Call,
     request: pb::AuthUserDeleteRequest,
@@ -125,7 +120,6 @@ pub(crate) async fn user_delete(
     Ok(pb::AuthUserDeleteResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Changes a user's password.
 pub(crate) async fn change_password(
     call: Call,
     request: pb::AuthUserChangePasswordRequest,
@@ -137,7 +131,6 @@ pub(crate) async fn change_password(
     Ok(pb::AuthUserChangePasswordResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Grants a role to a user.
 pub(crate) async fn grant_role(
     call: Call,
     request: pb::AuthUserGrantRoleRequest,
@@ -147,7 +140,6 @@ pub(crate) async fn grant_role(
     Ok(pb::AuthUserGrantRoleResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Revokes a role from a user.
 pub(crate) async fn revoke_role(
     call: Call,
     request: pb::AuthUserRevokeRoleRequest,
@@ -200,7 +192,6 @@ pub(crate) async fn role_get(
     Ok(pb::AuthRoleGetResponse { header: Some(call.shared.header_now()), perm })
 }
 
-/// Lists the roles.
 pub(crate) async fn role_list(
     call: Call,
     _: pb::AuthRoleListRequest,
@@ -220,7 +211,6 @@ pub(crate) async fn role_delete(
     Ok(pb::AuthRoleDeleteResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Grants a permission to a role.
 pub(crate) async fn grant_permission(
     call: Call,
     request: pb::AuthRoleGrantPermissionRequest,
@@ -236,7 +226,6 @@ pub(crate) async fn grant_permission(
     Ok(pb::AuthRoleGrantPermissionResponse { header: Some(call.shared.header_now()) })
 }
 
-/// Revokes a permission from a role.
 pub(crate) async fn revoke_permission(
     call: Call,
     request: pb::AuthRoleRevokePermissionRequest,

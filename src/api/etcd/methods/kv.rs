@@ -37,7 +37,6 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Bytes
     long_reads::read(&view.reader, ranges, encode)
 }
 
-/// Writes the key.
 pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse> {
     let step = put_step(&request)?;
     if let Step::Put { key, value: NewValue::Set(value), lease: NewLease::None, previous: false } =
@@ -92,7 +91,6 @@ pub(crate) fn put_step(request: &pb::PutRequest) -> Result<Step<'_>> {
     Ok(Step::Put { key: &request.key, value, lease, previous: request.prev_kv })
 }
 
-/// Deletes the keys in a range.
 pub(crate) async fn delete_range(
     call: Call,
     request: pb::DeleteRangeRequest,

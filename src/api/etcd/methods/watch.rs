@@ -57,7 +57,9 @@ pub(crate) async fn watch(
                 Some(request) => stream.on_request(request).await?,
                 None => has_requests = false,
             },
-            numbers = notifier.notified() => stream.ready.extend(numbers.into_iter().map(|id| id as i64)),
+            numbers = notifier.notified() => {
+                stream.ready.extend(numbers.into_iter().map(|id| id as i64));
+            }
             _ = ticks.tick() => stream.notify_progress().await,
             () = stream.responses.wait_for_capacity(), if !stream.ready.is_empty() => {
                 if let Some(id) = stream.ready.pop_front() {
