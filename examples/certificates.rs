@@ -13,8 +13,9 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use quicraft::pki::{
-    AUTHORITY_DAYS, Authority, Certificate, Credentials, Identity, Issue, LEAF_DAYS_DEFAULT, Role,
-    Subject, Token, Who, check_name, draw_token, node_dns_name, token_digest,
+    AUTHORITY_DAYS, Authority, Certificate, Credentials, Identity, IdentityKind, Issue,
+    LEAF_DAYS_DEFAULT, Role, Subject, Token, check_name, generate_token, node_dns_name,
+    token_digest,
 };
 use quicraft::quic::{
     Connection, Incoming, PortKind, Versions, accept, certificate_of, client_endpoint, dial,
@@ -48,19 +49,19 @@ async fn run(dir: &Path) -> Result<(), Box<dyn Error>> {
         vec![CertificateDer::from_pem_file(certificate_file)?],
         PrivateKeyDer::from_pem_file(dir.join("app.key"))?,
     )?;
-    assert!(app.are(&same) && app.are(&Credentials::load(dir, "app")?));
+    assert!(app.same_as(&same) && app.same_as(&Credentials::load(dir, "app")?));
     assert!(app.not_after() > SystemTime::now());
-    assert_eq!((app.authorities().len(), app.left_out().len()), (1, 0));
+    assert_eq!((app.authorities().len(), app.ignored_authorities().len()), (1, 0));
     assert_ne!(app.derive_secret(b"one use"), app.derive_secret(b"another"));
     show(app.certificate())?;
     assert_eq!(*app.identity(), Identity::client(authority.cluster(), "app", Role::ReadWrite));
     assert!(node.identity().is_node() && Identity::node("a", "n1").name() == "n1");
 
-    if let Some(text) = draw_token() {
+    if let Some(text) = generate_token() {
         std::fs::write(dir.join("token"), &text)?;
         // `Token::load` rejects a file that others can read.
         std::fs::set_permissions(dir.join("token"), Permissions::from_mode(0o600))?;
-        assert!(Token::load(&dir.join("token"))?.is(&text) && token_digest(text) != [0; 32]);
+        assert!(Token::load(&dir.join("token"))?.matches(&text) && token_digest(text) != [0; 32]);
     }
     connect(&node, &app).await
 }
@@ -71,17 +72,17 @@ fn show(certificate: &Certificate) -> Result<(), Box<dyn Error>> {
     println!("client {}, server {}", certificate.is_for_clients, certificate.is_for_servers);
     match &certificate.subject {
         Subject::Authority { cluster } => println!("the CA of {cluster}"),
-        Subject::Leaf(Identity { cluster, who: Who::Node { name } }) => {
+        Subject::Leaf(Identity { cluster, who: IdentityKind::Node { name } }) => {
             println!("node {name} of {cluster}, DNS name {}", node_dns_name(cluster, name));
         }
-        Subject::Leaf(Identity { cluster, who: Who::Client { name, role } }) => {
+        Subject::Leaf(Identity { cluster, who: IdentityKind::Client { name, role } }) => {
             let may = match role {
                 Role::ReadOnly => "reads",
                 Role::ReadWrite => "reads and writes",
                 Role::Admin => "administers the cluster",
                 _ => "has an unknown role",
             };
-            println!("{name} of {cluster} {may}, for {:?} days", certificate.ends_in_days());
+            println!("{name} of {cluster} {may}, for {:?} days", certificate.expires_in_days());
         }
     }
     assert!(certificate.identity().is_ok() && Certificate::parse(b"no certificate").is_err());

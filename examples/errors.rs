@@ -152,7 +152,7 @@ fn describe_problem(problem: &pki::Problem) -> String {
 fn describe_pki_error(error: &pki::Error) -> String {
     use pki::Error as E;
     match error {
-        _ if error.may_pass() => "try again".into(),
+        _ if error.is_transient() => "try again".into(),
         E::Input(problem) => describe_problem(problem),
         E::Host(text) | E::Make(text) => text.clone(),
         E::Days(days) => days.to_string(),

@@ -5,8 +5,8 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use quicraft::client::{
-    Action, ChangeKinds, Client, Condition, Consistency, Doors, Error, Filter, Key, Keys, LeaseId,
-    Level, LogLevel, Manage, MemberKind, Options, Read, Relation, RoleName, Row, ScanMode,
+    Action, ChangeKinds, Client, Condition, Consistency, Error, Filter, FrontendStats, Key, Keys,
+    LeaseId, Level, LogLevel, Manage, MemberKind, Options, Read, Relation, RoleName, Row, ScanMode,
     ScanRequest, Sort, Status, StepResult, TIMEOUT_MAX, Txn, from_key, key, prefix, prefix_end,
     range,
 };
@@ -73,7 +73,7 @@ async fn many_keys(client: &Client) -> Result<(), Error> {
         revision: None,
         ..ScanRequest::prefix("tour/")
     };
-    assert!(all.filter.fits(1, 1) && all.to == prefix_end(&all.from));
+    assert!(all.filter.matches(1, 1) && all.to == prefix_end(&all.from));
     let mut rows = client.scan(all).await?;
     let row = rows.next().await?.expect("there are three");
     assert_eq!(&row.key[..], b"tour/c");
@@ -155,7 +155,7 @@ async fn changes(client: &Client) -> Result<(), Error> {
     assert!(stream.progress().await? >= stream.revision());
     let _revisions = stream.revisions();
 
-    let present = client.watch(key("tour/a")).present().kinds(ChangeKinds::Deletes);
+    let present = client.watch(key("tour/a")).with_current().kinds(ChangeKinds::Deletes);
     println!("changes: {:?}", present.start().await?.next().await?.key);
     for kinds in [ChangeKinds::Puts, ChangeKinds::None] {
         client.watch(key("tour/a")).kinds(kinds).start().await?;
@@ -175,7 +175,7 @@ async fn leases(client: &Client) -> Result<(), Error> {
     // The low-level API leaves keep-alives and revocation to the caller.
     let leases = client.leases();
     let (id, ttl) = leases.grant(HOUR).await?;
-    assert_eq!((leases.keep(id).await?, leases.keys(id).await?.len()), (ttl, 0));
+    assert_eq!((leases.keep_alive(id).await?, leases.keys(id).await?.len()), (ttl, 0));
     let shown = leases.show(id).await?;
     assert_eq!((shown.id, shown.keys, shown.ttl_s), (id, 0, ttl.as_secs()));
     assert!(shown.left_ms > 0 && !leases.list().await?.is_empty());
@@ -211,7 +211,7 @@ async fn history(client: &Client) -> Result<(), Error> {
     println!("history: {:?}", client.revision_at(SystemTime::now()).await);
     client.compact(revision).await?;
     let mut snapshot = client.snapshot().await?;
-    let (_index, length) = snapshot.begin().await?;
+    let (_index, length) = snapshot.header().await?;
     let mut bytes = 0;
     while let Some(chunk) = snapshot.next().await? {
         bytes += chunk.len() as u64;
@@ -231,7 +231,7 @@ async fn nodes(client: &Client, endpoint: &str) -> Result<(), Error> {
     assert!(client.local_status().await?.term >= status.term);
     show(&status);
     let all = client.status_all().await;
-    let looks = client.look_at_all().await;
+    let looks = client.inspect_all().await;
     assert!(looks.len() == all.len() && looks.iter().all(|look| !look.is_closed));
     for node in client.health().await {
         println!("{} is reachable: {}", node.address, node.checks.is_ok());
@@ -245,7 +245,7 @@ async fn nodes(client: &Client, endpoint: &str) -> Result<(), Error> {
     let facts = client.facts(endpoint).await?.len();
     let (files, metrics) = (client.report(member.id).await?, client.metrics(member.id).await?);
     println!("nodes: {} files, {} and {facts} bytes", files.len(), metrics.len());
-    match client.browser_pass().await {
+    match client.ui_token().await {
         Ok(pass) => println!("{} for {:?}: {}, {}", pass.url, pass.ttl, pass.token, pass.is_remote),
         Err(error) => println!("no status page: {error}"),
     }
@@ -283,7 +283,7 @@ fn show(status: &Status) {
     println!("revisions: {} to {}", status.oldest_revision, status.revision);
     println!("{} watches, {} leases, full: {}", status.watches, status.leases, status.is_disk_full);
     println!("level {} of {}", status.level, status.level_supported);
-    let Doors { client, reply_bytes, half_frame_bytes, held_reads, .. } = &status.doors;
+    let FrontendStats { client, reply_bytes, half_frame_bytes, held_reads, .. } = &status.doors;
     println!("now: {reply_bytes} B out, {half_frame_bytes} B in, {held_reads} reads wait");
     println!(
         "aborted: {} {} {}",

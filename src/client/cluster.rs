@@ -65,7 +65,7 @@ pub struct EndpointHealth {
 /// A temporary token that gives a browser read access to a node.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct BrowserPass {
+pub struct UiToken {
     /// The URL of the node's HTTP port.
     pub url: String,
     /// The token for the `Authorization: Bearer` header.
@@ -79,7 +79,7 @@ pub struct BrowserPass {
 /// A member's status, along with its view of the cluster.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub struct Look {
+pub struct NodeReport {
     /// The member and its status.
     pub status: NodeStatus,
     /// The member's view of itself and its peers, as JSON. `None` from an older version.
@@ -233,7 +233,7 @@ impl Client {
     }
 
     /// Fetches the status of all nodes, along with each node's view of itself and its peers.
-    pub async fn look_at_all(&self) -> Vec<Look> {
+    pub async fn inspect_all(&self) -> Vec<NodeReport> {
         let limit = self.timeout.min(STATUS_TIMEOUT);
         let started = Instant::now();
         let reports = self.survey(limit, true).await;
@@ -242,7 +242,7 @@ impl Client {
         }
         // A node timed out, which the earlier responses do not reflect yet, so query again.
         let again = self.survey(limit / 4, true).await;
-        let newest = |first: Look| {
+        let newest = |first: NodeReport| {
             let id = first.status.member.id;
             let later = again.iter().find(|report| report.status.member.id == id);
             later.filter(|report| report.status.status.is_ok()).cloned().unwrap_or(first)
@@ -250,7 +250,7 @@ impl Client {
         reports.into_iter().map(newest).collect()
     }
 
-    fn survey(&self, limit: Duration, wants_facts: bool) -> Boxed<'_, Vec<Look>> {
+    fn survey(&self, limit: Duration, wants_facts: bool) -> Boxed<'_, Vec<NodeReport>> {
         Box::pin(async move {
             let deadline = Instant::now() + limit;
             let mut pending = JoinSet::new();
@@ -265,7 +265,7 @@ impl Client {
                             Ok((status, facts)) => (Ok(status), facts, false),
                             Err((error, is_closed)) => (Err(error), None, is_closed),
                         };
-                    Look { status: NodeStatus { member, status }, facts, is_closed }
+                    NodeReport { status: NodeStatus { member, status }, facts, is_closed }
                 });
             }
             let mut all = pending.join_all().await;
@@ -309,13 +309,13 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Invalid`] if the node has no HTTP port, [`Error::Unreachable`] if none responds.
-    pub async fn browser_pass(&self) -> Result<BrowserPass, Error> {
+    pub async fn ui_token(&self) -> Result<UiToken, Error> {
         let (pass, endpoint) = self.request_token(&Inspect::Pass).await?;
         let (host, is_remote) = browser_host(&pass.address, &endpoint);
         let scheme = if pass.is_tls { "https" } else { "http" };
         let url = format!("{scheme}://{host}");
         let ttl = Duration::from_secs(pass.ttl_s.into());
-        Ok(BrowserPass { url, token: pass.token, ttl, is_remote })
+        Ok(UiToken { url, token: pass.token, ttl, is_remote })
     }
 
     /// Requests a token from each endpoint in turn. Also returns the endpoint that issued it.

@@ -43,6 +43,7 @@ mod cluster;
 mod connections;
 mod coordination;
 mod data;
+mod former_names;
 mod options;
 mod requests;
 #[cfg(all(test, feature = "server"))]
@@ -74,7 +75,7 @@ use crate::proto::frame::FrameKind;
 use crate::proto::limits::key_is_valid;
 use crate::task::Boxed;
 
-pub use self::cluster::{BrowserPass, EndpointHealth, Look, NodeStatus};
+pub use self::cluster::{EndpointHealth, NodeReport, NodeStatus, UiToken};
 pub use self::connections::response::ScanEnd;
 pub use self::coordination::lease::Lease;
 pub use self::coordination::lock::{Leadership, Lock, Observer};
@@ -91,15 +92,22 @@ pub use self::requests::watch::{Revisions, Watch, WatchStream};
 pub use self::requests::write::{Removed, Write, Written};
 pub use crate::pki::Credentials;
 pub use crate::proto::client::{
-    CertificateStatus, ChangeKinds, Consistency, Door, Doors, Manage, MemberInfo, MemberKind,
-    PeerStatus, RoleName, ScanMode, Status,
+    CertificateStatus, ChangeKinds, Consistency, FrontendStats, Manage, MemberInfo, MemberKind,
+    PeerStatus, PortStats, RoleName, ScanMode, Status,
 };
 pub use crate::proto::command::Level;
 pub use crate::proto::handshake::Versions;
 pub use crate::proto::inspect::Finding;
-pub use crate::proto::inspect::{LogLevel, NoLevel};
+pub use crate::proto::inspect::{LogLevel, ParseLogLevelError};
 pub use crate::proto::lease::{LeaseId, LeaseInfo};
 pub use crate::proto::txn::{Filter, Relation, Sort};
+
+/// Former names of types.
+#[doc(hidden)]
+pub use self::{
+    FrontendStats as Doors, NodeReport as Look, ParseLogLevelError as NoLevel, PortStats as Door,
+    UiToken as BrowserPass,
+};
 
 /// How long [`Client::close`] waits for background lease revocations.
 const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);

@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 
 use super::message::Request;
 use crate::pki::{
-    Authority, CLOCK_SKEW_MAX, Certificate, Credentials, Enrolled, Error, Identity, JoinKind,
-    JoinToken, Terms, Who, check_leaf_name, distrust, has_signer, read, signer_certificate, trust,
-    trusted, use_signer,
+    Authority, CLOCK_SKEW_MAX, Certificate, Credentials, Enrolled, Error, Identity, IdentityKind,
+    JoinKind, JoinToken, Terms, check_leaf_name, distrust, has_signer, read, signer_certificate,
+    trust, trusted, use_signer,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
 use crate::proto::users::Invitation;
@@ -63,10 +63,10 @@ impl Issuer {
     pub fn issue_files(
         &self,
         request: &Request,
-        who: Who,
+        who: IdentityKind,
         issued_at: SystemTime,
     ) -> Result<Enrolled, String> {
-        let is_node = matches!(who, Who::Node { .. });
+        let is_node = matches!(who, IdentityKind::Node { .. });
         let hosts = if is_node { &request.hosts[..] } else { &[] };
         let mut files = self.certify(who, hosts, &request.public_key, issued_at)?;
         if is_node {
@@ -82,7 +82,7 @@ impl Issuer {
     /// A message for the operator.
     pub fn certify(
         &self,
-        who: Who,
+        who: IdentityKind,
         hosts: &[String],
         public_key: &[u8],
         issued_at: SystemTime,
@@ -243,7 +243,7 @@ mod tests {
     fn only_nodes_receive_the_intermediate_ca() {
         let (_certs, issuer) = issuer();
         let (dir, key, request) = request(&issuer, None);
-        let node = Who::Node { name: "n2".to_owned() };
+        let node = IdentityKind::Node { name: "n2".to_owned() };
         let files = issuer.issue_files(&request, node.clone(), SystemTime::now()).unwrap();
         assert!(files.signer.is_some());
         files.write(dir.path(), &key).unwrap();
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(credentials.identity().who, node);
         assert!(credentials.certificate().hosts.contains(&"10.0.0.2".to_owned()));
 
-        let app = Who::Client { name: "app".to_owned(), role: Role::ReadOnly };
+        let app = IdentityKind::Client { name: "app".to_owned(), role: Role::ReadOnly };
         let files = issuer.issue_files(&request, app.clone(), SystemTime::now()).unwrap();
         assert!(files.signer.is_none());
         files.write(dir.path(), &key).unwrap();

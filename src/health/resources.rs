@@ -4,7 +4,7 @@ use super::cluster::{grouped, names, severity};
 use super::facts::{Facts, MemberView};
 use super::finding::{Name, finding, with_command};
 use super::quorum::{Quorum, Writes, is_stalled};
-use crate::proto::client::{CertificateStatus, Door, Doors, RoleName};
+use crate::proto::client::{CertificateStatus, FrontendStats, PortStats, RoleName};
 use crate::proto::report::{Finding, Report, Severity};
 use crate::text;
 
@@ -152,8 +152,8 @@ fn certificate(name: &str, soonest: &CertificateStatus, quorum: &Quorum<'_>) -> 
 
 /// The finding for connections and requests rejected since the node started. Handshake timeouts are
 /// excluded, because clients that give up cause them in a healthy cluster too.
-fn rejected(name: &str, stats: &Doors) -> Option<Finding> {
-    let sum = |of: fn(&Door) -> u64| of(&stats.client) + of(&stats.peer);
+fn rejected(name: &str, stats: &FrontendStats) -> Option<Finding> {
+    let sum = |of: fn(&PortStats) -> u64| of(&stats.client) + of(&stats.peer);
     let counts = [
         (sum(|port| port.refused), "connections (limit reached)"),
         (sum(|port| port.ignored), "handshakes (limit reached)"),

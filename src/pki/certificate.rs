@@ -56,7 +56,7 @@ impl fmt::Display for Subject {
 impl Certificate {
     /// Returns the days until expiry if renewal is overdue, which is when less than 25% of the
     /// lifetime and less than 14 days remain.
-    pub fn ends_in_days(&self) -> Option<u64> {
+    pub fn expires_in_days(&self) -> Option<u64> {
         let all = self.not_after.duration_since(self.issued_at()).unwrap_or_default();
         let left = self.not_after.duration_since(SystemTime::now()).unwrap_or_default();
         let is_due = left < (all / 4).min(DAY * 14);

@@ -155,7 +155,7 @@ impl Credentials {
 
     /// A warning for each certificate in the CA bundle that was ignored because it has expired, is
     /// not yet valid, or is not a CA certificate.
-    pub fn left_out(&self) -> &[String] {
+    pub fn ignored_authorities(&self) -> &[String] {
         &self.left_out
     }
 
@@ -167,7 +167,7 @@ impl Credentials {
     }
 
     /// Whether both credentials have the same certificates, CAs and revocation lists.
-    pub fn are(&self, others: &Credentials) -> bool {
+    pub fn same_as(&self, others: &Credentials) -> bool {
         self.key.cert == others.key.cert
             && self.authorities == others.authorities
             && self.left_out == others.left_out

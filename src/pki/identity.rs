@@ -22,12 +22,12 @@ pub struct Identity {
     /// The cluster's full name: its chosen name, `-`, and eight random hex digits.
     pub cluster: String,
     /// The node or client in that cluster.
-    pub who: Who,
+    pub who: IdentityKind,
 }
 
 /// A node or a client.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Who {
+pub enum IdentityKind {
     /// A member of the cluster.
     Node {
         /// The node's name.
@@ -58,18 +58,21 @@ pub enum Role {
 impl Identity {
     /// The node `name` of `cluster`.
     pub fn node(cluster: &str, name: &str) -> Identity {
-        Identity { cluster: cluster.to_owned(), who: Who::Node { name: name.to_owned() } }
+        Identity { cluster: cluster.to_owned(), who: IdentityKind::Node { name: name.to_owned() } }
     }
 
     /// The client `name` of `cluster`.
     pub fn client(cluster: &str, name: &str, role: Role) -> Identity {
-        Identity { cluster: cluster.to_owned(), who: Who::Client { name: name.to_owned(), role } }
+        Identity {
+            cluster: cluster.to_owned(),
+            who: IdentityKind::Client { name: name.to_owned(), role },
+        }
     }
 
     /// The name of the node or client.
     pub fn name(&self) -> &str {
         match &self.who {
-            Who::Node { name } | Who::Client { name, .. } => name,
+            IdentityKind::Node { name } | IdentityKind::Client { name, .. } => name,
         }
     }
 
@@ -87,7 +90,7 @@ impl Identity {
 
     /// Whether this is a node.
     pub fn is_node(&self) -> bool {
-        matches!(self.who, Who::Node { .. })
+        matches!(self.who, IdentityKind::Node { .. })
     }
 }
 
@@ -118,8 +121,8 @@ impl FromStr for Identity {
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.who {
-            Who::Node { name } => write!(f, "{SCHEME}{}/node/{name}", self.cluster),
-            Who::Client { name, role } => {
+            IdentityKind::Node { name } => write!(f, "{SCHEME}{}/node/{name}", self.cluster),
+            IdentityKind::Client { name, role } => {
                 write!(f, "{SCHEME}{}/client/{name}?role={role}", self.cluster)
             }
         }

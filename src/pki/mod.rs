@@ -35,6 +35,7 @@ mod credentials;
 #[cfg(feature = "server")]
 mod enrolled;
 mod files;
+mod former_names;
 mod identity;
 #[cfg(feature = "server")]
 mod join_token;
@@ -75,10 +76,18 @@ pub(crate) use credentials::replace;
 pub use files::Stamp;
 #[cfg_attr(not(interior), doc(hidden))]
 pub use identity::cluster_id;
-pub use identity::{Identity, Role, Who, check_name, node_dns_name};
+pub use identity::{Identity, IdentityKind, Role, check_name, node_dns_name};
 #[cfg(feature = "server")]
-pub use token::{Token, draw_token, token_digest};
+pub use token::{Token, generate_token, token_digest};
 pub(crate) use trust::Trust;
+
+/// Former name of [`IdentityKind`].
+#[doc(hidden)]
+pub use identity::IdentityKind as Who;
+/// Former name of [`generate_token`].
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use token::generate_token as draw_token;
 
 /// A problem with a name or with the contents of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -243,7 +252,7 @@ impl Error {
 
     /// Whether a retry may succeed without operator action: shortly after boot, the clock may not
     /// be set yet, or a disk may not be mounted yet.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(self, Error::NotYetValid { .. } | Error::Missing { .. })
     }
 }

@@ -222,14 +222,18 @@ fn an_invalid_ca_in_the_bundle_is_ignored_and_reported() {
             fs::write(&path, bundle).unwrap();
             let credentials = Credentials::load(dir.path(), "n1").unwrap();
             assert_eq!(credentials.authorities().len(), 1);
-            let [line] = credentials.left_out() else { panic!("{:?}", credentials.left_out()) };
+            let [line] = credentials.ignored_authorities() else {
+                panic!("{:?}", credentials.ignored_authorities())
+            };
             assert!(line.contains(&format!("certificate {position} in ")), "{line}");
             assert!(line.contains("ca.crt") && line.contains(why), "{line}");
             assert!(line.chars().all(crate::text::is_plain), "{line}");
         }
     }
     fs::write(&path, format!("{expired}{good}")).unwrap();
-    assert!(Credentials::load(dir.path(), "n1").unwrap().left_out()[0].contains("old one"));
+    assert!(
+        Credentials::load(dir.path(), "n1").unwrap().ignored_authorities()[0].contains("old one")
+    );
     // The CA whose key is present can still issue certificates.
     let authority = Authority::load(dir.path()).unwrap();
     authority.issue_node("n2", &[], Issue::default()).unwrap();
@@ -244,7 +248,7 @@ fn in_memory_credentials_match_files_and_errors_identify_the_input() {
     let read = |file: &str| fs::read(dir.path().join(file)).unwrap();
     let [ca, certificate, key] = ["ca.crt", "alice.crt", "alice.key"].map(read);
     let credentials = Credentials::from_pem(&ca, &certificate, &key).unwrap();
-    assert!(credentials.are(&Credentials::load(dir.path(), "alice").unwrap()));
+    assert!(credentials.same_as(&Credentials::load(dir.path(), "alice").unwrap()));
     for (parts, name) in [
         ([&key, &certificate, &key], "<authorities>"),
         ([&ca, &key, &key], "<certificate>"),

@@ -29,7 +29,7 @@ impl Token {
     }
 
     /// Whether `token` matches this token.
-    pub fn is(&self, token: &str) -> bool {
+    pub fn matches(&self, token: &str) -> bool {
         self.0 == token_digest(token)
     }
 }
@@ -48,7 +48,7 @@ pub fn token_digest(token: impl AsRef<[u8]>) -> [u8; 32] {
 }
 
 /// Generates a random 256-bit token in hex. Returns `None` if the system's RNG fails.
-pub fn draw_token() -> Option<String> {
+pub fn generate_token() -> Option<String> {
     let mut bytes = [0; 32];
     SystemRandom::new().fill(&mut bytes).ok()?;
     Some(bytes.iter().map(|byte| format!("{byte:02x}")).collect())

@@ -16,7 +16,9 @@ use super::lease::{LeaseId, LeaseReply};
 use super::range::KeyRange;
 use super::select::Filter;
 pub use super::select::ScanMode;
-pub use super::status::{CertificateStatus, Door, Doors, PeerStatus, RoleName, Status};
+pub use super::status::{
+    CertificateStatus, FrontendStats, PeerStatus, PortStats, RoleName, Status,
+};
 use super::txn::Txn;
 
 /// The consistency level of a read.

@@ -122,13 +122,13 @@ impl fmt::Display for LogLevel {
 /// The error for a string that is not a log level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected one of error, warn, info, debug, trace or off")]
-pub struct NoLevel;
+pub struct ParseLogLevelError;
 
 impl FromStr for LogLevel {
-    type Err = NoLevel;
+    type Err = ParseLogLevelError;
 
-    fn from_str(text: &str) -> Result<LogLevel, NoLevel> {
-        LogLevel::ALL.into_iter().find(|level| level.to_string() == text).ok_or(NoLevel)
+    fn from_str(text: &str) -> Result<LogLevel, ParseLogLevelError> {
+        LogLevel::ALL.into_iter().find(|level| level.to_string() == text).ok_or(ParseLogLevelError)
     }
 }
 

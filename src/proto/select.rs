@@ -69,7 +69,7 @@ impl Filter {
 
     /// Whether a row with these revisions matches the filter.
     #[inline]
-    pub fn fits(&self, revision: u64, create_revision: u64) -> bool {
+    pub fn matches(&self, revision: u64, create_revision: u64) -> bool {
         let within = |(least, greatest): (u64, u64), it| least <= it && it <= greatest;
         within(self.revision, revision) && within(self.create_revision, create_revision)
     }

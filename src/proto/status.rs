@@ -41,7 +41,7 @@ pub struct PeerStatus {
 /// Statistics of one port. `connections` and `half_open` are gauges; the rest count since startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Door {
+pub struct PortStats {
     /// Open connections that have presented a certificate.
     pub connections: u64,
     /// Handshakes in progress.
@@ -61,11 +61,11 @@ pub struct Door {
 /// Statistics of a node's ports and of the requests on them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Doors {
+pub struct FrontendStats {
     /// The native client port.
-    pub client: Door,
+    pub client: PortStats,
     /// The peer port.
-    pub peer: Door,
+    pub peer: PortStats,
     /// Bytes of replies that clients have not read yet.
     pub reply_bytes: u64,
     /// Bytes of partially received requests.
@@ -127,7 +127,7 @@ pub struct Status {
     /// The leader's view of the other members; empty unless the node is the leader.
     pub peers: Vec<PeerStatus>,
     /// Statistics of the node's ports.
-    pub doors: Doors,
+    pub doors: FrontendStats,
     /// The node's own certificate and those of the CAs that it trusts.
     pub certificates: Vec<CertificateStatus>,
     /// The cluster's feature level, as applied on this node.

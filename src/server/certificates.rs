@@ -131,7 +131,7 @@ impl Watcher {
                 "they belong to cluster {theirs}, but this node belongs to {ours}"
             ));
         }
-        if old.are(&new) {
+        if old.same_as(&new) {
             tracing::info!("certificates are unchanged");
             return Ok(());
         }
@@ -164,7 +164,7 @@ impl Watcher {
 
 /// Logs a warning for each certificate that is not trusted.
 fn warn(credentials: &Credentials) {
-    for line in credentials.left_out() {
+    for line in credentials.ignored_authorities() {
         tracing::warn!("{line}");
     }
 }
@@ -240,6 +240,6 @@ mod tests {
         let before = Credentials::load(dir.path(), "n1").unwrap();
         signer.renew("n1", 90, false).unwrap();
         let after = Credentials::load(dir.path(), "n1").unwrap();
-        assert!(!after.are(&before) && after.identity() == before.identity());
+        assert!(!after.same_as(&before) && after.identity() == before.identity());
     }
 }

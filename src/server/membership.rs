@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::error::Error;
 use crate::lock::Mutex;
 use crate::node::Admission;
-use crate::pki::{self, Who};
+use crate::pki::{self, IdentityKind};
 use crate::proto::address::check_address;
 use crate::proto::client::ClusterFingerprint;
 use crate::proto::peer::PeerHello;
@@ -94,14 +94,14 @@ impl Membership {
     }
 
     /// Whether `who` has the name of a removed member. Always false for a client.
-    pub fn is_fenced(&self, who: &Who) -> bool {
-        matches!(who, Who::Node { name } if self.admission.borrow().is_fenced(name))
+    pub fn is_fenced(&self, who: &IdentityKind) -> bool {
+        matches!(who, IdentityKind::Node { name } if self.admission.borrow().is_fenced(name))
     }
 
     /// Completes when the node `who` is removed from the cluster. Never completes for a client.
-    pub async fn fenced(&self, who: &Who) {
+    pub async fn fenced(&self, who: &IdentityKind) {
         let mut admission = self.admission.subscribe();
-        let Who::Node { name } = who else { return std::future::pending().await };
+        let IdentityKind::Node { name } = who else { return std::future::pending().await };
         if admission.borrow_and_update().is_fenced(name) {
             // Allow time for one request, so that the node learns why it is rejected.
             return tokio::time::sleep(FENCED_GRACE).await;
@@ -134,9 +134,13 @@ pub(super) fn check_contact<const N: usize>(addresses: [&String; N]) -> Result<(
 ///
 /// # Errors
 /// Describes the invalid name or address.
-pub fn check_joining(name: &str, addresses: [&String; 2], who: &Who) -> Result<(), String> {
+pub fn check_joining(
+    name: &str,
+    addresses: [&String; 2],
+    who: &IdentityKind,
+) -> Result<(), String> {
     pki::check_name(name).map_err(|error| error.to_string())?;
-    if let Who::Node { name: own } = who
+    if let IdentityKind::Node { name: own } = who
         && own != name
     {
         return Err(format!("{own} cannot join as {name}"));

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 use crate::lock::Mutex;
-use crate::pki::{Identity, draw_token, token_digest};
+use crate::pki::{Identity, generate_token, token_digest};
 use crate::proto::client::Refusal;
 
 /// The UI tokens issued by this node, keyed by digest.
@@ -37,7 +37,7 @@ impl Tokens {
         revoked: Option<SystemTime>,
         now: Instant,
     ) -> Result<String, Refusal> {
-        let secret = draw_token().ok_or_else(|| {
+        let secret = generate_token().ok_or_else(|| {
             let reason = "the system's random number generator failed".to_owned();
             Refusal::Invalid { reason }
         })?;

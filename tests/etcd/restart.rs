@@ -67,7 +67,7 @@ async fn a_restarted_node_catches_up_without_requests_and_then_serves_reads_alon
     })
     .await;
     // With the URLs in its snapshot, the node has nothing to write after a restart.
-    cluster.client().await.snapshot().await.unwrap().begin().await.unwrap();
+    cluster.client().await.snapshot().await.unwrap().header().await.unwrap();
     cluster.kill9(node);
     cluster.spawn_with(node, &[&listen[node]]);
     cluster.leader().await;

@@ -11,7 +11,7 @@ use crate::harness::floods::{
     Flood, HostileClient, gets, initial_packets, memory, partial_frame, scan,
 };
 use crate::harness::{Cluster, until};
-use quicraft::client::{Client, Doors};
+use quicraft::client::{Client, FrontendStats};
 use quicraft::proto::client::Reply;
 use quicraft::proto::decode;
 use quicraft::quic::{FrameReader, explain};
@@ -88,7 +88,7 @@ async fn peak_memory(cluster: &Cluster, baseline: u64) -> u64 {
     peak
 }
 
-async fn frontends(client: &Client) -> Doors {
+async fn frontends(client: &Client) -> FrontendStats {
     // Retry, because an unoptimized build is slow with large values.
     until("a status response", async || {
         let node = client.status_all().await.into_iter().next()?;
@@ -103,7 +103,7 @@ async fn wait_for_release(cluster: &Cluster, baseline: u64, peak: u64) {
     until("memory is released", async || (memory(cluster, 0) < limit).then_some(())).await;
 }
 
-async fn run_flood(connections: usize, streams: usize, requests: &[u8]) -> Doors {
+async fn run_flood(connections: usize, streams: usize, requests: &[u8]) -> FrontendStats {
     let (cluster, client, baseline) = node_with_data().await;
     let normal = NormalClient::start(&cluster).await;
     let hostile = HostileClient::new(&cluster, "hostile", 0);
@@ -113,7 +113,7 @@ async fn run_flood(connections: usize, streams: usize, requests: &[u8]) -> Doors
     let seen = frontends(&client).await;
     drop(flood);
     wait_for_release(&cluster, baseline, peak).await;
-    let is_empty = |stats: &Doors| {
+    let is_empty = |stats: &FrontendStats| {
         stats.reply_bytes < 1 << 16 && stats.held_reads == 0 && stats.half_frame_bytes == 0
     };
     until("the queues are drained", async || Some(frontends(&client).await).filter(is_empty)).await;

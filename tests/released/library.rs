@@ -70,10 +70,10 @@ impl Library {
             Item::Use(item) => Some(leaves(&item.tree)),
             _ => None,
         });
-        let (path, _) = used.flatten().find(|(_, alias)| alias == name)?;
+        let (path, alias) = used.flatten().find(|(_, alias)| alias == name)?;
         let (name, module) =
             self.resolve(at, &path)?.split_last().map(|(n, m)| (n.clone(), m.to_vec()))?;
-        (module != at).then(|| self.find(&module, &name))?
+        (module != at || name != alias).then(|| self.find(&module, &name))?
     }
 
     /// Resolves a path in module `at` to one from the crate root; `None` if it is in another crate.
@@ -297,8 +297,10 @@ fn is_public(visibility: &Visibility, attributes: &[Attribute]) -> bool {
     matches!(visibility, Visibility::Public(_)) && !is_hidden(attributes)
 }
 
+/// Whether an item is internal. A former name is hidden from the docs, but is part of the API.
 fn is_hidden(attributes: &[Attribute]) -> bool {
-    attributes.iter().any(|attribute| text(attribute).contains("doc(hidden)"))
+    let has = |part| attributes.iter().any(|attribute| text(attribute).contains(part));
+    has("doc(hidden)") && !has("Former name")
 }
 
 /// Returns the suffix that marks a `#[non_exhaustive]` item, or an empty string.

@@ -30,6 +30,7 @@ mod harness;
 mod library;
 mod node;
 mod programs;
+mod renames;
 mod surface;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -130,8 +131,9 @@ async fn the_surface_of_each_release_is_still_provided() {
     let mut missing = Vec::new();
     for release in releases("surface.txt") {
         let read = |file: &str| fs::read_to_string(release.join(file)).unwrap();
-        let frames =
-            frames(&read("protocol.txt")).into_iter().filter(|frame| !protocol.contains(frame));
+        let frames = frames(&read("protocol.txt"))
+            .into_iter()
+            .filter(|frame| !renames::contains(&protocol, frame));
         missing.extend(surface::missing(&read("surface.txt"), &current).into_iter().chain(frames));
     }
     missing.retain(|line| breaks.remove(&**line).is_none());

@@ -50,7 +50,9 @@ fn code(program: &Path) -> Vec<String> {
 /// Only the examples are frozen with a release, so they must cover the whole library API.
 #[test]
 fn the_examples_use_each_item_of_the_library() {
-    let texts = files(Path::new("examples"), "rs").into_iter().map(fs::read_to_string);
+    // Only the programs of earlier releases use former names.
+    let dirs = releases("programs").into_iter().chain(["examples".into()]);
+    let texts = dirs.flat_map(|dir| files(&dir, "rs")).map(fs::read_to_string);
     let texts: String = texts.collect::<Result<_, _>>().unwrap();
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let words: BTreeSet<&str> = texts.split(|c| !is_word(c)).collect();

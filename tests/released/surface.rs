@@ -15,8 +15,8 @@ use quicraft::health::Name;
 use serde_json::Value as Json;
 
 use crate::files::{files, module};
-use crate::library;
 use crate::node::{Node, copy};
+use crate::{library, renames};
 
 /// Returns the surface of the current build. `node` must contain every kind of data.
 pub(crate) fn lines(node: &Node) -> BTreeSet<String> {
@@ -77,7 +77,7 @@ fn log_targets() -> impl Iterator<Item = String> {
 pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String> {
     let is_provided = |line: &&str| match line.strip_prefix("call ") {
         Some(call) => definition().try_get_matches_from(call.split(' ')).is_ok(),
-        None => current.contains(*line),
+        None => renames::contains(current, line),
     };
     released.lines().filter(|line| !is_provided(line)).map(str::to_owned).collect()
 }

@@ -172,6 +172,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "coordination",
             "options.rs",
             "blocking.rs",
+            "former_names.rs",
         ],
     ),
     ("cli", &["console", "keys", "admin", "host", "data.rs", "shell.rs"]),

@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::errors::Result;
 use crate::lock::Mutex;
-use crate::pki::draw_token;
+use crate::pki::generate_token;
 use crate::proto::limits::TOKENS_MAX;
 
 /// The time at which each auth token was last used on this node.
@@ -61,7 +61,7 @@ impl Tokens {
 
 /// Generates a random auth token, with its creation time as a suffix.
 pub(super) fn generate() -> Result<String> {
-    let random = draw_token();
+    let random = generate_token();
     let random = random.ok_or_else(|| Status::internal("cannot generate random bytes"))?;
     Ok(format!("{random}.{}", wall_ms()))
 }

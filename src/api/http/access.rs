@@ -57,7 +57,7 @@ pub(super) fn authenticate<'a, B>(
 /// Whether the request may read the metrics.
 pub(crate) fn may_scrape<B>(site: &Site, request: &Request<B>) -> bool {
     let token = token(request.headers());
-    let matches = |expected: &Token| token.is_some_and(|token| expected.is(token));
+    let matches = |expected: &Token| token.is_some_and(|token| expected.matches(token));
     site.metrics_token.as_ref().is_none_or(matches)
         && hosts::are_allowed(request, |name| site.is_own_name(name))
 }

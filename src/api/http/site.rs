@@ -97,6 +97,6 @@ mod tests {
         let first = files.credentials().unwrap();
         assert!(Arc::ptr_eq(&first, &files.credentials().unwrap()));
         authority.issue_node("n1", &[], Issue { overwrite: true, ..Issue::default() }).unwrap();
-        assert!(!files.credentials().unwrap().are(&first));
+        assert!(!files.credentials().unwrap().same_as(&first));
     }
 }

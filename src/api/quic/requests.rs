@@ -9,7 +9,7 @@ use super::{inspect, scan, snapshot, txn, watch};
 use crate::auth::{Access, Verb};
 use crate::metrics::{Op, RequestResult};
 use crate::node::{Request, RequestBody};
-use crate::pki::{Identity, Who};
+use crate::pki::{Identity, IdentityKind};
 use crate::proto;
 use crate::proto::client::{Consistency, Get, HelloReply, Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind};
@@ -256,7 +256,7 @@ fn decode<'a, T: serde::Deserialize<'a>>(
 }
 
 /// Validates a join request: a node certificate permits joining only under its own name.
-fn check_manage(manage: &Manage, who: &Who) -> Result<(), String> {
+fn check_manage(manage: &Manage, who: &IdentityKind) -> Result<(), String> {
     let Manage::Add { name: batch_id, peer_address, client_address, .. } = manage else {
         return Ok(());
     };

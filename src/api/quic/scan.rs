@@ -121,7 +121,7 @@ fn page<'r>(
                 break;
             }
         };
-        if !scan.filter.fits(row.revision.0, row.create_revision.0) {
+        if !scan.filter.matches(row.revision.0, row.create_revision.0) {
             // Filtered rows count against the page's step limit, like deleted keys.
             cursor.after = Some(row.key.to_vec());
             if steps == 0 {

@@ -21,8 +21,8 @@ use crate::cli::console::{
 };
 use crate::config::count;
 use crate::pki::{
-    self, AUTHORITY_DAYS, Authority, Certificate, Error, Identity, Issue, LEAF_DAYS_DEFAULT, Role,
-    Subject, Who,
+    self, AUTHORITY_DAYS, Authority, Certificate, Error, Identity, IdentityKind, Issue,
+    LEAF_DAYS_DEFAULT, Role, Subject,
 };
 use crate::proto::users::CertificateOwner;
 
@@ -275,8 +275,9 @@ fn show(files: &[PathBuf], width: Option<u16>) -> CertOutput {
             Ok(certificates) => {
                 for certificate in certificates {
                     rows.push(row(file, &certificate));
-                    if let Subject::Leaf(Identity { who: Who::Client { role, .. }, .. }) =
-                        certificate.subject
+                    if let Subject::Leaf(Identity {
+                        who: IdentityKind::Client { role, .. }, ..
+                    }) = certificate.subject
                     {
                         output.advice.push(format!("{role}: {}", permissions(role)));
                     }
@@ -297,8 +298,10 @@ fn row(file: &Path, certificate: &Certificate) -> Vec<String> {
     let (who, role, cluster) = match &certificate.subject {
         Subject::Authority { cluster } => ("authority".to_owned(), "-".to_owned(), cluster),
         Subject::Leaf(identity) => match &identity.who {
-            Who::Node { name } => (format!("node {name}"), "-".to_owned(), &identity.cluster),
-            Who::Client { name, role } => {
+            IdentityKind::Node { name } => {
+                (format!("node {name}"), "-".to_owned(), &identity.cluster)
+            }
+            IdentityKind::Client { name, role } => {
                 (format!("client {name}"), role.to_string(), &identity.cluster)
             }
         },

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::cli::console::{Failure, Result};
-use crate::client::{Client, Look, NodeStatus};
+use crate::client::{Client, NodeReport, NodeStatus};
 use crate::health::{Evaluation, Facts, MemberView, Unreachable, evaluate};
 use crate::proto::report::Report;
 
@@ -22,12 +22,12 @@ pub(crate) async fn collect(client: &Client) -> Facts {
 }
 
 async fn collect_once(client: &Client) -> Facts {
-    let probes = client.look_at_all().await;
+    let probes = client.inspect_all().await;
     Facts { own: None, members: probes.into_iter().map(member_facts).collect() }
 }
 
-fn member_facts(probe: Look) -> MemberView {
-    let Look { status: NodeStatus { member, status }, facts, is_closed, .. } = probe;
+fn member_facts(probe: NodeReport) -> MemberView {
+    let NodeReport { status: NodeStatus { member, status }, facts, is_closed, .. } = probe;
     let reported = facts.as_deref().map(serde_json::from_slice::<Report>);
     // An older node version reports only its status.
     let reported = reported.and_then(Result::ok).unwrap_or_default();

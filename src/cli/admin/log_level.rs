@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::member;
 use crate::cli::console::{Output, Result};
-use crate::client::{Client, LogLevel, NoLevel};
+use crate::client::{Client, LogLevel, ParseLogLevelError};
 use crate::config::WAIT;
 
 /// Arguments of `quicraft log-level`.
@@ -25,7 +25,7 @@ pub(crate) struct LogLevelArgs {
 }
 
 /// Parses `[TARGET=]LEVEL`.
-fn read(text: &str) -> Result<(Option<String>, LogLevel), NoLevel> {
+fn read(text: &str) -> Result<(Option<String>, LogLevel), ParseLogLevelError> {
     match text.split_once('=') {
         Some((target, level)) => Ok((Some(target.to_owned()), level.parse()?)),
         None => Ok((None, text.parse()?)),
@@ -54,7 +54,7 @@ mod tests {
         assert_eq!(read("debug"), wanted(None, LogLevel::Debug));
         assert_eq!(read("server::driver=off"), wanted(Some("server::driver"), LogLevel::Off));
         for text in ["", "loud", "server", "server=", "debug=server", "DEBUG", "5"] {
-            assert_eq!(read(text), Err(NoLevel), "{text}");
+            assert_eq!(read(text), Err(ParseLogLevelError), "{text}");
         }
     }
 }

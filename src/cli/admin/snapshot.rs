@@ -178,7 +178,7 @@ async fn download(client: &Client, staged: &mut File) -> Result {
 
 async fn download_once(client: &Client, staged: &File, bar: &ProgressBar) -> Result {
     let mut stream = client.snapshot().await?;
-    let (_, bytes) = stream.begin().await?;
+    let (_, bytes) = stream.header().await?;
     let style = ProgressStyle::with_template(
         "{bar:30} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left",
     );

@@ -14,7 +14,7 @@ use crate::client::Client;
 
 /// Prints the link and, if `opens` is set, opens it in a browser.
 pub(crate) async fn run(opens: bool, client: &Client, output: &Output) -> Result {
-    let pass = client.browser_pass().await?;
+    let pass = client.ui_token().await?;
     let link = format!("{}/#token={}", pass.url, pass.token);
     let minutes = pass.ttl.as_secs() / 60;
     output.line(

@@ -250,7 +250,7 @@ fn server_code(error: &server::Error) -> u8 {
         _ if error.is_port_in_use() => 2,
         _ if error.needs_newer() => EXIT_NEEDS_UPGRADE,
         // A transient error: the service manager should restart the node.
-        Server::Credentials(error) if error.may_pass() => 1,
+        Server::Credentials(error) if error.is_transient() => 1,
         Server::Credentials(_)
         | Server::WrongCertificate { .. }
         | Server::NotAMember(_)

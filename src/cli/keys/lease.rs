@@ -80,7 +80,7 @@ pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output)
             output.line(|| id.to_string(), json)?;
         }
         LeaseCommand::Keep { id, once } => {
-            let mut ttl = leases.keep(id).await?;
+            let mut ttl = leases.keep_alive(id).await?;
             let json = || json!({"lease": id.to_string(), "ttl_s": ttl.as_secs()});
             output.line(|| format!("lease {id} renewed with TTL {}", time_text(ttl)), json)?;
             if !once {
@@ -123,7 +123,7 @@ pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output)
 /// Renews a lease, retrying while the cluster is unavailable: the lease may survive the outage.
 async fn renew(client: &Client, id: LeaseId, ttl: Duration) -> Result<Duration> {
     loop {
-        match client.leases().keep(id).await {
+        match client.leases().keep_alive(id).await {
             Ok(ttl) => return Ok(ttl),
             Err(Error::LeaseUnknown) => return Err(Error::LeaseUnknown.into()),
             Err(error) if error.is_retryable() => {

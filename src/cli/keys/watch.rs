@@ -69,7 +69,7 @@ pub(crate) async fn run(args: WatchArgs, client: &Client, output: &Output) -> Re
     let mut signals = Signals::new()?;
     let keys = named_keys(args.key, args.prefix, args.from, args.to);
     let watch = client.watch(keys).fill_gaps();
-    let watch = if args.present { watch.present() } else { watch };
+    let watch = if args.present { watch.with_current() } else { watch };
     let watch = if args.prev { watch.previous() } else { watch };
     let watch = args.rev.into_iter().fold(watch, Watch::since);
     let mut changes = tokio::select! {

@@ -52,10 +52,10 @@ impl Files {
 
 /// Logs a warning for each CA certificate that was ignored, and if the certificate expires soon.
 pub(in crate::client) fn log_warnings(credentials: &Credentials) {
-    for line in credentials.left_out() {
+    for line in credentials.ignored_authorities() {
         tracing::warn!("{line}");
     }
-    if let Some(days) = credentials.certificate().ends_in_days() {
+    if let Some(days) = credentials.certificate().expires_in_days() {
         let who = credentials.identity().name();
         tracing::warn!("the certificate of {who} expires in {days} days: `quicraft cert renew`");
     }

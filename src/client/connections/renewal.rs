@@ -46,7 +46,7 @@ async fn renew(
 ) -> Result<(), String> {
     let _renewing = files.renewing.lock().await;
     files.reload(keyring);
-    if !keyring.current().are(old) {
+    if !keyring.current().same_as(old) {
         // Another connection or process has already renewed the certificate.
         return Ok(());
     }
@@ -63,7 +63,7 @@ async fn renew(
     let replaced = pki::replace(&files.certs, &files.name, authorities, certificate);
     replaced.map_err(|error| error.to_string())?;
     files.reload(keyring);
-    if keyring.current().are(old) {
+    if keyring.current().same_as(old) {
         Err("the new certificate is not usable".to_owned())
     } else {
         Ok(())

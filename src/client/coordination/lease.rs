@@ -193,7 +193,7 @@ async fn keep_alive(
     while state.borrow().is_alive() {
         sleep(pause).await;
         let sent = Instant::now();
-        let renewed = client.leases().keep(id).await;
+        let renewed = client.leases().keep_alive(id).await;
         state.send_if_modified(|state| {
             match &renewed {
                 // A caller may have seen the lease as lost while the response was in flight.

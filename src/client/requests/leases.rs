@@ -66,7 +66,7 @@ impl Client {
 }
 
 impl Leases<'_> {
-    /// Grants a lease that expires after `ttl` unless it is renewed with [`Leases::keep`]. Returns
+    /// Grants a lease that expires after `ttl` unless it is renewed with [`Leases::keep_alive`]. Returns
     /// its ID and the granted TTL, which is rounded up to whole seconds (minimum 2).
     ///
     /// # Errors
@@ -99,7 +99,7 @@ impl Leases<'_> {
     ///
     /// # Errors
     /// [`Error::LeaseUnknown`] if the lease no longer exists; otherwise as [`Client::get`].
-    pub async fn keep(&self, id: LeaseId) -> Result<Duration, Error> {
+    pub async fn keep_alive(&self, id: LeaseId) -> Result<Duration, Error> {
         let kept = |response| match response {
             Response::Outcome(Outcome::LeaseUnknown) => Some(Err(Error::LeaseUnknown)),
             response => granted_ttl(response).map(Ok),
@@ -110,7 +110,7 @@ impl Leases<'_> {
     /// Returns a lease's remaining TTL and the number of keys attached to it.
     ///
     /// # Errors
-    /// As [`Leases::keep`].
+    /// As [`Leases::keep_alive`].
     pub async fn show(&self, id: LeaseId) -> Result<LeaseInfo, Error> {
         let info = |reply| if let LeaseReply::Lease(info) = reply { Some(info) } else { None };
         self.query(LeaseRequest::Show { id }, info).await
@@ -119,7 +119,7 @@ impl Leases<'_> {
     /// Lists the keys attached to a lease, in order.
     ///
     /// # Errors
-    /// As [`Leases::keep`].
+    /// As [`Leases::keep_alive`].
     pub async fn keys(&self, id: LeaseId) -> Result<Vec<Bytes>, Error> {
         let mut all: Vec<Bytes> = Vec::new();
         loop {

@@ -39,7 +39,7 @@ impl SnapshotStream {
     ///
     /// # Errors
     /// As [`SnapshotStream::next`].
-    pub async fn begin(&mut self) -> Result<(u64, u64), Error> {
+    pub async fn header(&mut self) -> Result<(u64, u64), Error> {
         loop {
             if let Some(header) = self.header {
                 return Ok(header);
@@ -58,7 +58,7 @@ impl SnapshotStream {
     /// [`Error::ScanBroken`] if the node is lost mid-transfer, or sends nothing within the client's
     /// timeout.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        let (_, bytes) = self.begin().await?;
+        let (_, bytes) = self.header().await?;
         if self.received == bytes {
             return Ok(None);
         }

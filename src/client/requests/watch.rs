@@ -87,7 +87,7 @@ impl Watch {
     /// [`Watch::fill_gaps`].
     ///
     /// All current values are held in memory at once.
-    pub fn present(mut self) -> Watch {
+    pub fn with_current(mut self) -> Watch {
         self.sends_initial = true;
         self.fill_gaps()
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::auth::{self, Access, Permissions, Verb, accesses, authorize};
 use crate::node::{Request, RequestBody, Responder};
-use crate::pki::{Certificate, Identity, Role, Who};
+use crate::pki::{Certificate, Identity, IdentityKind, Role};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Principal};
 use crate::proto::lease::LeaseRequest;
@@ -31,10 +31,10 @@ pub struct Caller {
 impl Caller {
     pub(super) fn new(identity: Identity, accounts: &Accounts) -> Caller {
         let principal = match &identity.who {
-            Who::Node { .. } => auth::Principal::NODE,
-            Who::Client { role: Role::Admin, .. } => auth::Principal::ADMIN,
-            Who::Client { role: Role::ReadWrite, .. } => auth::Principal::READ_WRITE,
-            Who::Client { role: Role::ReadOnly, .. } => auth::Principal::READ_ONLY,
+            IdentityKind::Node { .. } => auth::Principal::NODE,
+            IdentityKind::Client { role: Role::Admin, .. } => auth::Principal::ADMIN,
+            IdentityKind::Client { role: Role::ReadWrite, .. } => auth::Principal::READ_WRITE,
+            IdentityKind::Client { role: Role::ReadOnly, .. } => auth::Principal::READ_ONLY,
         };
         let uri: Arc<str> = identity.to_string().into();
         let account = accounts.of(&uri);

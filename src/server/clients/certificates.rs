@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use super::caller::{Caller, invalid};
 use super::service::Service;
 use crate::auth::{Access, Verb};
-use crate::pki::{Identity, Role, Who, check_name};
+use crate::pki::{Identity, IdentityKind, Role, check_name};
 use crate::proto::certificates::{Authorities, AuthorityStep, Revoked};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
@@ -50,12 +50,12 @@ impl Service {
     }
 
     /// The revocation cutoff: this owner's certificates issued before it are invalid.
-    fn revoked_before(&self, who: &Who) -> Option<SystemTime> {
+    fn revoked_before(&self, who: &IdentityKind) -> Option<SystemTime> {
         revoked_before(&*self.users()?, who)
     }
 
     /// Whether the owner has a newer revocation than `known`. Always false during a repair.
-    fn has_revoked_since(&self, known: Option<SystemTime>, who: &Who) -> bool {
+    fn has_revoked_since(&self, known: Option<SystemTime>, who: &IdentityKind) -> bool {
         self.users().is_some_and(|users| revoked_before(&users, who) != known)
     }
 
@@ -130,7 +130,7 @@ impl Service {
         caller.authorize(&[Access::all(Verb::Read)])?;
         let no_port = "the HTTP port of this node is disabled: set http_listen in its node.toml";
         let address = self.ui.http.listen.ok_or_else(|| invalid(no_port))?;
-        let Who::Client { name, .. } = &caller.identity.who else {
+        let IdentityKind::Client { name, .. } = &caller.identity.who else {
             return Err(invalid("UI tokens are issued only to clients"));
         };
         let identity = Identity::client(&caller.identity.cluster, name, Role::ReadOnly);
@@ -155,7 +155,7 @@ impl Service {
 /// Authorization for a streaming response, valid until a deadline or the owner's next revocation.
 pub struct StreamGrant {
     until: Instant,
-    who: Who,
+    who: IdentityKind,
     revoked: Option<SystemTime>,
 }
 
@@ -167,10 +167,10 @@ impl StreamGrant {
 }
 
 /// The revocation cutoff: this owner's certificates issued before it are invalid.
-pub(super) fn revoked_before(users: &Users, who: &Who) -> Option<SystemTime> {
+pub(super) fn revoked_before(users: &Users, who: &IdentityKind) -> Option<SystemTime> {
     let (is_node, name) = match who {
-        Who::Node { name } => (true, name),
-        Who::Client { name, .. } => (false, name),
+        IdentityKind::Node { name } => (true, name),
+        IdentityKind::Client { name, .. } => (false, name),
     };
     let owner = CertificateOwner { is_node, name: name.clone() };
     let before_ms = users.enrollment.revocations.get(&owner)?.before_ms;

@@ -11,7 +11,9 @@ use super::caller::{Caller, invalid};
 use super::certificates::revoked_before;
 use super::service::Service;
 use crate::enrollment::{Request, Welcome, check_clock, name_for};
-use crate::pki::{CLOCK_SKEW_MAX, Identity, JoinKind, Role, Who, check_leaf_name, token_digest};
+use crate::pki::{
+    CLOCK_SKEW_MAX, Identity, IdentityKind, JoinKind, Role, check_leaf_name, token_digest,
+};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
@@ -84,7 +86,7 @@ impl Service {
         &self,
         request: &Request,
         until: Instant,
-    ) -> Result<(Who, Option<SystemTime>), String> {
+    ) -> Result<(IdentityKind, Option<SystemTime>), String> {
         let digest = token_digest(request.secret);
         let key = token_digest(&request.public_key);
         let registrar = self.registrar();
@@ -106,7 +108,7 @@ impl Service {
                 None => {
                     let members = self.members();
                     let is_taken = |name: &str| {
-                        let who = Who::Node { name: name.to_owned() };
+                        let who = IdentityKind::Node { name: name.to_owned() };
                         let joiners = invitations.values().filter_map(|it| it.joiner.as_ref());
                         members.iter().any(|member| member.name == name)
                             || self.membership.is_fenced(&who)
@@ -126,8 +128,8 @@ impl Service {
                 }
             };
             let who = match known.role.as_deref().map(str::parse::<Role>) {
-                None => Who::Node { name },
-                Some(Ok(role)) => Who::Client { name, role },
+                None => IdentityKind::Node { name },
+                Some(Ok(role)) => IdentityKind::Client { name, role },
                 Some(Err(problem)) => return Err(problem.to_string()),
             };
             let revoked = revoked_before(&users, &who);

@@ -28,7 +28,9 @@ use crate::metrics::Metrics;
 use crate::node::{Opening, ReadView, Request, RequestBody, Responder, Response, Stats};
 use crate::pki::{Credentials, Identity};
 use crate::proto;
-use crate::proto::client::{Consistency, Doors, Manage, MemberInfo, Refusal, Status, Watch};
+use crate::proto::client::{
+    Consistency, FrontendStats, Manage, MemberInfo, Refusal, Status, Watch,
+};
 use crate::proto::command::{Command, Op, Outcome, Revision, SessionId};
 use crate::proto::lease::LeaseRequest;
 use crate::proto::limits::KEY_BYTES_MAX;
@@ -431,10 +433,10 @@ impl Service {
     }
 
     /// Connection counters of the QUIC ports, and the memory used by buffered requests.
-    fn listener_stats(&self) -> Doors {
+    fn listener_stats(&self) -> FrontendStats {
         let counts = &self.limits.accounts.counts;
         let count = |count: &AtomicU64| count.load(Ordering::Relaxed);
-        Doors {
+        FrontendStats {
             client: self.limits.gates.client.stats(),
             peer: self.limits.gates.peer.stats(),
             reply_bytes: self.limits.accounts.replies.bytes() as u64,

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use crate::lock::Mutex;
-use crate::pki::{Identity, Who};
+use crate::pki::{Identity, IdentityKind};
 use crate::proto::command::Principal;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::report::Client;
@@ -123,10 +123,10 @@ impl Accounts {
         let mut counted: Vec<(usize, &String)> = counted.filter(|&(count, _)| count > 0).collect();
         counted.sort_by_key(|&(count, _)| Reverse(count));
         let client = |(count, uri): (usize, &String)| match uri.parse::<Identity>().ok()?.who {
-            Who::Client { name, role } => {
+            IdentityKind::Client { name, role } => {
                 Some(Client { name, role: role.to_string(), connections: count as u64 })
             }
-            Who::Node { .. } => None,
+            IdentityKind::Node { .. } => None,
         };
         counted.into_iter().filter_map(client).take(CLIENTS_MAX).collect()
     }

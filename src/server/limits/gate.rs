@@ -17,7 +17,7 @@ use quinn::{Connection, Incoming};
 use super::handshakes::Handshakes;
 use crate::lock::Mutex;
 use crate::pki::Identity;
-use crate::proto::client::Door;
+use crate::proto::client::PortStats;
 use crate::proto::closing::Closing;
 use crate::quic::{self, Disconnect, PortKind, RejectionLog};
 
@@ -42,7 +42,7 @@ struct State {
     /// Start of the current one-second rate window.
     window_start: Option<Instant>,
     by_principal: BTreeMap<String, usize>,
-    stats: Door,
+    stats: PortStats,
 }
 
 /// Handshake counts for one address, or for all addresses.
@@ -126,11 +126,11 @@ impl Gate {
     }
 
     /// The port's handshake and connection counters.
-    pub(crate) fn stats(&self) -> Door {
+    pub(crate) fn stats(&self) -> PortStats {
         let state = self.state.lock();
         let half_open = state.half_open.unvalidated + state.half_open.validated;
         let ignored = state.stats.ignored + self.dropped.load(Ordering::Relaxed);
-        Door { half_open: half_open as u64, ignored, ..state.stats.clone() }
+        PortStats { half_open: half_open as u64, ignored, ..state.stats.clone() }
     }
 
     /// Counts a failed handshake, and logs a warning if this node rejected it.

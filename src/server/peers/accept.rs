@@ -13,7 +13,7 @@ use super::intake::Receiver;
 use super::streams::Frames;
 use super::{discovery, fetch, forwarded, reports};
 use crate::node::{PeerRejection, decode_message};
-use crate::pki::Who;
+use crate::pki::IdentityKind;
 use crate::proto::closing::Closing;
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::handshake::{VERSIONS, Versions};
@@ -43,11 +43,11 @@ impl PeerListener {
             task::spawn(async move {
                 let Some((connection, identity, _permit)) = admitted.accept().await else { return };
                 match identity.who {
-                    Who::Node { name } => {
+                    IdentityKind::Node { name } => {
                         let served = listener.serve_connection(connection.clone(), name);
                         quic::while_valid(&connection, &listener.service.keyring, served).await;
                     }
-                    Who::Client { .. } => {}
+                    IdentityKind::Client { .. } => {}
                 }
             });
         }

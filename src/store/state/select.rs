@@ -84,7 +84,7 @@ impl<'a> Rows<'a> {
         let mut chosen = Rows::default();
         for row in rows.by_ref().take(visited) {
             chosen.count += 1;
-            if !select.filter.fits(row.revision.0, row.create_revision.0) {
+            if !select.filter.matches(row.revision.0, row.create_revision.0) {
                 continue;
             }
             if is_ordered && chosen.rows.len() >= limit {

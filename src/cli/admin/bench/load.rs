@@ -177,7 +177,7 @@ impl Worker {
     async fn renew_lease(&mut self) -> Result<(), Error> {
         let leases = self.client.leases();
         if let Some(lease) = self.lease {
-            match leases.keep(lease).await {
+            match leases.keep_alive(lease).await {
                 Err(Error::LeaseUnknown) => {}
                 renewed => return renewed.map(|_| ()),
             }

@@ -1,0 +1,37 @@
+//! Renames that no program can observe, as listed in `renames.txt`: the `Debug` names in wire
+//! messages, and the types in library signatures, whose former names remain as aliases.
+
+use std::collections::BTreeSet;
+
+const RENAMES: &str = include_str!("renames.txt");
+
+/// Whether `current` contains a released line, apart from such renames.
+pub(crate) fn contains(current: &BTreeSet<String>, released: &str) -> bool {
+    let is_frame = released.starts_with(char::is_uppercase);
+    let may_differ = is_frame || released.starts_with("library ");
+    current.contains(released) || may_differ && current.iter().any(|line| matches(released, line))
+}
+
+fn matches(released: &str, current: &str) -> bool {
+    let mut current = words(current);
+    let same = |old: &str, new: &str| {
+        old == new || RENAMES.lines().any(|line| line.split_once(' ') == Some((old, new)))
+    };
+    words(released).all(|old| current.next().is_some_and(|new| same(old, new)))
+        && current.next().is_none()
+}
+
+/// Splits a line into words and single punctuation characters. The path of a library item is
+/// one word, so it never matches a rename: the item must still exist under its released name.
+fn words(line: &str) -> impl Iterator<Item = &str> {
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    let mut rest = line;
+    std::iter::from_fn(move || {
+        let is_path = rest.starts_with("quicraft::");
+        let end = rest.find(|c| !(is_word(c) || is_path && matches!(c, ':' | '.')));
+        let end = end.unwrap_or(rest.len()).max(rest.chars().next()?.len_utf8());
+        let word;
+        (word, rest) = rest.split_at(end);
+        Some(word)
+    })
+}
