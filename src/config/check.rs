@@ -112,8 +112,8 @@ pub(super) fn check_list(config: &Config) -> Result<(), Error> {
     refuse(n > MEMBERS_MAX, last, || format!("{n} members; the maximum is {MEMBERS_MAX}"))?;
     let mut seen = BTreeMap::new();
     for (member, origin) in settings.members.iter().zip(&config.member_origins) {
-        // Prefixes keep IDs, names and addresses apart. Client and peer addresses share a prefix,
-        // because an address can serve only one purpose.
+        // The labels keep IDs, names and addresses distinct in `seen`. Client and peer addresses
+        // share a label, because an address can serve only one purpose.
         for fact in [
             format!("id {}", member.id),
             format!("name {}", member.name),

@@ -226,16 +226,16 @@ const PROGRESS: Bounds<Duration> = time(Duration::from_millis(100), Duration::fr
 const SLOW_REQUEST: Bounds<Duration> = time(Duration::ZERO, Duration::from_secs(3600));
 const HEARTBEAT: Bounds<Duration> = time(Duration::from_millis(1), Duration::from_secs(12));
 const ELECTION_TIMEOUT: Bounds<Duration> = time(Duration::from_millis(5), Duration::from_secs(60));
-/// The minimum allows for a renewal, which takes a few of the 2-second certificate file polls.
+/// Range of `certificate_life`. The minimum leaves time to renew and reload a certificate.
 const CERTIFICATE_LIFE: Bounds<Duration> =
     time(Duration::from_secs(30), Duration::from_secs(315_576_000));
-/// At most 10 years of 365.25 days.
+/// Range of `history_age`: up to 10 years.
 const HISTORY_AGE: Bounds<Duration> = time(Duration::ZERO, Duration::from_secs(315_576_000));
-/// Below this size, segment headers and rotation cost more than the entries.
+/// Minimum WAL segment size. Below it, segment headers and rotation cost more than the entries.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 const SEGMENT: Or<Bounds<u64>> =
     Or("auto", blocks(SEGMENT_BYTES_MIN, crate::wal::SEGMENT_BYTES_MAX));
-/// Bounded by the number of memory mappings per process, with extents of at least 2 MiB each.
+/// Maximum `store_max`, set by the per-process limit on memory mappings (at least 2 MiB each).
 pub(super) const STORE_BYTES_CEILING: u64 = 128 << 30;
 
 const _: () = assert!(SEGMENT_BYTES_MIN >= crate::wal::SEGMENT_BYTES_MIN);

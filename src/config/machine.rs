@@ -82,8 +82,8 @@ impl Machine {
         memory.min(addresses).clamp(1 << 20, super::keys::STORE_BYTES_CEILING) & !((1 << 20) - 1)
     }
 
-    /// The default store size for this much memory. A compaction needs an extra 1/8, or more if the
-    /// address space is limited, because the store then has only one shard.
+    /// The default store size for `all` bytes of memory. Memory compaction needs an extra 1/8, or
+    /// more if the address space is limited, because the store then has only one shard.
     fn store_share(&self, all: u64) -> u64 {
         let small = (all - (all / 2).min(REST_BYTES)) / 100 * STORE_PERCENT_SMALL;
         let after_clients = all.saturating_sub(CLIENTS_BYTES) / 9 * 8;
@@ -208,7 +208,7 @@ const SEGMENT_MEMORY_DIVISOR: u64 = 16;
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 /// A segment is at most 1/N of the disk: a node has two partly filled segments, plus a reserve.
 const SEGMENT_DISK_DIVISOR: u64 = 64;
-/// More threads would submit more requests than a node can process.
+/// Upper bound for the default number of etcd API threads. More would overload the node.
 const API_THREADS_MAX: usize = 8;
 /// The store is at most 1/N of the address space. Up to three arenas are mapped at a time, each
 /// reserving twice the store size, and the WAL and threads also need address space.

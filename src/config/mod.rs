@@ -235,7 +235,7 @@ impl Config {
     }
 }
 
-/// Unless `store_max` is set, a leader's store of up to at least this size is accepted.
+/// With `store_max = "auto"`, a node always accepts a snapshot of a store up to this size.
 const SNAPSHOT_STORE_BYTES: u64 = 8 << 30;
 
 /// The source of a configuration value.

@@ -51,7 +51,7 @@ pub fn fatal_line(reason: &str) -> String {
     }
 }
 
-/// Whether JSON errors are visible. Level `off` hides them, but the exit reason must appear.
+/// Whether errors are logged as JSON. False at level `off`, so the caller prints the exit reason.
 fn is_json_seen() -> bool {
     let is_json = global().is_some_and(|own| own.form == LogFormat::Json);
     is_json && tracing::enabled!(tracing::Level::ERROR)

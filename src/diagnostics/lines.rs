@@ -7,7 +7,7 @@
 //! | JSON | `{"level":"INFO","message":"became leader in term 3","node":"n1",…}` |
 //!
 //! In every format, a line for the journal starts with a syslog priority, which the journal strips.
-//! The supervisor of `quicraft cluster` parses the plain text format (`cli::machine`).
+//! The supervisor of `quicraft cluster` parses the plain text format (`cli::host::cluster`).
 
 use std::fmt::{self, Debug};
 use std::io;

@@ -47,7 +47,7 @@ impl Write for Recent {
 }
 
 const LINES_MAX: usize = 10_000;
-/// A typical line is about 100 bytes long.
+/// Maximum total size of the buffered log lines. A typical line is about 100 bytes long.
 const BYTES_MAX: usize = 2 << 20;
 
 #[cfg(test)]

@@ -176,7 +176,7 @@ const MACHINE: &[&str] = &[
     "/sys/fs/cgroup/memory.max",
     "/sys/fs/cgroup/memory.high",
 ];
-/// Shorter than the default `--timeout`.
+/// How long to wait for the disk inspection; shorter than the client's default `--timeout`.
 const DISK_TIMEOUT: Duration = Duration::from_secs(4);
 const SYNCS: usize = 16;
 /// Time limit for the fsync measurement, so that a slow disk does not delay the bundle for long.

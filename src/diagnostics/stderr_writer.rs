@@ -34,7 +34,7 @@ impl StderrWriter {
 
     /// Waits at most 1 second for the queued lines to be written. Later lines are lost.
     pub(super) fn finish(&self) {
-        // A panic cannot leave the guard partially taken.
+        // Dropping the guard flushes the queue and stops the writer thread.
         drop(self.thread.lock().take());
     }
 }
@@ -53,7 +53,7 @@ impl Write for StderrWriter {
     }
 }
 
-/// Enough queued lines for a burst, in less than 1 MiB.
+/// Maximum number of queued log lines: enough for a burst, in less than 1 MiB.
 const LINES_MAX: usize = 4096;
 
 #[cfg(test)]

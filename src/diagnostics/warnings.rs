@@ -102,12 +102,12 @@ fn now_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
 }
 
-/// More warnings than the status page shows.
+/// Maximum number of warnings kept; more than the status page shows.
 const WARNINGS_MAX: usize = 200;
 /// Maximum warnings kept per call site within [`EACH`].
 const EACH_MAX: usize = 3;
 const EACH: Duration = Duration::from_secs(60);
-/// The most that the status page displays. A slow-request warning is about 200 bytes long.
+/// Maximum length of a warning on the status page. A slow-request warning is about 200 bytes.
 const TEXT_BYTES_MAX: usize = 250;
 
 #[cfg(test)]

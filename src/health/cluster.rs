@@ -152,8 +152,8 @@ fn unreachable(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
     explained
 }
 
-/// Another member's finding that an unreachable member's certificate has expired. That member can
-/// still reach it over an older connection.
+/// The finding that the certificate of the unreachable member `silent` has expired, as reported by
+/// a peer that still has an older connection to it.
 fn expired(facts: &Facts, silent: &MemberView) -> Option<Finding> {
     let hears = |(other, _): &(&MemberView, _)| other.reaches(silent.member.id) == Some(true);
     let mut reported = facts.responding().filter(hears).flat_map(|(_, report)| &report.findings);

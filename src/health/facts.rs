@@ -133,7 +133,7 @@ impl Facts {
         self.members.iter().any(|seen| self.contradicts(seen))
     }
 
-    /// Treats members that the cluster considers alive as unreachable rather than down.
+    /// Reclassifies members from down to unreachable if other members consider them alive.
     pub fn trust_members(&mut self) {
         let wrong: Vec<bool> = self.members.iter().map(|seen| self.contradicts(seen)).collect();
         for (seen, _) in self.members.iter_mut().zip(wrong).filter(|(_, is_wrong)| *is_wrong) {

@@ -134,7 +134,7 @@ fn catches_up_soon(behind: &Behind) -> bool {
         || behind.left_ms.is_some_and(|left_ms| left_ms < CLIENT_TIMEOUT_MS)
 }
 
-/// Whether a node that has run no turn for this long is stalled. It normally runs 100 per second.
+/// Whether an event loop that has not run for this long is stalled. It normally runs every 10 ms.
 pub(super) fn is_stalled(silent_ms: Option<u64>) -> bool {
     silent_ms.is_some_and(|ms| ms >= CLIENT_TIMEOUT_MS)
 }

@@ -39,7 +39,7 @@ fn stalled(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> 
 }
 
 /// The finding for disks with no space for the WAL. A leader with a full disk rejects new data
-/// unless it can transfer leadership. Such followers soon stop acknowledging writes.
+/// unless it can transfer leadership. A follower with a full disk soon stops acknowledging writes.
 fn full_disks(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
     let is_full = |(_, report): &(&MemberView, &Report)| report.status.is_disk_full;
     let full: Vec<&MemberView> = facts.responding().filter(is_full).map(|(seen, _)| seen).collect();

@@ -4,8 +4,8 @@
 //! Callers pass in times, and the frontends define metric names and text formats.
 //!
 //! A metric normally has a single writer, so an update is just a load and a store. Work is counted
-//! once per turn, not per request. If a metric has several writers, all of them must use the
-//! `..._shared` methods.
+//! once per event-loop iteration, not per request. If a metric has several writers, all of them
+//! must use the `..._shared` methods.
 
 mod calls;
 mod histogram;
@@ -73,7 +73,7 @@ pub static LOG_LINES: [Counter; 4] = [const { Counter::new() }; 4];
 /// Log lines dropped because standard error did not accept them. Multiple writers.
 pub static LOG_LINES_LOST: Gauge = Gauge::new();
 
-/// All metrics that a node records. Others are read from its components at scrape time.
+/// All metrics that a node records. Other values are read from its components at scrape time.
 #[derive(Debug, Default)]
 pub struct Metrics {
     /// Event-loop metrics, written by the node's thread.
@@ -95,15 +95,15 @@ pub struct Metrics {
 /// Metrics of the node's event loop.
 #[derive(Debug, Default)]
 pub struct Turns {
-    /// Duration of a turn, including applying entries.
+    /// Duration of an event-loop iteration, including applying entries.
     pub turn: Histogram,
-    /// Time from the arrival of a turn's first request to the start of the turn.
+    /// Time from the arrival of an event-loop iteration's first request to the iteration's start.
     pub queue: Histogram,
-    /// Time from the start of the turn that proposes writes until they are committed.
+    /// Time from the start of the event-loop iteration that proposes writes until they commit.
     pub commit: Histogram,
-    /// Time from the start of the turn that picks up reads until they may proceed.
+    /// Time from the start of the event-loop iteration that receives reads until they may proceed.
     pub read_round: Histogram,
-    /// Time that a turn spends applying entries and responding to requests.
+    /// Time that an event-loop iteration spends applying entries and responding to requests.
     pub apply: Histogram,
     /// Write latency from arrival to response, with one observation per write.
     pub writes: Histogram,
@@ -113,7 +113,7 @@ pub struct Turns {
     pub late_ns: Gauge,
     /// How late heartbeats are sent relative to their schedule.
     pub heartbeat_late: Histogram,
-    /// Log entries appended per turn, excluding turns that append none.
+    /// Raft log entries appended per event-loop iteration, excluding iterations that append none.
     pub entries: Sizes,
     /// Counts of elections, snapshot transfers and similar events.
     pub events: Events,

@@ -145,7 +145,7 @@ fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
     target.publish_staged(staged, &summary(path, &about, flags.output))
 }
 
-/// The failure for a leader that could not write the local snapshot file that it would send.
+/// The failure to report when the leader cannot write the snapshot file for a download.
 fn snapshot_failed(client: &Client) -> Failure {
     let leader = client.leader();
     let leader = client.members().into_iter().find(|member| Some(member.id) == leader);

@@ -79,7 +79,7 @@ impl Args for Keys {
 
 impl FromArgMatches for Keys {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        // Skip values from the environment: `Config::load` reads those itself, below flags.
+        // Skip values from the environment: `Config::load` applies them with lower precedence.
         let is_flag = |name: &str| matches.value_source(name) == Some(ValueSource::CommandLine);
         let given = KEYS.iter().map(|key| key.name).filter(|name| is_flag(name));
         let text = |name| matches.get_one::<String>(name).cloned().map(|text| (name, text));

@@ -18,7 +18,7 @@ pub(crate) fn terminal_width() -> Option<u16> {
     Some(size.ws_col).filter(|width| *width > 0)
 }
 
-/// Renders a table. Columns from index `numbers` onwards are right-aligned. Rows may be short.
+/// Renders a table, right-aligning the columns from index `numbers`. Rows may omit trailing cells.
 pub(crate) fn table(
     columns: &[Column],
     numbers: usize,

@@ -26,7 +26,7 @@ use crate::proto::client::Refusal;
 use crate::server::{self, Member, Overview, Phase, Settings};
 use crate::task;
 
-/// The released log target, which differs from the module path.
+/// Log target from earlier releases, kept so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::cli::machine::first_start";
 
 /// Bootstraps a single-node cluster and returns `true`, or returns `false` if the configuration

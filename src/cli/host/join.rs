@@ -21,7 +21,7 @@ use crate::server::{
 };
 use crate::task::LocalBoxed;
 
-/// The released log target, which differs from the module path.
+/// Log target from earlier releases, kept so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::cli::machine::join";
 
 /// Joins the cluster through `via` and creates the data directory, unless already a member.
@@ -296,7 +296,7 @@ pub(crate) async fn watch_bootstrap(settings: Settings, overview: Arc<Overview>)
             return service.membership.missed_bootstrap();
         }
         drop(service);
-        // Wait one more round: this node may have just voted for that leader and hear from it soon.
+        // Act only on the next poll: this node may have just voted for the leader found here.
         is_formed = has_leader(&settings).await;
     }
 }

@@ -33,10 +33,10 @@ use crate::server::{self, Ended, Overview, Phase, Settings};
 use crate::task::{self, LocalBoxed};
 use crate::{api, diagnostics};
 
-/// The released log target, which differs from the module path.
+/// Log target from earlier releases, kept so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::cli::machine::node";
-/// Attempts to bind the ports after an in-process restart. They stay in use until the previous
-/// run's last task exits, which may be installing a large snapshot.
+/// Maximum attempts to bind the ports after an in-process restart. The ports stay in use until all
+/// tasks of the previous run have exited, and one may still be installing a large snapshot.
 const PORT_TRIES: u32 = 1200;
 const PORT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of in-process restarts for repair. Beyond that, the disk is presumed faulty.
@@ -180,7 +180,7 @@ fn runtime_failure(error: io::Error) -> Failure {
     Failure::new(1, format!("cannot start the runtime: {error}"))
 }
 
-/// Exit code 1 for an address that may be assigned later, because systemd does not restart on 2.
+/// Uses exit code 1 if the address is not assigned yet, because systemd does not restart on code 2.
 fn bind_failure(error: io::Error) -> Failure {
     Failure::new(if error.kind() == io::ErrorKind::AddrNotAvailable { 1 } else { 2 }, error)
 }

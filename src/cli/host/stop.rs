@@ -22,7 +22,7 @@ use tracing::info;
 use crate::cli::console::{SIGNAL_DEBOUNCE, eprint_line};
 use crate::diagnostics;
 
-/// The released log target, which differs from the module path.
+/// Log target from earlier releases, kept so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::cli::machine::stop";
 
 /// Returns a future that completes when the node should shut down: on a signal or, if

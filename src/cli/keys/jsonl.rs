@@ -209,7 +209,7 @@ struct Writes<'a> {
     keys: HashSet<Vec<u8>>,
     started: u64,
     done: u64,
-    /// The earliest failed write. Once none is in flight, all writes before it have succeeded.
+    /// The earliest failed write. Once no write is in flight, all earlier ones have succeeded.
     failed: Option<(PendingWrite, Error)>,
 }
 

@@ -271,7 +271,7 @@ fn variables(change: &Change) -> [(&'static str, Option<OsString>); 6] {
 /// Initial backoff after the command fails to start. It doubles on each retry.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Maximum size of an environment variable: half of Linux's 128 KiB, as two can hold values.
+/// Maximum size of an environment variable passed to the command: half of Linux's 128 KiB limit.
 const VARIABLE_BYTES_MAX: usize = 64 << 10;
 
 #[cfg(test)]

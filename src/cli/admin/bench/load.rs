@@ -28,7 +28,7 @@ const LEASE_TTL: Duration = Duration::from_secs(60);
 const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// How long a client pauses after an error before its next operation.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
-/// Capacity of the ring buffer; more revisions than a watcher is expected to lag behind.
+/// Capacity of [`AckTimes`]: more revisions than a watcher is expected to lag behind.
 const REVISIONS: usize = 1 << 18;
 
 /// Runs the simulated clients of one thread until the plan ends or `stopped` becomes true.

@@ -67,15 +67,15 @@ impl Terminal {
 fn with_sigttou_blocked(act: impl FnOnce()) {
     let mut blocked = MaybeUninit::uninit();
     let mut before = MaybeUninit::uninit();
-    // SAFETY: `sigemptyset` initialises the first set, and `pthread_sigmask` the second one. Only
-    // the mask of this thread changes.
+    // SAFETY: `sigemptyset` initialises `blocked`, and `pthread_sigmask` initialises `before`. Only
+    // this thread's signal mask changes.
     unsafe {
         libc::sigemptyset(blocked.as_mut_ptr());
         libc::sigaddset(blocked.as_mut_ptr(), libc::SIGTTOU);
         libc::pthread_sigmask(libc::SIG_BLOCK, blocked.as_ptr(), before.as_mut_ptr());
     }
     act();
-    // SAFETY: the call above has initialised the set.
+    // SAFETY: the first `pthread_sigmask` call has initialised `before`.
     unsafe {
         libc::pthread_sigmask(libc::SIG_SETMASK, before.as_ptr(), ptr::null_mut());
     }

@@ -43,7 +43,7 @@ pub(super) struct Plan {
 pub(super) fn prepare(args: &ClusterArgs, new: Option<NewCluster>) -> Result<Plan> {
     match (members::existing(&args.data)?, new) {
         (None, Some(new)) => create(args, new),
-        // No cluster exists after all, so choose its members now.
+        // The directory holds no cluster and no members were chosen earlier, so choose them now.
         (None, None) => create(args, members::choose(args)?),
         (Some(members), _) => resume(args, members),
     }
