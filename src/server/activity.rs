@@ -45,7 +45,7 @@ impl Phase {
     /// Whether the node's thread counts as alive after making no progress for this long.
     pub fn is_alive(self, stall_time: Duration) -> bool {
         match self {
-            // The event loop is not running, and the duration depends on external parties.
+            // The event loop is not running, and these phases may wait on other nodes.
             Phase::Joining | Phase::Stopping => true,
             Phase::Reading | Phase::Repairing => stall_time < READING_TIMEOUT,
             Phase::Replaying | Phase::Running => stall_time < TURN_TIMEOUT,
@@ -105,7 +105,7 @@ impl fmt::Display for Progress {
     }
 }
 
-/// Formats the phase and its progress as a predicate that follows "the node".
+/// Formats the phase and its progress to follow "the node", as in "is loading its data".
 impl fmt::Display for Activity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.phase() {

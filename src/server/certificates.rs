@@ -49,7 +49,7 @@ struct Watcher {
     revocations: watch::Receiver<Arc<Revocations>>,
     /// State of the certificate files when they were last read, whether or not they were usable.
     seen: Stamp,
-    /// State of the files if the last poll found them changed. They may still be being written.
+    /// State of the files if the last poll saw a change. A write may still be in progress.
     changing: Option<Stamp>,
     /// The reload error that was logged last.
     last_error: Option<String>,

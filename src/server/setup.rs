@@ -167,8 +167,8 @@ pub(super) fn generate_data_id() -> Result<DataId, Error> {
 /// The duration of one Raft tick.
 pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
 
-/// A snapshot is due once the WAL has grown by the disk size divided by this. The disk must hold up
-/// to 8 times that much WAL, plus two snapshots and a third being written.
+/// A snapshot is taken at the latest when the WAL has grown by 1/32 of the disk size. The disk must
+/// hold up to 8 times that much WAL, plus two snapshots and a third being written.
 const SNAPSHOT_DISK_DIVISOR: u64 = 32;
 /// Maximum size of the entries in one `AppendEntries` message.
 const APPEND_BYTES_MAX: u64 = 256 << 10;

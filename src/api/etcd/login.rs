@@ -18,7 +18,7 @@ use crate::store::Users;
 
 /// Gives the call its user's permissions. If authentication fails, [`Call::user`] holds the error.
 pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
-    // The flag must be loaded before the auth state is read.
+    // Load this flag first, so that it cannot mark older auth state as current.
     call.auth_is_current = call.service().knows_users.load(Ordering::Acquire);
     // The two rarely awaited futures are boxed, so that they do not enlarge every request.
     let is_started = call.service().activity.phase().is_started();

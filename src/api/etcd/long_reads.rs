@@ -14,7 +14,7 @@ use crate::proto::txn::Txn;
 use crate::store::Reader;
 
 static LONG_READS: Semaphore = Semaphore::const_new(LONG_READS_MAX);
-/// Limits full scans. Separate from the native port, whose long transactions may queue for long.
+/// Limits full scans. Not shared with the native port, where large transactions can form a queue.
 static FULL_SCANS: Semaphore = Semaphore::const_new(FULL_SCANS_MAX);
 
 /// Runs `work`, as a long read if the ranges contain many keys.

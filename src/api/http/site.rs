@@ -65,8 +65,8 @@ impl Site {
 }
 
 impl Files {
-    /// Returns the credentials, reloading them if the files have changed. A node can be without a
-    /// service repeatedly and for a long time.
+    /// Returns the credentials, reloading them if the files have changed, which can happen during a
+    /// long recovery or repair.
     fn credentials(&self) -> Option<Arc<Credentials>> {
         let now = Stamp::of(&self.dir, &self.name);
         let mut read = self.read.lock();

@@ -99,7 +99,7 @@ fn change<'a>(change: &store::Change<'a>, previous: bool) -> Change<'a> {
     Change { key, revision: change.revision().0, now, before }
 }
 
-/// The next reply is built only when fewer bytes than this are queued, that is, none.
+/// The next reply is built only when the send queue is below this size, that is, empty.
 const QUEUED_BYTES_MAX: usize = 1;
 /// The interval at which an idle watch reports its revision, so that the client can resume there.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);

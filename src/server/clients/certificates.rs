@@ -33,7 +33,7 @@ impl Service {
         let presented = presented.filter(|_| !caller.identity.is_node()).ok_or_else(|| {
             invalid("the certificate was issued manually: renew it with `quicraft cert renew`")
         })?;
-        // Take the issue time first, so that revocations not yet applied here cover the new one.
+        // Read the clock first, so that a concurrent revocation also covers the new certificate.
         let issued_at = SystemTime::now().max(presented.issued_at());
         self.catch_up(&self.registrar(), Instant::now() + TIMEOUT).await?;
         let revoked = self.revoked_before(&caller.identity.who);

@@ -68,10 +68,10 @@ impl Default for Inbox {
 }
 
 impl Inbox {
-    /// Moves all queued input into `input`, which may only have its ticks and transfer flag set. A
-    /// tick also flushes the gathered requests.
+    /// Moves all queued input into `input`, which must be empty except for its ticks and transfer
+    /// flag. A tick also flushes the gathered requests.
     pub(crate) fn take(&self, input: &mut Input) {
-        // Take both out before the swap, or the swapped-in buffer would deliver them again.
+        // Clear both fields before the swap, or the next turn would receive them again.
         let ticks = std::mem::take(&mut input.ticks);
         let transfer = std::mem::take(&mut input.transfer);
         if let Some(queued) = &mut *self.queued.lock() {

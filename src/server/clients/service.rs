@@ -65,7 +65,7 @@ pub struct Service {
 
     /// Set when a client has performed a local read, bypassing the event loop.
     pub(crate) was_read: AtomicBool,
-    /// Whether the etcd user data is known to have caught up since this node last found a leader.
+    /// Whether the etcd auth state is known to be current. Cleared while the node has no leader.
     pub knows_users: AtomicBool,
     /// Whether this node has caught up with all acknowledged writes at least once since it started.
     pub(crate) has_caught_up: AtomicBool,
@@ -199,7 +199,7 @@ impl Service {
     /// # Errors
     /// The last refusal, if the deadline passes.
     pub async fn catch_up(&self, caller: &Caller, until: Instant) -> Result<(), Refusal> {
-        // Read twice: a turn publishes its state after it responds, but before the next turn does.
+        // A turn responds before it publishes its state, so a second read waits for that publish.
         for _ in 0..2 {
             retry_until(until, || self.read(caller, &[], Consistency::Linearizable)).await?;
         }
@@ -526,8 +526,8 @@ pub struct Position {
     pub leader: Option<u64>,
 }
 
-/// How often to yield before flushing a batch: once for calls that are already runnable, and once
-/// for calls whose requests arrive in the meantime.
+/// Number of yields before a batch is flushed: one for calls that are already runnable, and one for
+/// calls whose requests arrive in the meantime.
 const YIELDS: usize = 2;
 /// Maximum number of sessions that one write tries.
 const SESSIONS_TRIED: usize = 3;

@@ -4,8 +4,8 @@
 //!
 //! - A disconnected client leaves only an idle session behind, which its next connection reuses.
 //! - A sequence number is less than `SESSION_IN_FLIGHT_MAX` above the lowest pending one, because
-//!   the cluster remembers every outcome from there on. The window is bounded, not the count (Raft
-//!   thesis 6.3): otherwise a retried write could find the session full of later writes.
+//!   the cluster keeps all later outcomes (Raft thesis 6.3). Limiting only the number of pending
+//!   writes would not suffice: a retried write could find the session full of later writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

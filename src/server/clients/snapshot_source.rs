@@ -126,7 +126,7 @@ impl Throttle {
 
 /// Bytes read per handoff to a blocking thread.
 const AHEAD_BYTES: usize = 16 * SNAPSHOT_CHUNK_BYTES;
-/// Unused time that carries over. Covers timer lag and reading the next shared snapshot file.
+/// Maximum unused rate-limit time that carries over, to absorb timer and file read delays.
 const LATE_MAX: Duration = Duration::from_millis(20);
 
 /// Runs file I/O on a blocking thread, off the event loop.

@@ -15,10 +15,10 @@ use crate::health::{Finding, Severity, evaluate};
 use crate::server::Service;
 use crate::text;
 
-/// The released log target, which differs from the module path.
+/// The log target. It differs from the module path to stay compatible with released versions.
 const LOG_TARGET: &str = "quicraft::server::health::judgement";
 
-/// Evaluates health periodically until dropped. The log state survives repairs of the node.
+/// Evaluates health periodically until dropped. The [`FindingLog`] survives repairs of the node.
 pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
     let mut ticker = interval(INTERVAL);
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);

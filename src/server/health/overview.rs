@@ -102,7 +102,7 @@ impl Service {
     async fn check_readiness(self: Arc<Service>) -> Condition {
         let until = Instant::now() + QUORUM_TIMEOUT;
         let quorum_read_ok = retry_until(until, || self.probe()).await.is_ok();
-        // The node's thread may hang while holding the published state, so lock it elsewhere.
+        // Use a blocking thread: a hung event loop may hold the lock on the published state.
         let condition = task::spawn_blocking(move || self.condition(quorum_read_ok)).await;
         condition.unwrap_or_default()
     }

@@ -4,8 +4,8 @@ use crate::server::setup::{load_credentials, open_options};
 use crate::server::{Error, Settings};
 use crate::{node, quic, wal};
 
-/// Checks each startup precondition without changing anything, and returns one result for each. The
-/// flag specifies whether the data directory must already exist.
+/// Checks each startup precondition without changing anything, and returns one result for each. If
+/// `must_exist` is set, a missing data directory is an error.
 pub fn check(settings: &Settings, must_exist: bool) -> Vec<Result<String, Error>> {
     let credentials = match load_credentials(settings) {
         Ok(credentials) => credentials,

@@ -108,8 +108,8 @@ impl Driver {
         }
     }
 
-    /// Whether shutdown should wait for a leadership transfer or for pending etcd requests. etcd
-    /// clients never retry a write.
+    /// Whether shutdown should wait for a leadership transfer, or for pending etcd requests because
+    /// etcd clients never retry a write.
     fn is_needed(&self) -> bool {
         let calls = self.service.metrics.calls.get();
         self.node.is_transferring() || calls.is_some_and(|calls| calls.has_open())
@@ -292,7 +292,7 @@ impl Driver {
         let leaderless = &mut self.leaderless;
         let has_leader = self.node.leader().is_some();
         if !has_leader || now >= leaderless.since + leaderless.timeout {
-            // The etcd users may have changed in the meantime, also if this process was suspended.
+            // The auth state may be stale after a leaderless period or a process suspension.
             self.service.knows_users.store(false, Ordering::Relaxed);
         }
         if has_leader {

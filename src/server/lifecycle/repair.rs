@@ -78,7 +78,7 @@ pub(crate) async fn run(
         service.activity.turn(clock_ms());
         match service.membership.take_shutdown_reason() {
             Some(Error::Superseded { by }) => repair.abandon(format!(
-                "even the data directory ID is unreadable: {by} has a different one on record"
+                "the data directory ID is unreadable: {by} has a different one on record"
             )),
             Some(reason) => return Err(reason),
             None => {}

@@ -285,7 +285,7 @@ const ACCESS_DENIED: u8 = 49;
 /// Maximum concurrent handshakes from unvalidated, possibly spoofed addresses. Each costs about 20
 /// kB and 0.5 ms of CPU. Above the limit, senders must validate their address.
 const UNVALIDATED_MAX: usize = 16;
-/// Maximum concurrent unvalidated handshakes per address. A client or node dials only once.
+/// Maximum concurrent unvalidated handshakes per address. A client or node needs only one.
 const UNVALIDATED_PER_ADDRESS_MAX: usize = 4;
 /// Maximum concurrent handshakes from validated addresses, about 5 MB in total.
 const VALIDATED_MAX: usize = 256;

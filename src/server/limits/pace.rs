@@ -83,7 +83,7 @@ struct Share {
     active: usize,
     /// The point up to which usage has been charged to `paid`.
     counted: Moment,
-    /// The time at which the usage so far equals exactly the allowed share.
+    /// The earliest time at which the usage so far is within the allowed CPU share.
     paid: Instant,
 }
 
@@ -120,9 +120,9 @@ impl Share {
     }
 }
 
-/// Watch responses may use 1/N of the time.
+/// Watch responses may use 1 / `SHARE_DIVISOR` of the node thread's time.
 const SHARE_DIVISOR: u32 = 8;
-/// Maximum idle time that is credited to a later burst, which may use its share of that time.
+/// Maximum idle time for which unused CPU budget accumulates, to allow a later burst.
 const SAVED_MAX: Duration = Duration::from_millis(100);
 /// Maximum number of watch responses built together. QUIC packs them into shared datagrams, and an
 /// arriving write waits for at most this many.

@@ -215,7 +215,7 @@ pub(crate) fn request_replacement(
 ) -> Result<Replacement, Error> {
     let joined = Joined::read(&OsDisk, &settings.data)?.unwrap_or_default();
     let endpoints = known_endpoints(settings, joined, others);
-    // Regenerated on each start. At worst, a member that never started is itself replaced.
+    // The ID is new on each start. At worst, a replacement that never ran is replaced again.
     let data = generate_data_id()?.0;
     let pending = join(join_request(settings, data, true)?, endpoints);
     Ok(Box::pin(async move {

@@ -214,9 +214,9 @@ fn quantile(counts: &Counts, mut rank: u64) -> u64 {
     below_us
 }
 
-/// 10 minutes at one sample per second.
+/// Maximum number of samples kept: 10 minutes at one sample per second.
 const SAMPLES_MAX: usize = 600;
-/// More events than the status page shows.
+/// Maximum number of events kept, which is more than the status page shows.
 const EVENTS_MAX: usize = 200;
 
 #[cfg(test)]

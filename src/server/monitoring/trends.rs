@@ -110,7 +110,7 @@ impl Lagging {
     }
 }
 
-/// Longer than any heartbeat round trip, and equal to the clients' request timeout.
+/// The delay at which a follower counts as lagging. Equal to the clients' request timeout.
 const LAG_THRESHOLD_S: usize = 5;
 /// Maximum number of samples with uncommitted entries. The oldest are kept.
 const SECONDS_MAX: usize = 64;

@@ -49,7 +49,7 @@ impl TransferFailures {
     }
 }
 
-/// Longer than the interval at which a leader retries a transfer.
+/// How long a cause is remembered. Longer than the interval at which a leader retries a transfer.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 #[cfg(test)]

@@ -100,7 +100,7 @@ impl PeerListener {
             () = self.serve(&connection, &peer) => {}
             rejection = changed => {
                 if rejection == PeerRejection::Removed {
-                    // The removal may have been forwarded by this peer. Let the response through.
+                    // This peer may have forwarded its own removal, so let it get the response.
                     sleep(REMOVAL_GRACE).await;
                 }
                 self.refuse(&connection, &peer, &rejection);
@@ -335,9 +335,9 @@ fn code(rejection: &PeerRejection) -> Closing {
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a removed member's connection stays open. Its messages are already ignored.
 const REMOVAL_GRACE: Duration = Duration::from_millis(200);
-/// Fits the largest entry, preceded by a full message of small entries.
+/// Maximum peer frame size: the largest entry, preceded by a full message of small entries.
 const PEER_FRAME_BYTES_MAX: usize = FRAME_BYTES_MAX + (1 << 20);
-/// A hello lists all initial members, but must be bounded because the sender may be unknown.
+/// Maximum hello size. A hello lists all initial members, but its sender may be an unknown peer.
 const HELLO_BYTES_MAX: usize = 64 << 10;
 /// Frame size limit for unknown peers. A membership query has no body.
 const UNKNOWN_PEER_BYTES_MAX: usize = 64;

@@ -3,7 +3,7 @@
 //! Failed dials are retried with exponential backoff. A connection that is unresponsive, or whose
 //! certificates have expired, is closed only after a replacement has been dialed.
 //!
-//! Detects a dead peer link before QUIC does, by noticing that no packets arrive.
+//! The dialler detects a dead connection before QUIC does, by noticing that no packets arrive.
 //!
 //! A connection with a full congestion window sends only probes, with exponential backoff. After a
 //! partition heals, it can stay silent for as long as the partition lasted, and its idle timeout is
@@ -284,7 +284,7 @@ struct SilenceDetector {
     sent: u64,
     /// Number of datagrams received.
     received: u64,
-    /// When a frame was first seen to be sent since the last received datagram.
+    /// When a poll first observed a frame sent after the last received datagram.
     unacked_since: Option<Instant>,
 }
 
@@ -348,7 +348,7 @@ const SILENT: &str = "the connection is unresponsive";
 /// Number of recent log messages remembered for deduplication.
 const REPORTED_MAX: usize = 8;
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
-/// Short enough that a restarted node hears from its peers within an election timeout.
+/// Maximum redial delay, so that a restarted node is contacted within an election timeout.
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// A connection that stays open this long is considered stable.
 const STABLE_AFTER: Duration = Duration::from_secs(1);
@@ -362,9 +362,9 @@ const APPEND_PRIORITY: i32 = 10;
 const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// Queue limit of the append stream: the Raft replication window plus one maximum-size entry.
 const APPEND_BYTES_MAX: usize = FRAME_BYTES_MAX + (16 << 20);
-/// Longer than a heartbeat round trip on any network, and than most pauses on a busy machine.
+/// Silence after which a connection is unresponsive. Exceeds round trips and most process pauses.
 const SILENCE: Duration = Duration::from_millis(400);
-/// Polling is cheap: it only takes a lock.
+/// Interval between polls of a connection's counters. A poll only takes a lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay between the starts of hedged attempts.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);

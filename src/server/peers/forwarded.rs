@@ -28,7 +28,7 @@ use crate::quic::{FrameWriter, PushError};
 use crate::raft::NodeId;
 use crate::server::{Account, Caller, Requests, Service};
 
-/// Handles forwarded requests, starting with `first`, until the stream ends or `may` is false.
+/// Handles forwarded requests until the stream ends or `may` no longer authorizes the peer.
 pub(crate) async fn receive(
     first: Frame,
     mut frames: Frames,

@@ -211,7 +211,7 @@ impl Receiver {
     }
 }
 
-/// Sends the sender the byte ranges that already exist locally. Returns false if not yet known.
+/// Reports the byte ranges that the sender can skip. Returns false if they are not yet known.
 async fn send_present_ranges(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
     let Some(needless) = transfer.skippable() else { return false };
     let needless = needless.iter().take(SKIP_RANGES_MAX);

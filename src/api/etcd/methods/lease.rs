@@ -71,7 +71,7 @@ pub(crate) async fn time_to_live(
     Ok(pb::LeaseTimeToLiveResponse {
         header,
         id: request.id,
-        // etcd clients expect the remaining TTL to be below the granted TTL right away.
+        // etcd clients expect a remaining TTL below the granted TTL, even right after a grant.
         ttl: (lease.left_ms.saturating_sub(1) / 1000) as i64,
         granted_ttl: lease.ttl_s as i64,
         keys,
@@ -88,7 +88,7 @@ pub(crate) async fn leases(
     let mut all = if call.caller.user().is_none_or(Permissions::is_root) {
         all(&call).await?
     } else {
-        // The queries below run as the frontend, so they would not recheck the user.
+        // The queries below use admin permissions, so recheck the user's permissions first.
         call.confirm_auth().await?;
         let found = all(&call.as_frontend()).await?;
         for lease in found.iter().filter(|lease| lease.keys > 0) {

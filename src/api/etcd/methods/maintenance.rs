@@ -224,8 +224,8 @@ async fn hash_at(view: ReadView, at: Revision) -> Result<u32> {
 
 static TRANSFERS: Semaphore = Semaphore::const_new(TRANSFERS_MAX);
 
-/// Sends the file in chunks. The transfer is aborted if the client stalls, because it occupies a
-/// thread and pins a view of the store.
+/// Streams an etcd snapshot file in chunks. The transfer is aborted if the client stalls, because
+/// it occupies a thread and pins a view of the store.
 pub(crate) async fn snapshot(
     call: Call,
     mut requests: Requests<pb::SnapshotRequest>,

@@ -20,7 +20,7 @@ use crate::store::{StepResult, TxnOutcome};
 pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
     let (txn, is_serializable) = flatten(&request, call.service().limits.txn_operations_max)?;
     if txn.steps.iter().any(has_many_rows) {
-        // Wait first: once the transaction is applied, it can no longer be rejected.
+        // Wait for response memory first: an applied transaction can no longer be rejected.
         call.ready().await?;
     }
     let (txn, view, done) = if txn.is_read_only() {
@@ -71,7 +71,7 @@ struct Flattener<'a> {
 }
 
 impl<'a> Flattener<'a> {
-    /// Adds a transaction. `max` is the length that enclosing transactions leave for each list.
+    /// Adds a transaction whose comparison and operation lists have at most `max` items each.
     fn add(&mut self, request: &'a pb::TxnRequest, max: usize) -> Result<()> {
         let lists = [request.compare.len(), request.success.len(), request.failure.len()];
         let longest = lists.into_iter().max().unwrap_or(0);

@@ -183,7 +183,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Reads one batch. Returns whether it ended within a revision, whose rest must follow next.
+    /// Reads one batch. Returns true if it ends mid-revision, so the rest must be sent next.
     async fn read_batch(&mut self, id: i64, last: Option<Revision>) -> Result<bool> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
         let view = self.call.read_changes()?;

@@ -304,12 +304,12 @@ impl Drop for PartialBody {
 
 /// The size of a response chunk, which bounds what a response keeps in the connection's buffers.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
-/// The limit on one principal's partial requests. New requests start only below the account's lower
-/// limit, so only many concurrent large requests reach this one.
+/// The hard limit on one principal's partial request bytes. New requests wait at the account's
+/// lower limit, so only many concurrent large requests reach the hard limit.
 const PARTIAL_BYTES_MAX: usize = 64 << 20;
 /// How long a client may read nothing while other clients are waiting for response memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client may take to send a request body.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The per-connection limit for unread responses and for partial requests. One may exceed it.
+/// Per-connection limit on unread responses and on partial requests. One message may exceed it.
 const CONNECTION_BYTES_MAX: usize = 16 << 20;

@@ -21,7 +21,7 @@ pub(super) struct Series {
     /// The columns of [`LOCAL_METRICS`]; `None` for seconds that only other members reported.
     #[serde(flatten)]
     own: BTreeMap<&'static str, Vec<Option<u64>>>,
-    /// The times of the leader's samples. `lag` has the member's unacknowledged entries at each.
+    /// The timestamps of the values in `lag`, which count the member's unacknowledged entries.
     lag_at_ms: Vec<u64>,
     lag: Vec<u64>,
 }

@@ -119,7 +119,7 @@ pub(super) fn follow(
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a cached status is reused.
 const CACHE_TTL: Duration = Duration::from_millis(900);
-/// The span of samples that is sent with each status. It overlaps, so that a page misses none.
+/// The span of samples sent with each status. Successive spans overlap, so that no sample is lost.
 const RECENT: Duration = Duration::from_secs(5);
 const HISTORY: Duration = Duration::from_secs(600);
 /// The maximum number of event streams: half of the HTTP port's connection limit.

@@ -24,7 +24,7 @@ use crate::task;
 
 #[derive(Serialize)]
 struct Changes {
-    /// The revision up to which all changes have been sent, unless the next event continues it.
+    /// The last revision reported. A large revision may continue in the next event.
     until: u64,
     changes: Vec<Change>,
 }

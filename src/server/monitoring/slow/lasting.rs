@@ -34,7 +34,7 @@ pub(crate) struct SustainedCauses {
     late_ns: (u64, u64),
     /// The local fsync histogram at the start of the current second.
     synced: Counts,
-    /// Packets sent to and lost for each peer, at the start of the current second.
+    /// Per-peer counts of sent and lost packets at the start of the current second.
     packets: BTreeMap<NodeId, (u64, u64)>,
     windows: BTreeMap<Measure, Window>,
 }
