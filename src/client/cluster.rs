@@ -82,7 +82,7 @@ pub struct UiToken {
 pub struct NodeReport {
     /// The member and its status.
     pub status: NodeStatus,
-    /// The member's view of itself and its peers, as JSON. `None` from an older version.
+    /// The member's health report on itself and its peers, as JSON. `None` from an older version.
     pub facts: Option<Bytes>,
     /// Whether the member is unreachable because nothing is listening on its port.
     pub is_closed: bool,
@@ -332,8 +332,8 @@ impl Client {
     }
 }
 
-/// Fetches a member's status and, optionally, its facts. The flag in an error is true if nothing is
-/// listening on the member's port.
+/// Fetches a member's status and, optionally, its JSON health report. The flag in an error is true
+/// if nothing is listening on the member's port.
 async fn survey_member(
     routes: &Arc<Routes>,
     member: &MemberInfo,
@@ -347,7 +347,7 @@ async fn survey_member(
     if !wants_facts {
         return Ok((status, None));
     }
-    // The facts are optional: a hung disk may delay them, and older versions do not support them.
+    // The report is optional: a hung disk may delay it, and older versions do not support it.
     let facts = send_once(&link, FrameKind::Inspect, &Inspect::Facts, INSPECT);
     let facts = timeout(FACTS_TIMEOUT, facts).await.ok().and_then(Result::ok);
     Ok((status, facts.and_then(Response::only_file)))
@@ -470,7 +470,7 @@ impl Client {
         matches!(dialed, Ok(Ok(_))).then_some(member.client_address)
     }
 
-    /// The cluster identity reported by the nodes.
+    /// The fingerprint of the cluster, as reported by its nodes.
     pub(crate) fn cluster_mark(&self) -> ClusterFingerprint {
         self.inner.routes.mark()
     }

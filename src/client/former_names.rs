@@ -1,4 +1,4 @@
-//! The names under which methods were released. They remain as hidden aliases.
+//! Hidden aliases that keep the former names of renamed methods, for compatibility.
 
 use std::time::Duration;
 

@@ -112,7 +112,7 @@ pub use self::{
 /// How long [`Client::close`] waits for background lease revocations.
 const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
 const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long to wait after the first connection for other endpoints to reveal another cluster.
+/// How long to wait for the remaining endpoints, to detect any that belong to another cluster.
 const OTHER_ENDPOINTS_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The position of a write in the cluster-wide history. Later writes have higher revisions.
@@ -144,7 +144,7 @@ struct Inner {
     session: Mutex<Arc<OnceCell<Arc<Session>>>>,
     /// Whether the client's first write, which uses no session, has started.
     has_written: AtomicBool,
-    /// Background tasks that revoke the leases of dropped leases and locks.
+    /// Background tasks that revoke a lease after its `Lease` or `Lock` was dropped.
     cleanup_tasks: Mutex<JoinSet<()>>,
 }
 

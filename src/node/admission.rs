@@ -65,7 +65,7 @@ pub enum PeerRejection {
 }
 
 impl Admission {
-    /// An admission without any members.
+    /// Creates an [`Admission`] with an empty membership.
     pub fn blank(own: NodeId, data: DataId) -> Admission {
         Admission {
             own,
@@ -77,7 +77,7 @@ impl Admission {
         }
     }
 
-    /// The admission of a node that cannot read its whole log.
+    /// Creates the [`Admission`] of a node that cannot read its whole log, from known members.
     pub(super) fn of_members(own: NodeId, data: DataId, members: &Membership) -> Admission {
         let membership = members.clone();
         Admission {

@@ -13,7 +13,7 @@ use crate::raft::{EntryKind, Event, Index, RoleKind};
 use crate::wal::{Batch, EntryMeta, Ordinal, Record};
 
 pub(super) enum DecodedEntry<'a> {
-    /// A command, with its owner.
+    /// A command, with the principal that submitted it.
     Command(Principal, Command<'a>),
     /// A no-op or membership entry, which does not affect the store.
     Nothing,

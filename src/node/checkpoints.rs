@@ -85,7 +85,7 @@ enum CheckpointState {
     #[default]
     Idle,
     Writing,
-    /// The checkpoint started after the newest snapshot was found corrupt, so it replaces it.
+    /// The checkpoint replaces a snapshot that was found corrupt before the checkpoint started.
     Rewriting,
 }
 
@@ -99,7 +99,7 @@ struct Backoff {
 
 #[derive(Default)]
 struct SnapshotRequests {
-    /// Each request, with the minimum index that the snapshot must cover.
+    /// The waiting snapshot requests, each with the minimum index that the snapshot must cover.
     waiting: Vec<(Responder, Index)>,
     /// Whether a checkpoint failed in this turn, so that unsatisfied requests are rejected.
     has_failed: bool,
@@ -161,7 +161,7 @@ impl Snapshots {
         self.requests.waiting.push((responder, index));
     }
 
-    /// Starts over from an installed snapshot. Only running jobs and waiting requests remain.
+    /// Resets the state after a snapshot is installed, except for running jobs and requests.
     fn on_installed(&mut self, at: SnapshotAt, store: &Store) {
         let old = std::mem::replace(self, Snapshots::new(Some(at), 0, store));
         if old.is_writing() {
@@ -399,8 +399,8 @@ impl Node {
         }
     }
 
-    /// The index after which the log is retained, up to a limit, for live followers that lag:
-    /// entries are cheaper than a snapshot. A follower that is loading a snapshot may be silent.
+    /// The index after which the log is retained, up to a limit, because lagging followers catch up
+    /// faster from entries. Includes a follower that is unresponsive while it loads a snapshot.
     fn needed_after(&self) -> Index {
         let is_long =
             self.raft.log_bytes() > self.snapshot_interval().saturating_mul(LAGGING_LOG_MAX);
@@ -437,9 +437,9 @@ impl Node {
         }
     }
 
-    /// Whether a memory compaction is due. Nothing can be freed until history has been compacted,
-    /// unless the last compaction left dead data. After that, one is due if the store is full, or
-    /// has much dead data and has grown by the amount to copy or by half its free space.
+    /// Whether a memory compaction is due. Except for leftovers of the last round, nothing can be
+    /// freed until more history is compacted. Then a compaction is due if the store is full, or has
+    /// much dead data and has grown by the amount to copy or by half its free space.
     fn should_compact(&self) -> bool {
         if self.store.oldest() <= self.snapshots.last_round.oldest {
             return self.has_leftover_values() && self.may_compact_aggressively();
@@ -528,8 +528,8 @@ const LAST_BYTES_MAX: u64 = 512 << 20;
 const SNAPSHOT_LOG_MAX: u64 = 4;
 /// The maximum log retained for lagging followers, as a multiple of the snapshot interval.
 const LAGGING_LOG_MAX: u64 = 4;
-/// The minimum amount of compacted history worth reclaiming, at most once per 30 seconds. Under
-/// load, growth of the store triggers compactions sooner.
+/// The minimum dead bytes that trigger a compaction of a store that is not growing, at most once
+/// per 30 seconds. Under load, growth of the store triggers compactions sooner.
 const RECLAIM_BYTES_MIN: u64 = 4 << 20;
 const RECLAIM_TICKS: u32 = 3000;
 /// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.

@@ -180,7 +180,7 @@ pub struct Output {
     pub unread: Vec<UnusedArena>,
     /// The number of client writes that were proposed.
     pub writes: u64,
-    /// The number of reads that started a read round, excluding probes.
+    /// The number of reads that were batched into a ReadIndex round, excluding health probes.
     pub reads: u64,
     /// Role changes, for logging and for the supervisor.
     pub roles: Vec<(Term, RoleKind)>,
@@ -216,6 +216,6 @@ pub struct CheckpointJob {
     pub at: SnapshotAt,
     /// The membership at that position.
     pub membership: Membership,
-    /// Whether heavy writes triggered it. It is then attempted even if the disk seems too full.
+    /// Whether heavy writes triggered the checkpoint, which then runs even if disk space seems low.
     pub is_for_growth: bool,
 }

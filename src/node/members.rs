@@ -383,7 +383,7 @@ impl Node {
         self.raft.term_at(self.store.applied_index()) == Some(self.raft.hard_state().term)
     }
 
-    /// Transfers leadership if the disk is full and the table in the module docs allows it.
+    /// Transfers leadership if the disk is full, subject to the delays in the module documentation.
     pub(super) fn maybe_transfer_leadership(&mut self, now_ms: u64, output: &mut Output) {
         let is_leader = self.raft.role() == RoleKind::Leader;
         if is_leader && self.leader_transfer.led.0 != self.term() {

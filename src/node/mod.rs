@@ -116,7 +116,7 @@ impl Node {
         for persisted in input.persisted.drain(..) {
             self.on_persisted(persisted, output);
         }
-        // Before messages, because the leader probes as soon as its snapshot has arrived.
+        // Install snapshots before handling messages, because the leader probes right after one.
         for received in input.snapshots_received.drain(..) {
             self.on_snapshot_received(received, output);
         }

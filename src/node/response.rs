@@ -98,7 +98,7 @@ impl Responder {
     }
 }
 
-/// A pending response in a mailbox.
+/// A handle that delivers the response to one request into a [`Mailbox`].
 #[derive(Debug)]
 pub struct Slot {
     /// `None` once the response has been delivered.

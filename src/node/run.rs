@@ -210,7 +210,7 @@ fn run_sync(
         // No request waits for a commit index record, so it needs no notification.
         let is_note = |(_, record): &(Ordinal, Record)| matches!(record, Record::Committed { .. });
         let is_noting = has_work && work.iter().all(is_note);
-        // Also when idle: the WAL's mark is written then, and the disk may hang on it.
+        // Time idle calls too, because they write `wal.mark` and can hang on the disk.
         counts.started_ns.set(started_ns);
         let result = if has_work { writer.write_and_sync(work).map(Some) } else { writer.idle() };
         counts.started_ns.set(0);
@@ -366,7 +366,7 @@ pub fn write(
     Ok(at)
 }
 
-/// The WAL's mark is updated after nothing has been written for this long.
+/// The idle time after which the WAL's durable position is recorded in `wal.mark`.
 const IDLE: Duration = Duration::from_millis(100);
 /// The newest snapshot may be corrupt, so the previous one and the log after it are kept.
 const SNAPSHOTS_KEPT: usize = 2;

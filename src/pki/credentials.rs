@@ -45,7 +45,7 @@ pub struct Credentials {
 impl Credentials {
     /// Loads `ca.crt`, `NAME.crt`, `NAME.key` and the optional revocation lists in `crl.pem` from
     /// `dir`, and validates them against each other and the clock. During a CA rotation, `ca.crt`
-    /// may contain several CAs; see [`Credentials::left_out`].
+    /// may contain several CAs; see [`Credentials::ignored_authorities`].
     ///
     /// # Errors
     /// [`Error`] if a file is missing, unreadable or corrupt, the key is readable by others, or the

@@ -11,13 +11,13 @@
 use super::command::{Command, Level, Op};
 use super::users::UsersOp;
 
-/// The level since which the store and its snapshots keep large values in extents.
+/// The first level at which large values are stored in extents, in memory and in snapshots.
 pub const EXTENTS: Level = Level(4);
-/// The level since which snapshots share the files of large values.
+/// The first level at which consecutive snapshots share the files that hold large values.
 pub const VALUE_FILES: Level = Level(5);
-/// The level since which the keys may be sharded, and snapshots have a section for the shards.
+/// The first level at which the keys may be sharded, and snapshots have a section for the shards.
 pub const SHARDS: Level = Level(6);
-/// The level since which snapshots also share key files. Transfers skip files that the receiver
+/// The first level at which snapshots also share key files. Transfers skip files that the receiver
 /// has, and nodes fetch corrupt shards from each other.
 pub const CHUNKS: Level = Level(7);
 

@@ -39,7 +39,7 @@ impl Queue {
     pub fn is_waiter_key(&self, key: &[u8], lease: LeaseId, version: u64) -> bool {
         let Some(name) = key.strip_prefix(&self.from[..]) else { return false };
         // A restarted leader may have rewritten its key with another lease (`ResumeElection` in
-        // etcd's Go client). Generated IDs are longer than the names that people choose.
+        // etcd's Go client), so also accept any suffix that is long enough to be a generated ID.
         let is_resumed = || {
             let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
             version > 1

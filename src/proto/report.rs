@@ -75,7 +75,7 @@ pub struct Start {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Failure {
-    /// The time since the last success, or since the first failure.
+    /// The time since the first of the consecutive failures.
     pub for_ms: u64,
     /// The most recent error.
     pub why: String,

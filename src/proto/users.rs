@@ -11,7 +11,7 @@ use serde_bytes::ByteBuf;
 
 use super::range::{End, KeyRange};
 
-/// The name of the superuser and of its role.
+/// The name of the etcd root user and of the root role.
 pub const ROOT: &str = "root";
 
 /// A change to the access control state.

@@ -30,9 +30,9 @@ pub(super) const CEILING_BYTES_MAX: u64 = 16 << 20;
 /// The target throughput of a connection in bytes per second, for RTTs up to 125 ms.
 const RATE_BYTES: u64 = 128 << 20;
 
-/// Losing up to one in this many bytes is not treated as congestion.
+/// A loss rate of up to 1/`LOSS_SHARE` of the bytes is not treated as congestion.
 const LOSS_SHARE: u64 = 50;
-/// Smaller losses are ignored, because the floor may be in flight regardless.
+/// Smaller losses are ignored, because the window never shrinks below `FLOOR_BYTES` anyway.
 const LOSS_BYTES_MIN: u64 = FLOOR_BYTES / 4;
 
 const _: () = assert!(FLOOR_BYTES <= CEILING_BYTES_MIN && CEILING_BYTES_MIN <= CEILING_BYTES_MAX);

@@ -199,7 +199,7 @@ impl Drop for WaiterGuard<'_> {
 
 /// A root meter is overloaded at this multiple of its limit.
 const OVERLOAD_FACTOR: usize = 8;
-/// Waiters are woken each time the limit divided by this has been freed.
+/// Waiters are woken each time 1/`STEPS` of the limit has been freed.
 const STEPS: usize = 16;
 
 #[cfg(test)]

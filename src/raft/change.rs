@@ -57,7 +57,7 @@ impl Raft {
         if let Change::Add { contact, data, .. } = change
             && !current.is_member(id)
         {
-            // Collect first, so that all owners are probed concurrently.
+            // Collect first, so that all members with this name are probed concurrently.
             let owners = current.owners_of(&contact.name, *data).into_iter();
             let probes: Vec<_> =
                 owners.map(|owner| self.probe_owner(owner, &contact.name)).collect();

@@ -11,7 +11,7 @@ use super::{Change, Contact, DataId, EntryKind, Index, Membership, MembershipAt,
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
     pub from: NodeId,
-    /// The sender's data directory.
+    /// The ID of the sender's data directory.
     pub data: DataId,
     pub to: NodeId,
     /// The sender's term; for a pre-vote, the term in which it would campaign.
@@ -167,7 +167,7 @@ pub enum Event {
     /// A complete, verified and durable snapshot was received from the leader of `term`.
     SnapshotReceived {
         from: NodeId,
-        /// The sender's data directory.
+        /// The ID of the sender's data directory.
         data: DataId,
         /// The sender's term.
         term: Term,

@@ -79,7 +79,7 @@ pub struct Config {
     /// Enables lease reads as leader, and lease promises as follower. This setting and the election
     /// timeout may differ between nodes.
     pub has_leases: bool,
-    /// This node's data directory.
+    /// The ID of this node's data directory.
     pub data: DataId,
 }
 
@@ -261,7 +261,7 @@ impl Raft {
         }
     }
 
-    /// Whether this node's member ID is bound to another data directory, which bars this node.
+    /// Whether this node's member ID is bound to another data directory, so it cannot participate.
     pub fn is_superseded(&self) -> bool {
         self.roster().peer_state(self.config.id, self.config.data) == PeerState::OtherData
     }

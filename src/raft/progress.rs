@@ -21,7 +21,7 @@ pub(super) struct Progress {
     stalled_ticks: u32,
     /// Ticks since the last message of any kind from the follower.
     pub(super) silent_ticks: u32,
-    /// The pending liveness probe that decides whether another data directory may replace it.
+    /// The pending liveness probe that decides whether a joining node may replace this follower.
     pub(super) probe: Option<LivenessProbe>,
     /// Failed snapshot transfers since the follower last made progress. Determines the backoff.
     failed_snapshots: u32,

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::lock::Mutex;
 
-/// The released log target, which differs from the module path.
+/// The log target, which differs from the module path so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::tls::refusals";
 
 /// The time each kind of rejection was last logged, and the number of repeats since.

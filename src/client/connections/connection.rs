@@ -33,7 +33,7 @@ use crate::{task, text};
 /// The maximum number of pending requests per connection. Further callers wait.
 const IN_FLIGHT_MAX: usize = 8192;
 /// The maximum total size of pending large requests. A single larger request is sent alone. A node
-/// buffers four times this much in partial requests per client.
+/// buffers up to 4 × this size in partial requests per client.
 const LARGE_BYTES_MAX: u32 = 4 << 20;
 /// The delay before retrying when the send queue is full.
 const FULL_WAIT: Duration = Duration::from_millis(1);
@@ -208,7 +208,7 @@ impl Link {
             // because a node with too many partial requests does not read the watchdog's pings.
             self.pending.lock().received_at = Instant::now();
         }
-        // Until now, a reset would leave the node with a partial request, which it discards.
+        // Before this point, a reset leaves the node with a partial request, which it discards.
         *is_sent = true;
         send.finish().map_err(|error| lost(&error))?;
         guard.is_complete = true;

@@ -198,7 +198,7 @@ impl fmt::Display for DialError {
 const DOWN_BACKOFF: Duration = Duration::from_millis(50);
 /// The redial delay after a timeout. Each dial costs a timeout, and other nodes forward writes.
 const TIMEOUT_BACKOFF: Duration = Duration::from_secs(1);
-/// The redial delay for an incompatible node: long enough to try all nodes, and fail if none fits.
+/// The redial delay for an incompatible node: long enough to check all other nodes meanwhile.
 const MISMATCH_BACKOFF: Duration = Duration::from_secs(5);
 
 fn is_final(disconnect: &Disconnect) -> bool {

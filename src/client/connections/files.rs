@@ -31,7 +31,7 @@ impl Files {
         Ok((credentials, Files { certs, name, seen, renewing: WaitingMutex::default() }))
     }
 
-    /// Reloads the files if they have changed. Keeps the old credentials if the new are invalid.
+    /// Reloads the files if they have changed. Invalid files leave the old credentials in use.
     pub(in crate::client) fn reload(&self, keyring: &Keyring) {
         let found = Stamp::of(&self.certs, &self.name);
         let mut seen = self.seen.lock();

@@ -209,7 +209,7 @@ impl Routes {
         }
     }
 
-    /// Pings the node while the result is held, and closes the connection if the node is dead.
+    /// Pings the node while the returned guard exists, and closes the connection if it is dead.
     pub(in crate::client) fn guard(link: &Arc<Link>) -> Arc<TaskGuard> {
         link.pinger.hold(|| watchdog::guard(Arc::clone(link)))
     }
@@ -262,7 +262,7 @@ impl Routes {
         self.state.lock().covers_endpoints()
     }
 
-    /// The cluster identity reported by the nodes.
+    /// The fingerprint of the cluster, as reported by its nodes.
     #[cfg(feature = "server")]
     pub(in crate::client) fn mark(&self) -> ClusterFingerprint {
         self.state.lock().mark.clone()
@@ -376,7 +376,7 @@ struct State {
     leader_link: Option<Arc<Link>>,
     value_bytes_max: Option<u64>,
     applied_index: u64,
-    /// The cluster identity reported by the nodes.
+    /// The fingerprint of the cluster, as reported by its nodes.
     mark: ClusterFingerprint,
     next: usize,
     closed: bool,

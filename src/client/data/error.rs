@@ -211,7 +211,7 @@ impl Error {
         !self.outcome_known() || matches!(self, Error::ResultsLost { .. })
     }
 
-    /// Whether it is known if a write that failed with this error was applied.
+    /// Whether it is certain that the failed write either was or was not applied.
     pub fn outcome_known(&self) -> bool {
         !matches!(self, Error::Unknown | Error::Timeout { may_have_happened: true, .. })
     }

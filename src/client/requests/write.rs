@@ -150,9 +150,9 @@ impl Client {
         write: &PendingWrite<'_>,
         attempts: &mut Attempts,
     ) -> Result<Option<Response>, Error> {
-        // A random ID is unique among the few that the cluster remembers for this principal. `id`
-        // and `born` must not change across retries: with a later `born`, the cluster could miss
-        // that it has already applied the write and forgotten its ID.
+        // A random ID suffices, because the cluster retains few IDs per principal. `id` and
+        // `since_index` must not change across retries: with a later index, the cluster could apply
+        // the write a second time after it has discarded the ID.
         let id = random_u64();
         let born = self.inner.routes.applied_index();
         let op = write.op;

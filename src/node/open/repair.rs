@@ -96,10 +96,10 @@ pub(super) fn start(
     Ok(Opening::Repair(Box::new(Repair::new(options, Some(log), lost, &membership))))
 }
 
-/// Decides how to repair a node whose WAL is intact, but whose start no valid snapshot reaches.
+/// Decides how to repair a node with an intact WAL but no valid snapshot that reaches its start.
 ///
 /// # Errors
-/// `gap` if no other node can help, and I/O errors.
+/// The error `gap` if there is no other node to repair from, and I/O errors.
 pub(super) fn start_snapshot(
     options: OpenOptions,
     opened: &wal::OpenedLog,
@@ -239,10 +239,10 @@ impl Repair {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.shards().0)
     }
 
-    /// Whether every peer has been tried and a majority lacks the missing entries. Silent peers may
-    /// be gone permanently, and a majority that runs without this node has every committed entry.
-    /// For keys one negative response is enough, since all nodes compact their history at about the
-    /// same time.
+    /// Whether every peer has been tried and a majority lacks the missing entries. Unresponsive
+    /// peers may be gone permanently, and a majority that runs without this node has every
+    /// committed entry. For a snapshot shard, one negative response is enough, since all nodes
+    /// compact their history at about the same time.
     fn is_given_up(&self) -> bool {
         let others = self.others().count();
         let members = self.others().count() + 1;
@@ -329,7 +329,7 @@ impl Repair {
         let Some(snapshot) = &mut self.snapshot else { return false };
         let is_taken = snapshot.supply(fetched).is_ok();
         if !is_taken {
-            // A silent peer may only have been lagging, so try the other peers once more.
+            // An unresponsive peer may only have been lagging, so try the other peers once more.
             if self.lacking.is_empty() {
                 self.tried.clear();
             }

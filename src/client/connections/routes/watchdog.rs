@@ -26,7 +26,7 @@ use crate::task::Boxed;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A node that sends nothing for this long, not even a ping reply, is considered dead.
 const SILENCE_MAX: Duration = Duration::from_millis(750);
-/// The most silence that one check can add. A longer interval means this process was paused.
+/// The maximum silence counted per check. A longer interval means that this process was paused.
 const SILENCE_STEP_MAX: Duration = Duration::from_millis(300);
 /// How often a node is pinged while the connection has watches.
 const PING_INTERVAL: Duration = Duration::from_millis(500);

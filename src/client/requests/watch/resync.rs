@@ -13,7 +13,7 @@ use crate::client::requests::scan::key_after;
 use crate::client::{Consistency, Error, Filter, Keys, Revision, ScanMode, ScanRequest, Sort};
 use crate::proto::range::End;
 
-/// The released log target, which differs from the module path.
+/// The log target, which differs from the module path so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::client::requests::watch::state";
 
 /// A range of revisions whose changes the watch has missed.

@@ -16,8 +16,8 @@ use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) store: BTreeMap<Vec<u8>, (Vec<u8>, u64)>,
     pub(in crate::client::tests) outcomes: BTreeMap<(SessionId, u64), Outcome>,
-    /// Each received write, as (node, session, sequence number, `answered_below`), or as (node, ID,
-    /// 0, `born`) without a session. A forwarded write is recorded at the leader.
+    /// Each received write, as (node, session, sequence number, `acked_below`), or without a
+    /// session as (node, ID, 0, `since_index`). A forwarded write is recorded at the leader.
     pub(in crate::client::tests) writes: Vec<(u64, SessionId, u64, u64)>,
     pub(in crate::client::tests) sessions: Vec<SessionId>,
     pub(in crate::client::tests) revision: u64,
