@@ -20,7 +20,7 @@ use crate::lock::Mutex;
 pub(super) struct Handle<T: Close>(Option<T>);
 
 pub(super) trait Close: Send + 'static {
-    /// Whether closing it may free the file's blocks.
+    /// Whether closing the handle may free the file's blocks.
     fn may_free(&self) -> bool;
 
     /// The number of bytes that closing would free.
@@ -106,7 +106,7 @@ struct CloseQueue {
 }
 
 impl CloseQueue {
-    /// Bounds the disk space and descriptors held by the queue: a snapshot has thousands of files.
+    /// Whether the queue can take another file within its limits on disk space and descriptors.
     fn has_capacity(&self, bytes: u64, free_bytes: u64, files_max: Option<u64>) -> bool {
         self.bytes + bytes <= free_bytes / QUEUE_DIVISOR
             && files_max.is_none_or(|max| (self.open.len() as u64) < max / QUEUE_DIVISOR)

@@ -86,8 +86,8 @@ impl Map for OsMap {
         // reflink copy (`cp --reflink`) are unshared here, if there is space.
         let page = offset / PAGE_BYTES * PAGE_BYTES;
         match self.memory.advise_range(Advice::PopulateWrite, page, offset + bytes.len() - page) {
-            // If the file was truncated, acknowledged data is lost, so go ahead and let the store
-            // raise SIGBUS.
+            // If the file was truncated, acknowledged data is lost, so let the memory write raise
+            // SIGBUS and stop the node.
             Err(error)
                 if error.raw_os_error() != Some(libc::EINVAL) && self.has_full_length(file) =>
             {

@@ -38,7 +38,7 @@ pub fn is_snapshot(prefix: &[u8]) -> bool {
 }
 
 /// Writes an imported store as a Quicraft snapshot in `to`, for a restore. The output is identical
-/// on every node. `cluster` is the ID that the restore compares; it is 0 for an etcd snapshot.
+/// on every node. `cluster` is the ID of the source cluster, or 0 for an etcd snapshot.
 pub fn write(mut store: Store, cluster: [u8; 16], to: &Dir) -> Result<SnapshotInfo, store::Error> {
     // A restore replaces the membership anyway.
     let membership = Vec::new();

@@ -68,7 +68,7 @@ pub struct Options {
     pub hash_seed: u64,
     /// The size above which a shard may be split, so that each memory compaction copies less.
     pub shard_bytes: u64,
-    /// A shard is not split if its size plus the store's exceeds this, since splitting copies it.
+    /// The limit on the store's size plus the temporary copy that splitting a shard needs.
     pub split_bytes_max: u64,
     /// The size of the chunk files into which snapshots divide an arena; a multiple of 64.
     pub chunk_bytes: u32,

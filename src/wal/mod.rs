@@ -111,10 +111,10 @@ struct LogDir {
 /// How the WAL is written. Both modes produce identical files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogIo {
-    /// pwrite and fdatasync.
+    /// Writes with pwrite, and syncs with fdatasync.
     #[default]
     Write,
-    /// Stores into the memory map and msync.
+    /// Writes through the memory map, and syncs with msync.
     Map,
 }
 
@@ -227,8 +227,8 @@ pub struct RecoveredState {
 /// A WAL error. It is `Clone` because a failed writer returns the same error on every call.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The disk is full. From [`open`], retry after freeing space. From the writer, it is
-    /// permanent.
+    /// The disk is full. [`open`] can be retried after space is freed, but a [`Writer`] that
+    /// returns this error has failed permanently.
     #[error("cannot {op} {}: {full}", path.display())]
     NoSpace {
         op: &'static str,

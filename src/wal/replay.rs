@@ -223,7 +223,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Makes `at` the end of the log. It is either in the log or given by a record after a loss.
+    /// Ends the log at `at`, which must be in the log unless preceding records were lost.
     fn set_end(&mut self, at: (Index, Term)) -> Result<(), &'static str> {
         let (index, term) = at;
         if self.lost_records == 0 {

@@ -523,7 +523,7 @@ impl Writer {
             Some(blank) => self.activate(blank)?,
             None => None,
         };
-        // While a snapshot borrows the reserve, leave it the space: it frees more than it uses.
+        // Do not take space that is lent to a snapshot, which will free more than it uses.
         if moved.is_none() && !self.reserve.is_lent() {
             moved =
                 self.create_segment(needed, self.options.segment_bytes, self.reserve.bytes() / 2)?;
@@ -588,7 +588,7 @@ impl Writer {
         usual: u64,
         reserve_min: u64,
     ) -> Result<Option<MovedRecords>, Error> {
-        // Round up to blocks as the file does, or the space freed from the reserve falls short.
+        // Round up to whole blocks, or the reserve would free less than the file occupies.
         let part =
             (self.reserve.bytes() / SMALL_SEGMENT_DIVISOR).next_multiple_of(BLOCK_BYTES as u64);
         let short = needed.max(part).min(needed.max(usual));

@@ -16,8 +16,8 @@ use crate::store::{Change, Reader};
 /// The registry of all watchers on a node.
 #[derive(Debug)]
 pub struct Hub {
-    /// A panic cannot leave this state inconsistent, except in the range tree, whose assertions
-    /// would then fail again.
+    /// The mutex ignores poisoning: a panic can leave only the range tree inconsistent, and the
+    /// tree's assertions detect that.
     state: Mutex<State>,
 }
 
@@ -244,6 +244,6 @@ impl Notifier {
 /// The most changes that one `advance` matches against watchers. Beyond that all watchers are woken
 /// to read for themselves, so a snapshot install or a large delete does not stall the node.
 const ADVANCE_CHANGES_MAX: usize = 1 << 16;
-/// The most watchers per change that are put straight back to waiting because they filter it out.
-/// Any others are notified and read under the watch rate limit, so they do not slow down writes.
+/// The maximum number of watchers per change that keep waiting because their filter excludes it.
+/// The rest are notified and read under the watch rate limit, so they do not slow down writes.
 const REWAIT_MAX: usize = 8;

@@ -45,7 +45,7 @@ struct WatchCursor {
 pub struct ChangeBatch<'a> {
     /// The changes, in the order in which they were applied.
     pub changes: Vec<Change<'a>>,
-    /// The revision up to which all changes were reported. If `is_fragment`, it is incomplete.
+    /// The last revision that this batch covers, only partially if `is_fragment` is set.
     pub until: Revision,
     /// Whether the next batch continues the revision of this batch's last change, possibly with no
     /// further changes. Only large revisions are fragmented.
@@ -64,7 +64,7 @@ pub struct Compacted {
 }
 
 impl Watcher {
-    /// Registers a watch, identified to `notifier` by `number`. It waits only after a first read.
+    /// Registers a watch that `notifier` reports as `number`. Notifications start after a read.
     pub fn new(
         hub: &Arc<Hub>,
         spec: &WatchSpec<'_>,

@@ -279,7 +279,7 @@ struct ExtentUsage<'a> {
 }
 
 impl ExtentUsage<'_> {
-    /// The readable share in per mille. Short extents count as empty, so that they do not pile up.
+    /// The utilization in per mille. Short extents count as empty, so that they do not accumulate.
     fn share(&self) -> u64 {
         if self.bytes < SHORT_BYTES { 0 } else { self.readable * 1000 / self.bytes }
     }

@@ -228,7 +228,7 @@ impl FileGroup {
 impl NewFile {
     /// Starts a new [`FileGroup`] and creates its first file.
     pub(crate) fn create(dir: &Dir, name: &str, pace: Pace) -> Result<NewFile, Error> {
-        // Under heavy write load, finishing the snapshot soon matters more than fsync latency.
+        // Short-lived snapshots occur under heavy writes, where speed outweighs fsync latency.
         let low_priority = pace.bytes_per_second.is_some() && !pace.is_short_lived;
         let dir = if low_priority { dir.with_low_priority() } else { dir.clone() };
         FileGroup { dir, pace, state: Arc::default() }.create(name)

@@ -268,7 +268,7 @@ impl Files {
         self.writer.name(file, &file_id)
     }
 
-    /// Copies the existing files into the snapshot's file set. Verification detects corrupt ones.
+    /// Adds the skipped files to the snapshot's file set. Their contents are verified later.
     fn complete(&mut self) -> Result<(), Error> {
         self.present.iter().try_for_each(|file_id| self.writer.reuse(file_id).map(drop))?;
         self.writer.sync()

@@ -114,7 +114,7 @@ type Owned = (SessionId, Principal, u64, (u64, u64), Vec<(u64, Outcome)>);
 #[derive(Deserialize)]
 struct Ownerless(SessionId, u64, (u64, u64), Vec<(u64, Outcome)>);
 
-/// A legacy arena image. `records` and `versions` describe its layout.
+/// An arena image from a legacy snapshot.
 struct Image(Vec<u8>);
 
 impl Image {

@@ -2,7 +2,7 @@
 //! that a memory compaction copies the keys but only a few of the long values.
 //!
 //! Any thread can read an arena's [`Extents`], and a single [`ValueWriter`] appends to them. `tree`
-//! decides which values are long, and `image::sharing` which extents a compaction keeps.
+//! decides which values are long, and `image::copying` which extents a compaction keeps.
 //!
 //! # Invariants
 //!
@@ -314,13 +314,13 @@ pub(super) fn prefetch(line: *const u8) {
 
 /// The default size of an extent. Its pages consume no memory until values are written to them.
 pub(crate) const EXTENT_BYTES: usize = if cfg!(test) { 64 << 10 } else { 8 << 20 };
-/// A longer value that does not fit in the last extent gets a dedicated extent.
+/// A value above this size gets a dedicated extent if it does not fit in the last extent.
 const DEDICATED_BYTES_MIN: usize = EXTENT_BYTES / 4;
 /// The number of cache lines of a value to prefetch. The hardware prefetcher loads the rest.
 const PREFETCH_LINES: usize = 8;
 const LINE_BYTES: usize = 64;
 const CHUNK: usize = 1024;
-/// With `CHUNK` slots each, this allows about as many extents as a process may have mappings.
+/// The extent table has `CHUNKS` * `CHUNK` slots, about the kernel's limit on mappings per process.
 const CHUNKS: usize = 64;
 
 #[cfg(test)]

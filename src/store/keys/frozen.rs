@@ -162,7 +162,7 @@ impl FrozenShard {
         let _words = std::mem::take(&mut *self.overwritten.lock());
     }
 
-    /// Merges the changed lines into the baseline, since the next snapshot needs them in any case.
+    /// Merges the changed lines into the baseline for the next snapshot, even if this one fails.
     fn note_changes(&self) {
         drop(self.baseline());
     }

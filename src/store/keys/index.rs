@@ -242,7 +242,7 @@ const SEGMENTS_GROWING: u32 = SEGMENT_BUCKETS_MAX.ilog2() - FIRST_BUCKETS.ilog2(
 /// The maximum number of buckets, with all segments allocated.
 const BUCKETS_MAX: u32 =
     (records::SEGMENTS_MAX as u32 - SEGMENTS_GROWING + 1) * SEGMENT_BUCKETS_MAX;
-/// The target load, of 11 entries per bucket. Less wastes memory; more lengthens overflow chains.
+/// The target load of an 11-entry bucket, which trades memory against overflow chain length.
 const KEYS_PER_BUCKET: u64 = 10;
 
 #[cfg(test)]

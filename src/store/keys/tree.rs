@@ -40,7 +40,7 @@ pub(crate) struct Tree {
     uses_extents: bool,
     /// The shard's size when an attempt to split it last failed.
     pub(crate) unsplit_bytes: u64,
-    /// The sequence number of the memory compaction that created this tree or was declined for it.
+    /// The sequence number of this shard's last memory compaction, whether adopted or declined.
     pub(crate) compaction: u64,
 }
 

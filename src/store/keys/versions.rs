@@ -113,8 +113,8 @@ impl<'a> Version<'a> {
         if self.has_jump() { self.arena.half(self.at, VERSION_DEPTH_HALF) } else { 0 }
     }
 
-    /// The jump target for the version that will follow this one. In two of three cases, this needs
-    /// no read of another version, which would be a cache miss.
+    /// The jump target for the version that will follow this one. In two cases out of three,
+    /// finding it reads no other version and so causes no cache miss.
     fn jump_of_next(self) -> Version<'a> {
         if jump_length(self.depth() + 1) == 1 {
             return self;

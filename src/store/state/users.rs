@@ -99,7 +99,7 @@ impl Users {
         }
     }
 
-    /// The user that an auth token was issued to, as reported by the issuing node.
+    /// The user that the auth token with this digest was issued to.
     pub fn user_of(&self, digest: &[u8; 32]) -> Option<&str> {
         self.tokens.get(&digest[0])?.get(digest).map(|(user, _)| &**user)
     }

@@ -11,7 +11,7 @@ use crate::store::Error;
 use crate::store::image::files::{Dir, Source};
 use crate::store::image::sections::BLOCK_BYTES;
 
-/// The released log target, which differs from the module path.
+/// The log target of earlier releases, kept so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::store::image::shared::stored";
 
 /// One of the two sets of shared files, between which consecutive snapshots alternate.

@@ -90,7 +90,7 @@ impl Writer {
         Ok(())
     }
 
-    /// If neither set has an intact copy of a file, removes both and returns its path in this set.
+    /// If both copies of a file are missing or corrupt, removes them and returns the file's path.
     pub(crate) fn remove_corrupt(&self, file_id: &FileId) -> Result<Option<PathBuf>, Error> {
         let dir = &self.group.dir;
         let sets = [self.set, self.set.other()];
@@ -120,12 +120,12 @@ impl Writer {
         self.name(file, file_id)
     }
 
-    /// Whether the set has this file. A file selected for verification is read, rate-limited.
+    /// Whether this writer's set has the file. Verifies its contents if [`Verify`] selects it.
     fn is_intact(&self, file_id: &FileId) -> Result<bool, Error> {
         self.group.pace.check()?;
         let dir = &self.group.dir;
         let name = file_id.name(self.set);
-        // On a full disk, older snapshots and their unpinned files may have been removed since.
+        // Check the disk too: unpinned files may have been removed to free space on a full disk.
         if !self.existing.contains(&name) || dir.disk.open(&dir.path.join(name)).is_err() {
             return Ok(false);
         }
