@@ -468,7 +468,8 @@ impl Node {
     }
 
     /// Whether old revisions and deleted keys occupy space needed for new data. In a full store a
-    /// small amount is enough.
+    /// small amount is enough. The leader then compacts history early, and each node compacts its
+    /// memory.
     pub(super) fn is_under_pressure(&self) -> bool {
         let max = self.arena_bytes_max();
         self.is_nearly_full() && self.store.dead_bytes() > max / 16

@@ -296,7 +296,8 @@ impl Service {
     /// the client itself is a new operation, and is not deduplicated.
     ///
     /// # Errors
-    /// The refusal, if the write fails. Only with [`Refusal::Unknown`] may it have been applied.
+    /// The refusal, if the write fails. Only with [`Refusal::Unknown`] may it have been applied:
+    /// `until` passed without an outcome, or the session expired after an unresolved attempt.
     pub async fn apply(
         &self,
         caller: &Caller,
