@@ -7,12 +7,12 @@
 //! All log and error output passes through here; see `diagnostics` and the CLI's `stderr` module.
 
 /// The maximum length of an untrusted fragment of a message, such as a name or an address.
-const PART_CHARS_MAX: usize = 256;
+const FRAGMENT_CHARS_MAX: usize = 256;
 /// The maximum length of a log or error line. The longest regular lines list all members.
 const LINE_CHARS_MAX: usize = 8192;
 
 /// Splits a version string such as `0.1.0 (27ed185)` into the version and the commit.
-pub fn release(version: &str) -> (&str, &str) {
+pub fn split_version(version: &str) -> (&str, &str) {
     match version.split_once(' ') {
         Some((version, commit)) => (version, commit.trim_matches(['(', ')'])),
         None => (version, ""),
@@ -20,12 +20,12 @@ pub fn release(version: &str) -> (&str, &str) {
 }
 
 /// Sanitizes an untrusted fragment of a message.
-pub fn part(text: &str) -> String {
-    sanitize(text, PART_CHARS_MAX)
+pub fn sanitize_fragment(text: &str) -> String {
+    sanitize(text, FRAGMENT_CHARS_MAX)
 }
 
 /// Sanitizes a complete line.
-pub fn line(text: &str) -> String {
+pub fn sanitize_line(text: &str) -> String {
     sanitize(text, LINE_CHARS_MAX)
 }
 
@@ -71,7 +71,7 @@ mod tests {
         for plain in
             ["", "n1 at [::1]:7001", r#"a "quoted" \ it's"#, "grüße 你好", "e\u{301} हिन्दी"]
         {
-            assert_eq!(line(plain), plain);
+            assert_eq!(sanitize_line(plain), plain);
         }
         for (text, safe) in [
             ("\x1b[2J", r"\u{1b}[2J"),
@@ -80,24 +80,24 @@ mod tests {
             ("n1\u{202e}2n", r"n1\u{202e}2n"),
             ("n\u{200b}1\u{feff}\u{2028}", r"n\u{200b}1\u{feff}\u{2028}"),
         ] {
-            assert_eq!(line(text), safe);
+            assert_eq!(sanitize_line(text), safe);
         }
     }
 
     #[test]
     fn long_text_is_truncated() {
-        let long = part(&"x".repeat(10_000));
-        assert_eq!(long.chars().count(), PART_CHARS_MAX);
+        let long = sanitize_fragment(&"x".repeat(10_000));
+        assert_eq!(long.chars().count(), FRAGMENT_CHARS_MAX);
         assert!(long.ends_with("x…"));
-        assert!(part(&"\n".repeat(10_000)).chars().count() <= PART_CHARS_MAX);
+        assert!(sanitize_fragment(&"\n".repeat(10_000)).chars().count() <= FRAGMENT_CHARS_MAX);
     }
 
     proptest! {
         #[test]
         fn sanitizing_is_idempotent(text in any::<String>()) {
-            let safe = part(&text);
-            prop_assert!(safe.chars().all(is_plain) && safe.chars().count() <= PART_CHARS_MAX);
-            prop_assert_eq!(part(&safe), safe);
+            let safe = sanitize_fragment(&text);
+            prop_assert!(safe.chars().all(is_plain) && safe.chars().count() <= FRAGMENT_CHARS_MAX);
+            prop_assert_eq!(sanitize_fragment(&safe), safe);
         }
     }
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::port::{self, Port};
 use super::tls::Acceptors;
-use crate::enrollment::{ALPN, Request, Response, Welcome, channel_binding, receive, send};
+use crate::enrollment::{ALPN, EnrollResponse, Request, Response, channel_binding, receive, send};
 use crate::pki::{has_signer, verify_signature};
 use crate::server::{Service, Settings, TcpLimiter};
 use crate::tls::{ClientAuth, RejectionLog};
@@ -29,7 +29,7 @@ pub(super) fn bind(settings: &Settings) -> Option<Port> {
 }
 
 /// Starts accepting enrollment requests.
-pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::Running> {
+pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::PortGuard> {
     let acceptors = Arc::new(Acceptors::new(&[ALPN], ClientAuth::Off));
     let limiter = TcpLimiter::for_http();
     let refusals = Arc::new(RejectionLog::default());
@@ -62,7 +62,7 @@ async fn serve(
         Err("the joining machine did not prove that it holds its private key".to_owned())
     };
     match &response {
-        Ok(Welcome { files, .. }) => {
+        Ok(EnrollResponse { files, .. }) => {
             tracing::info!("accepted a join token: issued a certificate to {}", files.name);
         }
         Err(reason) => refusals.warn(reason, format!("rejected a join token: {reason}")),

@@ -29,16 +29,16 @@ use crate::server::{Overview, Service, Settings};
 pub struct Frontends {
     #[cfg(feature = "etcd")]
     site: Arc<http::Site>,
-    _http: Option<port::Running>,
+    _http: Option<port::PortGuard>,
     join: Option<port::Port>,
     #[cfg(feature = "etcd")]
     etcd: Option<etcd::Port>,
 }
 
 /// A handle that keeps the etcd and enrollment frontends running until it is dropped.
-pub struct Running {
-    _etcd: Option<port::Running>,
-    _join: Option<port::Running>,
+pub struct FrontendsGuard {
+    _etcd: Option<port::PortGuard>,
+    _join: Option<port::PortGuard>,
 }
 
 impl Frontends {
@@ -64,7 +64,12 @@ impl Frontends {
     }
 
     /// Starts serving clients. Native clients connect through `endpoint`.
-    pub fn open(&self, service: Arc<Service>, endpoint: Endpoint, keyring: Keyring) -> Running {
+    pub fn open(
+        &self,
+        service: Arc<Service>,
+        endpoint: Endpoint,
+        keyring: Keyring,
+    ) -> FrontendsGuard {
         #[cfg(feature = "etcd")]
         let etcd = self.etcd.as_ref().and_then(|port| {
             let opened = port.open(Arc::clone(&service), Arc::clone(&self.site), keyring.clone());
@@ -81,6 +86,6 @@ impl Frontends {
                 .ok()
         });
         quic::open(service, endpoint, keyring);
-        Running { _etcd: etcd, _join: join }
+        FrontendsGuard { _etcd: etcd, _join: join }
     }
 }

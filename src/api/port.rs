@@ -27,7 +27,7 @@ pub(super) struct Port {
 }
 
 /// A handle that keeps a port served until it is dropped.
-pub(super) struct Running(Option<Runtime>);
+pub(super) struct PortGuard(Option<Runtime>);
 
 impl Port {
     /// Binds the port.
@@ -60,7 +60,7 @@ impl Port {
         threads: usize,
         acquire: impl Fn() -> Option<TcpPermit> + Send + 'static,
         handler: impl Fn(TcpStream, Arc<TcpPermit>) -> F + Send + 'static,
-    ) -> io::Result<Running> {
+    ) -> io::Result<PortGuard> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(threads)
             .thread_name(name)
@@ -100,11 +100,11 @@ impl Port {
                 });
             }
         });
-        Ok(Running(Some(runtime)))
+        Ok(PortGuard(Some(runtime)))
     }
 }
 
-impl Drop for Running {
+impl Drop for PortGuard {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             // Do not wait for open requests: the node will never respond to them.

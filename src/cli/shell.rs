@@ -245,7 +245,7 @@ fn interactive<'a>(client: &'a Client, output: &'a Output) -> LocalBoxed<'a, Res
                     }
                 }
                 Ok(None) => {}
-                Err(failure) => eprint_line(text::line(&failure.to_string())),
+                Err(failure) => eprint_line(text::sanitize_line(&failure.to_string())),
             }
         }
         if let Some(path) = &history {
@@ -275,7 +275,7 @@ async fn prompt_txn(editor: &Terminal) -> Option<Txn> {
             Ok("abort") | Err(_) => return None,
             Ok(line) => {
                 if let Err(reason) = script.push_line(line.as_bytes()) {
-                    eprint_line(text::line(&reason));
+                    eprint_line(text::sanitize_line(&reason));
                 }
             }
         }
@@ -295,7 +295,7 @@ async fn run_timed(command: DataCommand, client: &Client, output: &Output) {
     match result {
         Ok(()) => eprint_line(format_args!("({took:.1?})")),
         Err(failure) => {
-            eprint_line(format_args!("{} ({took:.1?})", text::line(&failure.to_string())))
+            eprint_line(format_args!("{} ({took:.1?})", text::sanitize_line(&failure.to_string())))
         }
     }
 }

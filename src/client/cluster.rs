@@ -471,8 +471,8 @@ impl Client {
     }
 
     /// The fingerprint of the cluster, as reported by its nodes.
-    pub(crate) fn cluster_mark(&self) -> ClusterFingerprint {
-        self.inner.routes.mark()
+    pub(crate) fn cluster_fingerprint(&self) -> ClusterFingerprint {
+        self.inner.routes.fingerprint()
     }
 }
 

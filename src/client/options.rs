@@ -137,7 +137,8 @@ const DEFAULT_PORT: u16 = 7001;
 
 /// Normalizes an endpoint to `HOST:PORT`.
 pub(super) fn parse_endpoint(endpoint: &str) -> Result<String, Error> {
-    let bad = |reason: String| Error::Endpoint { endpoint: text::part(endpoint), reason };
+    let bad =
+        |reason: String| Error::Endpoint { endpoint: text::sanitize_fragment(endpoint), reason };
     let host_port = match endpoint.split_once("://") {
         Some((scheme, rest)) if matches!(&*scheme.to_ascii_lowercase(), "https" | "quicraft") => {
             rest.strip_suffix('/').unwrap_or(rest)

@@ -35,7 +35,7 @@ pub(super) fn check(config: &Config, machine: Machine) -> Result<(), Error> {
             show(least)
         )
     })?;
-    if let Some(rule) = machine.refusal(settings.store_bytes_max) {
+    if let Some(rule) = machine.address_space_error(settings.store_bytes_max) {
         return Err(Error::Rule { origin: config.origin("store_max"), rule });
     }
     let etcd = &settings.etcd;

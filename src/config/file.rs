@@ -14,7 +14,7 @@ use crate::server::Member;
 
 /// Applies a file's keys and members to the configuration.
 pub(super) fn read(config: &mut Config, path: &Path, text: &str) -> Result<(), Error> {
-    let reader = Reader { path, text };
+    let reader = ConfigSource { path, text };
     let document = DeTable::parse(text).map_err(|error| Error::Syntax {
         origin: reader.origin(error.span().unwrap_or(0..0)),
         reason: error.message().lines().collect::<Vec<_>>().join("; "),
@@ -34,12 +34,12 @@ pub(super) fn read(config: &mut Config, path: &Path, text: &str) -> Result<(), E
 }
 
 /// The file's path and text, used to find the line number of an error.
-struct Reader<'a> {
+struct ConfigSource<'a> {
     path: &'a Path,
     text: &'a str,
 }
 
-impl Reader<'_> {
+impl ConfigSource<'_> {
     fn origin(&self, span: Range<usize>) -> Origin {
         let before = &self.text.as_bytes()[..span.start.min(self.text.len())];
         let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();

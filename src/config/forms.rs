@@ -113,7 +113,7 @@ impl<T: PartialOrd + Clone + Send + Sync + 'static> TypedValueParser for Bounds<
 }
 
 /// A format defined by custom parse and display functions, for non-numeric values.
-pub(super) struct Words<T> {
+pub(super) struct CustomFormat<T> {
     /// Describes the valid values, as a phrase that completes "expected …".
     pub allowed: &'static str,
     /// See [`ValueFormat::read`].
@@ -122,7 +122,7 @@ pub(super) struct Words<T> {
     pub show: fn(&T) -> String,
 }
 
-impl<T> ValueFormat for Words<T> {
+impl<T> ValueFormat for CustomFormat<T> {
     type Value = T;
 
     fn read(&self, text: &str) -> Option<T> {
@@ -161,9 +161,9 @@ impl<T: Copy + PartialEq + Sync> ValueFormat for Choice<T> {
 }
 
 /// An optional value, with a keyword for `None`. `auto` means a machine-dependent default.
-pub(super) struct Or<F>(pub &'static str, pub F);
+pub(super) struct Optional<F>(pub &'static str, pub F);
 
-impl<F: ValueFormat> ValueFormat for Or<F> {
+impl<F: ValueFormat> ValueFormat for Optional<F> {
     type Value = Option<F::Value>;
 
     fn read(&self, text: &str) -> Option<Self::Value> {
@@ -227,7 +227,7 @@ const BLOCK_BYTES: u64 = crate::disk::BLOCK_BYTES as u64;
 /// A configured member ID. Members added later get IDs above this range.
 pub(super) const ID: Bounds<u64> = count(1, u32::MAX as u64);
 /// A `host:port` that other machines can connect to.
-pub(super) const ADDRESS: Words<String> = Words {
+pub(super) const ADDRESS: CustomFormat<String> = CustomFormat {
     allowed: "a reachable host (not 0.0.0.0 or ::) and a port from 1 to 65535, such as \
          \"10.0.0.1:7101\"",
     read: |text| check_address(text).is_ok().then(|| text.to_owned()),
@@ -238,11 +238,11 @@ pub const REVISION: Bounds<u64> = count(0, INDEX_MAX - 1);
 /// Revisions to skip on restore, bounded so that 1,000 restores cannot exhaust the revision space.
 pub const SKIPPED_REVISIONS: Bounds<u64> = count(0, INDEX_MAX >> 10);
 /// A command timeout.
-pub const WAIT: Bounds<Duration> = time(Duration::from_millis(1), WAIT_MAX);
+pub const TIMEOUT: Bounds<Duration> = time(Duration::from_millis(1), WAIT_MAX);
 /// A wait time that may also be zero.
-pub const WAIT_OR_NONE: Bounds<Duration> = time(Duration::ZERO, WAIT_MAX);
+pub const TIMEOUT_OR_ZERO: Bounds<Duration> = time(Duration::ZERO, WAIT_MAX);
 /// A lease TTL, up to 100 years.
-pub const LEASE_TIME: Bounds<Duration> =
+pub const LEASE_TTL: Bounds<Duration> =
     time(Duration::from_secs(LEASE_TTL_S_MIN), Duration::from_secs(100 * YEAR_S));
 const YEAR_S: u64 = 31_557_600;
 /// The size of a value.

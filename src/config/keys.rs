@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
 
-use super::forms::{ADDRESS, Bounds, Choice, Or, ValueFormat, Words, blocks, count, size, time};
+use super::forms::{
+    ADDRESS, Bounds, Choice, CustomFormat, Optional, ValueFormat, blocks, count, size, time,
+};
 use super::{Config, Error, Origin};
 use crate::diagnostics::LogFormat as LineForm;
 use crate::proto::address::{check_address, is_name};
@@ -70,9 +72,9 @@ pub(super) trait Field: Sync {
 }
 
 /// An accessor for a configuration field, paired with the format of its value.
-struct At<F: ValueFormat>(fn(&mut Config) -> &mut F::Value, F);
+struct FieldAccessor<F: ValueFormat>(fn(&mut Config) -> &mut F::Value, F);
 
-impl<F: ValueFormat> Field for At<F> {
+impl<F: ValueFormat> Field for FieldAccessor<F> {
     fn set(&self, config: &mut Config, text: &str) -> Option<()> {
         *(self.0)(config) = self.1.read(text)?;
         Some(())
@@ -98,7 +100,7 @@ macro_rules! keys {
             name: $name,
             value_name: $value_name,
             help: $help,
-            field: &At(|config| &mut config.$($field).+, $form),
+            field: &FieldAccessor(|config| &mut config.$($field).+, $form),
         }),+]
     };
 }
@@ -111,7 +113,7 @@ pub static KEYS: [Key; 32] = keys! {
         "Data directory for the WAL and snapshots";
     "certs" "DIR" => settings.certs: DIRECTORY,
         "Certificate directory";
-    "certificate_life" "DURATION" => settings.certificate_life: CERTIFICATE_LIFE,
+    "certificate_life" "DURATION" => settings.certificate_life: CERTIFICATE_LIFETIME,
         "Lifetime of the certificates that nodes issue";
     "peer_listen" "IP:PORT" => settings.peer_listen: LISTEN,
         "Listen address for peer traffic";
@@ -129,7 +131,7 @@ pub static KEYS: [Key; 32] = keys! {
         "Idle time after which an etcd auth token expires";
     "etcd_progress" "DURATION" => settings.etcd.progress: PROGRESS,
         "Interval between progress notifications on an idle etcd watch";
-    "api_threads" "N" => api_threads: Or("auto", count(1, 256)),
+    "api_threads" "N" => api_threads: Optional("auto", count(1, 256)),
         "Number of threads that serve the etcd API";
     "http_listen" "IP:PORT" => settings.http.listen: OPTIONAL_LISTEN,
         "Listen address for health probes, metrics and the status page, or off";
@@ -157,7 +159,7 @@ pub static KEYS: [Key; 32] = keys! {
         "Maximum age of retained revisions";
     "transfer_rate" "SIZE" => settings.transfer_rate: size(0, 1 << 40),
         "Rate limit for sending snapshots, in bytes per second";
-    "store_max" "SIZE" => store_max: Or("auto", size(1 << 20, STORE_BYTES_CEILING)),
+    "store_max" "SIZE" => store_max: Optional("auto", size(1 << 20, STORE_BYTES_CEILING)),
         "Store size above which writes that add data are rejected";
     "log_io" "MODE" => settings.log_io: LOG_IO,
         "I/O method for the WAL: write or map";
@@ -171,32 +173,35 @@ pub static KEYS: [Key; 32] = keys! {
         "Minimum log level: error, warn, info, debug, trace or off";
 };
 
-pub(super) const NAME: Words<String> = Words {
+pub(super) const NAME: CustomFormat<String> = CustomFormat {
     allowed: "1 to 32 characters of a-z, 0-9 and -, not starting or ending with -, such as \"n1\"",
     read: |text| is_name(text).then(|| text.to_owned()),
     show: String::clone,
 };
-const DIRECTORY: Words<PathBuf> = Words {
+const DIRECTORY: CustomFormat<PathBuf> = CustomFormat {
     allowed: "a directory path",
     read: |text| (!text.is_empty()).then(|| text.into()),
     show: |path| path.to_string_lossy().into_owned(),
 };
-const OPTIONAL_FILE: Or<Words<PathBuf>> = Or("off", Words { allowed: "a file path", ..DIRECTORY });
-const LISTEN: Words<SocketAddr> = Words {
+const OPTIONAL_FILE: Optional<CustomFormat<PathBuf>> =
+    Optional("off", CustomFormat { allowed: "a file path", ..DIRECTORY });
+const LISTEN: CustomFormat<SocketAddr> = CustomFormat {
     allowed: "an IP address and a port from 1 to 65535, such as \"0.0.0.0:7001\"",
     read: |text| text.parse().ok().filter(|address: &SocketAddr| address.port() != 0),
     show: SocketAddr::to_string,
 };
-const OPTIONAL_LISTEN: Or<Words<SocketAddr>> = Or(
+const OPTIONAL_LISTEN: Optional<CustomFormat<SocketAddr>> = Optional(
     "off",
-    Words {
+    CustomFormat {
         allowed: "an IP address and a port from 1 to 65535, such as \"0.0.0.0:2379\"",
         ..LISTEN
     },
 );
-const ETCD_ADVERTISE: Or<Words<String>> =
-    Or("auto", Words { allowed: "a host and a port, such as \"n1.example:2379\"", ..ADDRESS });
-const HOSTS: Words<Vec<String>> = Words {
+const ETCD_ADVERTISE: Optional<CustomFormat<String>> = Optional(
+    "auto",
+    CustomFormat { allowed: "a host and a port, such as \"n1.example:2379\"", ..ADDRESS },
+);
+const HOSTS: CustomFormat<Vec<String>> = CustomFormat {
     allowed: "comma-separated host names, such as \"db.example,n1.example\", or \"\"",
     read: |text| {
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
@@ -219,22 +224,25 @@ const LOG_LEVEL: Choice<LevelFilter> = Choice(&[
     ("trace", LevelFilter::TRACE),
     ("off", LevelFilter::OFF),
 ]);
-const BOOLEAN: Words<bool> =
-    Words { allowed: "true or false", read: |text| text.parse().ok(), show: bool::to_string };
+const BOOLEAN: CustomFormat<bool> = CustomFormat {
+    allowed: "true or false",
+    read: |text| text.parse().ok(),
+    show: bool::to_string,
+};
 const TOKEN_TTL: Bounds<Duration> = time(Duration::from_secs(1), Duration::from_secs(31_557_600));
 const PROGRESS: Bounds<Duration> = time(Duration::from_millis(100), Duration::from_secs(86_400));
 const SLOW_REQUEST: Bounds<Duration> = time(Duration::ZERO, Duration::from_secs(3600));
 const HEARTBEAT: Bounds<Duration> = time(Duration::from_millis(1), Duration::from_secs(12));
 const ELECTION_TIMEOUT: Bounds<Duration> = time(Duration::from_millis(5), Duration::from_secs(60));
 /// Range of `certificate_life`. The minimum leaves time to renew and reload a certificate.
-const CERTIFICATE_LIFE: Bounds<Duration> =
+const CERTIFICATE_LIFETIME: Bounds<Duration> =
     time(Duration::from_secs(30), Duration::from_secs(315_576_000));
 /// Range of `history_age`: up to 10 years.
 const HISTORY_AGE: Bounds<Duration> = time(Duration::ZERO, Duration::from_secs(315_576_000));
 /// Minimum WAL segment size. Below it, segment headers and rotation cost more than the entries.
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
-const SEGMENT: Or<Bounds<u64>> =
-    Or("auto", blocks(SEGMENT_BYTES_MIN, crate::wal::SEGMENT_BYTES_MAX));
+const SEGMENT: Optional<Bounds<u64>> =
+    Optional("auto", blocks(SEGMENT_BYTES_MIN, crate::wal::SEGMENT_BYTES_MAX));
 /// Maximum `store_max`, set by the per-process limit on memory mappings (at least 2 MiB each).
 pub(super) const STORE_BYTES_CEILING: u64 = 128 << 30;
 

@@ -34,7 +34,7 @@ pub(super) struct Machine {
     /// Available memory, if known.
     pub(super) memory: Option<Limit>,
     /// The address space limit, if any.
-    pub(super) addresses: Option<Limit>,
+    pub(super) address_space: Option<Limit>,
     /// Number of CPUs; 0 if unknown.
     pub(super) cpus: usize,
 }
@@ -63,7 +63,7 @@ impl Machine {
         };
         let memory = field("MemTotal").map(|bytes| Limit { bytes, source: "total RAM" });
         let group = read(Path::new("/proc/self/cgroup"))
-            .and_then(|groups| group_limit(&groups, &read))
+            .and_then(|groups| cgroup_limit(&groups, &read))
             .map(|bytes| Limit { bytes, source: "cgroup limit" });
         let overcommit = read(Path::new("/proc/sys/vm/overcommit_memory")).unwrap_or_default();
         let commit = field("CommitLimit").filter(|_| overcommit.trim() == "2");
@@ -71,13 +71,13 @@ impl Machine {
         let least = |limits: &mut dyn Iterator<Item = Limit>| limits.min_by_key(|it| it.bytes);
         let addresses = least(&mut limits.chain(commit));
         let memory = least(&mut [memory, group, addresses].into_iter().flatten());
-        Machine { memory, addresses, cpus: 0 }
+        Machine { memory, address_space: addresses, cpus: 0 }
     }
 
     /// The default `store_max`.
     pub(super) fn store_bytes(&self) -> u64 {
         let memory = self.memory.map_or(STORE_BYTES_DEFAULT, |all| self.store_share(all.bytes));
-        let addresses = self.addresses.map_or(u64::MAX, |all| all.bytes / ADDRESS_DIVISOR);
+        let addresses = self.address_space.map_or(u64::MAX, |all| all.bytes / ADDRESS_DIVISOR);
         // Round down to a whole MiB for readability.
         memory.min(addresses).clamp(1 << 20, super::keys::STORE_BYTES_CEILING) & !((1 << 20) - 1)
     }
@@ -85,9 +85,9 @@ impl Machine {
     /// The default store size for `all` bytes of memory. Memory compaction needs an extra 1/8, or
     /// more if the address space is limited, because the store then has only one shard.
     fn store_share(&self, all: u64) -> u64 {
-        let small = (all - (all / 2).min(REST_BYTES)) / 100 * STORE_PERCENT_SMALL;
+        let small = (all - (all / 2).min(OVERHEAD_BYTES)) / 100 * STORE_PERCENT_SMALL;
         let after_clients = all.saturating_sub(CLIENTS_BYTES) / 9 * 8;
-        self.addresses.map_or(after_clients.clamp(small, all / 100 * STORE_PERCENT), |_| small)
+        self.address_space.map_or(after_clients.clamp(small, all / 100 * STORE_PERCENT), |_| small)
     }
 
     /// The default WAL segment size for a disk of this size.
@@ -108,14 +108,14 @@ impl Machine {
     /// because reserving is free. A node can then hold everything that a peer with a larger
     /// `store_max` has accepted.
     pub(super) fn arena_bytes(&self, store_bytes: u64) -> u64 {
-        let share = self.addresses.map_or(u64::MAX, |all| all.bytes / ADDRESS_DIVISOR);
+        let share = self.address_space.map_or(u64::MAX, |all| all.bytes / ADDRESS_DIVISOR);
         share.max(store_bytes).saturating_mul(2).min(super::keys::STORE_BYTES_CEILING)
     }
 
     /// The size above which a shard may be split, which keeps compaction memory low. Each shard
     /// reserves its own address space, so shards are never split if address space is limited.
     pub(super) fn shard_bytes(&self, store_bytes: u64) -> u64 {
-        self.addresses.map_or(SHARD_BYTES.min(store_bytes / 8), |_| u64::MAX)
+        self.address_space.map_or(SHARD_BYTES.min(store_bytes / 8), |_| u64::MAX)
     }
 
     /// Maximum memory for the store plus the copy of a shard being split: 1.5 × the store size,
@@ -149,8 +149,8 @@ impl Machine {
     }
 
     /// Returns an error message if a store of this size does not fit in the address space.
-    pub(super) fn refusal(&self, store_bytes: u64) -> Option<String> {
-        let all = self.addresses.filter(|all| store_bytes > all.bytes / 4)?;
+    pub(super) fn address_space_error(&self, store_bytes: u64) -> Option<String> {
+        let all = self.address_space.filter(|all| store_bytes > all.bytes / 4)?;
         Some(format!(
             "store_max is {}, which needs 4 times as much address space, but the limit is {all}: \
              raise that limit, or set store_max to at most {}",
@@ -163,7 +163,7 @@ impl Machine {
 /// The lowest memory limit of the process's cgroup and its ancestors. `memory.high` counts as a
 /// limit, because the kernel heavily throttles a process above it. A container may see its own
 /// cgroup as the root.
-fn group_limit(groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
+fn cgroup_limit(groups: &str, read: &impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let limits = groups.lines().flat_map(|line| {
         let mut fields = line.splitn(3, ':').skip(1);
         let controllers = fields.next().unwrap_or("");
@@ -200,7 +200,7 @@ const STORE_PERCENT_SMALL: u64 = 60;
 /// Shards up to this size are not split, unless `store_max` is small.
 const SHARD_BYTES: u64 = 128 << 20;
 /// The minimum memory that connections and the WAL need.
-const REST_BYTES: u64 = 64 << 20;
+const OVERHEAD_BYTES: u64 = 64 << 20;
 /// The default store size if the amount of memory is unknown.
 const STORE_BYTES_DEFAULT: u64 = 8 << 30;
 /// A segment is at most 1/N of memory, because startup holds two segments in memory.
@@ -290,10 +290,10 @@ mod tests {
         assert_eq!(limited.arena_bytes(limited.store_bytes()), 512 << 20);
         assert_eq!(limited.arena_bytes(1 << 30), 2 << 30);
         assert_eq!(limited.shard_bytes(1 << 30), u64::MAX);
-        assert_eq!(limited.refusal(1 << 30), None);
-        let refusal = limited.refusal(2 << 30).unwrap();
+        assert_eq!(limited.address_space_error(1 << 30), None);
+        let refusal = limited.address_space_error(2 << 30).unwrap();
         assert!(refusal.contains("the limit is 4096MiB (ulimit -v)"), "{refusal}");
         let strict = [("/proc/meminfo", MEMORY), ("/proc/sys/vm/overcommit_memory", "2\n")];
-        assert_eq!(machine(&strict, &[]).addresses.map(|all| all.bytes), Some(8 << 30));
+        assert_eq!(machine(&strict, &[]).address_space.map(|all| all.bytes), Some(8 << 30));
     }
 }

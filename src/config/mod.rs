@@ -39,8 +39,8 @@ use crate::server::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, Settings};
 use crate::{diagnostics, disk};
 
 pub use forms::{
-    Bounds, LEASE_TIME, REVISION, SKIPPED_REVISIONS, VALUE_SIZE, ValueFormat, WAIT, WAIT_OR_NONE,
-    count, size,
+    Bounds, LEASE_TTL, REVISION, SKIPPED_REVISIONS, TIMEOUT, TIMEOUT_OR_ZERO, VALUE_SIZE,
+    ValueFormat, count, size,
 };
 pub use forms::{parse_size, parse_time, show_size};
 pub use keys::{KEYS, Key};

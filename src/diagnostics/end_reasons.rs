@@ -9,12 +9,12 @@ use std::panic::PanicHookInfo;
 use std::thread;
 
 use super::global;
-use super::lines::{LogFormat, is_journal, timeless_error};
+use super::lines::{LogFormat, error_without_timestamp, is_journal};
 
 /// Logs the exit reason if the log format is JSON. Otherwise returns false, and the caller prints
 /// the reason like any command error.
 pub fn log_exit(reason: &dyn Display) -> bool {
-    let is_logged = is_json_seen();
+    let is_logged = logs_json_errors();
     if is_logged {
         tracing::error!("{reason}");
     }
@@ -23,7 +23,7 @@ pub fn log_exit(reason: &dyn Display) -> bool {
 
 /// Logs a panic if the log format is JSON, and returns false otherwise.
 pub fn log_panic(panic: &PanicHookInfo<'_>) -> bool {
-    let is_logged = is_json_seen();
+    let is_logged = logs_json_errors();
     if is_logged {
         let thread = thread::current();
         let reason = panic.payload_as_str().unwrap_or("no panic message");
@@ -44,15 +44,15 @@ pub fn log_panic(panic: &PanicHookInfo<'_>) -> bool {
 /// The JSON form has no timestamp.
 pub fn fatal_line(reason: &str) -> String {
     match global() {
-        Some(own) if own.form == LogFormat::Json => {
-            timeless_error(&own.about.name, reason, is_journal())
+        Some(own) if own.format == LogFormat::Json => {
+            error_without_timestamp(&own.about.name, reason, is_journal())
         }
         _ => format!("error: {reason}\n"),
     }
 }
 
 /// Whether errors are logged as JSON. False at level `off`, so the caller prints the exit reason.
-fn is_json_seen() -> bool {
-    let is_json = global().is_some_and(|own| own.form == LogFormat::Json);
+fn logs_json_errors() -> bool {
+    let is_json = global().is_some_and(|own| own.format == LogFormat::Json);
     is_json && tracing::enabled!(tracing::Level::ERROR)
 }

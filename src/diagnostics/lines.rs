@@ -36,28 +36,28 @@ pub enum LogFormat {
 
 /// Formats log events for one destination.
 pub(super) struct LineFormatter {
-    form: LineForm,
+    format: LineFormat,
     is_journal: bool,
 }
 
-enum LineForm {
+enum LineFormat {
     Text(Box<Format<Compact, UtcMillis>>),
     Timeless(Box<Format<Compact, ()>>),
     Json { node: String },
 }
 
 impl LineFormatter {
-    pub(super) fn new(node: &str, form: LogFormat, is_journal: bool) -> LineFormatter {
+    pub(super) fn new(node: &str, format: LogFormat, is_journal: bool) -> LineFormatter {
         let text = || Format::default().compact().with_target(false);
-        let form = match form {
+        let format = match format {
             // The journal adds its own timestamps.
             LogFormat::Text if is_journal => {
-                LineForm::Timeless(Box::new(text().without_time().with_level(false)))
+                LineFormat::Timeless(Box::new(text().without_time().with_level(false)))
             }
-            LogFormat::Text => LineForm::Text(Box::new(text().with_timer(UtcMillis))),
-            LogFormat::Json => LineForm::Json { node: node.to_owned() },
+            LogFormat::Text => LineFormat::Text(Box::new(text().with_timer(UtcMillis))),
+            LogFormat::Json => LineFormat::Json { node: node.to_owned() },
         };
-        LineFormatter { form, is_journal }
+        LineFormatter { format, is_journal }
     }
 }
 
@@ -76,13 +76,13 @@ where
         if self.is_journal {
             write!(writer, "<{}>", priority(level))?;
         }
-        match &self.form {
-            LineForm::Text(format) => format.format_event(context, writer, event),
-            LineForm::Timeless(format) => {
+        match &self.format {
+            LineFormat::Text(format) => format.format_event(context, writer, event),
+            LineFormat::Timeless(format) => {
                 write!(writer, "{level} ")?;
                 format.format_event(context, writer, event)
             }
-            LineForm::Json { node } => writeln!(writer, "{}", json(node, event)),
+            LineFormat::Json { node } => writeln!(writer, "{}", json(node, event)),
         }
     }
 }
@@ -110,7 +110,7 @@ fn json(node: &str, event: &Event<'_>) -> Value {
 }
 
 /// Formats an error as JSON without a timestamp, for printing at a later time.
-pub(super) fn timeless_error(node: &str, message: &str, is_journal: bool) -> String {
+pub(super) fn error_without_timestamp(node: &str, message: &str, is_journal: bool) -> String {
     let priority =
         if is_journal { format!("<{}>", priority(&Level::ERROR)) } else { String::new() };
     let line = serde_json::json!({ "level": "ERROR", "node": node, "message": message });
@@ -144,11 +144,11 @@ impl Visit for Fields {
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.add(field, text::line(value));
+        self.add(field, text::sanitize_line(value));
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        self.add(field, text::line(&format!("{value:?}")));
+        self.add(field, text::sanitize_line(&format!("{value:?}")));
     }
 }
 
@@ -167,7 +167,7 @@ pub(super) fn fields_without_keys() -> impl for<'writer> FormatFields<'writer> +
 }
 
 fn write_field(writer: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> fmt::Result {
-    let value = text::line(&format!("{value:?}"));
+    let value = text::sanitize_line(&format!("{value:?}"));
     match field.name() {
         "message" => writer.write_str(&value),
         name => write!(writer, "{name}={value}"),
@@ -214,14 +214,14 @@ mod tests {
     }
 
     /// Returns the log output that these events produce.
-    fn log(form: LogFormat, is_journal: bool, events: impl FnOnce()) -> String {
+    fn log(format: LogFormat, is_journal: bool, events: impl FnOnce()) -> String {
         let log = Log::default();
         let writer = log.clone();
         let layer = tracing_subscriber::fmt::layer()
             .with_writer(move || writer.clone())
             .with_ansi(false)
             .fmt_fields(fields())
-            .event_format(LineFormatter::new("n1", form, is_journal));
+            .event_format(LineFormatter::new("n1", format, is_journal));
         tracing::subscriber::with_default(tracing_subscriber::registry().with(layer), events);
         String::from_utf8(log.0.lock().unwrap().clone()).unwrap()
     }
@@ -229,9 +229,9 @@ mod tests {
     #[test]
     fn an_event_is_one_line_whatever_is_in_it() {
         let forged = "n1\x1b[2J\r\nERROR all is lost \u{202e}";
-        for form in [LogFormat::Text, LogFormat::Json] {
+        for format in [LogFormat::Text, LogFormat::Json] {
             for is_journal in [false, true] {
-                let text = log(form, is_journal, || {
+                let text = log(format, is_journal, || {
                     tracing::info!(name = forged, error = %forged, "refused {forged}");
                 });
                 assert_eq!(text.lines().count(), 1, "{text}");
@@ -274,7 +274,7 @@ mod tests {
 
     #[test]
     fn an_error_without_a_time_is_a_line_of_the_same_form() {
-        let text = timeless_error("n1", "the disk\nfailed", true);
+        let text = error_without_timestamp("n1", "the disk\nfailed", true);
         let line: Value = serde_json::from_str(text.strip_prefix("<3>").unwrap()).unwrap();
         let expected = serde_json::json!({
             "level": "ERROR", "node": "n1", "message": "the disk\nfailed",

@@ -30,20 +30,20 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use self::level::Level;
 use self::lines::{LineFormatter, fields_without_keys};
-use self::recent::Recent;
+use self::recent::RecentLines;
 use self::stderr_writer::StderrWriter;
 use self::warnings::{WarningLayer, Warnings};
 
 pub use self::end_reasons::{fatal_line, log_exit, log_panic};
 pub use self::lines::{LogFormat, fields, is_journal};
-pub use self::report::File;
+pub use self::report::BundleFile;
 pub use self::warnings::Warning;
 
 /// The process-wide logging and diagnostics state.
 pub struct Diagnostics {
     level: Level,
-    form: LogFormat,
-    recent: Recent,
+    format: LogFormat,
+    recent: RecentLines,
     warnings: Warnings,
     stderr: StderrWriter,
     about: NodeInfo,
@@ -71,9 +71,9 @@ pub struct NodeInfo {
 static GLOBAL: OnceLock<Diagnostics> = OnceLock::new();
 
 /// Starts logging with this format and minimum level. A second call has no effect.
-pub fn start(about: NodeInfo, form: LogFormat, level: LevelFilter) {
+pub fn start(about: NodeInfo, format: LogFormat, level: LevelFilter) {
     let (filter, level) = Level::new(level);
-    let recent = Recent::default();
+    let recent = RecentLines::default();
     let kept = recent.clone();
     let is_colorful = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let stderr = StderrWriter::new(io::stderr());
@@ -84,7 +84,7 @@ pub fn start(about: NodeInfo, form: LogFormat, level: LevelFilter) {
         .fmt_fields(fields())
         // Otherwise a failed write to standard error is reported on standard error, which panics.
         .log_internal_errors(false)
-        .event_format(LineFormatter::new(&about.name, form, is_journal()));
+        .event_format(LineFormatter::new(&about.name, format, is_journal()));
     let kept = fmt::layer()
         .with_writer(move || kept.clone())
         .with_ansi(false)
@@ -97,7 +97,8 @@ pub fn start(about: NodeInfo, form: LogFormat, level: LevelFilter) {
     if layers.try_init().is_ok() {
         let reporting = Mutex::default();
         // Only the first call reaches this point, so setting the global cannot fail.
-        let _ = GLOBAL.set(Diagnostics { level, form, recent, warnings, stderr, about, reporting });
+        let _ =
+            GLOBAL.set(Diagnostics { level, format, recent, warnings, stderr, about, reporting });
     }
 }
 

@@ -10,7 +10,7 @@ use crate::lock::Mutex;
 
 /// A bounded buffer of recent log lines, shared between clones.
 #[derive(Clone, Default)]
-pub(super) struct Recent(Arc<Mutex<Buffer>>);
+pub(super) struct RecentLines(Arc<Mutex<Buffer>>);
 
 #[derive(Default)]
 struct Buffer {
@@ -18,7 +18,7 @@ struct Buffer {
     bytes: usize,
 }
 
-impl Recent {
+impl RecentLines {
     /// All lines, oldest first.
     pub(super) fn text(&self) -> Vec<u8> {
         let buffer = self.0.lock();
@@ -29,7 +29,7 @@ impl Recent {
 }
 
 /// Each `write` call must pass one complete line.
-impl Write for Recent {
+impl Write for RecentLines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let mut buffer = self.0.lock();
         buffer.bytes += line.len();
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn the_oldest_lines_go_first() {
-        let recent = Recent::default();
+        let recent = RecentLines::default();
         for number in 0..LINES_MAX + 3 {
             recent.clone().write_all(format!("{number}\n").as_bytes()).unwrap();
         }

@@ -25,7 +25,7 @@ use crate::disk::{BLOCK_BYTES, Disk, ReadDisk};
 use crate::wal;
 
 /// One file of a diagnostics bundle.
-pub struct File {
+pub struct BundleFile {
     pub name: &'static str,
     pub content: Vec<u8>,
 }
@@ -33,21 +33,21 @@ pub struct File {
 impl Diagnostics {
     /// Collects a bundle, which can take a few seconds on a slow disk. Returns `None` if another
     /// one is being collected.
-    pub fn report(&self) -> Option<Vec<File>> {
+    pub fn report(&self) -> Option<Vec<BundleFile>> {
         let mut hanging = self.reporting.try_lock().ok()?;
-        let log = File { name: "log.txt", content: self.recent.text() };
+        let log = BundleFile { name: "log.txt", content: self.recent.text() };
         Some(report_from(&self.about, &mut hanging).into_iter().chain([log]).collect())
     }
 }
 
 impl NodeInfo {
     /// Collects the bundle for a node that is not running, without log lines.
-    pub fn report(&self) -> Vec<File> {
+    pub fn report(&self) -> Vec<BundleFile> {
         report_from(self, &mut None)
     }
 }
 
-fn report_from(about: &NodeInfo, hanging: &mut Option<JoinHandle<()>>) -> Vec<File> {
+fn report_from(about: &NodeInfo, hanging: &mut Option<JoinHandle<()>>) -> Vec<BundleFile> {
     let [files, wal, disk] = inspect_disk(&about.data, hanging);
     let texts = [
         ("version.txt", version()),
@@ -58,7 +58,7 @@ fn report_from(about: &NodeInfo, hanging: &mut Option<JoinHandle<()>>) -> Vec<Fi
         ("process.txt", read_files(PROCESS)),
         ("machine.txt", read_files(MACHINE)),
     ];
-    texts.map(|(name, text)| File { name, content: text.into_bytes() }).into()
+    texts.map(|(name, text)| BundleFile { name, content: text.into_bytes() }).into()
 }
 
 fn version() -> String {

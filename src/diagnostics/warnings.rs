@@ -1,7 +1,7 @@
 //! Keeps recent warnings and errors for the status page.
 //!
 //! At most [`WARNINGS_MAX`] are kept, and the oldest are dropped. Each call site is rate-limited
-//! ([`EACH_MAX`]), so a repeating warning does not evict the rest. Client keys are omitted.
+//! ([`PER_CALLSITE_MAX`]), so a repeating warning does not evict the rest. Client keys are omitted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -61,9 +61,10 @@ impl Warnings {
     fn add(&self, callsite: Identifier, text: String) {
         let at = Instant::now();
         let mut entries = self.0.lock();
-        let is_repeated =
-            |earlier: &&Entry| earlier.callsite == callsite && at.duration_since(earlier.at) < EACH;
-        if entries.iter().filter(is_repeated).count() >= EACH_MAX {
+        let is_repeated = |earlier: &&Entry| {
+            earlier.callsite == callsite && at.duration_since(earlier.at) < RATE_WINDOW
+        };
+        if entries.iter().filter(is_repeated).count() >= PER_CALLSITE_MAX {
             return;
         }
         entries.push_back(Entry { callsite, at, text });
@@ -104,9 +105,9 @@ fn now_ms() -> u64 {
 
 /// Maximum number of warnings kept; more than the status page shows.
 const WARNINGS_MAX: usize = 200;
-/// Maximum warnings kept per call site within [`EACH`].
-const EACH_MAX: usize = 3;
-const EACH: Duration = Duration::from_secs(60);
+/// Maximum warnings kept per call site within [`RATE_WINDOW`].
+const PER_CALLSITE_MAX: usize = 3;
+const RATE_WINDOW: Duration = Duration::from_secs(60);
 /// Maximum length of a warning on the status page. A slow-request warning is about 200 bytes.
 const TEXT_BYTES_MAX: usize = 250;
 
@@ -131,9 +132,9 @@ mod tests {
         });
         let last: Vec<String> =
             warnings.last(Duration::from_secs(9)).into_iter().map(|it| it.text).collect();
-        assert_eq!(last.len(), EACH_MAX + 1, "{last:?}");
+        assert_eq!(last.len(), PER_CALLSITE_MAX + 1, "{last:?}");
         assert_eq!(last[0], "slow put key=…");
-        assert!(last[EACH_MAX].starts_with(r"the disk failed\né"), "{last:?}");
-        assert!(last[EACH_MAX].len() <= TEXT_BYTES_MAX);
+        assert!(last[PER_CALLSITE_MAX].starts_with(r"the disk failed\né"), "{last:?}");
+        assert!(last[PER_CALLSITE_MAX].len() <= TEXT_BYTES_MAX);
     }
 }

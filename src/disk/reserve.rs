@@ -5,7 +5,7 @@
 //! space until it is needed.
 //!
 //! A snapshot that hits a full disk borrows the reserve ([`Reserve::lend`]). The WAL may use part
-//! of it ([`Reserve::spend`]), and refills it before growing again ([`Reserve::restore`]). The WAL
+//! of it ([`Reserve::spend`]), and refills it before growing again ([`Reserve::refill`]). The WAL
 //! leaves half of the reserve for snapshots, apart from the few bytes that a node needs to start.
 
 use std::path::{Path, PathBuf};
@@ -64,7 +64,7 @@ impl Reserve {
 
     /// Refills the reserve as far as possible. Returns false if it is incomplete or lent, in which
     /// case the WAL must not grow. The file is first created only if `headroom` bytes stay free.
-    pub fn restore(&self, headroom: u64) -> bool {
+    pub fn refill(&self, headroom: u64) -> bool {
         let mut state = self.state.lock();
         if state.is_lent {
             return false;
@@ -169,15 +169,15 @@ mod tests {
         let disk = MemDisk::new();
         disk.set_capacity(Some(16 << 20));
         let ballast = reserve(&disk, 256 << 10);
-        assert!(ballast.restore(0));
+        assert!(ballast.refill(0));
         assert_eq!((ballast.reserved_bytes(), disk.used_bytes()), (256 << 10, 256 << 10));
         assert!(ballast.spend(128 << 10, 128 << 10) && !ballast.spend(1, 128 << 10));
         let loan = ballast.lend().unwrap();
         assert_eq!(disk.used_bytes(), 64 << 10, "a node can start");
-        assert!(ballast.is_lent() && ballast.lend().is_none() && !ballast.restore(0));
+        assert!(ballast.is_lent() && ballast.lend().is_none() && !ballast.refill(0));
         drop(loan);
         disk.set_capacity(Some(100 << 10));
-        assert!(!ballast.restore(0), "only partly refilled");
+        assert!(!ballast.refill(0), "only partly refilled");
         assert_eq!(ballast.reserved_bytes(), 96 << 10);
         drop(ballast);
         let ballast = reserve(&disk, 256 << 10);
@@ -193,7 +193,7 @@ mod tests {
         disk.set_capacity(Some(16 << 20));
         let ballast = reserve(&disk, 1 << 30);
         assert_eq!(ballast.bytes(), 1 << 20, "capped on a small disk");
-        assert!(ballast.restore(16 << 20) && ballast.reserved_bytes() == 0);
-        assert!(ballast.restore(15 << 20) && ballast.reserved_bytes() == 1 << 20);
+        assert!(ballast.refill(16 << 20) && ballast.reserved_bytes() == 0);
+        assert!(ballast.refill(15 << 20) && ballast.reserved_bytes() == 1 << 20);
     }
 }

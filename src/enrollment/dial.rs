@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-use super::message::{ALPN, Request, Response, Welcome, channel_binding, receive, send};
+use super::message::{ALPN, EnrollResponse, Request, Response, channel_binding, receive, send};
 use crate::pki::{JoinToken, NewKey};
 use crate::tls::{ServerVerifier, pinned_client};
 
@@ -23,7 +23,7 @@ pub async fn enroll(
     token: &JoinToken,
     request: &Request,
     key: &NewKey,
-) -> Result<Welcome, (String, bool)> {
+) -> Result<EnrollResponse, (String, bool)> {
     let verifier = Arc::new(ServerVerifier::from_token(token.clone()));
     let result = timeout(ENROLL_TIMEOUT, exchange(address, &verifier, request, key)).await;
     match result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {

@@ -8,8 +8,8 @@ use std::time::{Duration, SystemTime};
 use super::message::Request;
 use crate::pki::{
     Authority, CLOCK_SKEW_MAX, Certificate, Credentials, Enrolled, Error, Identity, IdentityKind,
-    JoinKind, JoinToken, Terms, check_leaf_name, distrust, has_signer, read, signer_certificate,
-    trust, trusted, use_signer,
+    IssueParams, JoinKind, JoinToken, check_leaf_name, distrust, has_signer, read,
+    signer_certificate, trust, trusted, use_signer,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
 use crate::proto::users::Invitation;
@@ -90,7 +90,7 @@ impl Issuer {
         let bad = |error: crate::pki::Error| error.to_string();
         let signer = Authority::load_signer(&self.certs).map_err(bad)?;
         let identity = Identity { cluster: signer.cluster().to_owned(), who };
-        let terms = Terms { issued_at, lifetime: self.lifetime, renews: true };
+        let terms = IssueParams { issued_at, lifetime: self.lifetime, renews: true };
         let certificate = signer.certify(&identity, hosts, public_key, terms).map_err(bad)?;
         let authorities = self.text("ca.crt")?;
         Ok(Enrolled { name: identity.name().to_owned(), authorities, certificate, signer: None })
@@ -156,7 +156,7 @@ pub fn name_for(
         (Some(name), _) => name.clone(),
         (None, None) => free_name(request.host_name.as_deref(), is_taken),
         (None, Some(name)) if is_taken(name) => {
-            let name = text::part(name);
+            let name = text::sanitize_fragment(name);
             return Err(format!(
                 "{name} is taken, or was removed: choose another name. `quicraft token node \
                  {name}` creates a token for a node that lost its data"

@@ -58,14 +58,14 @@ pub fn channel_binding<S>(tls: &ConnectionCommon<S>) -> io::Result<[u8; 32]> {
 
 /// The response to a successful enrollment.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Welcome {
+pub struct EnrollResponse {
     pub files: Enrolled,
     /// The client addresses of the cluster's members.
     pub endpoints: Vec<String>,
 }
 
 /// The response to an enrollment request. A rejection is a message for the operator.
-pub type Response = Result<Welcome, String>;
+pub type Response = Result<EnrollResponse, String>;
 
 /// Sends a length-prefixed message.
 ///

@@ -13,4 +13,4 @@ mod message;
 
 pub use dial::enroll;
 pub use issuer::{Issuer, check_clock, name_for};
-pub use message::{ALPN, Request, Response, Welcome, channel_binding, receive, send};
+pub use message::{ALPN, EnrollResponse, Request, Response, channel_binding, receive, send};

@@ -1,13 +1,13 @@
 //! Cluster-wide findings: member availability, leadership, and replication lag.
 
-use super::facts::{Facts, MemberView};
+use super::facts::{ClusterState, MemberView};
 use super::finding::{Name, finding, with_command};
 use super::quorum::Quorum;
 use super::restart_hint::start;
 use crate::proto::report::{Finding, Peer, Severity};
 use crate::text;
 
-pub(super) fn findings(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
+pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let mut found: Vec<Finding> = missing(facts, quorum).into_iter().collect();
     found.extend(learners_down(facts, quorum));
     found.extend(unreachable(facts, quorum));
@@ -16,35 +16,35 @@ pub(super) fn findings(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
 }
 
 /// Findings that are consequences of other findings, and are therefore listed after them.
-pub(super) fn symptoms(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
+pub(super) fn symptoms(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
-    if !quorum.takes_writes() && quorum.available(facts) >= quorum.size() {
+    if !quorum.accepts_writes() && quorum.available(facts) >= quorum.size() {
         found.push(writes_blocked(quorum));
     }
     found.extend(behind(facts, quorum));
-    if quorum.takes_writes() && quorum.tolerance() == 0 && quorum.voters.len() > 2 {
+    if quorum.accepts_writes() && quorum.tolerance() == 0 && quorum.voters.len() > 2 {
         let text = "no fault tolerance: one more voter failure blocks writes".to_owned();
-        found.push(finding(Name::NoReserve, Severity::Notice, Vec::new(), text));
+        found.push(finding(Name::NoFaultTolerance, Severity::Notice, Vec::new(), text));
     }
     found
 }
 
 /// The members' names, sanitized for display.
 pub(super) fn names<'a>(members: impl IntoIterator<Item = &'a MemberView>) -> Vec<String> {
-    members.into_iter().map(|seen| text::part(&seen.member.name)).collect()
+    members.into_iter().map(|seen| text::sanitize_fragment(&seen.member.name)).collect()
 }
 
 /// The severity of a failure, which depends on whether writes still succeed.
 pub(super) fn severity(quorum: &Quorum<'_>) -> Severity {
-    if quorum.takes_writes() { Severity::Warning } else { Severity::Bad }
+    if quorum.accepts_writes() { Severity::Warning } else { Severity::Bad }
 }
 
 pub(super) fn write_effect(quorum: &Quorum<'_>) -> &'static str {
-    if quorum.takes_writes() { "writes succeed" } else { "writes are blocked" }
+    if quorum.accepts_writes() { "writes succeed" } else { "writes are blocked" }
 }
 
 /// The finding for voters that are unavailable, as far as the observer can tell.
-fn missing(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
+fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let voters = quorum.voters.iter().copied();
     let (missing, present): (Vec<&MemberView>, Vec<&MemberView>) = voters
         .partition(|voter| voter.active_status().is_none() && !facts.is_reached_by_peer(voter));
@@ -52,7 +52,7 @@ fn missing(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
         return None;
     }
     let quorum_size = quorum.size();
-    let takes_writes = quorum.takes_writes();
+    let takes_writes = quorum.accepts_writes();
     // Unresponsive voters may be healthy, with only the observer's side being partitioned.
     let silent =
         missing.iter().filter(|voter| voter.report.is_err() && !facts.is_closed(voter)).count();
@@ -69,7 +69,7 @@ fn missing(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
         && !takes_writes
     {
         let text = format!("{others} cannot reach any other member: {effect}");
-        let found = finding(Name::CutOff, Severity::Bad, names([alone]), text);
+        let found = finding(Name::Partitioned, Severity::Bad, names([alone]), text);
         return Some(with_command(
             reasons(found, &missing),
             "quicraft status",
@@ -85,8 +85,8 @@ fn missing(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
         (false, false) => "are unreachable",
     };
     let state = |voter: &&MemberView| match voter.status() {
-        Some(_) => format!("{} is repairing its WAL", text::part(&voter.member.name)),
-        None => text::part(&voter.member.name),
+        Some(_) => format!("{} is repairing its WAL", text::sanitize_fragment(&voter.member.name)),
+        None => text::sanitize_fragment(&voter.member.name),
     };
     let count = missing.len();
     let all = quorum.voters.len();
@@ -110,12 +110,16 @@ fn missing(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
 fn reasons(found: Finding, members: &[&MemberView]) -> Finding {
     let reason = |seen: &&MemberView| {
         let silence = seen.report.as_ref().err()?;
-        Some(format!("{}: {}", text::part(&seen.member.name), text::part(&silence.why)))
+        Some(format!(
+            "{}: {}",
+            text::sanitize_fragment(&seen.member.name),
+            text::sanitize_fragment(&silence.why)
+        ))
     };
     Finding { reasons: members.iter().filter_map(reason).collect(), ..found }
 }
 
-fn learners_down(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
+fn learners_down(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let is_out = |seen: &&MemberView| {
         !seen.is_voter() && seen.active_status().is_none() && !facts.is_reached_by_peer(seen)
     };
@@ -128,7 +132,7 @@ fn learners_down(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
 }
 
 /// Findings for members that are reachable from other members but not from the observer.
-fn unreachable(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
+fn unreachable(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let is_apart = |seen: &&MemberView| seen.report.is_err() && facts.is_reached_by_peer(seen);
     let mut explained = Vec::new();
     let mut apart = Vec::new();
@@ -154,10 +158,10 @@ fn unreachable(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
 
 /// The finding that the certificate of the unreachable member `silent` has expired, as reported by
 /// a peer that still has an older connection to it.
-fn expired(facts: &Facts, silent: &MemberView) -> Option<Finding> {
+fn expired(facts: &ClusterState, silent: &MemberView) -> Option<Finding> {
     let hears = |(other, _): &(&MemberView, _)| other.reaches(silent.member.id) == Some(true);
     let mut reported = facts.responding().filter(hears).flat_map(|(_, report)| &report.findings);
-    let name = text::part(&silent.member.name);
+    let name = text::sanitize_fragment(&silent.member.name);
     let is_it = |finding: &&Finding| {
         finding.name == Name::CertificateExpired.as_str() && finding.members == [&*name]
     };
@@ -168,7 +172,7 @@ fn expired(facts: &Facts, silent: &MemberView) -> Option<Finding> {
 fn writes_blocked(quorum: &Quorum<'_>) -> Finding {
     let (name, text) = match quorum.leader {
         Some(leader) if leader.report.is_ok() => {
-            let name = text::part(&leader.member.name);
+            let name = text::sanitize_fragment(&leader.member.name);
             let text = format!(
                 "{name} is the leader, but no quorum acknowledges its entries: writes are blocked"
             );
@@ -184,13 +188,13 @@ fn writes_blocked(quorum: &Quorum<'_>) -> Finding {
 }
 
 /// Findings for reachable members that have no leader while the rest of the cluster has one.
-fn partitioned(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
+fn partitioned(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let found = facts.responding().filter_map(|(seen, report)| {
         let is_apart = report.leaderless_ms.is_some_and(|ms| ms >= LEADERLESS_MS);
-        if !is_apart || !quorum.takes_writes() {
+        if !is_apart || !quorum.accepts_writes() {
             return None;
         }
-        let name = text::part(&seen.member.name);
+        let name = text::sanitize_fragment(&seen.member.name);
         let peers = || report.peers.iter().flatten();
         let what = if peers().any(|peer| peer.is_reached) {
             "has no leader"
@@ -200,21 +204,25 @@ fn partitioned(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
         let text = format!("{name} {what}: writes succeed without {name}");
         let reason = |peer: &Peer| {
             let other = facts.members.iter().find(|seen| seen.member.id == peer.id)?;
-            Some(format!("{}: {}", text::part(&other.member.name), text::part(peer.why.as_ref()?)))
+            Some(format!(
+                "{}: {}",
+                text::sanitize_fragment(&other.member.name),
+                text::sanitize_fragment(peer.why.as_ref()?)
+            ))
         };
         let reasons = peers().filter_map(reason).collect();
-        let location = format!("on the host of {name}");
-        let found = finding(Name::CutOff, Severity::Warning, vec![name], text);
+        let location = format!("on the machine of {name}");
+        let found = finding(Name::Partitioned, Severity::Warning, vec![name], text);
         Some(Finding { reasons, ..with_command(found, "quicraft status", &location) })
     });
     found.collect()
 }
 
 /// Findings for lagging members. Members that are down get a separate finding.
-fn behind(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
+fn behind(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let late = facts.members.iter().filter_map(|seen| {
         seen.active_status()?;
-        Some((text::part(&seen.member.name), facts.behind(seen.member.id)?))
+        Some((text::sanitize_fragment(&seen.member.name), facts.behind(seen.member.id)?))
     });
     let found = late.filter_map(|(name, behind)| {
         let lacks = match behind.entries {
@@ -235,7 +243,10 @@ fn behind(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
             None if behind.for_ms < STUCK_MS => return None,
             None => {
                 let text = format!("{lacks} and is not catching up: {}", write_effect(quorum));
-                let why = behind.why.iter().map(|why| format!("{name}: {}", text::part(why)));
+                let why = behind
+                    .why
+                    .iter()
+                    .map(|why| format!("{name}: {}", text::sanitize_fragment(why)));
                 let reasons = why.collect();
                 Finding { reasons, ..finding(Name::Behind, severity(quorum), vec![name], text) }
             }
@@ -246,15 +257,16 @@ fn behind(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
 }
 
 /// The summary finding for a healthy cluster.
-pub(super) fn healthy(facts: &Facts, quorum: &Quorum<'_>) -> Finding {
+pub(super) fn healthy(facts: &ClusterState, quorum: &Quorum<'_>) -> Finding {
     let leader = quorum.leader.map(|leader| &leader.member);
-    let leads =
-        leader.map_or(String::new(), |leader| format!(", leader {}", text::part(&leader.name)));
+    let leads = leader.map_or(String::new(), |leader| {
+        format!(", leader {}", text::sanitize_fragment(&leader.name))
+    });
     let all = facts.members.len();
     let good = |text: String| finding(Name::Healthy, Severity::Good, Vec::new(), text);
     match (&facts.members[..], quorum.tolerance()) {
         ([only], _) => {
-            let name = text::part(&only.member.name);
+            let name = text::sanitize_fragment(&only.member.name);
             good(format!("Healthy: single node {name} up. Tolerates no failures"))
         }
         (_, 0) => {
@@ -262,8 +274,10 @@ pub(super) fn healthy(facts: &Facts, quorum: &Quorum<'_>) -> Finding {
                 good(format!("Healthy: {all} of {all} nodes up{leads}. Tolerates no failures"));
             match leader.filter(|_| quorum.voters.len() == 2) {
                 Some(leader) => {
-                    let command =
-                        format!("quicraft node --join {}", text::part(&leader.client_address));
+                    let command = format!(
+                        "quicraft node --join {}",
+                        text::sanitize_fragment(&leader.client_address)
+                    );
                     with_command(found, command, "on a third machine")
                 }
                 None => found,

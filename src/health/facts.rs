@@ -9,9 +9,9 @@ use crate::proto::report::{Behind, Peer, Report};
 
 /// The state of a cluster, as seen by one observer.
 #[derive(Clone, Debug, Default)]
-pub struct Facts {
+pub struct ClusterState {
     /// The ID of the observing member; `None` if the observer is a client.
-    pub own: Option<u64>,
+    pub observer: Option<u64>,
     /// The members, sorted by ID.
     pub members: Vec<MemberView>,
 }
@@ -83,24 +83,23 @@ impl MemberView {
     }
 }
 
-impl Facts {
+impl ClusterState {
     /// Carries over results from an earlier poll: a member that was known to be down, and has not
     /// responded since, is still considered down.
-    pub fn remember(&mut self, before: &Facts) {
-        for seen in &mut self.members {
-            let same = before.members.iter().find(|same| same.member.id == seen.member.id);
-            if let (Err(silence), Some(Err(earlier))) =
-                (&mut seen.report, same.map(|it| &it.report))
+    pub fn remember(&mut self, before: &ClusterState) {
+        for view in &mut self.members {
+            let same = before.members.iter().find(|same| same.member.id == view.member.id);
+            if let (Err(reason), Some(Err(earlier))) = (&mut view.report, same.map(|it| &it.report))
             {
-                silence.remember(earlier);
+                reason.remember(earlier);
             }
         }
     }
 
     /// Number of entries that are committed on any node but not yet applied by this member. `None`
     /// while the member is loading or repairing its data.
-    pub fn lag(&self, seen: &MemberView) -> Option<u64> {
-        let status = seen.active_status().filter(|status| status.applied_index > 0)?;
+    pub fn lag(&self, view: &MemberView) -> Option<u64> {
+        let status = view.active_status().filter(|status| status.applied_index > 0)?;
         let all = self.members.iter().filter_map(MemberView::status);
         let commit = all.map(|status| status.commit_index).max().unwrap_or(0);
         Some(commit.saturating_sub(status.applied_index))
@@ -109,53 +108,53 @@ impl Facts {
     /// How far a member is behind the leader, if it is lagging.
     pub fn behind(&self, id: u64) -> Option<&Behind> {
         let leads =
-            |seen: &&MemberView| seen.status().is_some_and(|it| it.role == RoleName::Leader);
+            |view: &&MemberView| view.status().is_some_and(|it| it.role == RoleName::Leader);
         self.members.iter().filter(leads).find_map(|leader| leader.peer(id)?.behind.as_ref())
     }
 
     /// The members that responded, with their reports.
     pub(super) fn responding(&self) -> impl Iterator<Item = (&MemberView, &Report)> {
-        self.members.iter().filter_map(|seen| Some((seen, seen.report.as_ref().ok()?)))
+        self.members.iter().filter_map(|view| Some((view, view.report.as_ref().ok()?)))
     }
 
     /// Whether a member is known to be down, because its host reported a closed port to the
     /// observer or to another member.
-    pub(super) fn is_closed(&self, seen: &MemberView) -> bool {
-        let Err(silence) = &seen.report else { return false };
+    pub(super) fn is_closed(&self, view: &MemberView) -> bool {
+        let Err(reason) = &view.report else { return false };
         let says =
-            |other: &MemberView| other.peer(seen.member.id).is_some_and(|peer| peer.is_closed);
-        silence.is_closed || self.members.iter().any(says)
+            |other: &MemberView| other.peer(view.member.id).is_some_and(|peer| peer.is_closed);
+        reason.is_closed || self.members.iter().any(says)
     }
 
     /// Whether the cluster considers a member alive although the observer finds its port closed.
     /// Either the member has just died, or its client address is wrong.
     pub fn has_contradiction(&self) -> bool {
-        self.members.iter().any(|seen| self.contradicts(seen))
+        self.members.iter().any(|view| self.contradicts(view))
     }
 
     /// Reclassifies members from down to unreachable if other members consider them alive.
     pub fn trust_members(&mut self) {
-        let wrong: Vec<bool> = self.members.iter().map(|seen| self.contradicts(seen)).collect();
-        for (seen, _) in self.members.iter_mut().zip(wrong).filter(|(_, is_wrong)| *is_wrong) {
-            if let Err(silence) = &mut seen.report {
-                silence.is_closed = false;
+        let wrong: Vec<bool> = self.members.iter().map(|view| self.contradicts(view)).collect();
+        for (view, _) in self.members.iter_mut().zip(wrong).filter(|(_, is_wrong)| *is_wrong) {
+            if let Err(reason) = &mut view.report {
+                reason.is_closed = false;
             }
         }
     }
 
-    fn contradicts(&self, seen: &MemberView) -> bool {
-        let id = seen.member.id;
+    fn contradicts(&self, view: &MemberView) -> bool {
+        let id = view.member.id;
         let considers_alive = |status: &Status| {
             status.leader == Some(id) || status.peers.iter().any(|peer| peer.id == id && peer.alive)
         };
-        seen.report.as_ref().err().is_some_and(|silence| silence.is_closed)
+        view.report.as_ref().err().is_some_and(|reason| reason.is_closed)
             && self.members.iter().filter_map(MemberView::status).any(considers_alive)
     }
 
     /// Whether a member that did not respond to the observer is reachable from another member.
-    pub(super) fn is_reached_by_peer(&self, silent: &MemberView) -> bool {
-        let is_heard = |other: &MemberView| other.reaches(silent.member.id) == Some(true);
-        let is_silent = silent.report.is_err() && !self.is_closed(silent);
+    pub(super) fn is_reached_by_peer(&self, unreachable: &MemberView) -> bool {
+        let is_heard = |other: &MemberView| other.reaches(unreachable.member.id) == Some(true);
+        let is_silent = unreachable.report.is_err() && !self.is_closed(unreachable);
         is_silent && self.members.iter().any(is_heard)
     }
 }

@@ -17,7 +17,7 @@ pub enum Name {
     /// A non-voting member is unavailable.
     LearnerDown,
     /// A member is partitioned from the other members.
-    CutOff,
+    Partitioned,
     /// A member is reachable from other members, but not from the observer.
     Unreachable,
     /// No leader has the support of a quorum.
@@ -25,13 +25,13 @@ pub enum Name {
     /// No quorum acknowledges the leader's writes.
     Unconfirmed,
     /// One more voter failure would block writes.
-    NoReserve,
+    NoFaultTolerance,
     /// A member is lagging but catching up.
     CatchingUp,
     /// A member is lagging and not catching up.
     Behind,
     /// A node's event loop is stalled.
-    Hangs,
+    Stalled,
     /// There is no disk space for the WAL.
     DiskFull,
     /// Disk space is running low.
@@ -46,11 +46,11 @@ pub enum Name {
     /// A certificate expires soon.
     CertificateExpiring,
     /// A member's clock differs from those of the other members.
-    ClockWrong,
+    ClockSkew,
     /// The data of two members has diverged.
-    DataDiffers,
+    Diverged,
     /// A member has rejected connections or requests because of its limits.
-    TurnedAway,
+    Rejected,
 }
 
 impl Name {
@@ -66,14 +66,14 @@ impl Name {
             Name::MajorityDown => ("majority_down", "recover.md#a-majority-is-down"),
             Name::VoterDown => ("voter_down", "recover.md#a-node-is-down"),
             Name::LearnerDown => ("learner_down", "recover.md#a-node-is-down"),
-            Name::CutOff => ("cut_off", "recover.md#nodes-cannot-reach-each-other"),
+            Name::Partitioned => ("cut_off", "recover.md#nodes-cannot-reach-each-other"),
             Name::Unreachable => ("unreachable", "recover.md#nodes-cannot-reach-each-other"),
             Name::NoLeader => ("no_leader", "alerts/NoLeader.md"),
             Name::Unconfirmed => ("unconfirmed", "alerts/NoLeader.md"),
-            Name::NoReserve => ("no_reserve", "alerts/NoFailureTolerance.md"),
+            Name::NoFaultTolerance => ("no_reserve", "alerts/NoFailureTolerance.md"),
             Name::CatchingUp => ("catching_up", "alerts/Lag.md"),
             Name::Behind => ("behind", "alerts/Lag.md"),
-            Name::Hangs => ("hangs", "alerts/SlowDisk.md"),
+            Name::Stalled => ("hangs", "alerts/SlowDisk.md"),
             Name::DiskFull => ("disk_full", "recover.md#the-disk-is-full"),
             Name::DiskNearlyFull => ("disk_nearly_full", "alerts/DiskNearlyFull.md"),
             Name::StoreFull => ("store_full", "alerts/StoreNearlyFull.md"),
@@ -85,9 +85,9 @@ impl Name {
             Name::CertificateExpiring => {
                 ("certificate_expiring", "recover.md#certificates-have-expired")
             }
-            Name::ClockWrong => ("clock_wrong", "recover.md#nodes-cannot-reach-each-other"),
-            Name::DataDiffers => ("data_differs", "alerts/Corruption.md"),
-            Name::TurnedAway => ("turned_away", "tune.md"),
+            Name::ClockSkew => ("clock_wrong", "recover.md#nodes-cannot-reach-each-other"),
+            Name::Diverged => ("data_differs", "alerts/Corruption.md"),
+            Name::Rejected => ("turned_away", "tune.md"),
         }
     }
 

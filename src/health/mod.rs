@@ -34,9 +34,9 @@ mod restart_hint;
 mod tests;
 
 pub use crate::proto::report::{Finding, Severity};
-pub use facts::{Facts, MemberView, Unreachable};
+pub use facts::{ClusterState, MemberView, Unreachable};
 pub use finding::Name;
-pub use quorum::Writes;
+pub use quorum::WriteAvailability;
 
 use quorum::Quorum;
 
@@ -44,9 +44,9 @@ use quorum::Quorum;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Evaluation {
     /// The expected outcome of a write that adds data.
-    pub writes: Writes,
+    pub writes: WriteAvailability,
     /// Whether a quorum acknowledges the leader's writes, regardless of free space.
-    pub takes_writes: bool,
+    pub accepts_writes: bool,
     /// Whether the leader and a quorum are known to have disk space for more data.
     pub has_disk_space: bool,
     /// Whether a quorum is reachable, so that an election can unblock writes.
@@ -58,7 +58,7 @@ pub struct Evaluation {
 }
 
 /// Evaluates cluster health from the members' reports.
-pub fn evaluate(facts: &Facts) -> Evaluation {
+pub fn evaluate(facts: &ClusterState) -> Evaluation {
     let quorum = Quorum::of(facts);
     let mut findings = cluster::findings(facts, &quorum);
     findings.extend(resources::findings(facts, &quorum));
@@ -76,7 +76,7 @@ pub fn evaluate(facts: &Facts) -> Evaluation {
     findings.sort_by_key(|finding| finding.severity);
     Evaluation {
         writes: quorum.writes(),
-        takes_writes: quorum.takes_writes(),
+        accepts_writes: quorum.accepts_writes(),
         has_disk_space: quorum.has_disk_space(),
         can_elect: quorum.available(facts) >= quorum.size(),
         tolerance: quorum.tolerance(),
@@ -93,7 +93,7 @@ impl Evaluation {
     /// The exit code of a health check: 0 if healthy, 3 if writes are blocked, otherwise 4.
     pub fn code(&self) -> u8 {
         match self.problem() {
-            _ if !self.takes_writes => 3,
+            _ if !self.accepts_writes => 3,
             Some(_) => 4,
             None => 0,
         }

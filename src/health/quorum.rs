@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::facts::{Facts, MemberView};
+use super::facts::{ClusterState, MemberView};
 use crate::proto::client::RoleName;
 use crate::proto::report::{Behind, Report};
 
 /// The expected outcome of a write that adds data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Writes {
+pub enum WriteAvailability {
     /// The write succeeds.
     Succeed,
     /// The write is rejected for lack of space. Deletes and reads still succeed.
@@ -30,24 +30,24 @@ pub(super) struct Quorum<'a> {
     /// The leader with the highest term. It may be reachable only from other members.
     pub(super) leader: Option<&'a MemberView>,
     /// The voters that would acknowledge a write now.
-    confirming: Vec<&'a MemberView>,
+    acknowledging: Vec<&'a MemberView>,
     /// Whether the leader's entries have been waiting too long for a quorum.
     is_stuck: bool,
 }
 
 impl<'a> Quorum<'a> {
-    pub(super) fn of(facts: &'a Facts) -> Quorum<'a> {
+    pub(super) fn of(facts: &'a ClusterState) -> Quorum<'a> {
         let voters: Vec<&MemberView> =
             facts.members.iter().filter(|seen| seen.is_voter()).collect();
         let found = leader(facts);
         let (leader, term) = found.map_or((None, 0), |(leader, term)| (Some(leader), term));
         let confirms = |voter: &&&MemberView| {
-            leader.is_some_and(|leader| confirms(facts, voter, leader, term))
+            leader.is_some_and(|leader| acknowledges(facts, voter, leader, term))
         };
-        let confirming = voters.iter().filter(confirms).copied().collect();
+        let acknowledging = voters.iter().filter(confirms).copied().collect();
         let waits = leader.and_then(|leader| leader.report.as_ref().ok()?.uncommitted_ms);
         let is_stuck = waits.is_some_and(|ms| ms >= CLIENT_TIMEOUT_MS);
-        Quorum { voters, leader, confirming, is_stuck }
+        Quorum { voters, leader, acknowledging, is_stuck }
     }
 
     /// The number of voters that form a quorum.
@@ -56,17 +56,17 @@ impl<'a> Quorum<'a> {
     }
 
     /// Whether a quorum acknowledges the leader's writes.
-    pub(super) fn takes_writes(&self) -> bool {
-        self.confirming.len() >= self.size() && !self.is_stuck
+    pub(super) fn accepts_writes(&self) -> bool {
+        self.acknowledging.len() >= self.size() && !self.is_stuck
     }
 
     /// Number of additional voter failures that the cluster can tolerate.
     pub(super) fn tolerance(&self) -> usize {
-        if self.takes_writes() { self.confirming.len() - self.size() } else { 0 }
+        if self.accepts_writes() { self.acknowledging.len() - self.size() } else { 0 }
     }
 
     /// Number of available voters: those that respond to the observer or to another member.
-    pub(super) fn available(&self, facts: &Facts) -> usize {
+    pub(super) fn available(&self, facts: &ClusterState) -> usize {
         let is_there = |voter: &&&MemberView| {
             voter.active_status().is_some() || facts.is_reached_by_peer(voter)
         };
@@ -80,25 +80,25 @@ impl<'a> Quorum<'a> {
             let reported = voter.report.as_ref().ok().and_then(|report| report.waits_for_room);
             reported.unwrap_or(is_full(voter))
         };
-        let with_space = self.confirming.iter().filter(|voter| !waits(voter)).count();
+        let with_space = self.acknowledging.iter().filter(|voter| !waits(voter)).count();
         !self.leader.is_some_and(is_full) && with_space >= self.size()
     }
 
     /// The expected outcome of a write that adds data.
-    pub(super) fn writes(&self) -> Writes {
+    pub(super) fn writes(&self) -> WriteAvailability {
         let leader = self.leader.and_then(|leader| leader.report.as_ref().ok());
         let refuses = |it: &Report| it.status.is_disk_full || it.is_store_full == Some(true);
-        match (self.takes_writes(), leader.is_some_and(refuses)) {
-            (false, _) => Writes::Wait,
-            (true, true) => Writes::Refused,
-            (true, false) if self.has_disk_space() => Writes::Succeed,
-            (true, false) => Writes::Wait,
+        match (self.accepts_writes(), leader.is_some_and(refuses)) {
+            (false, _) => WriteAvailability::Wait,
+            (true, true) => WriteAvailability::Refused,
+            (true, false) if self.has_disk_space() => WriteAvailability::Succeed,
+            (true, false) => WriteAvailability::Wait,
         }
     }
 }
 
 /// The latest leader and its term. If it did not respond, it is taken from its followers' reports.
-fn leader(facts: &Facts) -> Option<(&MemberView, u64)> {
+fn leader(facts: &ClusterState) -> Option<(&MemberView, u64)> {
     let taking_part =
         || facts.members.iter().filter_map(|seen| Some((seen, seen.active_status()?)));
     let leaders = taking_part().filter(|(_, status)| status.role == RoleName::Leader);
@@ -111,7 +111,7 @@ fn leader(facts: &Facts) -> Option<(&MemberView, u64)> {
     (named.report.is_err() && !facts.is_closed(named)).then_some((named, newest.term))
 }
 
-fn confirms(facts: &Facts, voter: &MemberView, leader: &MemberView, term: u64) -> bool {
+fn acknowledges(facts: &ClusterState, voter: &MemberView, leader: &MemberView, term: u64) -> bool {
     if voter.member.id == leader.member.id {
         return voter.report.as_ref().map_or(true, |report| !is_stalled(report.silent_ms));
     }

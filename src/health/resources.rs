@@ -1,17 +1,17 @@
 //! Per-member findings: full disks and stores, failing snapshots, certificates, clocks, divergence.
 
 use super::cluster::{grouped, names, severity};
-use super::facts::{Facts, MemberView};
+use super::facts::{ClusterState, MemberView};
 use super::finding::{Name, finding, with_command};
-use super::quorum::{Quorum, Writes, is_stalled};
+use super::quorum::{Quorum, WriteAvailability, is_stalled};
 use crate::proto::client::{CertificateStatus, FrontendStats, PortStats, RoleName};
 use crate::proto::report::{Finding, Report, Severity};
 use crate::text;
 
-pub(super) fn findings(facts: &Facts, quorum: &Quorum<'_>) -> Vec<Finding> {
+pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let mut found: Vec<Finding> = full_disks(facts, quorum).into_iter().collect();
     for (seen, report) in facts.responding() {
-        let name = text::part(&seen.member.name);
+        let name = text::sanitize_fragment(&seen.member.name);
         let of_one = [
             stalled(&name, report, quorum),
             store(&name, report),
@@ -34,13 +34,13 @@ fn stalled(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> 
     let seconds = report.silent_ms.filter(|_| is_stalled(report.silent_ms))? / 1000;
     let text =
         format!("{name} has been stalled for {seconds} s (blocked on disk or starved of CPU)");
-    let found = finding(Name::Hangs, severity(quorum), vec![name.to_owned()], text);
+    let found = finding(Name::Stalled, severity(quorum), vec![name.to_owned()], text);
     Some(with_command(found, "quicraft status --watch", "anywhere"))
 }
 
 /// The finding for disks with no space for the WAL. A leader with a full disk rejects new data
 /// unless it can transfer leadership. A follower with a full disk soon stops acknowledging writes.
-fn full_disks(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
+fn full_disks(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let is_full = |(_, report): &(&MemberView, &Report)| report.status.is_disk_full;
     let full: Vec<&MemberView> = facts.responding().filter(is_full).map(|(seen, _)| seen).collect();
     if full.is_empty() {
@@ -51,11 +51,13 @@ fn full_disks(facts: &Facts, quorum: &Quorum<'_>) -> Option<Finding> {
         quorum.voters.iter().filter(|it| it.status().is_some_and(|it| !it.is_disk_full));
     let (severity, effect) = match quorum.writes() {
         _ if full.iter().any(leads) => (Severity::Bad, "new data is rejected"),
-        Writes::Succeed if with_space.count() >= quorum.size() => {
+        WriteAvailability::Succeed if with_space.count() >= quorum.size() => {
             (Severity::Warning, "writes succeed")
         }
-        Writes::Succeed => (Severity::Warning, "new data will soon be blocked"),
-        Writes::Refused | Writes::Wait => (Severity::Bad, "new data is blocked"),
+        WriteAvailability::Succeed => (Severity::Warning, "new data will soon be blocked"),
+        WriteAvailability::Refused | WriteAvailability::Wait => {
+            (Severity::Bad, "new data is blocked")
+        }
     };
     let count = full.len();
     let names = names(full);
@@ -111,17 +113,20 @@ fn snapshots(name: &str, report: &Report) -> Option<Finding> {
     };
     let found = finding(Name::SnapshotFails, Severity::Warning, vec![name.to_owned()], text);
     let found = with_command(found, "df -h", &on_machine(name));
-    Some(Finding { reasons: vec![format!("{name}: {}", text::part(&failure.why))], ..found })
+    Some(Finding {
+        reasons: vec![format!("{name}: {}", text::sanitize_fragment(&failure.why))],
+        ..found
+    })
 }
 
 fn on_machine(name: &str) -> String {
-    format!("on the host of {name}")
+    format!("on the machine of {name}")
 }
 
 fn diverged(name: &str, report: &Report) -> Option<Finding> {
     report.is_corrupt.then(|| {
         let text = format!("{name}'s data has diverged from another member's: back up all nodes");
-        let found = finding(Name::DataDiffers, Severity::Bad, vec![name.to_owned()], text);
+        let found = finding(Name::Diverged, Severity::Bad, vec![name.to_owned()], text);
         with_command(found, "quicraft snapshot save copy.snap", "anywhere")
     })
 }
@@ -165,13 +170,13 @@ fn rejected(name: &str, stats: &FrontendStats) -> Option<Finding> {
     let words: Vec<String> = counts.map(|(count, what)| format!("{count} {what}")).collect();
     (!words.is_empty()).then(|| {
         let text = format!("{name} has rejected {} since it started", words.join(", "));
-        finding(Name::TurnedAway, Severity::Good, vec![name.to_owned()], text)
+        finding(Name::Rejected, Severity::Good, vec![name.to_owned()], text)
     })
 }
 
 /// Findings for members whose clocks differ from the median. Certificate validity and revision
 /// timestamps depend on the clock.
-fn clocks(facts: &Facts) -> Vec<Finding> {
+fn clocks(facts: &ClusterState) -> Vec<Finding> {
     let reported = || facts.responding().filter(|(_, report)| report.now_ms > 0);
     let mut times: Vec<u64> = reported().map(|(_, report)| report.now_ms).collect();
     times.sort_unstable();
@@ -181,14 +186,14 @@ fn clocks(facts: &Facts) -> Vec<Finding> {
     };
     let wrong = reported().filter(|(_, report)| report.now_ms.abs_diff(middle) >= CLOCK_MS);
     let found = wrong.map(|(seen, report)| {
-        let name = text::part(&seen.member.name);
+        let name = text::sanitize_fragment(&seen.member.name);
         // Round to seconds, because the reports arrive a few milliseconds apart.
         let seconds = grouped((report.now_ms.abs_diff(middle) + 500) / 1000);
         let direction = if report.now_ms > middle { "ahead" } else { "behind" };
         let text = format!("{name}'s clock is {seconds} s {direction}: synchronize it with NTP");
         let location = on_machine(&name);
         with_command(
-            finding(Name::ClockWrong, Severity::Notice, vec![name], text),
+            finding(Name::ClockSkew, Severity::Notice, vec![name], text),
             "date -u",
             &location,
         )

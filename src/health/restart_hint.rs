@@ -3,14 +3,14 @@
 //! Names and arguments come from other nodes, and operators paste the command into a shell, so
 //! every word is shell-quoted.
 
-use super::facts::{Facts, MemberView};
+use super::facts::{ClusterState, MemberView};
 use super::finding::with_command;
 use crate::proto::report::{Finding, Start};
 use crate::text;
 
 /// Adds a restart command to a finding about an unresponsive member. Unless the member is known to
 /// be down, its process may still exist but be hung.
-pub(super) fn start(facts: &Facts, down: &MemberView, found: Finding) -> Finding {
+pub(super) fn start(facts: &ClusterState, down: &MemberView, found: Finding) -> Finding {
     let reported = |(seen, _): (&MemberView, _)| seen.peer(down.member.id)?.start.clone();
     // Fall back to assuming that this member was started the same way as the other members.
     let others = || {
@@ -29,7 +29,7 @@ pub(super) fn start(facts: &Facts, down: &MemberView, found: Finding) -> Finding
     } else {
         format!(", in {}", shell_quote(&start.dir))
     };
-    let location = format!("on the host of {name}");
+    let location = format!("on the machine of {name}");
     match (&start.by[..], is_closed) {
         ("cluster", true) => {
             let command = line(&format!("quicraft cluster start {name}"));
@@ -58,7 +58,7 @@ pub(super) fn start(facts: &Facts, down: &MemberView, found: Finding) -> Finding
 
 /// Quotes a word for the shell, if necessary.
 fn shell_quote(text: &str) -> String {
-    let text = text::part(text);
+    let text = text::sanitize_fragment(text);
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "@%+=:,./_-".contains(c);
     if !text.is_empty() && text.chars().all(is_plain) {
         text

@@ -33,13 +33,13 @@ fn down_and_unreachable_members_are_distinguished() {
     check(
         &healthy(3).dies(3),
         "Succeed 4\nWarning voter_down: 1 of 3 voters is down (n3): writes succeed\n  n3: nothing \
-         is listening\n  > quicraft node (on the host of n3)\nNotice no_reserve: no fault \
+         is listening\n  > quicraft node (on the machine of n3)\nNotice no_reserve: no fault \
          tolerance: one more voter failure blocks writes",
     );
     check(
         &healthy(3).silenced(3),
         "Succeed 4\nWarning voter_down: 1 of 3 voters is unreachable (n3): writes succeed\n  n3: \
-         timed out\n  > quicraft status --name n3 (on the host of n3)\nNotice no_reserve: no \
+         timed out\n  > quicraft status --name n3 (on the machine of n3)\nNotice no_reserve: no \
          fault tolerance: one more voter failure blocks writes",
     );
     check(
@@ -58,12 +58,12 @@ fn down_and_unreachable_members_are_distinguished() {
         &healthy(5).silenced(1).silenced(2).silenced(3).leaderless(),
         "Wait 3\nBad majority_down: no quorum: 3 of 5 voters are unreachable (n1, n2, n3); writes \
          are blocked, or succeed without n4, n5\n  n1: timed out\n  n2: timed out\n  n3: timed \
-         out\n  > quicraft status --name n1 (on the host of n1)",
+         out\n  > quicraft status --name n1 (on the machine of n1)",
     );
     check(
         &healthy(1).dies(1),
         "Wait 3\nBad majority_down: no quorum: 1 of 1 voters is down (n1); writes are blocked\n  \
-         n1: nothing is listening\n  > quicraft node (on the host of n1)",
+         n1: nothing is listening\n  > quicraft node (on the machine of n1)",
     );
 }
 
@@ -74,29 +74,29 @@ fn the_next_command_fits_how_the_node_was_started() {
             "cluster",
             "",
             "/srv/q",
-            "quicraft cluster start n3 (on the host of n3, in /srv/q)",
-            "quicraft cluster kill n3 && quicraft cluster start n3 (on the host of n3, in /srv/q)",
+            "quicraft cluster start n3 (on the machine of n3, in /srv/q)",
+            "quicraft cluster kill n3 && quicraft cluster start n3 (on the machine of n3, in /srv/q)",
         ),
         (
             "systemd",
             "quicraft@a",
             "/",
-            "sudo systemctl start quicraft@a (on the host of n3)",
-            "sudo systemctl restart quicraft@a (on the host of n3)",
+            "sudo systemctl start quicraft@a (on the machine of n3)",
+            "sudo systemctl restart quicraft@a (on the machine of n3)",
         ),
         (
             "shell",
             "--config /etc/x.toml",
             "/srv/my data",
-            "quicraft node --config /etc/x.toml (on the host of n3, in '/srv/my data')",
-            "quicraft status --name n3 (on the host of n3, in '/srv/my data')",
+            "quicraft node --config /etc/x.toml (on the machine of n3, in '/srv/my data')",
+            "quicraft status --name n3 (on the machine of n3, in '/srv/my data')",
         ),
         (
             "shell",
             "; rm",
             "",
-            "quicraft node ';' rm (on the host of n3)",
-            "quicraft status --name n3 (on the host of n3)",
+            "quicraft node ';' rm (on the machine of n3)",
+            "quicraft status --name n3 (on the machine of n3)",
         ),
     ] {
         let words = words.split_whitespace().map(str::to_owned).collect();
@@ -105,7 +105,7 @@ fn the_next_command_fits_how_the_node_was_started() {
             let peer = report.peers.iter_mut().flatten().find(|peer| peer.id == 3);
             peer.unwrap().start = Some(start.clone());
         };
-        let next = |facts: Facts| {
+        let next = |facts: ClusterState| {
             let finding = evaluate(&facts.with(1, knows)).findings.swap_remove(0);
             format!("{} ({})", finding.command.unwrap(), finding.place.unwrap())
         };
@@ -133,16 +133,16 @@ fn a_member_that_peers_reach_is_not_down() {
     // An unreachable leader also counts as alive while the other members follow it.
     let mut facts = healthy(3);
     facts.members[0].report = Err(Unreachable::timed_out("10.0.0.1:7001"));
-    assert_eq!(evaluate(&facts).writes, Writes::Succeed);
+    assert_eq!(evaluate(&facts).writes, WriteAvailability::Succeed);
     // A leader whose port is closed has just died, even if members still follow it.
     facts.members[0].report = Err(Unreachable::closed("10.0.0.1:7001"));
     let evaluation = evaluate(&facts);
-    assert_eq!((evaluation.takes_writes, evaluation.can_elect), (false, true));
+    assert_eq!((evaluation.accepts_writes, evaluation.can_elect), (false, true));
     // If they keep following it, its client address must be wrong.
     assert!(facts.has_contradiction() && !healthy(3).dies(3).has_contradiction());
     facts.trust_members();
     let evaluation = evaluate(&facts);
-    assert_eq!((evaluation.takes_writes, &*evaluation.findings[0].name), (true, "unreachable"));
+    assert_eq!((evaluation.accepts_writes, &*evaluation.findings[0].name), (true, "unreachable"));
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_partitioned_member_is_reported_while_writes_succeed() {
     check(
         &healthy(3).with(3, apart),
         "Succeed 4\nWarning cut_off: n3 cannot reach any other member: writes succeed without \
-         n3\n  n1: timed out\n  n2: timed out\n  > quicraft status (on the host of n3)\nNotice \
+         n3\n  n1: timed out\n  n2: timed out\n  > quicraft status (on the machine of n3)\nNotice \
          no_reserve: no fault tolerance: one more voter failure blocks writes",
     );
 }
@@ -171,7 +171,7 @@ fn a_follower_that_never_catches_up_confirms_no_write() {
          one more voter failure blocks writes",
     );
     let evaluation = evaluate(&healthy(3).lags(3, None).dies(2));
-    assert_eq!((evaluation.writes, evaluation.code()), (Writes::Wait, 3));
+    assert_eq!((evaluation.writes, evaluation.code()), (WriteAvailability::Wait, 3));
     check(
         &healthy(3).lags(3, Some(12_000)),
         "Succeed 0\nNotice no_reserve: no fault tolerance: one more voter failure blocks \
@@ -196,10 +196,10 @@ fn writes_are_blocked_without_a_leader() {
     );
     // Followers in an older term do not count toward the quorum.
     let older = |report: &mut Report| report.status.term = 2;
-    assert!(!evaluate(&healthy(3).with(2, older).with(3, older)).takes_writes);
-    assert!(evaluate(&healthy(3).with(2, older)).takes_writes);
+    assert!(!evaluate(&healthy(3).with(2, older).with(3, older)).accepts_writes);
+    assert!(evaluate(&healthy(3).with(2, older)).accepts_writes);
     // An election helps only if a quorum is available.
-    let left = |facts: Facts| (evaluate(&facts).takes_writes, evaluate(&facts).can_elect);
+    let left = |facts: ClusterState| (evaluate(&facts).accepts_writes, evaluate(&facts).can_elect);
     assert_eq!(left(healthy(3).dies(1).leaderless()), (false, true));
     assert_eq!(left(healthy(3).dies(1).dies(2).leaderless()), (false, false));
 }
@@ -210,7 +210,7 @@ fn a_repairing_node_does_not_vote() {
     check(
         &healthy(3).with(2, repairs).dies(3),
         "Wait 3\nBad majority_down: no quorum: 2 of 3 voters are down (n2 is repairing its WAL, \
-         n3); writes are blocked\n  n3: nothing is listening\n  > quicraft node (on the host of \
+         n3); writes are blocked\n  n3: nothing is listening\n  > quicraft node (on the machine of \
          n3)",
     );
 }
@@ -221,7 +221,7 @@ fn a_learner_that_is_down_does_not_block_writes() {
     facts.members[2].member.kind = MemberKind::Learner;
     let evaluation = evaluate(&facts);
     assert_eq!(evaluation.findings[0].text, "non-voting members down: n3; writes succeed");
-    assert_eq!((evaluation.code(), evaluation.writes), (4, Writes::Succeed));
+    assert_eq!((evaluation.code(), evaluation.writes), (4, WriteAvailability::Succeed));
 }
 
 #[test]
@@ -250,7 +250,10 @@ fn each_resource_problem_has_a_finding() {
     };
     let full = |report: &mut Report| report.is_store_full = Some(true);
     let refuses = evaluate(&healthy(3).with(1, full));
-    assert_eq!((refuses.writes, refuses.findings[0].severity), (Writes::Refused, Severity::Bad));
+    assert_eq!(
+        (refuses.writes, refuses.findings[0].severity),
+        (WriteAvailability::Refused, Severity::Bad)
+    );
     type Change = Box<dyn Fn(&mut Report)>;
     let cases: [(Change, &str); 10] = [
         (

@@ -8,19 +8,19 @@ use super::{Counter, Histogram};
 #[derive(Debug, Default)]
 pub struct Calls {
     /// The metrics of each method.
-    pub methods: Vec<Method>,
+    pub methods: Vec<MethodMetrics>,
     /// Bytes received from clients, excluding TLS overhead.
     pub received: Counter,
     /// Bytes sent to clients.
     pub sent: Counter,
     /// Call counts by client version.
-    pub versions: Versions,
+    pub versions: CallsByVersion,
 }
 
 impl Calls {
     /// Whether any unary call is in progress.
     pub fn has_open(&self) -> bool {
-        let ended = |method: &Method| method.ended.iter().map(Counter::get).sum::<u64>();
+        let ended = |method: &MethodMetrics| method.completed.iter().map(Counter::get).sum::<u64>();
         let mut unary = self.methods.iter().filter(|method| method.call_type == "unary");
         unary.any(|method| method.started.get() > ended(method))
     }
@@ -28,12 +28,12 @@ impl Calls {
 
 /// Counts unary and streaming calls by the version that the client reports.
 #[derive(Debug, Default)]
-pub struct Versions {
+pub struct CallsByVersion {
     named: [(OnceLock<String>, [Counter; 2]); VERSIONS_MAX],
     others: [Counter; 2],
 }
 
-impl Versions {
+impl CallsByVersion {
     /// Counts a call. Clients can report any version, so only a limited number are tracked.
     pub fn count(&self, version: Option<&str>, is_stream: bool) {
         let found = version.filter(|version| is_version(version)).and_then(|version| {
@@ -65,7 +65,7 @@ fn is_version(text: &str) -> bool {
 
 /// The call metrics of one gRPC method.
 #[derive(Debug)]
-pub struct Method {
+pub struct MethodMetrics {
     /// The fully qualified service name, such as `etcdserverpb.KV`.
     pub service: &'static str,
     /// The method name, such as `Put`.
@@ -75,28 +75,32 @@ pub struct Method {
     /// Number of calls started.
     pub started: Counter,
     /// Number of calls completed, indexed by gRPC status code.
-    ended: [Counter; CODES.len()],
+    completed: [Counter; CODES.len()],
     /// Call latency. For a stream, this is its whole lifetime.
-    pub took: Histogram,
+    pub duration: Histogram,
 }
 
-impl Method {
-    pub fn new(service: &'static str, name: &'static str, call_type: &'static str) -> Method {
+impl MethodMetrics {
+    pub fn new(
+        service: &'static str,
+        name: &'static str,
+        call_type: &'static str,
+    ) -> MethodMetrics {
         let (started, ended, took) = Default::default();
-        Method { service, name, call_type, started, ended, took }
+        MethodMetrics { service, name, call_type, started, completed: ended, duration: took }
     }
 
     /// Records a completed call with its status code and latency.
-    pub fn ended(&self, code: i32, took_ns: u64) {
-        let code = usize::try_from(code).ok().and_then(|code| self.ended.get(code));
-        code.unwrap_or(&self.ended[UNKNOWN]).add_shared(1);
-        self.took.observe_shared(took_ns);
+    pub fn completed(&self, code: i32, took_ns: u64) {
+        let code = usize::try_from(code).ok().and_then(|code| self.completed.get(code));
+        code.unwrap_or(&self.completed[UNKNOWN]).add_shared(1);
+        self.duration.observe_shared(took_ns);
     }
 
     /// The number of completed calls per status code name. `OK` and `Unavailable` are included even
     /// when zero, because dashboard queries use both.
     pub fn codes(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let counted = self.ended.iter().zip(CODES).map(|(count, code)| (code, count.get()));
+        let counted = self.completed.iter().zip(CODES).map(|(count, code)| (code, count.get()));
         counted.filter(|&(code, count)| count > 0 || ALWAYS.contains(&code))
     }
 }
@@ -133,32 +137,33 @@ mod tests {
 
     #[test]
     fn calls_are_counted_by_their_code() {
-        let method = Method::new("etcdserverpb.KV", "Put", "unary");
+        let method = MethodMetrics::new("etcdserverpb.KV", "Put", "unary");
         let unused: Vec<_> = method.codes().collect();
         assert_eq!(unused, [("OK", 0), ("Unavailable", 0)]);
         for code in [0, 0, 14, 99, -1] {
-            method.ended(code, 1000);
+            method.completed(code, 1000);
         }
         let codes: Vec<_> = method.codes().collect();
         assert_eq!(codes, [("OK", 2), ("Unknown", 2), ("Unavailable", 1)]);
-        assert_eq!(method.took.counts().iter().sum::<u64>(), 5);
+        assert_eq!(method.duration.counts().iter().sum::<u64>(), 5);
     }
 
     #[test]
     fn a_call_is_open_until_it_has_ended() {
-        let methods = ["unary", "bidi_stream"].map(|call_type| Method::new("KV", "Put", call_type));
+        let methods =
+            ["unary", "bidi_stream"].map(|call_type| MethodMetrics::new("KV", "Put", call_type));
         let calls = Calls { methods: methods.into(), ..Calls::default() };
         calls.methods[1].started.add_shared(1);
         assert!(!calls.has_open(), "open streams do not count");
         calls.methods[0].started.add_shared(1);
         assert!(calls.has_open());
-        calls.methods[0].ended(0, 1000);
+        calls.methods[0].completed(0, 1000);
         assert!(!calls.has_open());
     }
 
     #[test]
     fn the_number_of_tracked_versions_is_bounded() {
-        let versions = Versions::default();
+        let versions = CallsByVersion::default();
         for version in [Some("3.5"), Some("3.6"), Some("3.5"), None, Some("\"\n"), Some("")] {
             versions.count(version, false);
         }

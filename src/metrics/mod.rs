@@ -16,9 +16,9 @@ use std::sync::{Arc, OnceLock};
 
 use crate::lock::Mutex;
 
-pub use calls::{CODES, Calls, Method, Versions};
+pub use calls::{CODES, Calls, CallsByVersion, MethodMetrics};
 pub use histogram::{BUCKETS, Histogram, Sizes, bound};
-pub use requests::{Cause, Op, RequestResult, Requests, SlowRequests};
+pub use requests::{Cause, Op, RequestCounters, RequestResult, SlowRequests};
 
 /// A monotonically increasing counter.
 #[derive(Debug, Default)]
@@ -79,11 +79,11 @@ pub struct Metrics {
     /// Event-loop metrics, written by the node's thread.
     pub turns: Turns,
     /// Native API request counts, written by the node's thread.
-    pub requests: Requests,
+    pub requests: RequestCounters,
     /// Slow-request counts, written by multiple threads.
     pub slow: SlowRequests,
     /// WAL metrics, written by the WAL thread.
-    pub log: Log,
+    pub log: WalMetrics,
     /// Checkpoint metrics, written by the checkpoint thread.
     pub checkpoints: Checkpoints,
     /// etcd API call metrics, set once the etcd port is open.
@@ -123,7 +123,7 @@ pub struct Turns {
 #[derive(Debug, Default)]
 pub struct Events {
     /// Leader changes seen by this node.
-    pub leaders: Counter,
+    pub leader_changes: Counter,
     /// Pre-vote rounds started by this node.
     pub prevotes: Counter,
     /// Elections started by this node.
@@ -133,7 +133,7 @@ pub struct Events {
     /// Snapshots successfully sent to other nodes.
     pub snapshots_sent: Counter,
     /// Outgoing snapshot transfers that failed.
-    pub snapshots_lost: Counter,
+    pub snapshots_failed: Counter,
     /// Snapshot transfers, in either direction, that failed for lack of space on the receiver.
     pub snapshots_no_space: Counter,
     /// Snapshots received from a leader.
@@ -142,14 +142,14 @@ pub struct Events {
 
 /// Metrics of WAL writes.
 #[derive(Debug, Default)]
-pub struct Log {
+pub struct WalMetrics {
     /// Time to write and fsync a batch.
     pub sync: Histogram,
     /// Start of the write in progress, in nanoseconds on the event loop's clock; 0 if idle.
     pub started_ns: Gauge,
 }
 
-impl Log {
+impl WalMetrics {
     /// How long the write in progress has been running; 0 if idle.
     pub fn running_ns(&self, now_ns: u64) -> u64 {
         match self.started_ns.get() {
@@ -163,7 +163,7 @@ impl Log {
 #[derive(Debug, Default)]
 pub struct Checkpoints {
     /// Checkpoint duration.
-    pub took: Histogram,
+    pub duration: Histogram,
     /// Number of failed checkpoints.
     pub failed: Counter,
     failing: Mutex<Option<FailureStreak>>,

@@ -49,9 +49,9 @@ pub enum RequestResult {
 
 /// Request counters by operation and result.
 #[derive(Debug, Default)]
-pub struct Requests([[Counter; RESULTS.len()]; OPS.len()]);
+pub struct RequestCounters([[Counter; RESULTS.len()]; OPS.len()]);
 
-impl Requests {
+impl RequestCounters {
     /// Counts completed requests. Must be called on the node's thread.
     pub fn count(&self, op: Op, result: RequestResult, requests: usize) {
         self.0[op as usize][result as usize].add(requests as u64);
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn requests_are_counted_by_operation_and_result() {
-        let requests = Requests::default();
+        let requests = RequestCounters::default();
         requests.count(Op::Get, RequestResult::Ok, 16);
         requests.count(Op::Write, RequestResult::Busy, 2);
         let found: Vec<_> = requests.counts().filter(|&(_, _, count)| count > 0).collect();

@@ -45,7 +45,7 @@ pub enum Error {
 impl Error {
     /// The error for a key that the store rejects.
     pub(super) fn key(row: bolt::Row<'_>, key: &[u8], at: Revision, cause: ImportError) -> Error {
-        let key = text::part(&String::from_utf8_lossy(key));
+        let key = text::sanitize_fragment(&String::from_utf8_lossy(key));
         Error::Rejected {
             subject: format!("key {key} of revision {at}"),
             offset: row.offset,

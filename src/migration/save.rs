@@ -242,7 +242,7 @@ impl History {
     ) -> io::Result<()> {
         let mut last = None;
         loop {
-            let next = self.earlier(last, EARLIER_MAX);
+            let next = self.base_versions(last, BASE_BATCH_MAX);
             for &(revision, key) in &next {
                 visit(revision, key, self.reader.get(key, self.oldest))?;
             }
@@ -253,12 +253,12 @@ impl History {
         }
         self.reader
             .changes_within(self.oldest..=self.newest)
-            .try_for_each(|change| visit(change.revision(), change.key(), change.now()))
+            .try_for_each(|change| visit(change.revision(), change.key(), change.value()))
     }
 
     /// The next `max` live versions written before the oldest readable revision, in revision order
     /// after `last`. The store is ordered by key, so each call scans all keys.
-    pub(super) fn earlier<'s>(
+    pub(super) fn base_versions<'s>(
         &'s self,
         last: Option<(Revision, &[u8])>,
         max: usize,
@@ -282,4 +282,4 @@ const NAME_BYTES_MAX: usize = 32_768;
 /// The chunk size in which etcd streams snapshots.
 const CHUNK_BYTES: usize = 32 << 10;
 /// The number of versions sorted per scan of the store. They take 24 MiB.
-const EARLIER_MAX: usize = 1 << 20;
+const BASE_BATCH_MAX: usize = 1 << 20;

@@ -86,7 +86,8 @@ fn state(store: &Store, at: u64) -> Vec<Seen> {
 fn changes(store: &Store) -> Vec<(u64, Vec<u8>, bool)> {
     let reader = store.reader();
     let all = reader.changes(reader.oldest()).unwrap();
-    all.map(|change| (change.revision().0, change.key().to_vec(), change.now().is_some())).collect()
+    all.map(|change| (change.revision().0, change.key().to_vec(), change.value().is_some()))
+        .collect()
 }
 
 #[track_caller]
@@ -187,7 +188,7 @@ fn earlier_versions_are_listed_in_ordered_batches() {
     let mut last = None;
     let mut revisions = Vec::new();
     loop {
-        let next = history.earlier(last, 3);
+        let next = history.base_versions(last, 3);
         assert!(next.len() <= 3);
         revisions.extend(next.iter().map(|position| position.0.0));
         match next.last() {

@@ -164,7 +164,7 @@ impl Admission {
         match state {
             PeerState::Removed => Err(PeerRejection::Removed),
             PeerState::Unknown => Err(PeerRejection::Unknown),
-            PeerState::OtherData => Err(PeerRejection::OtherData),
+            PeerState::DataDirMismatch => Err(PeerRejection::OtherData),
             PeerState::Voter
             | PeerState::Learner
             | PeerState::Leaving

@@ -105,7 +105,7 @@ impl Node {
                 self.complete_proposal(index, outcome);
             }
         }
-        output.again = self.store.applied_index() < commit_index;
+        output.has_more_work = self.store.applied_index() < commit_index;
     }
 
     /// Updates log time after applying the clock entry at `index`. A leader skips its own entries,

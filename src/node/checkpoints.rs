@@ -22,7 +22,7 @@ pub(super) struct Snapshots {
     pub(super) newest: Option<SnapshotAt>,
     /// Whether the newest snapshot was found corrupt, and must be rewritten from the store.
     pub(super) is_corrupt: bool,
-    round: Option<Round>,
+    round: Option<CompactionRound>,
     last_round: LastRound,
     compactions: Compactions,
     checkpoint: CheckpointState,
@@ -38,7 +38,7 @@ pub(super) struct Snapshots {
 
 /// A series of shard compactions, optionally followed by a snapshot.
 #[derive(Clone, Copy, Debug)]
-struct Round {
+struct CompactionRound {
     /// Whether heavy writes triggered the round, so that another is likely to follow.
     is_for_growth: bool,
     needs_file: bool,
@@ -131,7 +131,7 @@ impl Snapshots {
         self.backoff.pause_ticks = self.backoff.pause_ticks.saturating_sub(ticks);
         self.compactions.freeing_ticks = self.compactions.freeing_ticks.saturating_sub(ticks);
         let sent = self.sent.map(|(index, age)| (index, age.saturating_add(ticks)));
-        self.sent = sent.filter(|(_, age)| *age < STARTING_TICKS);
+        self.sent = sent.filter(|(_, age)| *age < SNAPSHOT_LOAD_TICKS);
     }
 
     pub(super) fn on_read(&mut self) {
@@ -176,7 +176,7 @@ impl Node {
     /// Starts a round if the log or the store has grown enough or the node is idle, and advances
     /// the round in progress. Also releases memory that no reader uses.
     pub(super) fn maybe_checkpoint(&mut self, output: &mut Output) {
-        output.unread.append(&mut self.store.take_unused());
+        output.unused_arenas.append(&mut self.store.take_unused());
         if !self.snapshots.is_running() {
             self.snapshots.round = self.due_round();
             if self.snapshots.round.is_some() {
@@ -196,21 +196,21 @@ impl Node {
     }
 
     /// Plans a new round, if one is due.
-    fn due_round(&self) -> Option<Round> {
+    fn due_round(&self) -> Option<CompactionRound> {
         let is_long = self.snapshots.log_bytes >= self.snapshot_interval();
         let is_wanted = !self.snapshots.requests.waiting.is_empty();
         let is_quiet = self.snapshots.quiet_ticks >= QUIET_TICKS && self.would_start_faster();
         let is_due_again = self.snapshots.last_round.has_failed
             && self.snapshots.last_round.age_ticks >= COMPACTION_RETRY_TICKS;
-        let is_needed = is_due_again || self.is_wanted_again();
-        let needs_file = (is_long || is_wanted || is_quiet || is_needed) && self.lacks_file();
+        let is_needed = is_due_again || self.should_retry_checkpoint();
+        let needs_file = (is_long || is_wanted || is_quiet || is_needed) && self.needs_snapshot();
         let needs_resharding =
             !self.snapshots.last_round.has_failed && self.store.needs_resharding();
         let should_compact = needs_resharding || self.should_compact() && self.may_compact();
         let is_for_growth = is_long || should_compact || self.is_store_full();
         let left = self.store.shards();
         let compactions = self.store.compactions();
-        let round = Round { is_for_growth, needs_file, left, compactions };
+        let round = CompactionRound { is_for_growth, needs_file, left, compactions };
         (needs_file || should_compact).then_some(round)
     }
 
@@ -225,7 +225,7 @@ impl Node {
         let is_aggressive = self.is_nearly_full();
         let round = self.snapshots.round.as_mut()?;
         round.left = round.left.checked_sub(1)?;
-        let Round { is_for_growth, compactions, .. } = *round;
+        let CompactionRound { is_for_growth, compactions, .. } = *round;
         let compaction = self.store.next_compaction(is_full, is_aggressive, compactions)?;
         self.snapshots.compactions.is_running = true;
         Some(CompactionJob { compaction, is_for_growth })
@@ -233,7 +233,7 @@ impl Node {
 
     /// Whether a checkpoint is needed because it would free space on a full disk, or because the
     /// last one is corrupt or failed. Retries back off exponentially.
-    fn is_wanted_again(&self) -> bool {
+    fn should_retry_checkpoint(&self) -> bool {
         let is_full = self.disk_space != DiskSpace::Available
             && self.log.is_freed_by(self.store.applied_index());
         let is_wanted = self.snapshots.is_corrupt || is_full || self.snapshots.backoff.failures > 0;
@@ -241,19 +241,19 @@ impl Node {
     }
 
     /// Whether the store is small enough that shutdown may wait for a checkpoint.
-    pub fn checkpoints_soon(&self) -> bool {
+    pub fn can_checkpoint_at_shutdown(&self) -> bool {
         self.store.bytes() <= LAST_BYTES_MAX
     }
 
     /// The final checkpoint at shutdown, if it would speed up the next start.
     pub fn last_checkpoint(&mut self) -> Option<CheckpointJob> {
         let needs_file =
-            !self.snapshots.is_writing() && self.would_start_faster() && self.lacks_file();
+            !self.snapshots.is_writing() && self.would_start_faster() && self.needs_snapshot();
         needs_file.then(|| self.start_checkpoint(false)).flatten()
     }
 
     /// Whether a new snapshot would cover more than the newest one, or replace a corrupt one.
-    fn lacks_file(&self) -> bool {
+    fn needs_snapshot(&self) -> bool {
         self.store.applied_index() > self.snapshots.newest_index() || self.snapshots.is_corrupt
     }
 
@@ -381,7 +381,7 @@ impl Node {
         }
         self.log.snapshot_saved(at.index, at.term);
         self.snapshots.newest = Some(at);
-        self.purge_log(newest.min(self.needed_after()), output);
+        self.purge_log(newest.min(self.retain_log_after()), output);
     }
 
     /// On a full disk, purges the log up to the newest snapshot instead of the previous one.
@@ -401,7 +401,7 @@ impl Node {
 
     /// The index after which the log is retained, up to a limit, because lagging followers catch up
     /// faster from entries. Includes a follower that is unresponsive while it loads a snapshot.
-    fn needed_after(&self) -> Index {
+    fn retain_log_after(&self) -> Index {
         let is_long =
             self.raft.log_bytes() > self.snapshot_interval().saturating_mul(LAGGING_LOG_MAX);
         let followers = self.raft.followers().into_iter();
@@ -473,7 +473,8 @@ impl Node {
     pub(super) fn is_under_pressure(&self) -> bool {
         let max = self.arena_bytes_max();
         self.is_nearly_full() && self.store.dead_bytes() > max / 16
-            || self.may_compact_aggressively() && self.store.reclaimable_bytes() > max / LEAST_SHARE
+            || self.may_compact_aggressively()
+                && self.store.reclaimable_bytes() > max / RECLAIM_DIVISOR
     }
 
     /// Whether the store is so full that a compaction must free as much as possible.
@@ -497,7 +498,8 @@ impl Node {
 
     /// Whether the last compaction of a full store left enough dead values to justify another.
     fn has_leftover_values(&self) -> bool {
-        self.is_store_full() && self.store.leftover_bytes() > self.arena_bytes_max() / LEFT_SHARE
+        self.is_store_full()
+            && self.store.leftover_bytes() > self.arena_bytes_max() / LEFTOVER_DIVISOR
     }
 
     /// The size limit for the store's arenas: the store limit minus the sessions, which are stored
@@ -517,7 +519,7 @@ const FREEING_TICKS: u32 = 10;
 /// Ticks until a failed compaction is retried: 30 seconds.
 const COMPACTION_RETRY_TICKS: u32 = 3000;
 /// How long the log is retained for a follower that is loading a snapshot: 5 minutes.
-const STARTING_TICKS: u32 = 30_000;
+const SNAPSHOT_LOAD_TICKS: u32 = 30_000;
 /// The backoff after a failed checkpoint, which doubles from one second to about a minute.
 const RETRY_TICKS: u32 = 100;
 const RETRY_DOUBLINGS: u32 = 6;
@@ -534,8 +536,8 @@ const LAGGING_LOG_MAX: u64 = 4;
 const RECLAIM_BYTES_MIN: u64 = 4 << 20;
 const RECLAIM_TICKS: u32 = 3000;
 /// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.
-const LEAST_SHARE: u64 = 4096;
+const RECLAIM_DIVISOR: u64 = 4096;
 /// Dead values left by a compaction justify another if they exceed 1/256 of the store limit.
-const LEFT_SHARE: u64 = 256;
+const LEFTOVER_DIVISOR: u64 = 256;
 /// Low-yield compactions are separated by one second for each 64 MiB that they copy.
 const BYTES_PER_TICK: u64 = (64 << 20) / 100;

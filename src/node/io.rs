@@ -177,7 +177,7 @@ pub struct Output {
     /// A compacted shard that the checkpoint thread must bring up to date with later writes.
     pub catch_up: Option<CatchUp>,
     /// Memory that no reader uses, to be freed on a thread where latency does not matter.
-    pub unread: Vec<UnusedArena>,
+    pub unused_arenas: Vec<UnusedArena>,
     /// The number of client writes that were proposed.
     pub writes: u64,
     /// The number of reads that were batched into a ReadIndex round, excluding health probes.
@@ -191,7 +191,7 @@ pub struct Output {
     /// Peers that sent entries conflicting with committed entries, each with the conflicting index.
     pub conflicts: Vec<(NodeId, Index)>,
     /// Whether work remains, so that another turn should run immediately.
-    pub again: bool,
+    pub has_more_work: bool,
     /// Set if committed entries cannot be read from the WAL. The node must stop serving.
     pub failure: Option<crate::wal::Error>,
     /// The index of a committed command that this binary does not know. Nothing from that index

@@ -62,23 +62,23 @@ pub type MembersVersion = ((u64, Index, Index), u64, Level);
 pub(super) struct WaitingChange {
     responder: Responder,
     id: NodeId,
-    goal: Goal,
+    goal: TargetState,
 }
 
 /// The intended state of a member.
 #[derive(Clone, Copy, Debug)]
-enum Goal {
+enum TargetState {
     Member,
     Voter,
     Gone,
 }
 
-impl Goal {
+impl TargetState {
     fn is_reached(self, id: NodeId, membership: &Membership) -> bool {
         match self {
-            Goal::Member => membership.is_member(id),
-            Goal::Voter => membership.voters.contains(&id) && !membership.is_joint(),
-            Goal::Gone => membership.is_removed(id),
+            TargetState::Member => membership.is_member(id),
+            TargetState::Voter => membership.voters.contains(&id) && !membership.is_joint(),
+            TargetState::Gone => membership.is_removed(id),
         }
     }
 }
@@ -89,9 +89,9 @@ pub(super) struct LeaderTransfer {
     /// The time and term of this node's last transfer; `None` if it may transfer immediately.
     last: Option<(u64, Term)>,
     /// The last term in which this node campaigned as the target of a transfer.
-    pub(super) chosen: Term,
+    pub(super) transferee_term: Term,
     /// The last term in which this node was leader, and when that leadership started.
-    led: (Term, u64),
+    leader_since: (Term, u64),
     /// Whether this node will transfer leadership as soon as the next voter responds.
     pub(super) is_due: bool,
 }
@@ -222,10 +222,10 @@ impl Node {
             Manage::Add { name, peer_address, client_address, data, stays, rejoins } => {
                 let contact = Contact { name, peer_address, client_address };
                 let data = DataId(data);
-                (Change::Add { contact, data, manual: stays, rejoins }, Goal::Member)
+                (Change::Add { contact, data, manual: stays, rejoins }, TargetState::Member)
             }
-            Manage::Promote { id } => (Change::Promote(NodeId(id)), Goal::Voter),
-            Manage::Remove { id } => (Change::Remove(NodeId(id)), Goal::Gone),
+            Manage::Promote { id } => (Change::Promote(NodeId(id)), TargetState::Voter),
+            Manage::Remove { id } => (Change::Remove(NodeId(id)), TargetState::Gone),
             Manage::Transfer { to } => {
                 self.transfer(responder, NodeId(to), output);
                 return;
@@ -250,7 +250,7 @@ impl Node {
                     }
                     ChangeRefused::NotReady
                     | ChangeRefused::InProgress
-                    | ChangeRefused::ProbingOwner(_) => {
+                    | ChangeRefused::ProbingMember(_) => {
                         Refusal::Busy { retry_after_ms: CHANGE_RETRY_MS }
                     }
                     refused => Refusal::Invalid { reason: self.explain(&refused) },
@@ -386,13 +386,14 @@ impl Node {
     /// Transfers leadership if the disk is full, subject to the delays in the module documentation.
     pub(super) fn maybe_transfer_leadership(&mut self, now_ms: u64, output: &mut Output) {
         let is_leader = self.raft.role() == RoleKind::Leader;
-        if is_leader && self.leader_transfer.led.0 != self.term() {
-            self.leader_transfer.led = (self.term(), now_ms);
+        if is_leader && self.leader_transfer.leader_since.0 != self.term() {
+            self.leader_transfer.leader_since = (self.term(), now_ms);
         }
         self.leader_transfer.is_due = false;
         if let Some((at_ms, term)) = self.leader_transfer.last {
-            let came_back =
-                is_leader && self.term() != term && self.term() == self.leader_transfer.chosen;
+            let came_back = is_leader
+                && self.term() != term
+                && self.term() == self.leader_transfer.transferee_term;
             if now_ms < at_ms + if came_back { PAUSE_MS } else { ROUND_MS } {
                 return;
             }
@@ -401,7 +402,7 @@ impl Node {
         if !is_leader || self.disk_space == DiskSpace::Available {
             return;
         }
-        let is_new = now_ms < self.leader_transfer.led.1 + RESPONSE_TIMEOUT_MS;
+        let is_new = now_ms < self.leader_transfer.leader_since.1 + RESPONSE_TIMEOUT_MS;
         match self.next_transferee() {
             Some(transferee) if self.is_next(transferee) || !is_new => {
                 self.leader_transfer.last = Some((now_ms, self.term()));

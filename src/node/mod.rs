@@ -44,7 +44,7 @@ pub use io::{
 };
 pub use members::{MembersVersion, Peer};
 pub use open::create::{admission_of, check, init, init_learner, is_superseded, restore};
-pub use open::repair::{Outcome, Repair, RepairRequest};
+pub use open::repair::{Repair, RepairRequest, RepairStatus};
 pub use open::salvage::{Salvaged, salvage};
 pub use open::{OpenOptions, Opened, Opening, data_id, holds_data, open, snapshots_dir};
 pub use promise::Promise;
@@ -124,7 +124,7 @@ impl Node {
             let is_chosen = matches!(message.body, raft::Body::TimeoutNow);
             self.step(Event::Receive(message), batch, output);
             if is_chosen {
-                self.leader_transfer.chosen = self.term();
+                self.leader_transfer.transferee_term = self.term();
             }
         }
         for (from, peer_hash) in input.state_hashes.drain(..) {
@@ -181,7 +181,7 @@ impl Node {
         self.lessor.follow(is_leader, &mut self.store);
         self.complete_changes();
         self.complete_reads();
-        output.again |= !self.renewals.is_empty();
+        output.has_more_work |= !self.renewals.is_empty();
         self.respond_to_snapshots();
         self.maybe_checkpoint(output);
         if output.failure.is_none() {

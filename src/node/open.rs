@@ -52,7 +52,7 @@ pub struct OpenOptions {
     /// The initial members from the configuration, by ID, for a node that cannot read its own WAL.
     pub initial_members: BTreeMap<NodeId, String>,
     /// Whether there are other nodes that could supply entries to repair a corrupt WAL.
-    pub has_others: bool,
+    pub has_peers: bool,
 }
 
 /// The result of opening a data directory.

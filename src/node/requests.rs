@@ -65,22 +65,22 @@ impl Growth {
 
 /// The store capacity that a write needs.
 #[derive(Clone, Copy, Debug, Default)]
-struct Need {
+struct RequiredCapacity {
     growth: Growth,
     /// Whether the write adds data, and is therefore rejected when the store is full.
     adds: bool,
 }
 
-impl Need {
-    fn and(mut self, other: Need) -> Need {
+impl RequiredCapacity {
+    fn and(mut self, other: RequiredCapacity) -> RequiredCapacity {
         self.growth.add(other.growth);
-        Need { adds: self.adds || other.adds, ..self }
+        RequiredCapacity { adds: self.adds || other.adds, ..self }
     }
 
     /// The capacity needed to delete this many keys.
-    fn of_removing(keys: u64) -> Need {
+    fn of_removing(keys: u64) -> RequiredCapacity {
         let store_bytes = WRITE_OVERHEAD_BYTES + keys * TOMBSTONE_BYTES;
-        Need { growth: Growth { value_bytes: 0, store_bytes }, adds: false }
+        RequiredCapacity { growth: Growth { value_bytes: 0, store_bytes }, adds: false }
     }
 }
 
@@ -276,23 +276,23 @@ impl Node {
         Ok((self.check_capacity(need)?, grants))
     }
 
-    fn need_of(&self, op: &Op<'_>) -> Result<Need, Refusal> {
+    fn need_of(&self, op: &Op<'_>) -> Result<RequiredCapacity, Refusal> {
         match *op {
             Op::Put { key, value } => self.need_of_put(key, NewValue::Set(value)),
             Op::Append { key, value } => self.need_of_put(key, NewValue::Append(value)),
-            Op::Delete { key } => check_key(key).map(|()| Need::of_removing(1)),
+            Op::Delete { key } => check_key(key).map(|()| RequiredCapacity::of_removing(1)),
             Op::Transact(ref txn) => self.need_of_txn(txn),
             Op::GrantLease { id, ttl_s } => {
                 check_lease(id, ttl_s)?;
-                Ok(Need { adds: true, ..Need::of_removing(0) })
+                Ok(RequiredCapacity { adds: true, ..RequiredCapacity::of_removing(0) })
             }
-            Op::RevokeUnused { .. } => Ok(Need::of_removing(0)),
-            Op::RevokeLease { id } => Ok(Need::of_removing(self.keys_of(id))),
-            Op::Compact { .. } | Op::Users(_) => Ok(Need::default()),
+            Op::RevokeUnused { .. } => Ok(RequiredCapacity::of_removing(0)),
+            Op::RevokeLease { id } => Ok(RequiredCapacity::of_removing(self.keys_of(id))),
+            Op::Compact { .. } | Op::Users(_) => Ok(RequiredCapacity::default()),
         }
     }
 
-    fn need_of_txn(&self, txn: &Txn<'_>) -> Result<Need, Refusal> {
+    fn need_of_txn(&self, txn: &Txn<'_>) -> Result<RequiredCapacity, Refusal> {
         let checked = txn.check(self.settings.txn_operations_max);
         checked.map_err(|error| invalid(&error.to_string()))?;
         let rows = self.store.reader();
@@ -315,7 +315,7 @@ impl Node {
             }
         };
         // Sum over both branches of each step, as if both ran.
-        txn.steps.iter().try_fold(Need::of_removing(0), |need, step| {
+        txn.steps.iter().try_fold(RequiredCapacity::of_removing(0), |need, step| {
             Ok(need.and(match step {
                 Step::Put { key, value, lease, .. } => {
                     if let NewLease::Own { id, ttl_s } = *lease {
@@ -324,18 +324,18 @@ impl Node {
                     self.need_of_put(key, *value)?
                 }
                 Step::Delete { keys, .. } => {
-                    Need::of_removing((visit(keys)? + self.proposals.len()) as u64)
+                    RequiredCapacity::of_removing((visit(keys)? + self.proposals.len()) as u64)
                 }
                 Step::If { compares, .. } => {
                     compares.iter().try_for_each(|compare| visit(&compare.keys).map(drop))?;
-                    Need::default()
+                    RequiredCapacity::default()
                 }
-                Step::Select(_) => Need::default(),
+                Step::Select(_) => RequiredCapacity::default(),
             }))
         })
     }
 
-    fn need_of_put(&self, key: &[u8], value: NewValue<'_>) -> Result<Need, Refusal> {
+    fn need_of_put(&self, key: &[u8], value: NewValue<'_>) -> Result<RequiredCapacity, Refusal> {
         check_key(key)?;
         let (kept, added) = match value {
             NewValue::Set(value) => (false, value.len()),
@@ -350,7 +350,7 @@ impl Node {
         let before = if kept { before as u64 + self.growth.value_bytes } else { 0 };
         let value_bytes = added as u64;
         let store_bytes = before + value_bytes + key.len() as u64 + WRITE_OVERHEAD_BYTES;
-        Ok(Need { growth: Growth { value_bytes, store_bytes }, adds: true })
+        Ok(RequiredCapacity { growth: Growth { value_bytes, store_bytes }, adds: true })
     }
 
     /// An upper bound on a lease's number of keys after all pending proposals are applied.
@@ -366,7 +366,10 @@ impl Node {
     }
 
     /// Checks that there is capacity for the write in addition to all pending proposals.
-    fn check_capacity(&mut self, Need { growth, adds }: Need) -> Result<Growth, Refusal> {
+    fn check_capacity(
+        &mut self,
+        RequiredCapacity { growth, adds }: RequiredCapacity,
+    ) -> Result<Growth, Refusal> {
         // During a leadership transfer, clients are redirected instead of getting `NoSpace`.
         let stays_leader = self.raft.role() == RoleKind::Leader && self.raft.transferee().is_none();
         let is_full = self.disk_space != DiskSpace::Available && stays_leader;

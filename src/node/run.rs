@@ -15,7 +15,7 @@ use std::time::Duration;
 use self::spare_memory::{SPARE_RETENTION, SpareMemory};
 use super::{CheckpointJob, CompactionJob, SnapshotAt};
 use crate::lock::Mutex;
-use crate::metrics::{Log, Metrics};
+use crate::metrics::{Metrics, WalMetrics};
 use crate::proto;
 use crate::store;
 use crate::store::snapshot::{self, SnapshotMeta};
@@ -202,27 +202,28 @@ fn run_sync(
     queue: &WorkQueue<(Ordinal, Record)>,
     reports: &Mutex<Reports>,
     notifier: &Notifier,
-    counts: &Log,
+    counts: &WalMetrics,
 ) {
     while let Some(work) = queue.take(IDLE) {
         let has_work = !work.is_empty();
         let started_ns = clock_ns();
         // No request waits for a commit index record, so it needs no notification.
-        let is_note = |(_, record): &(Ordinal, Record)| matches!(record, Record::Committed { .. });
-        let is_noting = has_work && work.iter().all(is_note);
+        let is_commit_record =
+            |(_, record): &(Ordinal, Record)| matches!(record, Record::Committed { .. });
+        let is_commit_only = has_work && work.iter().all(is_commit_record);
         // Time idle calls too, because they write `wal.mark` and can hang on the disk.
         counts.started_ns.set(started_ns);
         let result = if has_work { writer.write_and_sync(work).map(Some) } else { writer.idle() };
         counts.started_ns.set(0);
         let ended_ns = clock_ns();
-        if has_work && !is_noting {
+        if has_work && !is_commit_only {
             counts.sync.observe(ended_ns.saturating_sub(started_ns), 1);
         }
         match result {
             Ok(Some(persisted)) => {
                 let mut reports = reports.lock();
                 reports.persisted.push(persisted);
-                if is_noting {
+                if is_commit_only {
                     continue;
                 }
                 reports.persisted_ns = ended_ns;
@@ -276,7 +277,7 @@ impl Checkpointer {
                 self.spare_memory.on_caught_up(&shard);
                 self.report(|reports| reports.compacted.push(Some(shard)));
             }
-            Job::Free(unread) => self.spare_memory.on_unread(unread),
+            Job::Free(unread) => self.spare_memory.on_unused(unread),
         }
     }
 
@@ -318,10 +319,11 @@ impl Checkpointer {
         let dir = self.dir.clone();
         let is_short_lived = job.is_for_growth && self.spare_memory.is_wanted();
         let pace = Pace { is_short_lived, ..self.pace.clone() };
-        let mut meanwhile = || queue.waiting().into_iter().for_each(|job| self.work(job, queue));
-        let written = write(job, cluster, &dir, &pace, &mut meanwhile);
+        let mut while_waiting =
+            || queue.waiting().into_iter().for_each(|job| self.work(job, queue));
+        let written = write(job, cluster, &dir, &pace, &mut while_waiting);
         let counts = &self.metrics.checkpoints;
-        counts.took.observe(clock_ns().saturating_sub(started_ns), 1);
+        counts.duration.observe(clock_ns().saturating_sub(started_ns), 1);
         let error = written.as_ref().err().map(|error| {
             let is_full = matches!(error, store::Error::Disk(crate::disk::Error::NoSpace { .. }));
             (error.to_string(), if is_full { needed } else { 0 })
@@ -351,13 +353,13 @@ pub fn write(
     cluster: [u8; 16],
     dir: &snapshot::Dir,
     pace: &Pace,
-    meanwhile: &mut dyn FnMut(),
+    while_waiting: &mut dyn FnMut(),
 ) -> Result<SnapshotAt, store::Error> {
     let CheckpointJob { checkpoint, at, membership, .. } = job;
     let mut encoded = Vec::new();
     proto::encode(&membership, &mut encoded);
     let meta = SnapshotMeta { cluster, index: at.index, term: at.term, membership: encoded };
-    let info = checkpoint.write(dir, &meta, pace, meanwhile)?;
+    let info = checkpoint.write(dir, &meta, pace, while_waiting)?;
     let snapshot::SnapshotInfo { bytes, new_bytes, .. } = info;
     tracing::info!("snapshot at index {} written, {bytes} bytes, {new_bytes} new", at.index);
     if let Err(error) = dir.retain(SNAPSHOTS_KEPT) {

@@ -73,7 +73,7 @@ impl Default for Issue {
 
 /// The validity and renewal parameters of a new certificate.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Terms {
+pub(crate) struct IssueParams {
     /// The issue time to record, which may be slightly in the past.
     pub(crate) issued_at: SystemTime,
     /// How long the certificate is valid.
@@ -82,10 +82,10 @@ pub(crate) struct Terms {
     pub(crate) renews: bool,
 }
 
-impl Terms {
+impl IssueParams {
     /// Parameters for a certificate that is issued now.
-    pub(crate) fn now(lifetime: Duration, renews: bool) -> Terms {
-        Terms { issued_at: SystemTime::now(), lifetime, renews }
+    pub(crate) fn now(lifetime: Duration, renews: bool) -> IssueParams {
+        IssueParams { issued_at: SystemTime::now(), lifetime, renews }
     }
 }
 
@@ -165,7 +165,7 @@ impl Authority {
     /// [`Error`] for an invalid name, host or lifetime, or if the files exist or cannot be written.
     pub fn issue_node(&self, name: &str, hosts: &[String], how: Issue) -> Result<PathBuf, Error> {
         let identity = Identity::node(&self.cluster, name);
-        self.issue(&identity, hosts, Terms::now(lifetime_of(how.days)?, false), how.overwrite)
+        self.issue(&identity, hosts, IssueParams::now(lifetime_of(how.days)?, false), how.overwrite)
     }
 
     /// Issues `NAME.crt` and `NAME.key` for a client. Returns the path of the certificate.
@@ -174,7 +174,7 @@ impl Authority {
     /// [`Error`] for an invalid name or lifetime, or if the files exist or cannot be written.
     pub fn issue_client(&self, name: &str, role: Role, how: Issue) -> Result<PathBuf, Error> {
         let identity = Identity::client(&self.cluster, name, role);
-        self.issue(&identity, &[], Terms::now(lifetime_of(how.days)?, false), how.overwrite)
+        self.issue(&identity, &[], IssueParams::now(lifetime_of(how.days)?, false), how.overwrite)
     }
 
     /// Issues a certificate and key for a node or client of this cluster.
@@ -185,7 +185,7 @@ impl Authority {
         &self,
         identity: &Identity,
         hosts: &[String],
-        terms: Terms,
+        terms: IssueParams,
         overwrite: bool,
     ) -> Result<PathBuf, Error> {
         let name = identity.name();
@@ -211,7 +211,7 @@ impl Authority {
         &self,
         identity: &Identity,
         hosts: &[String],
-        terms: Terms,
+        terms: IssueParams,
         key: &impl PublicKeyData,
     ) -> Result<String, Error> {
         check_hosts(hosts)?;
@@ -300,7 +300,7 @@ impl Authority {
         identity: &Identity,
         hosts: &[String],
         public_key: &[u8],
-        terms: Terms,
+        terms: IssueParams,
     ) -> Result<String, Error> {
         check_leaf_name(identity.name())?;
         let key = SubjectPublicKeyInfo::from_der(public_key).map_err(issue_error)?;
@@ -315,14 +315,14 @@ impl Authority {
     /// # Errors
     /// [`Error`] if this cluster has no such certificate, or the files cannot be written.
     pub fn renew(&self, name: &str, days: u32, with_new_key: bool) -> Result<PathBuf, Error> {
-        self.renew_with(name, Terms::now(lifetime_of(days)?, false), with_new_key)
+        self.renew_with(name, IssueParams::now(lifetime_of(days)?, false), with_new_key)
     }
 
     /// Like [`Authority::renew`], with explicit validity parameters.
     pub(crate) fn renew_with(
         &self,
         name: &str,
-        terms: Terms,
+        terms: IssueParams,
         with_new_key: bool,
     ) -> Result<PathBuf, Error> {
         check_leaf_name(name)?;
@@ -394,7 +394,7 @@ pub(super) fn parse_key(pem: &[u8]) -> Option<KeyPair> {
 fn check_hosts(hosts: &[String]) -> Result<(), Error> {
     let is_host = |host: &String| host.parse::<IpAddr>().is_ok() || is_host_name(host);
     match hosts.iter().find(|host| !is_host(host)) {
-        Some(host) => Err(Error::Host(text::part(host))),
+        Some(host) => Err(Error::Host(text::sanitize_fragment(host))),
         None => Ok(()),
     }
 }

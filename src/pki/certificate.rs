@@ -138,7 +138,7 @@ impl Certificate {
         for name in names.iter().flat_map(|names| &names.value.general_names) {
             match name {
                 GeneralName::URI(uri) => uris.push(*uri),
-                GeneralName::DNSName(host) => hosts.push(text::part(host)),
+                GeneralName::DNSName(host) => hosts.push(text::sanitize_fragment(host)),
                 GeneralName::IPAddress(bytes) => hosts.extend(address(bytes)),
                 _ => (),
             }
@@ -151,8 +151,8 @@ impl Certificate {
         Ok(Certificate {
             subject,
             hosts,
-            not_before: moment(x509.validity().not_before.timestamp()),
-            not_after: moment(x509.validity().not_after.timestamp()),
+            not_before: from_unix_seconds(x509.validity().not_before.timestamp()),
+            not_after: from_unix_seconds(x509.validity().not_after.timestamp()),
             serial: x509.raw_serial().iter().map(|byte| format!("{byte:02x}")).collect(),
             is_for_servers: usage.as_ref().is_some_and(|usage| usage.value.server_auth),
             is_for_clients: usage.as_ref().is_some_and(|usage| usage.value.client_auth),
@@ -203,7 +203,7 @@ pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Converts Unix seconds to a `SystemTime`, clamping negative values to the epoch.
-fn moment(unix_seconds: i64) -> SystemTime {
+fn from_unix_seconds(unix_seconds: i64) -> SystemTime {
     UNIX_EPOCH + Duration::from_secs(u64::try_from(unix_seconds).unwrap_or(0))
 }
 

@@ -316,7 +316,7 @@ impl Files<'_> {
 /// Formats a certificate's subject for a message, as ` (SUBJECT)`.
 fn title(der: &[u8]) -> Option<String> {
     let (_, x509) = X509Certificate::from_der(der).ok()?;
-    Some(format!(" ({})", text::part(&x509.subject().to_string())))
+    Some(format!(" ({})", text::sanitize_fragment(&x509.subject().to_string())))
 }
 
 pub(super) fn check_authority(der: &[u8], path: &Path) -> Result<(), Error> {

@@ -53,7 +53,7 @@ use std::path::PathBuf;
 
 #[cfg(feature = "server")]
 pub(crate) use self::{
-    authority::{Terms, check_leaf_name},
+    authority::{IssueParams, check_leaf_name},
     certificate::CLOCK_SKEW_MAX,
     files::read,
     rotation::{

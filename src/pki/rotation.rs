@@ -17,7 +17,7 @@ use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::authority::{
-    SIGNER_CERTIFICATE, SIGNER_KEY, Terms, generate_root, replace_file, sync_dir,
+    IssueParams, SIGNER_CERTIFICATE, SIGNER_KEY, generate_root, replace_file, sync_dir,
 };
 use super::credentials::check_authority;
 use super::files::{certificates_in, parse_certificates, read, read_certificates};
@@ -138,7 +138,7 @@ pub(crate) fn use_signer(
     let hosts = &old.certificate().hosts;
     // A revocation can extend into the future, so never move the issue time backward.
     let issued_at = SystemTime::now().max(old.certificate().issued_at());
-    let terms = Terms { issued_at, lifetime, renews: old.certificate().is_auto_renewed() };
+    let terms = IssueParams { issued_at, lifetime, renews: old.certificate().is_auto_renewed() };
     let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
     let authorities = read(&dir.join(AUTHORITIES), HINT)?;
     let key = read(&dir.join(format!("{name}.key")), HINT)?;

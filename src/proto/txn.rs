@@ -27,7 +27,7 @@ pub use super::select::{Filter, Select, Sort};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn<'a> {
     /// The steps, with nested branches flattened.
-    #[serde(borrow, deserialize_with = "few")]
+    #[serde(borrow, deserialize_with = "bounded_list")]
     pub steps: Vec<Step<'a>>,
 }
 
@@ -38,7 +38,7 @@ pub enum Step<'a> {
     /// them. If not, does the opposite.
     If {
         /// The comparisons. An empty list always succeeds.
-        #[serde(borrow, deserialize_with = "few")]
+        #[serde(borrow, deserialize_with = "bounded_list")]
         compares: Vec<Compare<'a>>,
         /// The number of steps in the success branch, including nested ones.
         then: u32,
@@ -373,7 +373,7 @@ impl<'de, T: Deserialize<'de> + Operations> Visitor<'de> for BoundedList<T> {
 /// Decodes a list with at most [`TXN_OPERATIONS_TOTAL_MAX`] steps and comparisons.
 ///
 /// An element can take a few bytes on the wire but about a hundred in memory.
-fn few<'de, T, D>(from: D) -> Result<Vec<T>, D::Error>
+fn bounded_list<'de, T, D>(from: D) -> Result<Vec<T>, D::Error>
 where
     T: Deserialize<'de> + Operations,
     D: Deserializer<'de>,

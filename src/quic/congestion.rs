@@ -8,7 +8,7 @@
 //!   discarded and the connection starts over like a new one.
 //! - Sporadic loss: a long path drops the occasional packet, and each time Cubic would cut the
 //!   window by a third and take many seconds to recover. Loss is treated as congestion only if it
-//!   exceeds 1/[`LOSS_SHARE`] of the bytes of the last two round trips, and [`LOSS_BYTES_MIN`]. An
+//!   exceeds 1/[`LOSS_DIVISOR`] of the bytes of the last two round trips, and [`LOSS_BYTES_MIN`]. An
 //!   overflowing bottleneck loses more than that.
 //! - Ceiling: Cubic grows until a queue overflows, and heartbeats would wait in that queue. The
 //!   ceiling is the bandwidth-delay product of [`RATE_BYTES`] and the minimum RTT. The minimum RTT
@@ -30,8 +30,8 @@ pub(super) const CEILING_BYTES_MAX: u64 = 16 << 20;
 /// The target throughput of a connection in bytes per second, for RTTs up to 125 ms.
 const RATE_BYTES: u64 = 128 << 20;
 
-/// A loss rate of up to 1/`LOSS_SHARE` of the bytes is not treated as congestion.
-const LOSS_SHARE: u64 = 50;
+/// A loss rate of up to 1/`LOSS_DIVISOR` of the bytes is not treated as congestion.
+const LOSS_DIVISOR: u64 = 50;
 /// Smaller losses are ignored, because the window never shrinks below `FLOOR_BYTES` anyway.
 const LOSS_BYTES_MIN: u64 = FLOOR_BYTES / 4;
 
@@ -98,7 +98,7 @@ impl Losses {
     fn on_lost(&mut self, bytes: u64) -> bool {
         self.lost[0] += bytes;
         let lost = self.lost[0] + self.lost[1];
-        lost > LOSS_BYTES_MIN && lost * LOSS_SHARE > lost + self.acked[0] + self.acked[1]
+        lost > LOSS_BYTES_MIN && lost * LOSS_DIVISOR > lost + self.acked[0] + self.acked[1]
     }
 }
 

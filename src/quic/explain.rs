@@ -103,8 +103,10 @@ pub fn explain(error: &ConnectionError) -> Disconnect {
                 ))
             }),
         ConnectionError::TransportError(failed) => match alert(u64::from(failed.code)) {
-            Some(alert) => Disconnect::RefusedHere { alert, reason: text::part(&failed.reason) },
-            None => Disconnect::Protocol(text::part(&error.to_string())),
+            Some(alert) => {
+                Disconnect::RefusedHere { alert, reason: text::sanitize_fragment(&failed.reason) }
+            }
+            None => Disconnect::Protocol(text::sanitize_fragment(&error.to_string())),
         },
         ConnectionError::VersionMismatch | ConnectionError::CidsExhausted => {
             Disconnect::Protocol(error.to_string())
@@ -141,7 +143,7 @@ fn alert(code: u64) -> Option<u8> {
 fn reason_suffix(reason: &[u8]) -> String {
     match reason {
         [] => String::new(),
-        _ => format!(": {}", text::part(&String::from_utf8_lossy(reason))),
+        _ => format!(": {}", text::sanitize_fragment(&String::from_utf8_lossy(reason))),
     }
 }
 

@@ -60,7 +60,7 @@ impl RateLimit {
         let mut kept = 0;
         for start in (0..datagrams.len()).step_by(stride.max(1)) {
             let end = (start + stride).min(datagrams.len());
-            if !self.passes(&datagrams[start..end]) {
+            if !self.allows(&datagrams[start..end]) {
                 self.dropped.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
@@ -73,7 +73,7 @@ impl RateLimit {
     }
 
     /// Whether to pass a datagram on to QUIC.
-    fn passes(&self, datagram: &[u8]) -> bool {
+    fn allows(&self, datagram: &[u8]) -> bool {
         let Some(origin) = self.initial_id(datagram) else { return true };
         let mut budgets = self.budgets.lock();
         budgets[origin as usize].pass(Instant::now())
@@ -92,9 +92,9 @@ impl RateLimit {
                 if usize::from(*length) == ID_BYTES
                     && self.ids.validate(&ConnectionId::new(id)).is_ok() =>
             {
-                Some(IdOrigin::Us)
+                Some(IdOrigin::Local)
             }
-            _ => Some(IdOrigin::Them),
+            _ => Some(IdOrigin::Peer),
         }
     }
 }
@@ -103,9 +103,9 @@ impl RateLimit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum IdOrigin {
     /// The peer: the packet requests a new connection.
-    Them,
+    Peer,
     /// This node: the packet continues a handshake, or replays an earlier ID.
-    Us,
+    Local,
 }
 
 impl Budget {
@@ -225,11 +225,11 @@ mod tests {
         let mut generator = HashedConnectionIdGenerator::from_key(7);
         let own = generator.generate_cid();
         let origin = |datagram: &[u8]| rate_limit.initial_id(datagram);
-        assert_eq!(origin(&packet(0xc3, &[1; 20])), Some(IdOrigin::Them));
-        assert_eq!(origin(&packet(0xc0, &[1; 8])), Some(IdOrigin::Them), "same length as ours");
-        assert_eq!(origin(&packet(0xc0, &[])), Some(IdOrigin::Them));
-        assert_eq!(origin(&[0xc0, 0, 0, 0, 1, 8, 1]), Some(IdOrigin::Them));
-        assert_eq!(origin(&packet(0xc0, &own)), Some(IdOrigin::Us), "a handshake in progress");
+        assert_eq!(origin(&packet(0xc3, &[1; 20])), Some(IdOrigin::Peer));
+        assert_eq!(origin(&packet(0xc0, &[1; 8])), Some(IdOrigin::Peer), "same length as ours");
+        assert_eq!(origin(&packet(0xc0, &[])), Some(IdOrigin::Peer));
+        assert_eq!(origin(&[0xc0, 0, 0, 0, 1, 8, 1]), Some(IdOrigin::Peer));
+        assert_eq!(origin(&packet(0xc0, &own)), Some(IdOrigin::Local), "a handshake in progress");
         assert_eq!(origin(&packet(0xe0, &[1; 8])), None, "a later step of a handshake");
         assert_eq!(origin(&packet(0x40, &[1; 8])), None);
         assert_eq!(origin(&[]), None);

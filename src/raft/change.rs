@@ -58,9 +58,9 @@ impl Raft {
             && !current.is_member(id)
         {
             // Collect first, so that all members with this name are probed concurrently.
-            let owners = current.owners_of(&contact.name, *data).into_iter();
+            let owners = current.members_named(&contact.name, *data).into_iter();
             let probes: Vec<_> =
-                owners.map(|owner| self.probe_owner(owner, &contact.name)).collect();
+                owners.map(|owner| self.probe_member(owner, &contact.name)).collect();
             probes.into_iter().collect::<Result<(), _>>()?;
         }
         if let Change::Promote(id) = *change {
@@ -77,26 +77,26 @@ impl Raft {
 
     /// Probes a member with a heartbeat round. The member may be replaced once it has been silent
     /// for [`PROBE_ELECTIONS`]. Until then the change is rejected and the caller retries.
-    fn probe_owner(&mut self, owner: NodeId, name: &str) -> Result<(), ChangeRefused> {
+    fn probe_member(&mut self, member: NodeId, name: &str) -> Result<(), ChangeRefused> {
         let timeout = self.config.election_ticks.saturating_mul(PROBE_ELECTIONS);
         let timeout = timeout.min(PROBE_TICKS_MAX);
-        let alive = || ChangeRefused::OwnerAlive { name: name.to_owned(), id: owner };
-        if owner == self.config.id {
+        let alive = || ChangeRefused::OwnerAlive { name: name.to_owned(), id: member };
+        if member == self.config.id {
             return Err(alive());
         }
         let Role::Leader(leader) = &mut self.role else { return Err(ChangeRefused::NotReady) };
         let next_round = leader.reads.round + 1;
-        let Some(peer) = leader.peers.get_mut(&owner) else { return Ok(()) };
+        let Some(peer) = leader.peers.get_mut(&member) else { return Ok(()) };
         // Discard an old response: the member may have stopped since then.
         let is_open = |probe: &LivenessProbe| probe.age_ticks < timeout || peer.round < probe.round;
         let Some(LivenessProbe { round, age_ticks }) = peer.probe.filter(is_open) else {
             peer.probe = Some(LivenessProbe { round: next_round, age_ticks: 0 });
             self.send_heartbeats();
-            return Err(ChangeRefused::ProbingOwner(owner));
+            return Err(ChangeRefused::ProbingMember(member));
         };
         let has_responded = peer.round >= round;
         if !has_responded && age_ticks < timeout {
-            return Err(ChangeRefused::ProbingOwner(owner));
+            return Err(ChangeRefused::ProbingMember(member));
         }
         // A member that receives no heartbeats may still send other messages. Messages that it sent
         // just before stopping may arrive after the probe.
@@ -249,7 +249,7 @@ pub enum ChangeRefused {
     },
     /// The member with this name is being probed and may still respond.
     #[error("checking whether {0} is still running: try again")]
-    ProbingOwner(NodeId),
+    ProbingMember(NodeId),
     /// The name belonged to a removed member.
     #[error(
         "{name} was removed from this cluster: to add it again, run `quicraft member \

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::effects::Write;
 use super::progress::Progress;
-use super::role::{Candidate, Leader, Lease, Reads, Role, Transfer};
+use super::role::{Candidate, Leader, LeaderLease, ReadIndexState, Role, Transfer};
 use super::{Body, DataId, EntryMeta, Index, Message, NodeId, Payload, Raft, Term};
 
 impl Raft {
     /// Whether a leader was heard from too recently for an election to start (thesis 4.2.3, 6.2).
-    fn hears_leader(&self) -> bool {
+    fn has_recent_leader(&self) -> bool {
         match &self.role {
             Role::Follower(follower) => {
                 follower.leader.is_some() && self.election_elapsed < self.config.election_ticks
@@ -96,7 +96,7 @@ impl Raft {
         };
         let up_to_date = self.log.is_up_to_date(last_log_index, last_log_term);
         if pre {
-            let is_free = !self.hears_leader() && !self.has_promised();
+            let is_free = !self.has_recent_leader() && !self.has_promised();
             let granted = message.term > self.hard.term && up_to_date && is_free;
             // A rejection carries this node's term, so that a candidate with a stale term catches
             // up.
@@ -122,7 +122,7 @@ impl Raft {
     pub(super) fn ignores_vote_request(&self, message: &Message) -> bool {
         let is_later = message.term > self.hard.term;
         matches!(message.body, Body::RequestVote { pre: false, transfer: false, .. })
-            && (is_later && self.hears_leader()
+            && (is_later && self.has_recent_leader()
                 || message.term >= self.hard.term && self.has_promised())
     }
 
@@ -158,13 +158,13 @@ impl Raft {
         let noop_index = self.append_first_entry();
         self.change_role(Role::Leader(Leader {
             peers,
-            reads: Reads::default(),
+            reads: ReadIndexState::default(),
             noop_index,
             heartbeat_elapsed: 0,
             window_round: 0,
             window_index: noop_index,
             transfer: None,
-            lease: Lease::default(),
+            lease: LeaderLease::default(),
             uncommitted_bytes: 0,
             uncommitted: VecDeque::new(),
         }));

@@ -14,7 +14,7 @@
 //! - A promise remains binding across later terms, restarts and configuration changes. Only the
 //!   leader can release its voters, by transferring leadership.
 
-use super::role::{Lease, Role};
+use super::role::{LeaderLease, Role};
 use super::{Membership, NodeId, Raft};
 
 impl Raft {
@@ -104,7 +104,7 @@ impl super::Config {
     }
 }
 
-impl Lease {
+impl LeaderLease {
     /// Invalidates the lease for the rest of this term.
     pub(super) fn void(&mut self) {
         self.is_void = true;

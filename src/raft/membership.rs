@@ -287,7 +287,7 @@ impl Membership {
     }
 
     /// The members with this name that are bound to a different data directory.
-    pub(super) fn owners_of(&self, name: &str, data: DataId) -> Vec<NodeId> {
+    pub(super) fn members_named(&self, name: &str, data: DataId) -> Vec<NodeId> {
         let named = self.contacts.iter().filter(|(_, contact)| contact.name == name);
         let bound = |id: &NodeId| self.data.get(id).is_some_and(|bound| *bound != data);
         named.map(|(&id, _)| id).filter(bound).collect()

@@ -263,7 +263,7 @@ impl Raft {
 
     /// Whether this node's member ID is bound to another data directory, so it cannot participate.
     pub fn is_superseded(&self) -> bool {
-        self.roster().peer_state(self.config.id, self.config.data) == PeerState::OtherData
+        self.roster().peer_state(self.config.id, self.config.data) == PeerState::DataDirMismatch
     }
 
     /// Adopts a membership reported by another node if it is newer than all known ones.

@@ -27,7 +27,7 @@ pub enum PeerState {
     /// end of the local log.
     Unknown,
     /// The member ID is bound to a different data directory.
-    OtherData,
+    DataDirMismatch,
 }
 
 /// The memberships that a node knows.
@@ -50,7 +50,7 @@ impl<'a> Roster<'a> {
             return if is_removed { PeerState::Removed } else { PeerState::Unknown };
         };
         match membership.data.get(&id) {
-            Some(bound) if *bound != data => PeerState::OtherData,
+            Some(bound) if *bound != data => PeerState::DataDirMismatch,
             None if membership.is_bootstrapping() => PeerState::InitialMember,
             // An operator added the member, but no node has joined under its ID yet.
             None => PeerState::Unknown,
@@ -127,7 +127,7 @@ impl PeerMessage {
                 RequestVote | VoteReply | AppendEntries | Appended | Fetch | GetMembers | GetReport
             ),
             PeerState::Unknown => matches!(self, GetMembers),
-            PeerState::Removed | PeerState::OtherData => false,
+            PeerState::Removed | PeerState::DataDirMismatch => false,
         };
         is_permitted && (is_leader || !matches!(self, TimeoutNow | ReadIndexReply | Snapshot))
     }
@@ -147,7 +147,7 @@ mod tests {
         ("initial member", InitialMember, false),
         ("removed", Removed, false),
         ("unknown", Unknown, false),
-        ("superseded", OtherData, false),
+        ("superseded", DataDirMismatch, false),
     ];
 
     #[test]
@@ -180,7 +180,7 @@ mod tests {
                 kind.is_allowed(Voter, true),
                 "{kind:?}"
             );
-            assert!(!kind.is_allowed(OtherData, true) && !kind.is_allowed(Removed, true));
+            assert!(!kind.is_allowed(DataDirMismatch, true) && !kind.is_allowed(Removed, true));
         }
     }
 
@@ -199,14 +199,14 @@ mod tests {
             roster.peer_state(NodeId(id), DataId(data))
         };
         assert_eq!(classify(None, 1, 1), Voter);
-        assert_eq!(classify(None, 1, 7), OtherData);
+        assert_eq!(classify(None, 1, 7), DataDirMismatch);
         assert_eq!(classify(None, 3, 3), Leaving);
         assert_eq!(classify(None, 4, 4), Unknown, "added, but not joined yet");
         assert_eq!(classify(None, 6, 6), Removed);
         assert_eq!(classify(None, 0, 0), Removed, "zero is not a node ID");
         assert_eq!(classify(None, 9, 9), Unknown);
         assert_eq!(classify(Some(&reported), 9, 9), Voter);
-        assert_eq!(classify(Some(&reported), 9, 1), OtherData);
+        assert_eq!(classify(Some(&reported), 9, 1), DataDirMismatch);
         assert_eq!(classify(Some(&reported), 7, 7), Removed, "by the reported membership");
         latest.learners.clear();
         assert_eq!(
@@ -224,7 +224,11 @@ mod tests {
         assert_eq!(roster.peer_state(NodeId(3), DataId(77)), Unknown);
         let bootstrapped = Membership::of([1, 2].map(NodeId));
         let roster = Roster { reported: Some(&bootstrapped), ..roster };
-        assert_eq!(roster.peer_state(NodeId(1), DataId(77)), OtherData, "bound to another ID");
+        assert_eq!(
+            roster.peer_state(NodeId(1), DataId(77)),
+            DataDirMismatch,
+            "bound to another ID"
+        );
         assert_eq!(roster.peer_state(NodeId(1), DataId(1)), Voter);
     }
 }

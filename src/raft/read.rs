@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::role::{ReadRequest, Role, Round};
+use super::role::{ReadRequest, ReadRound, Role};
 use super::{Body, Index, NodeId, Raft, ReadId};
 
 impl Raft {
@@ -74,7 +74,7 @@ impl Raft {
         if reads.in_flight.is_some() || reads.waiting.is_empty() || !has_committed {
             return;
         }
-        reads.in_flight = Some(Round {
+        reads.in_flight = Some(ReadRound {
             round: reads.round + 1,
             index: self.hard.commit_index,
             requests: std::mem::take(&mut reads.waiting),

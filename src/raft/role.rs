@@ -38,7 +38,7 @@ pub(super) struct Candidate {
 #[derive(Debug)]
 pub(super) struct Leader {
     pub(super) peers: BTreeMap<NodeId, Progress>,
-    pub(super) reads: Reads,
+    pub(super) reads: ReadIndexState,
     /// The index of this term's first entry. Reads wait until it is committed (thesis 6.4).
     pub(super) noop_index: Index,
     pub(super) heartbeat_elapsed: u32,
@@ -47,7 +47,7 @@ pub(super) struct Leader {
     /// The last log index at the start of the current check-quorum window.
     pub(super) window_index: Index,
     pub(super) transfer: Option<Transfer>,
-    pub(super) lease: Lease,
+    pub(super) lease: LeaderLease,
     pub(super) uncommitted_bytes: u64,
     /// Last index and bytes of each proposal that is not yet committed.
     pub(super) uncommitted: VecDeque<(Index, u64)>,
@@ -81,7 +81,7 @@ impl Role {
 
 /// The leader lease for one term.
 #[derive(Debug, Default)]
-pub(super) struct Lease {
+pub(super) struct LeaderLease {
     /// The first heartbeat round sent in each millisecond, with that time, in ascending order.
     pub(super) rounds: VecDeque<(u64, u64)>,
     /// Set once a leadership transfer has started. From then on the transferee may campaign at any
@@ -91,16 +91,16 @@ pub(super) struct Lease {
 
 /// The leader's ReadIndex state.
 #[derive(Debug, Default)]
-pub(super) struct Reads {
+pub(super) struct ReadIndexState {
     /// The newest round of heartbeats of this term.
     pub(super) round: u64,
     pub(super) waiting: Vec<ReadRequest>,
-    pub(super) in_flight: Option<Round>,
+    pub(super) in_flight: Option<ReadRound>,
 }
 
 /// Reads that share a round of heartbeats.
 #[derive(Debug)]
-pub(super) struct Round {
+pub(super) struct ReadRound {
     pub(super) round: u64,
     pub(super) index: Index,
     pub(super) requests: Vec<ReadRequest>,

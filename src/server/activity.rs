@@ -78,27 +78,27 @@ struct State {
 
 /// The progress of a recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct RecoveryProgress {
     /// Percentage completed, from 0 to 100.
     pub percent: u8,
     /// Estimated remaining time at the current rate.
     pub left: Option<Duration>,
 }
 
-impl Progress {
-    fn new(done: u64, total: u64, took: Duration) -> Progress {
+impl RecoveryProgress {
+    fn new(done: u64, total: u64, took: Duration) -> RecoveryProgress {
         let done = done.min(total);
         let percent = u128::from(done) * 100 / u128::from(total.max(1));
         let left = took.as_millis() * u128::from(total - done) / u128::from(done.max(1));
         let left = Duration::from_millis(u64::try_from(left).unwrap_or(u64::MAX));
         // An estimate from the first moments would be unreliable.
         let is_known = took >= ESTIMATE_AFTER && done > 0;
-        Progress { percent: percent as u8, left: is_known.then_some(left) }
+        RecoveryProgress { percent: percent as u8, left: is_known.then_some(left) }
     }
 }
 
 /// Formats as `41%, 12 s left`.
-impl fmt::Display for Progress {
+impl fmt::Display for RecoveryProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}%", self.percent)?;
         self.left.map_or(Ok(()), |left| write!(f, ", {} s left", left.as_secs() + 1))
@@ -146,7 +146,7 @@ impl Activity {
     }
 
     /// The progress of the current recovery, or `None` if the node is not recovering.
-    pub fn progress(&self) -> Option<Progress> {
+    pub fn progress(&self) -> Option<RecoveryProgress> {
         let phase = self.phase();
         let state = self.state.lock();
         let took = Duration::from_millis(clock_ms().saturating_sub(state.since_ms));
@@ -154,11 +154,11 @@ impl Activity {
         match phase {
             Phase::Reading => {
                 let (done, total) = state.disk.read_bytes();
-                Some(Progress::new(done, total, took))
+                Some(RecoveryProgress::new(done, total, took))
             }
             Phase::Replaying => {
                 let done = self.replayed.load(Ordering::Relaxed).saturating_sub(before);
-                Some(Progress::new(done, last - before, took))
+                Some(RecoveryProgress::new(done, last - before, took))
             }
             Phase::Joining | Phase::Repairing | Phase::Running | Phase::Stopping => None,
         }
@@ -247,7 +247,8 @@ mod tests {
 
     #[test]
     fn a_recovery_reports_its_progress() {
-        let of = |done, total, s| Progress::new(done, total, Duration::from_secs(s)).to_string();
+        let of =
+            |done, total, s| RecoveryProgress::new(done, total, Duration::from_secs(s)).to_string();
         assert_eq!(of(0, 0, 0), "0%");
         assert_eq!(of(41, 100, 0), "41%");
         assert_eq!(of(25, 100, 4), "25%, 13 s left");

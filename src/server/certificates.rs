@@ -27,7 +27,7 @@ pub(super) fn watch(
     endpoints: [(PortKind, Endpoint); 2],
     revocations: watch::Receiver<Arc<Revocations>>,
 ) -> Boxed<'static, ()> {
-    let mut watcher = Watcher {
+    let mut watcher = CertificateWatcher {
         settings: Arc::new(settings.clone()),
         keyring,
         endpoints,
@@ -42,7 +42,7 @@ pub(super) fn watch(
     Box::pin(watcher.run())
 }
 
-struct Watcher {
+struct CertificateWatcher {
     settings: Arc<Settings>,
     keyring: Keyring,
     endpoints: [(PortKind, Endpoint); 2],
@@ -57,7 +57,7 @@ struct Watcher {
     next_renewal: Instant,
 }
 
-impl Watcher {
+impl CertificateWatcher {
     async fn run(mut self) {
         let mut hangups = signal(SignalKind::hangup()).ok();
         let mut ticker = interval(POLL_INTERVAL);

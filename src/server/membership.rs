@@ -111,9 +111,13 @@ impl Membership {
     }
 
     /// The fingerprint of this node's cluster; empty until the node's member ID is bound to it.
-    pub fn mark(&self) -> ClusterFingerprint {
+    pub fn fingerprint(&self) -> ClusterFingerprint {
         let admission = self.admission.borrow().clone();
-        if admission.is_bound() { mark_of(&admission) } else { ClusterFingerprint::default() }
+        if admission.is_bound() {
+            fingerprint_of(&admission)
+        } else {
+            ClusterFingerprint::default()
+        }
     }
 }
 
@@ -123,7 +127,7 @@ impl Membership {
 /// Describes the first invalid address.
 pub(super) fn check_contact<const N: usize>(addresses: [&String; N]) -> Result<(), String> {
     for address in addresses {
-        let bad = |why| format!("cannot connect to {}: {why}", text::part(address));
+        let bad = |why| format!("cannot connect to {}: {why}", text::sanitize_fragment(address));
         check_address(address).map_err(bad)?;
     }
     Ok(())
@@ -151,7 +155,7 @@ pub fn check_joining(
 /// The fingerprint that distinguishes this cluster from others with the same CA. It contains only
 /// digests, because data directory IDs are disclosed only to other nodes, and it has no bindings
 /// until the cluster is bootstrapped.
-pub(crate) fn mark_of(admission: &Admission) -> ClusterFingerprint {
+pub(crate) fn fingerprint_of(admission: &Admission) -> ClusterFingerprint {
     let members = &admission.committed().membership;
     let bootstrap = admission.bootstrap().map_or(0, |bootstrap| short_digest(bootstrap).max(1));
     let bindings = members.data.iter().map(|(id, data)| binding(id, data)).collect();

@@ -35,8 +35,8 @@ mod setup;
 mod tests;
 mod tokens;
 
-pub use activity::{Activity, Phase, Progress};
-pub use clients::caller::{Caller, Requests};
+pub use activity::{Activity, Phase, RecoveryProgress};
+pub use clients::caller::{Caller, RequestBatch};
 pub use clients::certificates::StreamGrant;
 pub use clients::retry::retry_until;
 pub use clients::service::{ClusterView, Position, Service};
@@ -45,10 +45,10 @@ pub use clients::watches::ActiveWatch;
 pub use error::Error;
 pub use health::overview::Overview;
 pub use joined::KnownMember;
-pub use lifecycle::Ended;
+pub use lifecycle::RunOutcome;
 pub use lifecycle::check::check;
 pub use lifecycle::run::run;
-pub use limits::budget::{Account, ConnectionGuard, Window};
+pub use limits::budget::{Account, ConnectionGuard, WindowReservation};
 pub use limits::handshakes::Handshakes;
 pub use limits::tcp::{RequestGuard, TcpLimiter, TcpPermit};
 pub use members::dial_back::{DialBack, JoinListener, has_free_ports};
@@ -57,18 +57,18 @@ pub use members::joining::{
     prepare_join, restore,
 };
 pub use membership::check_joining;
-pub use monitoring::checks::{Alarms, Check, Condition, Facts};
+pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};
 pub use monitoring::findings::Findings;
 pub use monitoring::slow::{Awaited, SlowClients};
-pub use monitoring::traffic::{Peer as PeerTraffic, Traffic, TrafficTotals};
+pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
 pub use settings::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, Settings};
 
 pub use crate::disk::process_usage;
 
 pub(crate) use self::{
     clients::{
-        inbox::Inbox, service::Published, session_pool::SessionPool, snapshot_source::Source,
-        watches::Watches,
+        inbox::Inbox, service::Published, session_pool::SessionPool,
+        snapshot_source::SnapshotSource, watches::Watches,
     },
     limits::{budget::Accounts, gate::Gate, ports::Gates},
     membership::Membership,
@@ -76,7 +76,7 @@ pub(crate) use self::{
         checks::ProbeCache,
         recorder::Recorder,
         syncs::SlowSyncs,
-        traffic::Transfer,
+        traffic::TransferState,
         trends::Trends,
         undelivered::{Direction, TransferFailures},
     },

@@ -11,7 +11,7 @@ use super::joined::{Joined, KnownMember};
 use super::{Error, Member, Settings};
 use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
-use crate::pki::{self, Authority, Credentials, Terms};
+use crate::pki::{self, Authority, Credentials, IssueParams};
 use crate::proto::level::Levels;
 use crate::raft::{Config, Contact, DataId, NodeId, TICK_MS};
 use crate::{store, wal};
@@ -50,7 +50,7 @@ pub(super) fn load_credentials(settings: &Settings) -> Result<Credentials, Error
 /// # Errors
 /// See [`Authority::renew`].
 pub(super) fn renew(settings: &Settings) -> Result<PathBuf, pki::Error> {
-    let terms = Terms::now(settings.certificate_life, true);
+    let terms = IssueParams::now(settings.certificate_life, true);
     Authority::load_signer(&settings.certs)?.renew_with(&settings.name, terms, false)
 }
 
@@ -137,7 +137,7 @@ pub(super) fn open_options(
             levels: Levels::OWN,
         },
         initial_members,
-        has_others: joined.is_some() || settings.members.len() > 1,
+        has_peers: joined.is_some() || settings.members.len() > 1,
     })
 }
 

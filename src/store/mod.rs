@@ -46,7 +46,7 @@ use self::state::history::History;
 pub use self::state::import::{Import, ImportError};
 use self::state::leases::Leases;
 pub use self::state::leases::{Keys, Lease};
-use self::state::once::Once;
+use self::state::once::DedupTable;
 pub use self::state::select::Rows;
 use self::state::session::{Sessions, WriteId};
 pub use self::state::txn::{StepResult, TxnOutcome, TxnPath};
@@ -88,7 +88,7 @@ impl Options {
 pub struct Store {
     space: Keyspace,
     sessions: Sessions,
-    once: Once,
+    once: DedupTable,
     leases: Leases,
     users: Arc<Users>,
     history: History,
@@ -114,7 +114,7 @@ impl Store {
         Ok(Store {
             space,
             sessions: Sessions::default(),
-            once: Once::default(),
+            once: DedupTable::default(),
             leases: Leases::default(),
             users: Arc::default(),
             history,
@@ -164,7 +164,7 @@ impl Store {
                 Outcome::Done
             }
             Command::CheckpointLeases { ref left_ms } => {
-                left_ms.iter().for_each(|&(id, left_ms)| self.leases.age(id, left_ms));
+                left_ms.iter().for_each(|&(id, left_ms)| self.leases.checkpoint_ttl(id, left_ms));
                 Outcome::Done
             }
             Command::RenewLease { id } => self.leases.renew(id),
@@ -181,8 +181,8 @@ impl Store {
                     Err(outcome) => outcome,
                 }
             }
-            Command::WriteOnce { id, since_index: born, ref op } => {
-                self.once.begin(owner, id, born).unwrap_or_else(|| {
+            Command::WriteOnce { id, since_index, ref op } => {
+                self.once.begin(owner, id, since_index).unwrap_or_else(|| {
                     let outcome = writing.apply(op);
                     let time_ms = self.sessions.time_ms();
                     self.once.record(index.0, time_ms, owner, id, outcome);

@@ -205,7 +205,7 @@ fn examine(
         torn: torn.take(),
         corruptions: std::mem::take(corruptions),
         has_unknown_loss: is_corrupt
-            && (mark.is_none() || replay.has_lost_end() || replay.is_baseless),
+            && (mark.is_none() || replay.has_lost_end() || replay.has_lost_start),
         gaps: replay.gaps.clone(),
     };
     Ok((report, scan))

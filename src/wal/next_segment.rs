@@ -70,7 +70,7 @@ impl NextSegment {
         is_retry: bool,
     ) -> NextSegment {
         let prepare = move || {
-            if reserve.restore(spec.bytes) { spec.preallocate().map(Some) } else { Ok(None) }
+            if reserve.refill(spec.bytes) { spec.preallocate().map(Some) } else { Ok(None) }
         };
         if on_thread {
             let thread = std::thread::Builder::new().name("wal-ahead".into());

@@ -90,7 +90,7 @@ pub fn open_above(
     let walk = |skip| scan_segments(&log_dir, known, last_seq, skip);
     let mut scan = walk(skip)?;
     if !scan.corruptions.is_empty() {
-        scan = walk(Skip::nothing(&known))?;
+        scan = walk(Skip::empty(&known))?;
     }
     if scan.corruptions.is_empty() {
         let opened = open_writer(log_dir, options, lock, mark, scan, stray)?;
@@ -116,9 +116,9 @@ fn scan_segments(log_dir: &LogDir, mark: Mark, last_seq: u32, skip: Skip) -> Res
     if is_behind && scan.corruptions.is_empty() {
         let reason = "the WAL is missing a term or vote recorded in the mark file";
         scan.corruptions.push(Corruption::new(&mark_path(dir), 0, reason));
-        scan.replay.lose(1);
+        scan.replay.record_loss(1);
     }
-    skip.extents.into_iter().rev().for_each(|extent| scan.extents.push_front(extent));
+    skip.segments.into_iter().rev().for_each(|extent| scan.segment_infos.push_front(extent));
     Ok(scan)
 }
 
@@ -137,11 +137,13 @@ fn open_writer(
     let mut notes: Vec<String> = stray.into_iter().chain(scan.torn.take()).collect();
     notes.extend(mark.is_none().then(|| lost_mark_message(dir)));
     let new_mark =
-        || MarkFile::create(&**disk, dir, Mark::from_log(*identity, hard, &scan.extents));
+        || MarkFile::create(&**disk, dir, Mark::from_log(*identity, hard, &scan.segment_infos));
     let mark = mark.map_or_else(new_mark, Ok)?;
     truncate_unused(&**disk, &scan);
     scan.drop_empty_last();
-    let Scan { mut replay, segments, extents, ordinal, crc, tail, incarnation, .. } = scan;
+    let Scan {
+        mut replay, segments, segment_infos: extents, ordinal, crc, tail, incarnation, ..
+    } = scan;
     let next_seq = extents.back().map_or(mark.mark().first_seq, |last| last.seq + 1);
     replay.hard.commit_index = replay.committed(mark.committed());
     let state = LogState {
@@ -294,12 +296,12 @@ struct Skip {
     /// The first segment that is not skipped.
     first_seq: u32,
     /// The skipped segments, oldest first.
-    extents: Vec<SegmentInfo>,
+    segments: Vec<SegmentInfo>,
 }
 
 impl Skip {
-    fn nothing(mark: &Mark) -> Skip {
-        Skip { first_seq: mark.first_seq, extents: Vec::new() }
+    fn empty(mark: &Mark) -> Skip {
+        Skip { first_seq: mark.first_seq, segments: Vec::new() }
     }
 
     /// Finds the leading segments that contain no entry after index `covered`.
@@ -314,7 +316,7 @@ impl Skip {
         covered: Index,
     ) -> Result<Skip, Error> {
         if mark.is_inferred() || covered == Index(0) {
-            return Ok(Skip::nothing(mark));
+            return Ok(Skip::empty(mark));
         }
         for seq in (mark.first_seq.saturating_add(1)..=last_seq).rev() {
             let SegmentFile::Segment(segment) =
@@ -334,12 +336,12 @@ impl Skip {
                     }
                     let extents =
                         before.map(|seq| SegmentInfo { seq, index_max: position }).collect();
-                    return Ok(Skip { first_seq: seq, extents });
+                    return Ok(Skip { first_seq: seq, segments: extents });
                 }
                 Some(_) => {}
                 None => break,
             }
         }
-        Ok(Skip::nothing(mark))
+        Ok(Skip::empty(mark))
     }
 }

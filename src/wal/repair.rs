@@ -100,7 +100,7 @@ impl CorruptLog {
     /// Whether it is known exactly which entries are missing. If not, there is no way to know which
     /// entries this node acknowledged or how it voted.
     pub fn is_repairable(&self) -> bool {
-        self.mark.is_some() && !self.replay.has_lost_end() && !self.replay.is_baseless
+        self.mark.is_some() && !self.replay.has_lost_end() && !self.replay.has_lost_start
     }
 
     /// The missing entries, in ascending order. Empty if the repair needs no entries from peers.
@@ -112,7 +112,7 @@ impl CorruptLog {
     /// no other node has the lost entries. Returns the last retained index, or `None` if the start
     /// of the WAL is lost too.
     pub fn salvage(&mut self) -> Result<Option<Index>, Error> {
-        if self.replay.is_baseless {
+        if self.replay.has_lost_start {
             return Ok(None);
         }
         if self.mark.is_none() {

@@ -27,7 +27,7 @@ pub(super) struct Replay {
     pub(super) obsolete_before: u32,
     /// Whether records before the base were lost. Only a snapshot that covers the base can
     /// compensate for that.
-    pub(super) is_baseless: bool,
+    pub(super) has_lost_start: bool,
     /// Whether a `Position` record was seen. Until then the start of the log is unknown.
     has_position: bool,
     /// The number of records lost since the last known log position.
@@ -100,7 +100,7 @@ impl Replay {
     }
 
     /// Registers lost records whose content is unknown.
-    pub(super) fn lose(&mut self, records: u64) {
+    pub(super) fn record_loss(&mut self, records: u64) {
         self.lost_records += records;
     }
 
@@ -146,8 +146,8 @@ impl Replay {
                 self.set_end(at)?;
             }
             Kind::Position => {
-                let is_baseless = self.lost_records > 0;
-                self.restart((head.index, head.term), is_baseless);
+                let has_lost_start = self.lost_records > 0;
+                self.restart((head.index, head.term), has_lost_start);
             }
         }
         Ok(())
@@ -160,7 +160,7 @@ impl Replay {
     pub(super) fn apply_header_only(&mut self, head: &RecordHeader) -> Result<(), &'static str> {
         if head.kind != Kind::Entry {
             // The only other record with a body is the hard state, which the mark duplicates.
-            self.lose(1);
+            self.record_loss(1);
             return Ok(());
         }
         self.prepare_append(head.index)?;
@@ -186,7 +186,7 @@ impl Replay {
         }
         self.slots.drain(..(index.0 - self.base.0.0) as usize);
         self.base = (index, term);
-        self.is_baseless = false;
+        self.has_lost_start = false;
         self.gaps.retain_mut(|gap| {
             gap.first = gap.first.max(index.next());
             gap.first <= gap.last
@@ -310,9 +310,9 @@ impl Replay {
         }
     }
 
-    fn restart(&mut self, base: (Index, Term), is_baseless: bool) {
+    fn restart(&mut self, base: (Index, Term), has_lost_start: bool) {
         self.base = base;
-        (self.has_position, self.is_baseless) = (true, is_baseless);
+        (self.has_position, self.has_lost_start) = (true, has_lost_start);
         self.slots.clear();
         self.gaps.clear();
         self.lost_records = 0;

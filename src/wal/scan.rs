@@ -44,7 +44,7 @@ pub(super) struct Scan {
     mark: Mark,
     pub(super) replay: Replay,
     pub(super) segments: BTreeMap<u32, SegmentMap>,
-    pub(super) extents: VecDeque<SegmentInfo>,
+    pub(super) segment_infos: VecDeque<SegmentInfo>,
     /// Ordinal and `body_crc` of the last record in `replay`; the CRC is not known after a loss.
     pub(super) ordinal: u64,
     pub(super) crc: Option<u32>,
@@ -74,7 +74,7 @@ impl Scan {
             mark,
             replay: Replay::default(),
             segments: BTreeMap::new(),
-            extents: VecDeque::new(),
+            segment_infos: VecDeque::new(),
             ordinal: 0,
             crc: Some(0),
             durable: mark.durable,
@@ -120,7 +120,7 @@ impl Scan {
             };
         }
         if self.ordinal < self.durable {
-            self.lose_up_to(self.durable);
+            self.record_loss_up_to(self.durable);
             if self.corruptions.is_empty() {
                 self.corruptions.push(Corruption::new(
                     &self.log_dir.dir,
@@ -143,7 +143,7 @@ impl Scan {
         let Some(segment) = segment else {
             if is_last {
                 // The missing segment's length is unknown, but at least one record is lost.
-                self.lose_up_to(self.durable.max(self.ordinal + 1));
+                self.record_loss_up_to(self.durable.max(self.ordinal + 1));
             }
             return Ok(());
         };
@@ -161,7 +161,7 @@ impl Scan {
     /// number and replaces the file with an atomic rename.
     pub(super) fn drop_empty_last(&mut self) {
         if let Some((ordinal, crc)) = self.empty_last.take()
-            && let Some(last) = self.extents.pop_back()
+            && let Some(last) = self.segment_infos.pop_back()
         {
             self.segments.remove(&last.seq);
             (self.ordinal, self.crc) = (ordinal, crc);
@@ -180,7 +180,7 @@ impl Scan {
                 segment.check_version(self.is_read_only)?;
                 let shared = segment.map()?;
                 self.segments.insert(seq, shared);
-                self.extents.push_back(SegmentInfo { seq, index_max: Index(0) });
+                self.segment_infos.push_back(SegmentInfo { seq, index_max: Index(0) });
                 // A segment is renamed only after its initial and all earlier records are durable.
                 let header = &segment.header;
                 self.durable =
@@ -198,21 +198,21 @@ impl Scan {
     /// Checks that a segment continues the records scanned so far, and accounts for any loss.
     fn enter(&mut self, header: &SegmentHeader, path: &Path) {
         let before = header.first_ordinal - 1;
-        if self.extents.front().is_some_and(|first| first.seq == header.seq) {
+        if self.segment_infos.front().is_some_and(|first| first.seq == header.seq) {
             // Segments before the first one found were purged, unless the mark still lists them.
             if header.seq == self.mark.first_seq {
                 (self.ordinal, self.crc) = (before, Some(header.prev_crc));
             } else {
-                self.lose_up_to(before.max(self.ordinal + 1));
+                self.record_loss_up_to(before.max(self.ordinal + 1));
             }
         }
         if before > self.ordinal {
-            self.lose_up_to(before);
+            self.record_loss_up_to(before);
         }
         if before < self.ordinal || self.crc.is_some_and(|crc| crc != header.prev_crc) {
             let reason = "the segment does not continue the previous one";
             self.corruptions.push(Corruption::new(path, 0, reason));
-            self.replay.lose(2);
+            self.replay.record_loss(2);
         }
         (self.ordinal, self.crc) = (before, Some(header.prev_crc));
     }
@@ -286,12 +286,12 @@ impl Scan {
             if let Err(reason) = self.replay.apply(&head, &body, location) {
                 let path = segment_path(&self.log_dir.dir, location.segment);
                 self.corruptions.push(Corruption::new(&path, location.offset as usize, reason));
-                self.replay.lose(2);
+                self.replay.record_loss(2);
             }
             self.ordinal = head.ordinal;
         }
         if std::mem::take(&mut self.suspect) {
-            self.replay.lose(1);
+            self.replay.record_loss(1);
         }
     }
 
@@ -318,11 +318,12 @@ impl Scan {
         if let Err(reason) = applied {
             self.corruptions.push(Corruption::new(&segment.path, offset, reason));
             // No known loss explains the inconsistency, so distrust the earlier entries too.
-            self.replay.lose(2);
+            self.replay.record_loss(2);
         }
         self.durable = self.durable.max(head.durable);
         if head.kind == Kind::Entry
-            && let Some(extent) = self.extents.iter_mut().rev().find(|e| e.seq == location.segment)
+            && let Some(extent) =
+                self.segment_infos.iter_mut().rev().find(|e| e.seq == location.segment)
         {
             extent.index_max = extent.index_max.max(head.index);
         }
@@ -346,13 +347,13 @@ impl Scan {
             format!("records {first} to {last} are missing or corrupt")
         };
         self.corruptions.push(Corruption::new(&segment.path, offset, reason));
-        self.lose_up_to(last);
+        self.record_loss_up_to(last);
         next.map(|(found, _)| found)
     }
 
-    fn lose_up_to(&mut self, last: u64) {
+    fn record_loss_up_to(&mut self, last: u64) {
         if last > self.ordinal {
-            self.replay.lose(last - self.ordinal);
+            self.replay.record_loss(last - self.ordinal);
             (self.ordinal, self.crc) = (last, None);
         }
     }

@@ -553,12 +553,12 @@ impl Writer {
         self.mark_durable();
         self.unsynced.carried = tail;
         // Keep the first segment small, so that zeroing it does not delay startup.
-        let usual = self.options.segment_bytes.min(FIRST_SEGMENT_BYTES_MAX);
+        let preferred_bytes = self.options.segment_bytes.min(FIRST_SEGMENT_BYTES_MAX);
         let op = "create a segment in";
         let path = self.log_dir.dir.clone();
         let full = SpaceLimit::Disk;
         let no_space = Error::NoSpace { op, path, full };
-        let Some(moved) = self.create_segment(self.needed_bytes(0), usual, 0)? else {
+        let Some(moved) = self.create_segment(self.needed_bytes(0), preferred_bytes, 0)? else {
             return Err(no_space);
         };
         self.hard = hard;
@@ -585,15 +585,20 @@ impl Writer {
     fn create_segment(
         &mut self,
         needed: u64,
-        usual: u64,
+        preferred_bytes: u64,
         reserve_min: u64,
     ) -> Result<Option<MovedRecords>, Error> {
         // Round up to whole blocks, or the reserve would free less than the file occupies.
         let part =
             (self.reserve.bytes() / SMALL_SEGMENT_DIVISOR).next_multiple_of(BLOCK_BYTES as u64);
-        let short = needed.max(part).min(needed.max(usual));
-        let tries =
-            [(needed.max(usual), 0), (short, 0), (short, short), (needed, 0), (needed, needed)];
+        let short = needed.max(part).min(needed.max(preferred_bytes));
+        let tries = [
+            (needed.max(preferred_bytes), 0),
+            (short, 0),
+            (short, short),
+            (needed, 0),
+            (needed, needed),
+        ];
         for (bytes, spent) in tries {
             if spent > 0 && !self.reserve.spend(spent, reserve_min) {
                 continue;

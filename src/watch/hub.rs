@@ -157,7 +157,7 @@ impl State {
         for (index, id) in taken.drain(..).enumerate() {
             let subscription = self.subscription_mut(id);
             let is_match = change.revision() >= subscription.next
-                && subscription.kinds.has(change.now().is_some());
+                && subscription.kinds.has(change.value().is_some());
             if !is_match && index < REWAIT_MAX {
                 self.ranges.wait(id);
             } else {

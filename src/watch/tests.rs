@@ -232,8 +232,8 @@ fn range((from, to): &(Vec<u8>, Option<Vec<u8>>)) -> KeyRange<'_> {
 
 fn to_model(change: &Change<'_>) -> ModelChange {
     let value = |found: crate::store::Versioned<'_>| found.value.to_vec();
-    let now = change.now().map(value);
-    let before = change.before().map(value);
+    let now = change.value().map(value);
+    let before = change.prev_value().map(value);
     ModelChange { revision: change.revision(), key: change.key().to_vec(), now, before }
 }
 

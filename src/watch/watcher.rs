@@ -143,7 +143,8 @@ impl Watcher {
             if is_new {
                 cursor = WatchCursor { revision, consumed: 0 };
             }
-            let is_reported = keys.contains(change.key()) && self.kinds.has(change.now().is_some());
+            let is_reported =
+                keys.contains(change.key()) && self.kinds.has(change.value().is_some());
             let more = if is_reported { self.bytes(&change) } else { 0 };
             // A response must fit in one frame, and its encoding is larger than this estimate.
             let is_full = !changes.is_empty() && bytes + more > VALUE_BYTES_CEILING / 2;
@@ -183,8 +184,8 @@ impl Watcher {
     }
 
     fn bytes(&self, change: &Change<'_>) -> usize {
-        let before = if self.previous { change.before() } else { None };
-        let values = [change.now(), before].into_iter().flatten();
+        let before = if self.previous { change.prev_value() } else { None };
+        let values = [change.value(), before].into_iter().flatten();
         let values: usize = values.map(|found| found.value.len()).sum();
         change.key().len() + values + CHANGE_OVERHEAD_BYTES
     }

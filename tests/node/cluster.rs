@@ -154,7 +154,7 @@ impl Cluster {
                 levels: self.levels[node],
             },
             initial_members: std::collections::BTreeMap::new(),
-            has_others: false,
+            has_peers: false,
         }
     }
 

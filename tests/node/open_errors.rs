@@ -25,7 +25,7 @@ fn running_out_of_descriptors_is_reported_and_loses_nothing() {
         let open = || {
             let disk = Arc::new(disk.clone());
             // With peers, it could wrongly start a repair if it took unreadable files for lost.
-            node::open(OpenOptions { disk, has_others: true, ..cluster.options(0) })
+            node::open(OpenOptions { disk, has_peers: true, ..cluster.options(0) })
         };
         disk.fail_reads_after(Some(opens));
         let is_enough = match open() {

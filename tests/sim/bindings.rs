@@ -252,7 +252,7 @@ impl World {
         match state {
             PeerState::Unknown => self.coverage.count("forged: unknown peer"),
             PeerState::Removed => self.coverage.count("forged: removed member"),
-            PeerState::OtherData => self.coverage.count("forged: clone of a member"),
+            PeerState::DataDirMismatch => self.coverage.count("forged: clone of a member"),
             PeerState::Voter
             | PeerState::Learner
             | PeerState::Leaving

@@ -112,8 +112,8 @@ impl World {
             if host.is_corrupt || host.is_misconfigured {
                 continue;
             }
-            let mut output = Output { again: true, ..Output::default() };
-            while std::mem::take(&mut output.again) {
+            let mut output = Output { has_more_work: true, ..Output::default() };
+            while std::mem::take(&mut output.has_more_work) {
                 process.node.step_in(&mut Input::default(), &mut output);
                 process.node.step_out(&mut output);
             }

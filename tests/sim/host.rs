@@ -323,7 +323,7 @@ impl Host {
                 levels: self.levels,
             },
             initial_members: bootstrap_config(options).members,
-            has_others: options.nodes > 1,
+            has_peers: options.nodes > 1,
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Repair of corrupt WALs and snapshots from peers, over the simulated network.
 
-use quicraft::node::{Outcome, RepairRequest};
+use quicraft::node::{RepairRequest, RepairStatus};
 use quicraft::proto::peer::{FetchEntries, FetchKeys, FetchedKeys};
 use quicraft::raft::NodeId;
 
@@ -16,7 +16,7 @@ impl World {
             return Ok(());
         };
         match repair.outcome() {
-            Outcome::Incomplete => {
+            RepairStatus::Incomplete => {
                 match repair.next_request().filter(|(to, _)| self.reaches(at, to.0 as usize - 1)) {
                     Some((to, RepairRequest::Entries(want))) => self.fetch_entries(at, to, want),
                     Some((to, RepairRequest::Keys(want))) => self.fetch_keys(at, to, &want),
@@ -25,7 +25,7 @@ impl World {
                 let wait = self.rng.spread(2000);
                 self.schedule(wait, Event::Repair { node: at, epoch });
             }
-            Outcome::Repairable => {
+            RepairStatus::Repairable => {
                 let repair = self.hosts[at].repair.take().expect("a repair is in progress");
                 let is_of_snapshot = repair.is_snapshot_repair();
                 let opening = repair.finish();
@@ -39,7 +39,7 @@ impl World {
                 let has_started = self.hosts[at].finish_start(opening, &mut self.coverage)?;
                 self.started(at, has_started);
             }
-            Outcome::Lost(_) => {
+            RepairStatus::Lost(_) => {
                 // The node stays down. In production an operator would replace the member.
                 self.coverage.count("repair: impossible");
                 self.hosts[at].is_dead = true;

@@ -88,7 +88,7 @@ impl Watch {
         connection.has_changes = batch.more;
         let observed = batch.changes.iter().map(|change| {
             let row = |found| Row::with(change.key(), &found);
-            (change.revision().0, change.now().map(row), change.before().map(row))
+            (change.revision().0, change.value().map(row), change.prev_value().map(row))
         });
         let observed: Vec<_> = observed.collect();
         let until = batch.until.0;

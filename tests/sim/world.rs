@@ -228,8 +228,8 @@ impl World {
         process.node.step_out(&mut output);
         let responses = process.take_responses();
         process.input.compacted.extend(output.catch_up.take().map(|part| Some(part.run())));
-        process.spare = output.unread.pop().or(process.spare.take());
-        if output.again {
+        process.spare = output.unused_arenas.pop().or(process.spare.take());
+        if output.has_more_work {
             self.wake(at, 1);
         }
         if let Some(found) = output.divergences.first() {

@@ -44,9 +44,9 @@ impl Deployment {
     }
 }
 
-/// Parses the node index from text such as `on the host of n3`.
+/// Parses the node index from text such as `on the machine of n3`.
 fn node_index(location: &str) -> Option<usize> {
-    let name = location.strip_prefix("on the host of n")?;
+    let name = location.strip_prefix("on the machine of n")?;
     let number: usize = name.split(',').next()?.parse().ok()?;
     number.checked_sub(1)
 }

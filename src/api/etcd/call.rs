@@ -129,7 +129,7 @@ impl Call {
     /// write acknowledged before the call; on the leader this needs no quorum read.
     pub(super) async fn header(&self) -> Result<ResponseHeader> {
         if self.service().position().leader == Some(self.service().node_id()) {
-            return Ok(self.shared.header_now());
+            return Ok(self.shared.current_header());
         }
         Ok(self.shared.header(self.read_view(&[], false).await?.at))
     }
@@ -211,7 +211,7 @@ impl Call {
     ) -> Result<(ReadView, TxnOutcome)> {
         let view = self.read_view(&accesses::of_txn(txn), serializable).await?;
         // Only the revisions requested by the branch that is taken have to be valid.
-        let choose = || view.reader.choose(txn, view.at);
+        let choose = || view.reader.txn_path(txn, view.at);
         // The comparisons may visit many keys.
         let chosen = long_reads::read(&view.reader, long_reads::ranges(txn), choose);
         for index in chosen.steps {
@@ -248,7 +248,7 @@ impl Call {
     pub(super) async fn catch_up_all(&self) -> Result<()> {
         let caught_up = self.service().catch_up(&self.shared.frontend, self.deadline).await;
         caught_up.map_err(errors::of_read)?;
-        self.service().knows_users.store(true, Ordering::Release);
+        self.service().auth_is_current.store(true, Ordering::Release);
         Ok(())
     }
 
@@ -297,7 +297,7 @@ impl Call {
     }
 
     /// Checks that the caller may read the entire store. Among etcd users, only root may.
-    pub(super) fn authorize_copy(&self) -> Result<()> {
+    pub(super) fn authorize_snapshot(&self) -> Result<()> {
         if self.caller.user().is_some_and(|permissions| !permissions.is_root()) {
             return Err(errors::DENIED.into());
         }
@@ -319,14 +319,18 @@ impl Call {
 
     /// Waits until the client has read enough responses for a large one to fit in the connection's
     /// budget. Small responses do not have to wait.
-    pub(super) async fn ready(&self) -> Result<()> {
+    pub(super) async fn wait_for_capacity(&self) -> Result<()> {
         let ready = timeout_at(self.deadline, self.budget.replies.wait_for_capacity()).await;
         ready.map_err(|_| errors::TOO_MANY_REQUESTS.into())
     }
 
     /// Waits while unread responses exhaust the node-wide memory limit for responses.
     async fn wait_for_memory(&self) -> Result<()> {
-        if self.budget.replies.is_overloaded() { Box::pin(self.ready()).await } else { Ok(()) }
+        if self.budget.replies.is_overloaded() {
+            Box::pin(self.wait_for_capacity()).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Waits until the local store has reached an acknowledged revision.

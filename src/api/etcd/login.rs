@@ -19,7 +19,7 @@ use crate::store::Users;
 /// Gives the call its user's permissions. If authentication fails, [`Call::user`] holds the error.
 pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
     // Load this flag first, so that it cannot mark older auth state as current.
-    call.auth_is_current = call.service().knows_users.load(Ordering::Acquire);
+    call.auth_is_current = call.service().auth_is_current.load(Ordering::Acquire);
     // The two rarely awaited futures are boxed, so that they do not enlarge every request.
     let is_started = call.service().activity.phase().is_started();
     let has_started = is_started || Box::pin(has_started(call)).await;
@@ -32,7 +32,7 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
         Ok((user, permissions)) => (Ok(Some(user)), permissions),
         Err(status) => (Err(status), Permissions::default()),
     };
-    call.caller = Arc::new(call.caller.on_behalf(Arc::new(permissions)));
+    call.caller = Arc::new(call.caller.on_behalf_of(Arc::new(permissions)));
     call.user = user;
 }
 

@@ -65,7 +65,7 @@ impl Port {
         service: Arc<Service>,
         site: Arc<Site>,
         keyring: Keyring,
-    ) -> io::Result<port::Running> {
+    ) -> io::Result<port::PortGuard> {
         let activity = Arc::clone(&service.activity);
         let shared = Shared::new(service, site, &self.settings, keyring, routes::calls);
         let shared = Arc::new(shared);

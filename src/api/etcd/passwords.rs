@@ -21,7 +21,7 @@ pub(super) struct Passwords {
 impl Passwords {
     pub(super) fn new() -> Passwords {
         let waiting = Semaphore::new(WAITING_MAX);
-        let working = Semaphore::new(WORKING_MAX);
+        let working = Semaphore::new(CONCURRENT_HASHES_MAX);
         Passwords { waiting, working: Arc::new(working) }
     }
 
@@ -54,7 +54,7 @@ impl Passwords {
 }
 
 /// The maximum number of passwords that are hashed concurrently.
-const WORKING_MAX: usize = 2;
+const CONCURRENT_HASHES_MAX: usize = 2;
 /// The maximum number of requests that run or wait for bcrypt; further ones are rejected.
 const WAITING_MAX: usize = 64;
 /// The bcrypt cost (log2 of the number of rounds), as in etcd.
@@ -79,7 +79,7 @@ mod tests {
         let (end, ended) = mpsc::channel::<()>();
         let work = passwords.work(move || ended.recv());
         assert!(timeout(Duration::ZERO, work).await.is_err());
-        assert_eq!(passwords.working.available_permits(), WORKING_MAX - 1);
+        assert_eq!(passwords.working.available_permits(), CONCURRENT_HASHES_MAX - 1);
         drop(end);
     }
 

@@ -79,11 +79,11 @@ impl Shared {
     /// Builds a response header with the given revision.
     pub(super) fn header(&self, revision: Revision) -> ResponseHeader {
         let revision = revision.0 as i64;
-        ResponseHeader { revision, ..self.header_now() }
+        ResponseHeader { revision, ..self.current_header() }
     }
 
     /// Builds a response header with this node's current revision.
-    pub(super) fn header_now(&self) -> ResponseHeader {
+    pub(super) fn current_header(&self) -> ResponseHeader {
         let at = self.service.position();
         ResponseHeader {
             cluster_id: self.cluster_id,

@@ -55,7 +55,7 @@ use crate::server::{Settings, TcpLimiter};
 ///
 /// # Errors
 /// If the address cannot be bound, or the thread cannot be started.
-pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<port::Running>> {
+pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<port::PortGuard>> {
     let Some(address) = settings.http.listen else { return Ok(None) };
     let limiter = TcpLimiter::for_http();
     let site = Arc::clone(site);

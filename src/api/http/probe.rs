@@ -10,15 +10,15 @@ use http::{Response, StatusCode};
 
 use super::query::Query;
 use super::response::{Body, json, text};
-use crate::server::{Activity, Check, Facts};
+use crate::server::{Activity, Check, CheckInputs};
 
 /// `/livez`: whether the process is making progress.
-pub(super) fn livez(facts: &Facts, query: Query<'_>) -> Response<Body> {
+pub(super) fn livez(facts: &CheckInputs, query: Query<'_>) -> Response<Body> {
     respond(Check::ALIVE, facts, query)
 }
 
 /// `/readyz`: whether the node is ready to serve clients. `/readyz/CHECK` runs a single check.
-pub(super) fn readyz(facts: &Facts, only: Option<&str>, query: Query<'_>) -> Response<Body> {
+pub(super) fn readyz(facts: &CheckInputs, only: Option<&str>, query: Query<'_>) -> Response<Body> {
     let checks = match only {
         None => Check::READY,
         Some(name) => match Check::READY.iter().position(|check| check.name() == name) {
@@ -44,7 +44,7 @@ pub(super) fn startupz(activity: &Activity) -> Response<Body> {
 }
 
 /// Evaluates the checks and builds the probe response.
-fn respond(checks: &[Check], facts: &Facts, query: Query<'_>) -> Response<Body> {
+fn respond(checks: &[Check], facts: &CheckInputs, query: Query<'_>) -> Response<Body> {
     let mut lines = String::new();
     let mut is_good = true;
     let is_excluded = |check: &Check| query.is("exclude", check.name());
@@ -76,7 +76,7 @@ fn respond(checks: &[Check], facts: &Facts, query: Query<'_>) -> Response<Body> 
 /// `?serializable=true` checks only the local node. `?exclude=NOSPACE` ignores an alarm.
 /// This is not a liveness probe (use `/livez`): a full disk makes it fail, and a restart would not
 /// help.
-pub(super) fn health(facts: &Facts, query: Query<'_>) -> Response<Body> {
+pub(super) fn health(facts: &CheckInputs, query: Query<'_>) -> Response<Body> {
     match health_problem(facts, query) {
         None => json(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}"),
         Some(reason) => {
@@ -87,7 +87,7 @@ pub(super) fn health(facts: &Facts, query: Query<'_>) -> Response<Body> {
 }
 
 /// Returns etcd's reason string for the first failing check.
-fn health_problem(facts: &Facts, query: Query<'_>) -> Option<&'static str> {
+fn health_problem(facts: &CheckInputs, query: Query<'_>) -> Option<&'static str> {
     let node = &facts.condition;
     let is_local = query.is("serializable", "true");
     let reads = if is_local { node.local_read_ok } else { node.quorum_read_ok };

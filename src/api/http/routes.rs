@@ -11,7 +11,7 @@ use super::query::Query;
 use super::response::{Body, add_security_headers, json, text};
 use super::site::Site;
 use super::{hosts, metrics, probe};
-use crate::server::Facts;
+use crate::server::CheckInputs;
 
 /// The endpoint that a path refers to.
 enum Route<'a> {
@@ -90,9 +90,9 @@ async fn dispatch<B>(
         return Err(refused);
     }
     Ok(match route {
-        Route::Livez => probe::livez(&Facts::of(site.overview.activity()), query),
+        Route::Livez => probe::livez(&CheckInputs::of(site.overview.activity()), query),
         Route::Readyz(only) if probe::is_local(only) => {
-            probe::readyz(&Facts::of(site.overview.activity()), only, query)
+            probe::readyz(&CheckInputs::of(site.overview.activity()), only, query)
         }
         Route::Readyz(only) => probe::readyz(&site.overview.facts().await, only, query),
         Route::Startupz => probe::startupz(site.overview.activity()),
@@ -118,7 +118,7 @@ async fn dispatch<B>(
         Route::File(file) => file.respond(),
         Route::Api(endpoint) => {
             let api_request = authenticate(site, requester, request)?;
-            let result = page::value(endpoint, api_request, &site.cache, &site.overview).await;
+            let result = page::respond(endpoint, api_request, &site.cache, &site.overview).await;
             result.map_err(page::error_response)?
         }
     })

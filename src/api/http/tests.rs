@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::probe;
 use super::query::Query;
-use crate::server::{Activity, Alarms, Condition, Facts, Phase};
+use crate::server::{Activity, Alarms, CheckInputs, NodeCondition, Phase};
 
 /// Returns the status codes of `/livez`, `/readyz`, `/health` and `/startupz`.
-fn codes(facts: &Facts) -> [u16; 4] {
+fn codes(facts: &CheckInputs) -> [u16; 4] {
     let activity = Activity::default();
     activity.enter(facts.phase);
     let responses = [
@@ -22,22 +22,22 @@ fn codes(facts: &Facts) -> [u16; 4] {
 #[test]
 fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
     let alarms = Alarms::default();
-    let good = Condition {
+    let good = NodeCondition {
         has_leader: true,
         is_learner: false,
         local_read_ok: true,
         quorum_read_ok: true,
         alarms,
     };
-    let alone = Condition { has_leader: false, quorum_read_ok: false, ..good };
-    let alarmed = |alarms| Condition { alarms, ..good };
+    let alone = NodeCondition { has_leader: false, quorum_read_ok: false, ..good };
+    let alarmed = |alarms| NodeCondition { alarms, ..good };
     let full = alarmed(Alarms { no_space: true, ..alarms });
     let corrupt = alarmed(Alarms { corrupt: true, ..alarms });
     let expired = alarmed(Alarms { certificate_expired: true, ..alarms });
-    let learner = Condition { is_learner: true, ..good };
+    let learner = NodeCondition { is_learner: true, ..good };
     // A stuck node still knows its leader, but cannot complete a quorum read.
-    let hung = Condition { quorum_read_ok: false, ..good };
-    let none = Condition::default();
+    let hung = NodeCondition { quorum_read_ok: false, ..good };
+    let none = NodeCondition::default();
     use Phase::{Joining, Reading, Repairing, Replaying, Running, Stopping};
     for (state, phase, silence_s, condition, expected) in [
         ("running", Running, 0, good, [200, 200, 200, 200]),
@@ -57,15 +57,16 @@ fn only_a_hung_node_fails_livez_and_only_a_serving_node_is_ready() {
         ("replaying", Replaying, 0, alone, [200, 503, 503, 503]),
         ("hung replay", Replaying, 30, alone, [503, 503, 503, 503]),
     ] {
-        let facts = Facts { phase, stall_time: Duration::from_secs(silence_s), condition };
+        let facts = CheckInputs { phase, stall_time: Duration::from_secs(silence_s), condition };
         assert_eq!(codes(&facts), expected, "{state}");
     }
 }
 
 #[test]
 fn checks_can_be_excluded_or_run_individually() {
-    let condition = Condition { local_read_ok: true, has_leader: true, ..Condition::default() };
-    let facts = Facts { phase: Phase::Running, stall_time: Duration::ZERO, condition };
+    let condition =
+        NodeCondition { local_read_ok: true, has_leader: true, ..NodeCondition::default() };
+    let facts = CheckInputs { phase: Phase::Running, stall_time: Duration::ZERO, condition };
     let code = |only, query| probe::readyz(&facts, only, Query(query)).status().as_u16();
     assert_eq!(code(None, ""), 503);
     assert_eq!(code(None, "exclude=linearizable_read"), 200);

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
 use super::dispatch::Frames;
-use super::frame::{self, Code};
+use super::frame::{self, ErrorCode};
 use super::limits::{
     BURST_BYTES_MAX, CLOSE_TIMEOUT, OUT_BYTES_MAX, PING_INTERVAL, PING_TIMEOUT, READ_BYTES,
 };
@@ -172,7 +172,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     /// Reads from the socket and processes complete frames. Returns false at the end of the input.
-    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Result<bool, Code>>> {
+    fn poll_read(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<Result<bool, ErrorCode>>> {
         let mut buffer = [MaybeUninit::uninit(); READ_BYTES];
         let mut buffer = ReadBuf::uninit(&mut buffer);
         ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
@@ -209,7 +212,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     /// Sends GOAWAY with the error code and closes the connection.
-    fn fail(&mut self, code: Code, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn fail(&mut self, code: ErrorCode, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         frame::go_away(&mut self.frames.streams.lock().out, self.frames.last, code);
         // Best effort: do not wait for a client that is not reading.
         let _ = self.poll_write(context)?;

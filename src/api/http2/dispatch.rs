@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::BufMut;
 use http::{HeaderMap, Request, StatusCode};
 
-use super::frame::{self, Code, Header};
+use super::frame::{self, ErrorCode, Header};
 use super::header_block::{self, RequestHeaders};
 use super::hpack::Decoder;
 use super::limits::{
@@ -65,7 +65,7 @@ impl Frames {
     pub(super) fn start_shutdown(&mut self) {
         self.shutdown = Shutdown::Announced;
         let out = &mut self.streams.lock().out;
-        frame::go_away(out, STREAM_MAX, Code::NoError);
+        frame::go_away(out, STREAM_MAX, ErrorCode::NoError);
         frame::write(out, frame::PING, 0, 0, &SHUTDOWN_PING);
     }
 
@@ -79,11 +79,11 @@ impl Frames {
     ///
     /// # Errors
     /// On a connection error, after which the connection must be closed.
-    pub(super) fn process(&mut self, input: &[u8]) -> Result<usize, Code> {
+    pub(super) fn process(&mut self, input: &[u8]) -> Result<usize, ErrorCode> {
         let mut offset = 0;
         while let Some(header) = Header::read(&input[offset..]) {
             if header.length > frame::PAYLOAD_BYTES_MAX {
-                return Err(Code::FrameSize);
+                return Err(ErrorCode::FrameSize);
             }
             let payload = offset + frame::HEADER_BYTES;
             let Some(payload) = input.get(payload..payload + header.length) else { break };
@@ -93,13 +93,13 @@ impl Frames {
         Ok(offset)
     }
 
-    fn process_frame(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
+    fn process_frame(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
         let is_expected = match &self.partial {
             Some(partial) => (header.kind, header.stream) == (frame::CONTINUATION, partial.stream),
             None => header.kind != frame::CONTINUATION,
         };
         if !is_expected || !self.has_settings && header.kind != frame::SETTINGS {
-            return Err(Code::Protocol);
+            return Err(ErrorCode::Protocol);
         }
         match header.kind {
             frame::DATA => self.data(header, payload),
@@ -109,28 +109,28 @@ impl Frames {
             frame::SETTINGS => self.settings(header, payload),
             frame::PING => self.ping(header, payload),
             frame::WINDOW_UPDATE => self.window(header, payload),
-            frame::PRIORITY if header.stream == 0 => Err(Code::Protocol),
-            frame::PRIORITY if payload.len() != 5 => Err(Code::FrameSize),
-            frame::GO_AWAY if header.stream != 0 => Err(Code::Protocol),
-            frame::PUSH_PROMISE => Err(Code::Protocol),
+            frame::PRIORITY if header.stream == 0 => Err(ErrorCode::Protocol),
+            frame::PRIORITY if payload.len() != 5 => Err(ErrorCode::FrameSize),
+            frame::GO_AWAY if header.stream != 0 => Err(ErrorCode::Protocol),
+            frame::PUSH_PROMISE => Err(ErrorCode::Protocol),
             _ => Ok(()),
         }
     }
 
-    fn data(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
+    fn data(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
         self.check_opened(header.stream)?;
         let data = without_padding(header, payload)?;
         let is_last = header.has(frame::END_STREAM);
         self.streams.lock().recv_data(u64::from(header.stream), data, payload.len(), is_last)
     }
 
-    fn headers(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
+    fn headers(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
         if header.stream.is_multiple_of(2) {
-            return Err(Code::Protocol);
+            return Err(ErrorCode::Protocol);
         }
         let mut fields = without_padding(header, payload)?;
         if header.has(frame::WITH_PRIORITY) {
-            fields = fields.get(5..).ok_or(Code::FrameSize)?;
+            fields = fields.get(5..).ok_or(ErrorCode::FrameSize)?;
         }
         let is_last = header.has(frame::END_STREAM);
         if header.has(frame::END_HEADERS) {
@@ -140,30 +140,30 @@ impl Frames {
         Ok(())
     }
 
-    fn continuation(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
-        let partial = self.partial.as_mut().ok_or(Code::Protocol)?;
+    fn continuation(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
+        let partial = self.partial.as_mut().ok_or(ErrorCode::Protocol)?;
         partial.fields.extend_from_slice(payload);
         if partial.fields.len() > HEADER_BYTES_MAX {
-            return Err(Code::EnhanceYourCalm);
+            return Err(ErrorCode::EnhanceYourCalm);
         }
         if !header.has(frame::END_HEADERS) {
             return Ok(());
         }
-        let Partial { stream, is_last, fields } = self.partial.take().ok_or(Code::Protocol)?;
+        let Partial { stream, is_last, fields } = self.partial.take().ok_or(ErrorCode::Protocol)?;
         self.on_header_block(stream, is_last, &fields)
     }
 
     /// Processes a complete header block: the headers of a request, or its trailers.
-    fn on_header_block(&mut self, id: u32, is_last: bool, fields: &[u8]) -> Result<(), Code> {
+    fn on_header_block(&mut self, id: u32, is_last: bool, fields: &[u8]) -> Result<(), ErrorCode> {
         let block = header_block::read(&mut self.decoder, fields, HEADER_BYTES_MAX);
-        let block = block.map_err(|_| Code::Compression)?;
+        let block = block.map_err(|_| ErrorCode::Compression)?;
         let mut streams = self.streams.lock();
         if id <= self.last {
             // Trailers are ignored. The client may not know yet that the stream is closed.
             return if is_last {
                 streams.recv_data(u64::from(id), &[], 0, true)
             } else {
-                Err(Code::Protocol)
+                Err(ErrorCode::Protocol)
             };
         }
         self.last = id;
@@ -172,11 +172,11 @@ impl Frames {
             _ if streams.open.len() >= STREAMS_MAX
                 || Arc::strong_count(&self.streams) >= TASKS_MAX =>
             {
-                frame::reset(&mut streams.out, id, Code::Refused);
+                frame::reset(&mut streams.out, id, ErrorCode::Refused);
                 return Ok(());
             }
             RequestHeaders::Malformed => {
-                frame::reset(&mut streams.out, id, Code::Protocol);
+                frame::reset(&mut streams.out, id, ErrorCode::Protocol);
                 return Ok(());
             }
             RequestHeaders::TooLong => {
@@ -190,7 +190,7 @@ impl Frames {
         };
         let length = header_block::content_length(request.headers());
         if is_last && length.is_some_and(|bytes| bytes > 0) {
-            frame::reset(&mut streams.out, id, Code::Protocol);
+            frame::reset(&mut streams.out, id, ErrorCode::Protocol);
             return Ok(());
         }
         streams.open_stream(u64::from(id), is_last, length);
@@ -198,38 +198,40 @@ impl Frames {
         Ok(())
     }
 
-    fn reset(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
+    fn reset(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
         self.check_opened(header.stream)?;
         if payload.len() != 4 {
-            return Err(Code::FrameSize);
+            return Err(ErrorCode::FrameSize);
         }
         self.streams.lock().cancel(u64::from(header.stream));
         Ok(())
     }
 
-    fn settings(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
+    fn settings(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
         if header.stream != 0 {
-            return Err(Code::Protocol);
+            return Err(ErrorCode::Protocol);
         }
         self.has_settings = true;
         if header.has(frame::ACK) {
-            return if payload.is_empty() { Ok(()) } else { Err(Code::FrameSize) };
+            return if payload.is_empty() { Ok(()) } else { Err(ErrorCode::FrameSize) };
         }
         let (settings, rest) = payload.as_chunks::<6>();
         if !rest.is_empty() {
-            return Err(Code::FrameSize);
+            return Err(ErrorCode::FrameSize);
         }
         let mut streams = self.streams.lock();
         let mut new_window = None;
         for [name_1, name_2, value @ ..] in settings {
             let value = u32::from_be_bytes(*value);
             match u16::from_be_bytes([*name_1, *name_2]) {
-                ENABLE_PUSH if value > 1 => return Err(Code::Protocol),
+                ENABLE_PUSH if value > 1 => return Err(ErrorCode::Protocol),
                 HEADER_TABLE_SIZE => streams.table_size_changed = true,
-                INITIAL_WINDOW_SIZE if value > SEND_WINDOW_MAX => return Err(Code::FlowControl),
+                INITIAL_WINDOW_SIZE if value > SEND_WINDOW_MAX => {
+                    return Err(ErrorCode::FlowControl);
+                }
                 INITIAL_WINDOW_SIZE => new_window = Some(value),
                 MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
-                    return Err(Code::Protocol);
+                    return Err(ErrorCode::Protocol);
                 }
                 _ => {}
             }
@@ -240,31 +242,31 @@ impl Frames {
         Ok(())
     }
 
-    fn ping(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
+    fn ping(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
         if header.stream != 0 {
-            return Err(Code::Protocol);
+            return Err(ErrorCode::Protocol);
         }
         if payload.len() != 8 {
-            return Err(Code::FrameSize);
+            return Err(ErrorCode::FrameSize);
         }
         let out = &mut self.streams.lock().out;
         if !header.has(frame::ACK) {
             frame::write(out, frame::PING, frame::ACK, 0, payload);
         } else if self.shutdown == Shutdown::Announced && payload == SHUTDOWN_PING {
             self.shutdown = Shutdown::Draining;
-            frame::go_away(out, self.last, Code::NoError);
+            frame::go_away(out, self.last, ErrorCode::NoError);
         }
         Ok(())
     }
 
-    fn window(&mut self, header: Header, payload: &[u8]) -> Result<(), Code> {
-        let bytes = frame::number(payload.try_into().map_err(|_| Code::FrameSize)?);
+    fn window(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
+        let bytes = frame::number(payload.try_into().map_err(|_| ErrorCode::FrameSize)?);
         if header.stream != 0 {
             self.check_opened(header.stream)?;
         }
         let mut streams = self.streams.lock();
         let widened = match bytes {
-            0 => Err(Code::Protocol),
+            0 => Err(ErrorCode::Protocol),
             _ => streams.grow_window(u64::from(header.stream), bytes),
         };
         match widened {
@@ -278,8 +280,8 @@ impl Frames {
     }
 
     /// Fails with a protocol error unless the client has opened this stream.
-    fn check_opened(&self, stream: u32) -> Result<(), Code> {
-        if stream == 0 || stream > self.last { Err(Code::Protocol) } else { Ok(()) }
+    fn check_opened(&self, stream: u32) -> Result<(), ErrorCode> {
+        if stream == 0 || stream > self.last { Err(ErrorCode::Protocol) } else { Ok(()) }
     }
 }
 
@@ -299,12 +301,12 @@ fn write_settings(out: &mut Vec<u8>) {
 }
 
 /// Strips the padding from a frame's payload.
-fn without_padding(header: Header, payload: &[u8]) -> Result<&[u8], Code> {
+fn without_padding(header: Header, payload: &[u8]) -> Result<&[u8], ErrorCode> {
     if !header.has(frame::PADDED) {
         return Ok(payload);
     }
-    let (&padding, rest) = payload.split_first().ok_or(Code::FrameSize)?;
-    let end = rest.len().checked_sub(usize::from(padding)).ok_or(Code::Protocol)?;
+    let (&padding, rest) = payload.split_first().ok_or(ErrorCode::FrameSize)?;
+    let end = rest.len().checked_sub(usize::from(padding)).ok_or(ErrorCode::Protocol)?;
     Ok(&rest[..end])
 }
 

@@ -26,7 +26,7 @@ pub(super) const WITH_PRIORITY: u8 = 0x20;
 
 /// The error code of a RST_STREAM or GOAWAY frame (RFC 9113 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Code {
+pub(super) enum ErrorCode {
     NoError = 0,
     Protocol = 1,
     Internal = 2,
@@ -79,7 +79,7 @@ pub(super) fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload
 }
 
 /// Appends a RST_STREAM frame.
-pub(super) fn reset(out: &mut Vec<u8>, stream: u32, code: Code) {
+pub(super) fn reset(out: &mut Vec<u8>, stream: u32, code: ErrorCode) {
     write(out, RST_STREAM, 0, stream, &(code as u32).to_be_bytes());
 }
 
@@ -89,7 +89,7 @@ pub(super) fn window_update(out: &mut Vec<u8>, stream: u32, bytes: usize) {
 }
 
 /// Appends a GOAWAY frame: streams with IDs above `last` will not be processed.
-pub(super) fn go_away(out: &mut Vec<u8>, last: u32, code: Code) {
+pub(super) fn go_away(out: &mut Vec<u8>, last: u32, code: ErrorCode) {
     let payload = (u64::from(last) << 32) | code as u64;
     write(out, GO_AWAY, 0, 0, &payload.to_be_bytes());
 }

@@ -10,7 +10,7 @@ use http::Response;
 use http::header::CONTENT_LENGTH;
 use hyper::body::Body;
 
-use super::frame::{self, Code};
+use super::frame::{self, ErrorCode};
 use super::header_block;
 use super::streams::{StreamClosed, Streams};
 
@@ -52,7 +52,7 @@ where
             Some(Err(error)) => {
                 tracing::debug!("a response body failed: {}", error.into());
                 let mut streams = streams.lock();
-                frame::reset(&mut streams.out, id as u32, Code::Internal);
+                frame::reset(&mut streams.out, id as u32, ErrorCode::Internal);
                 streams.cancel(id);
                 return Ok(());
             }

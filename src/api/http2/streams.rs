@@ -15,7 +15,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use hyper::body::{Body, Frame};
 use tokio::task::AbortHandle;
 
-use super::frame::{self, Code, Header};
+use super::frame::{self, ErrorCode, Header};
 use super::limits::{DEFAULT_WINDOW_BYTES, OUT_BYTES_MAX, STREAM_WINDOW_BYTES, WINDOW_BYTES};
 use crate::lock::Mutex;
 use crate::quic::IdMap;
@@ -143,7 +143,7 @@ impl State {
     /// Closes a stream after its last response frame, and resets it if the request is unfinished.
     pub(super) fn finish(&mut self, id: u64) {
         if self.end(id).is_some_and(|stream| !stream.is_complete) {
-            frame::reset(&mut self.out, id as u32, Code::NoError);
+            frame::reset(&mut self.out, id as u32, ErrorCode::NoError);
         }
     }
 
@@ -263,7 +263,7 @@ impl State {
     }
 
     /// Applies a WINDOW_UPDATE to a stream, or to the connection if `stream` is 0.
-    pub(super) fn grow_window(&mut self, stream: u64, bytes: u32) -> Result<(), Code> {
+    pub(super) fn grow_window(&mut self, stream: u64, bytes: u32) -> Result<(), ErrorCode> {
         let window = match self.open.get_mut(&stream) {
             _ if stream == 0 => &mut self.send_window,
             Some(stream) => &mut stream.send_window,
@@ -271,7 +271,7 @@ impl State {
         };
         *window += i64::from(bytes);
         if *window > i64::from(SEND_WINDOW_MAX) {
-            return Err(Code::FlowControl);
+            return Err(ErrorCode::FlowControl);
         }
         match self.open.get_mut(&stream).and_then(|stream| stream.writer.take()) {
             Some(writer) => writer.wake(),
@@ -281,13 +281,13 @@ impl State {
     }
 
     /// Applies a new `SETTINGS_INITIAL_WINDOW_SIZE`, which adjusts the send window of every stream.
-    pub(super) fn set_initial_window(&mut self, bytes: u32) -> Result<(), Code> {
+    pub(super) fn set_initial_window(&mut self, bytes: u32) -> Result<(), ErrorCode> {
         let more = i64::from(bytes) - self.initial_window;
         self.initial_window = i64::from(bytes);
         for stream in self.open.values_mut() {
             stream.send_window += more;
             if stream.send_window > i64::from(SEND_WINDOW_MAX) {
-                return Err(Code::FlowControl);
+                return Err(ErrorCode::FlowControl);
             }
             if let Some(writer) = stream.writer.take() {
                 writer.wake();
@@ -303,15 +303,16 @@ impl State {
         data: &[u8],
         length: usize,
         is_last: bool,
-    ) -> Result<(), Code> {
-        self.recv_window = self.recv_window.checked_sub(length).ok_or(Code::FlowControl)?;
+    ) -> Result<(), ErrorCode> {
+        self.recv_window = self.recv_window.checked_sub(length).ok_or(ErrorCode::FlowControl)?;
         let Some(stream) = self.open.get_mut(&id).filter(|stream| !stream.is_complete) else {
             // The client may not know yet that the stream is closed.
             self.release_window(length);
-            frame::reset(&mut self.out, id as u32, Code::StreamClosed);
+            frame::reset(&mut self.out, id as u32, ErrorCode::StreamClosed);
             return Ok(());
         };
-        stream.recv_window = stream.recv_window.checked_sub(length).ok_or(Code::FlowControl)?;
+        stream.recv_window =
+            stream.recv_window.checked_sub(length).ok_or(ErrorCode::FlowControl)?;
         stream.is_complete = is_last;
         if let Some(missing) = &mut stream.missing {
             let rest = missing.checked_sub(data.len() as u64);
@@ -319,7 +320,7 @@ impl State {
                 Some(rest) => *missing = rest,
                 None => {
                     self.release_window(length);
-                    frame::reset(&mut self.out, id as u32, Code::Protocol);
+                    frame::reset(&mut self.out, id as u32, ErrorCode::Protocol);
                     self.cancel(id);
                     return Ok(());
                 }

@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use super::frame::{self, Code, Header};
+use super::frame::{self, ErrorCode, Header};
 use super::{Incoming, PREFACE, serve};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -194,22 +194,22 @@ const COMPLETE: u8 = frame::END_STREAM | frame::END_HEADERS;
 
 #[tokio::test]
 async fn a_protocol_violation_gets_goaway_with_its_error_code() {
-    type Case = ((u8, u8), u32, &'static [u8], Code);
+    type Case = ((u8, u8), u32, &'static [u8], ErrorCode);
     let cases: [Case; 14] = [
-        ((frame::DATA, 0), 0, b"a", Code::Protocol),
-        ((frame::DATA, 0), 9, b"a", Code::Protocol),
-        ((frame::HEADERS, COMPLETE), 2, POST, Code::Protocol),
-        ((frame::HEADERS, COMPLETE), 1, b"\xff", Code::Compression),
-        ((frame::HEADERS, COMPLETE | frame::PADDED), 1, b"\x09\x83", Code::Protocol),
-        ((frame::CONTINUATION, 0), 1, POST, Code::Protocol),
-        ((frame::RST_STREAM, 0), 1, &[0; 4], Code::Protocol),
-        ((frame::SETTINGS, 0), 0, &[0; 5], Code::FrameSize),
-        ((frame::SETTINGS, 0), 0, b"\0\x04\xff\xff\xff\xff", Code::FlowControl),
-        ((frame::PING, 0), 0, &[0; 7], Code::FrameSize),
-        ((frame::WINDOW_UPDATE, 0), 0, &[0; 4], Code::Protocol),
-        ((frame::WINDOW_UPDATE, 0), 0, b"\x7f\xff\xff\xff", Code::FlowControl),
-        ((frame::PUSH_PROMISE, 0), 1, POST, Code::Protocol),
-        ((frame::PING, 0), 0, &[0; 20_000], Code::FrameSize),
+        ((frame::DATA, 0), 0, b"a", ErrorCode::Protocol),
+        ((frame::DATA, 0), 9, b"a", ErrorCode::Protocol),
+        ((frame::HEADERS, COMPLETE), 2, POST, ErrorCode::Protocol),
+        ((frame::HEADERS, COMPLETE), 1, b"\xff", ErrorCode::Compression),
+        ((frame::HEADERS, COMPLETE | frame::PADDED), 1, b"\x09\x83", ErrorCode::Protocol),
+        ((frame::CONTINUATION, 0), 1, POST, ErrorCode::Protocol),
+        ((frame::RST_STREAM, 0), 1, &[0; 4], ErrorCode::Protocol),
+        ((frame::SETTINGS, 0), 0, &[0; 5], ErrorCode::FrameSize),
+        ((frame::SETTINGS, 0), 0, b"\0\x04\xff\xff\xff\xff", ErrorCode::FlowControl),
+        ((frame::PING, 0), 0, &[0; 7], ErrorCode::FrameSize),
+        ((frame::WINDOW_UPDATE, 0), 0, &[0; 4], ErrorCode::Protocol),
+        ((frame::WINDOW_UPDATE, 0), 0, b"\x7f\xff\xff\xff", ErrorCode::FlowControl),
+        ((frame::PUSH_PROMISE, 0), 1, POST, ErrorCode::Protocol),
+        ((frame::PING, 0), 0, &[0; 20_000], ErrorCode::FrameSize),
     ];
     for ((kind, flags), stream, payload, expected) in cases {
         let (mut client, server) = Frames::start().await;
@@ -223,17 +223,17 @@ async fn a_protocol_violation_gets_goaway_with_its_error_code() {
 async fn a_stream_error_resets_only_that_stream() {
     let (mut client, _server) = Frames::start().await;
     client.send(frame::HEADERS, COMPLETE, 1, &POST[1..]).await;
-    assert_eq!(client.code(frame::RST_STREAM).await, Code::Protocol as u8);
+    assert_eq!(client.code(frame::RST_STREAM).await, ErrorCode::Protocol as u8);
     // DATA on a stream that both sides have closed.
     client.send(frame::HEADERS, COMPLETE, 3, POST).await;
     client.next(frame::HEADERS).await;
     client.send(frame::DATA, 0, 3, b"a").await;
-    assert_eq!(client.code(frame::RST_STREAM).await, Code::StreamClosed as u8);
+    assert_eq!(client.code(frame::RST_STREAM).await, ErrorCode::StreamClosed as u8);
     // A body that does not match its `Content-Length`.
     let fields = [POST, b"\x0f\x0d\x013"].concat();
     client.send(frame::HEADERS, frame::END_HEADERS, 5, &fields).await;
     client.send(frame::DATA, frame::END_STREAM, 5, b"ab").await;
-    assert_eq!(client.code(frame::RST_STREAM).await, Code::Protocol as u8);
+    assert_eq!(client.code(frame::RST_STREAM).await, ErrorCode::Protocol as u8);
     // A padded header block that is split across two frames.
     client.send(frame::HEADERS, frame::END_STREAM | frame::PADDED, 7, b"\x02\x83\x86ab").await;
     client.send(frame::CONTINUATION, frame::END_HEADERS, 7, &POST[2..]).await;

@@ -8,7 +8,7 @@ use super::Families;
 use super::family::Value;
 use super::native::add_each;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION, cluster_id, member_id};
-use crate::metrics::{Calls, Method};
+use crate::metrics::{Calls, MethodMetrics};
 use crate::node::{Outcomes, Stats};
 use crate::proto::client::{MemberKind, RoleName, Status};
 use crate::server::{ClusterView, PeerTraffic, Service, process_usage};
@@ -36,19 +36,21 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
     families.set("etcd_server_has_leader", leader.is_some());
     families.set("etcd_server_is_leader", is_leader);
     families.set("etcd_server_is_learner", is_learner);
-    families
-        .set("etcd_server_leader_changes_seen_total", service.metrics.turns.events.leaders.get());
+    families.set(
+        "etcd_server_leader_changes_seen_total",
+        service.metrics.turns.events.leader_changes.get(),
+    );
     // These are gauges in etcd too, despite the `_total` suffix.
     families.set("etcd_server_proposals_committed_total", status.commit_index);
     families.set("etcd_server_proposals_applied_total", status.applied_index);
-    let Stats { outcomes: Outcomes { refused, unknown, .. }, writes_open, .. } = service.numbers();
+    let Stats { outcomes: Outcomes { refused, unknown, .. }, writes_open, .. } = service.stats();
     families.set("etcd_server_proposals_pending", writes_open);
     families.set("etcd_server_proposals_failed_total", refused + unknown);
     let checks = families.add("etcd_server_healthcheck");
     for (name, holds) in [
         ("data_corruption", !service.alarms().corrupt),
         ("serializable_read", true),
-        ("linearizable_read", service.monitoring.findings.newest().takes_writes),
+        ("linearizable_read", service.monitoring.findings.newest().accepts_writes),
     ] {
         checks.set(["readyz", name], u64::from(holds));
     }
@@ -93,7 +95,7 @@ fn add_calls(families: &mut Families, calls: &Calls) {
     for (form, version, count) in calls.versions.counts() {
         versions.set([form, version], count);
     }
-    let labels = |method: &Method| [method.name, method.service, method.call_type];
+    let labels = |method: &MethodMetrics| [method.name, method.service, method.call_type];
     let started = families.add("grpc_server_started_total");
     for method in &calls.methods {
         started.set(labels(method), method.started.get());
@@ -108,6 +110,6 @@ fn add_calls(families: &mut Families, calls: &Calls) {
     let took = families.add("grpc_server_handling_seconds");
     // Skip methods that were never called: each histogram takes about twenty lines.
     for method in calls.methods.iter().filter(|method| method.started.get() > 0) {
-        took.set(labels(method), &method.took);
+        took.set(labels(method), &method.duration);
     }
 }

@@ -65,7 +65,7 @@ fn add_log_messages(families: &mut Families) {
 }
 
 fn add_version(families: &mut Families, status: &Status) {
-    let (version, commit) = text::release(&status.version);
+    let (version, commit) = text::split_version(&status.version);
     families
         .add("quicraft_build_info")
         .set([version, &status.name, &status.cluster, commit], 1_u64);
@@ -79,7 +79,7 @@ fn add_role(families: &mut Families, service: &Service, status: &Status) {
     families.set("quicraft_is_leader", is_leader);
     families.set("quicraft_term", status.term);
     let events = &service.metrics.turns.events;
-    families.set("quicraft_leader_changes_total", events.leaders.get());
+    families.set("quicraft_leader_changes_total", events.leader_changes.get());
     families
         .add("quicraft_elections_started_total")
         .set(["prevote"], events.prevotes.get())
@@ -111,7 +111,7 @@ fn add_log(families: &mut Families, service: &Service, status: &Status) {
     families.set("quicraft_durable_index", status.durable_index);
     families.set("quicraft_commit_index", status.commit_index);
     families.set("quicraft_applied_index", status.applied_index);
-    let Stats { outcomes, writes_open, .. } = service.numbers();
+    let Stats { outcomes, writes_open, .. } = service.stats();
     let Outcomes { applied, refused, unknown } = outcomes;
     families
         .add("quicraft_proposals_total")
@@ -185,7 +185,7 @@ fn add_storage(families: &mut Families, service: &Service, status: &Status) {
 }
 
 fn add_store(families: &mut Families, service: &Service, status: &Status) {
-    let numbers = service.numbers();
+    let numbers = service.stats();
     families.set("quicraft_store_keys", status.keys);
     families.set("quicraft_store_bytes", status.store_bytes);
     families.set("quicraft_store_dead_bytes", numbers.dead_bytes);
@@ -206,7 +206,7 @@ fn add_disk(families: &mut Families, service: &Service, status: &Status) {
     let space = service.space();
     families.set_known("quicraft_disk_free_bytes", space.map(|space| space.free_bytes));
     families.set_known("quicraft_disk_size_bytes", space.map(|space| space.size_bytes));
-    let Stats { is_disk_full, waits_for_space, .. } = service.numbers();
+    let Stats { is_disk_full, waits_for_space, .. } = service.stats();
     families
         .add("quicraft_disk_room")
         .set(["ample"], !is_disk_full)
@@ -220,12 +220,12 @@ fn add_snapshots(families: &mut Families, service: &Service, status: &Status) {
     families.set("quicraft_snapshot_index", status.snapshot_index);
     let succeeded_s = Some(checkpoints.succeeded_s.get()).filter(|&at_s| at_s > 0);
     families.set_known("quicraft_snapshot_last_success_timestamp_seconds", succeeded_s);
-    families.set("quicraft_checkpoint_duration_seconds", &checkpoints.took);
+    families.set("quicraft_checkpoint_duration_seconds", &checkpoints.duration);
     families.set("quicraft_checkpoint_failures_total", checkpoints.failed.get());
     families
         .add("quicraft_snapshot_transfers_total")
         .set(["sent"], events.snapshots_sent.get())
-        .set(["lost"], events.snapshots_lost.get())
+        .set(["lost"], events.snapshots_failed.get())
         .set(["no_room"], events.snapshots_no_space.get())
         .set(["received"], events.snapshots_received.get());
 }

@@ -11,7 +11,7 @@ use crate::proto::closing::Closing;
 use crate::proto::handshake::VERSIONS;
 use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
 use crate::quic::{self, FrameReader, FrameWriter, Keyring, PartialFrames};
-use crate::server::{Caller, ConnectionGuard, Window};
+use crate::server::{Caller, ConnectionGuard, WindowReservation};
 use crate::task;
 
 /// Accepts clients until the endpoint is closed.
@@ -41,7 +41,7 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
     let _end =
         scopeguard::guard(Arc::clone(&partial_frames), |partial_frames| partial_frames.end());
     let frame_bytes_max = service.limits.value_bytes_max + FRAME_OVERHEAD_BYTES_MAX;
-    let mut window = Window::new(Arc::clone(&caller.account));
+    let mut window = WindowReservation::new(Arc::clone(&caller.account));
     widen(&mut window, &connection);
     // Small requests share the first stream. Large ones and scans use others, at lower priority.
     let mut is_shared = true;
@@ -114,7 +114,7 @@ fn start(
 }
 
 /// Grows a connection's flow-control windows as far as the memory limits allow.
-fn widen(window: &mut Window, connection: &Connection) {
+fn widen(window: &mut WindowReservation, connection: &Connection) {
     if window.grow() {
         connection.set_receive_window(window.bytes().into());
         connection.set_send_window(window.bytes().into());

@@ -19,7 +19,7 @@ pub(super) struct Gets {
     /// The number of gets that have been replied to.
     replied: usize,
     /// The batch's memory charge against the principal, released on drop.
-    weight: Option<MeterGuard>,
+    memory_charge: Option<MeterGuard>,
 }
 
 struct PendingGet {
@@ -39,7 +39,7 @@ impl Gets {
     /// Charges the batch's memory to the account until the batch is dropped.
     pub(super) fn charge(&mut self, account: &Account) {
         let bytes = self.keys.len() + self.requests.len() * size_of::<PendingGet>();
-        self.weight = Some(account.deferred.track(bytes));
+        self.memory_charge = Some(account.deferred.track(bytes));
     }
 
     /// The ID of the batch: the request ID of its first get.

@@ -8,13 +8,13 @@ use serde::Serialize;
 use super::streams::Stream;
 use crate::api::metrics;
 use crate::auth::accesses;
-use crate::diagnostics::{self, Diagnostics, File};
+use crate::diagnostics::{self, BundleFile, Diagnostics};
 use crate::proto::certificates::CertificateRequest;
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::inspect::{Finding, Inspect, ReportFile};
 use crate::proto::limits::WAIT_MAX;
 use crate::proto::report::Question;
-use crate::server::{Check, Facts, check_joining};
+use crate::server::{Check, CheckInputs, check_joining};
 use crate::task;
 
 /// Handles an `Inspect` request. The reply may be sent later by a spawned task.
@@ -61,7 +61,8 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
         }
         Inspect::Metrics => {
             let page = move || metrics::native(&service.activity, Some(&service)).render(None);
-            let file = |text: String| File { name: "metrics.txt", content: text.into_bytes() };
+            let file =
+                |text: String| BundleFile { name: "metrics.txt", content: text.into_bytes() };
             send_later(number, stream, blocking(move || Ok(vec![file(page().text)])));
         }
         Inspect::Facts => {
@@ -75,9 +76,9 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
         Inspect::Certificates(CertificateRequest::Renew { public_key }) => {
             send_later(number, stream, async move {
                 let [authorities, certificate] = service.renew(&caller, public_key).await?;
-                let authorities = File { name: "ca.crt", content: authorities.into_bytes() };
+                let authorities = BundleFile { name: "ca.crt", content: authorities.into_bytes() };
                 let content = certificate.into_bytes();
-                Ok(vec![authorities, File { name: "client.crt", content }])
+                Ok(vec![authorities, BundleFile { name: "client.crt", content }])
             });
         }
         Inspect::Certificates(CertificateRequest::Authority(step)) => {
@@ -110,7 +111,7 @@ fn reply_later(
 fn send_later(
     number: u64,
     stream: &Arc<Stream>,
-    files: impl Future<Output = Result<Vec<File>, Refusal>> + Send + 'static,
+    files: impl Future<Output = Result<Vec<BundleFile>, Refusal>> + Send + 'static,
 ) {
     let stream = Arc::clone(stream);
     task::spawn(async move {
@@ -123,7 +124,7 @@ fn send_later(
     });
 }
 
-fn file(File { name, content }: &File) -> ReportFile<'_> {
+fn file(BundleFile { name, content }: &BundleFile) -> ReportFile<'_> {
     ReportFile { name, content }
 }
 
@@ -135,12 +136,12 @@ async fn blocking<T: Send + 'static>(
     task::spawn_blocking(work).await.unwrap_or(Err(Refusal::BUSY))
 }
 
-fn json(name: &'static str, content: &impl Serialize) -> File {
+fn json(name: &'static str, content: &impl Serialize) -> BundleFile {
     let written = serde_json::to_vec(content);
-    File { name, content: written.expect("the content serializes to JSON") }
+    BundleFile { name, content: written.expect("the content serializes to JSON") }
 }
 
-fn findings(facts: &Facts) -> Vec<Finding> {
+fn findings(facts: &CheckInputs) -> Vec<Finding> {
     let all = Check::READY.iter().map(|&check| Finding {
         check: check.name().to_owned(),
         problem: facts.evaluate(check).err().map(str::to_owned),

@@ -33,6 +33,6 @@ use crate::task;
 /// Serves clients until the endpoint is closed.
 pub fn open(service: Arc<Service>, endpoint: Endpoint, keyring: Keyring) {
     let streams = Arc::new(streams::Streams::new(service));
-    task::spawn(streams::watch(Arc::downgrade(&streams)));
+    task::spawn(streams::reset_stalled_loop(Arc::downgrade(&streams)));
     task::spawn(clients::accept(streams, endpoint, keyring));
 }

@@ -17,7 +17,7 @@ use crate::proto::handshake::{Hello, TailWith, VERSIONS, Versions};
 use crate::proto::limits::{KEY_BYTES_MAX, key_is_valid};
 use crate::quic::{self, FrameReader};
 use crate::raft::ChangeRefused;
-use crate::server::{Awaited, ClusterView, Requests, Service, check_joining};
+use crate::server::{Awaited, ClusterView, RequestBatch, Service, check_joining};
 use crate::task;
 
 /// Reads and handles requests until the stream ends.
@@ -39,7 +39,7 @@ pub(super) async fn serve(
         let read = tokio::select! {
             biased;
             read = reader.read_batch(&mut frames) => read,
-            () = stream.attention.notified() => continue,
+            () = stream.reader_wakeup.notified() => continue,
         };
         let slow = &stream.service.monitoring.slow_clients;
         let client = &stream.caller.identity;
@@ -65,14 +65,14 @@ pub(super) async fn serve(
 /// Dispatches the requests of one stream.
 pub(super) struct Dispatcher {
     stream: Arc<Stream>,
-    requests: Requests,
+    requests: RequestBatch,
     /// The client's protocol versions, if its hello shares none with this node.
     other_versions: Option<Versions>,
 }
 
 impl Dispatcher {
     pub(super) fn new(stream: Arc<Stream>) -> Dispatcher {
-        Dispatcher { stream, requests: Requests::default(), other_versions: None }
+        Dispatcher { stream, requests: RequestBatch::default(), other_versions: None }
     }
 
     /// Handles the requests in these frames.
@@ -231,7 +231,7 @@ fn hello(service: &Service, version: u16) -> HelloReply {
         members,
         value_bytes_max: service.limits.value_bytes_max as u64,
         applied_index,
-        tail: TailWith(service.membership.mark()),
+        tail: TailWith(service.membership.fingerprint()),
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) struct Stream {
     pub(super) mailbox: Arc<Mailbox>,
     state: Mutex<State>,
     /// Wakes the request task to check whether it may read again or must stop.
-    pub(super) attention: Notify,
+    pub(super) reader_wakeup: Notify,
 }
 
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl Streams {
             limits,
             mailbox: Arc::default(),
             state: Mutex::default(),
-            attention: Notify::new(),
+            reader_wakeup: Notify::new(),
         });
         self.open.lock().insert(stream.id, Arc::clone(&stream));
         stream
@@ -140,7 +140,7 @@ impl Streams {
 }
 
 /// Resets stalled streams, checking once per second.
-pub(super) async fn watch(streams: Weak<Streams>) {
+pub(super) async fn reset_stalled_loop(streams: Weak<Streams>) {
     let mut ticker = interval(Duration::from_secs(1));
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -202,7 +202,7 @@ impl Stream {
                 return Ok(());
             }
             tokio::select! {
-                () = self.attention.notified() => {}
+                () = self.reader_wakeup.notified() => {}
                 _ = self.wait_for_capacity(STREAM_REPLY_BYTES / 2), if !has_deferred => {}
             }
         }
@@ -281,7 +281,7 @@ impl Stream {
             }
         }
         if !self.has_deferred() {
-            self.attention.notify_one();
+            self.reader_wakeup.notify_one();
         }
     }
 
@@ -352,7 +352,7 @@ impl Stream {
     }
 
     fn wake(&self) {
-        self.attention.notify_one();
+        self.reader_wakeup.notify_one();
         self.mailbox.notifier().notify_one();
     }
 

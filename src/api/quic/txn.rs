@@ -33,7 +33,7 @@ pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
         Err(Reply::Refused(Refusal::BUSY))
     } else {
         // Charge the request to the principal until it has been replied to.
-        let _weight = pending.track(frame.body.len());
+        let _memory_charge = pending.track(frame.body.len());
         respond(frame, &stream).await
     };
     stream.finish(request_id, metrics::Op::Transaction, result.err());
@@ -75,7 +75,7 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
     let view = service.read_from(&stream.caller, done.revision).await;
     let view = view.map_err(|refusal| match succeeded {
         None => Reply::Refused(refusal),
-        Some(_) => Reply::Refused(APPLIED),
+        Some(_) => Reply::Refused(RESULTS_UNAVAILABLE),
     })?;
     // A read-only query is evaluated against the newer view.
     let revision = if succeeded.is_none() { view.at } else { done.revision };
@@ -132,7 +132,7 @@ impl Applied {
 /// Validates the revisions that the executed steps request. Returns whether the comparisons of the
 /// first step succeeded.
 fn check_revisions(txn: &Txn<'_>, view: &ReadView) -> Result<bool, Refusal> {
-    let chosen = view.reader.choose(txn, view.at);
+    let chosen = view.reader.txn_path(txn, view.at);
     for &at in &chosen.steps {
         if let Step::Select(Select { revision, .. }) = &txn.steps[at] {
             view.at(*revision)?;
@@ -156,7 +156,7 @@ async fn write(frame: &Frame, stream: &Stream) -> Result<Applied, Reply<'static>
     };
     let done = TxnOutcome { revision: Revision(revision), has_changed };
     let view = service.read_from(caller, done.revision).await;
-    let view = view.map_err(|_| Reply::Refused(APPLIED))?;
+    let view = view.map_err(|_| Reply::Refused(RESULTS_UNAVAILABLE))?;
     Ok(Applied { view, done, succeeded: Some(succeeded) })
 }
 
@@ -215,7 +215,7 @@ fn invalid(error: &Malformed) -> Refusal {
 
 /// The error for a transaction that was applied but whose results cannot be read now. Any other
 /// error would imply that it was not applied. The client retries with the same sequence number.
-const APPLIED: Refusal = Refusal::Unknown;
+const RESULTS_UNAVAILABLE: Refusal = Refusal::Unknown;
 /// The size limit for a transaction's results. Larger ones are omitted; use a scan instead.
 const RESULTS_BYTES_MAX: usize = 16 << 20;
 /// The memory limit for result rows. A row without a value takes almost 4 × its encoded size.

@@ -18,7 +18,7 @@ use serde_json::json;
 use super::{member, status};
 use crate::cli::console::{ClientFlags, Failure, Format, Output, Result, Target, human_bytes};
 use crate::client::Client;
-use crate::config::WAIT_OR_NONE;
+use crate::config::TIMEOUT_OR_ZERO;
 
 /// Arguments of `quicraft debug`.
 #[derive(Clone, Debug, Args)]
@@ -35,7 +35,7 @@ pub(crate) struct DebugArgs {
     #[arg(long)]
     overwrite: bool,
     /// Interval between the two metrics samples in the bundle
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = WAIT_OR_NONE)]
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = TIMEOUT_OR_ZERO)]
     wait: Duration,
 }
 

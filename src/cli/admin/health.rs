@@ -6,11 +6,11 @@ use tokio::time::sleep;
 
 use crate::cli::console::{Failure, Result};
 use crate::client::{Client, NodeReport, NodeStatus};
-use crate::health::{Evaluation, Facts, MemberView, Unreachable, evaluate};
+use crate::health::{ClusterState, Evaluation, MemberView, Unreachable, evaluate};
 use crate::proto::report::Report;
 
 /// Queries all members. If their reports contradict each other, waits and queries them again.
-pub(crate) async fn collect(client: &Client) -> Facts {
+pub(crate) async fn collect(client: &Client) -> ClusterState {
     let facts = collect_once(client).await;
     if !facts.has_contradiction() {
         return facts;
@@ -21,9 +21,9 @@ pub(crate) async fn collect(client: &Client) -> Facts {
     facts
 }
 
-async fn collect_once(client: &Client) -> Facts {
+async fn collect_once(client: &Client) -> ClusterState {
     let probes = client.inspect_all().await;
-    Facts { own: None, members: probes.into_iter().map(member_facts).collect() }
+    ClusterState { observer: None, members: probes.into_iter().map(member_facts).collect() }
 }
 
 fn member_facts(probe: NodeReport) -> MemberView {
@@ -58,7 +58,7 @@ pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> F
     }
     let evaluation = evaluate(&collect(client).await);
     match evaluation.problem() {
-        Some(problem) if !evaluation.takes_writes => {
+        Some(problem) if !evaluation.accepts_writes => {
             let then = match (reads, code) {
                 (true, _) => "; reads are also blocked unless they use --local",
                 (false, 3) => "; nothing was changed",

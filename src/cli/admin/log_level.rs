@@ -8,7 +8,7 @@ use serde_json::json;
 use super::member;
 use crate::cli::console::{Output, Result};
 use crate::client::{Client, LogLevel, ParseLogLevelError};
-use crate::config::WAIT;
+use crate::config::TIMEOUT;
 
 /// Arguments of `quicraft log-level`.
 #[derive(Clone, Debug, Args)]
@@ -20,7 +20,7 @@ pub(crate) struct LogLevelArgs {
     #[arg(value_name = "[TARGET=]LEVEL", value_parser = read)]
     wanted: (Option<String>, LogLevel),
     /// How long until the node returns to its configured log level
-    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = WAIT)]
+    #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = TIMEOUT)]
     time: Duration,
 }
 

@@ -6,7 +6,7 @@ use clap::Args;
 
 use super::cert::Dir;
 use crate::cli::console::{Failure, Result, client_file, eprint_line, print_line, runtime};
-use crate::enrollment::{Request, Welcome, enroll};
+use crate::enrollment::{EnrollResponse, Request, enroll};
 use crate::pki::{JoinKind, JoinToken, NewKey};
 
 /// Arguments of `quicraft login`.
@@ -28,7 +28,7 @@ pub(crate) fn run(args: &LoginArgs) -> Result {
     let dir = &args.dir.dir;
     let key = NewKey::load_or_generate(dir)?;
     let request = Request::new(&token, key.public.clone());
-    let Welcome { files, endpoints } =
+    let EnrollResponse { files, endpoints } =
         runtime()?.block_on(request_certificate(&args.address, &token, &request, &key))?;
     files.write(dir, &key)?;
     client_file::write(dir, &endpoints)?;
@@ -65,7 +65,7 @@ pub(crate) async fn request_certificate(
     token: &JoinToken,
     request: &Request,
     key: &NewKey,
-) -> Result<Welcome> {
+) -> Result<EnrollResponse> {
     let deadline = Instant::now() + ENROLL_TIMEOUT;
     let mut is_reported = false;
     loop {

@@ -19,7 +19,7 @@ use crate::cli::console::{
     wrap,
 };
 use crate::client::{Client, MemberKind, RoleName, Status};
-use crate::health::{Evaluation, Facts, Finding, MemberView, Name, Severity, evaluate};
+use crate::health::{ClusterState, Evaluation, Finding, MemberView, Name, Severity, evaluate};
 use crate::text;
 
 /// Arguments of `quicraft status`.
@@ -38,7 +38,7 @@ pub(crate) struct StatusArgs {
 /// unhealthy.
 pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> Result {
     let mut signals = if args.watch { Some(Signals::new()?) } else { None };
-    let mut before = Facts::default();
+    let mut before = ClusterState::default();
     loop {
         let waits = args.check && !args.watch;
         let (facts, evaluation) = query(client, waits, &before).await;
@@ -73,14 +73,14 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
 }
 
 /// Queries and evaluates all nodes. If `waits` is set, polls until a pending election has finished.
-async fn query(client: &Client, waits: bool, before: &Facts) -> (Facts, Evaluation) {
+async fn query(client: &Client, waits: bool, before: &ClusterState) -> (ClusterState, Evaluation) {
     let deadline = Instant::now() + client.timeout();
     loop {
         let mut facts = health::collect(client).await;
         facts.remember(before);
         let evaluation = evaluate(&facts);
         let is_over =
-            evaluation.takes_writes || !evaluation.can_elect || Instant::now() >= deadline;
+            evaluation.accepts_writes || !evaluation.can_elect || Instant::now() >= deadline;
         if is_over || !waits {
             return (facts, evaluation);
         }
@@ -121,7 +121,7 @@ fn details(finding: &Finding) -> impl Iterator<Item = String> {
 }
 
 /// Formats the status table, followed by the lines in `more`.
-fn text(facts: &Facts, more: impl Iterator<Item = String>, width: Option<u16>) -> String {
+fn text(facts: &ClusterState, more: impl Iterator<Item = String>, width: Option<u16>) -> String {
     let row = |node: &MemberView| {
         let name = terminal_text(node.member.name.as_bytes());
         let Some(status) = node.status() else { return vec![name, "unreachable".to_owned()] };
@@ -160,7 +160,7 @@ pub(crate) async fn json(client: &Client) -> Json {
     json_nodes(&facts, &evaluate(&facts))
 }
 
-fn json_nodes(facts: &Facts, evaluation: &Evaluation) -> Json {
+fn json_nodes(facts: &ClusterState, evaluation: &Evaluation) -> Json {
     let nodes = facts.members.iter().map(|node| {
         let mut json = match &node.report {
             Ok(report) => json_status(&report.status),
@@ -177,9 +177,9 @@ fn json_nodes(facts: &Facts, evaluation: &Evaluation) -> Json {
         json
     });
     json!({
-        "takes_writes": evaluation.takes_writes,
+        "takes_writes": evaluation.accepts_writes,
         // Null while writes are blocked, because the disk state is then unknown.
-        "disks_have_room": evaluation.takes_writes.then_some(evaluation.has_disk_space),
+        "disks_have_room": evaluation.accepts_writes.then_some(evaluation.has_disk_space),
         "problem": evaluation.problem().map(|problem| &problem.text),
         "writes": evaluation.writes,
         "findings": evaluation.findings,
@@ -196,7 +196,7 @@ fn json_status(status: &Status) -> Json {
         fields.remove("is_disk_full");
     }
     json["disk_full"] = status.is_disk_full.into();
-    let (version, commit) = text::release(&status.version);
+    let (version, commit) = text::split_version(&status.version);
     json["version"] = version.into();
     json["commit"] = commit.into();
     json["role"] = role(status.role).into();

@@ -14,7 +14,7 @@ use super::output::{Format, Output};
 use super::stderr;
 use super::tasks::runtime;
 use crate::client::{Builder, Client, Options};
-use crate::config::WAIT;
+use crate::config::TIMEOUT;
 use crate::task::LocalBoxed;
 
 /// Connection and output flags.
@@ -39,7 +39,7 @@ pub(crate) struct ClientFlags {
     )]
     pub(crate) name: String,
     /// Timeout for each operation, such as 500ms or 5s
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = WAIT)]
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = TIMEOUT)]
     pub(crate) timeout: Duration,
     /// Output format
     // `-w` and `--write-out` are the `etcdctl` spellings.

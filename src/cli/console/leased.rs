@@ -13,24 +13,24 @@ use super::stderr::eprint_line;
 pub(crate) struct Leased {
     /// Include keys that have a lease, such as lock keys. The copies have no lease and never expire
     #[arg(long = "leased")]
-    are_wanted: bool,
+    include: bool,
     /// Number of keys skipped because they have a lease.
     #[arg(skip)]
-    pub(crate) left_out: u64,
+    pub(crate) skipped: u64,
 }
 
 impl Leased {
     /// Returns whether to skip a key, and counts it if so.
     pub(crate) fn skips(&mut self, has_lease: bool) -> bool {
-        let skips = has_lease && !self.are_wanted;
-        self.left_out += u64::from(skips);
+        let skips = has_lease && !self.include;
+        self.skipped += u64::from(skips);
         skips
     }
 
     /// Prints the number of skipped keys on standard error, unless it is zero.
     pub(crate) fn report(&self) {
-        if self.left_out > 0 {
-            let left_out = keys(self.left_out);
+        if self.skipped > 0 {
+            let left_out = keys(self.skipped);
             eprint_line(format_args!(
                 "skipped {left_out} with a lease (use --leased to include them)"
             ));

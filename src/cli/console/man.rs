@@ -55,7 +55,7 @@ fn page(command: &Command, man: &Man, parent: Option<&str>) -> io::Result<Vec<u8
         }
         None => {
             exit_codes(&mut rest);
-            rest.control("SH", ["SEE ALSO"]).text([roman(DOCUMENTS)]);
+            rest.control("SH", ["SEE ALSO"]).text([roman(DOCS_URL)]);
         }
     }
     rest.to_writer(&mut page)?;
@@ -79,7 +79,7 @@ fn exit_codes(page: &mut Roff) {
     }
 }
 
-const DOCUMENTS: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/tree/main/docs");
+const DOCS_URL: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/tree/main/docs");
 
 #[cfg(test)]
 mod tests {

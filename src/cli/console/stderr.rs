@@ -20,7 +20,7 @@ pub(crate) fn eprint_line(text: impl Display) {
 /// Prints a command's error message, with a priority prefix if standard error goes to the journal.
 pub(crate) fn error(error: &dyn Display) {
     let priority = if diagnostics::is_journal() { "<3>" } else { "" };
-    eprint_line(format_args!("{priority}error: {}", text::line(&error.to_string())));
+    eprint_line(format_args!("{priority}error: {}", text::sanitize_line(&error.to_string())));
 }
 
 /// Prints the client library's warnings on standard error. Used by all commands except `node`.

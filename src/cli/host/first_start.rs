@@ -19,7 +19,7 @@ use crate::disk::OsDisk;
 use crate::enrollment::Request;
 use crate::node;
 use crate::pki::{
-    Authority, Error, Identity, JoinKind, NewKey, Role, Terms, check_name, has_signer,
+    Authority, Error, Identity, IssueParams, JoinKind, NewKey, Role, check_name, has_signer,
 };
 use crate::proto::address::check_address;
 use crate::proto::client::Refusal;
@@ -128,7 +128,7 @@ fn create_certificates(settings: &Settings, host: &str) -> Result<(), Error> {
         (Identity::client(cluster, "client", Role::Admin), Vec::new()),
     ] {
         if !certs.join(format!("{}.crt", who.name())).exists() {
-            signer.issue(&who, &hosts, Terms::now(*certificate_life, true), true)?;
+            signer.issue(&who, &hosts, IssueParams::now(*certificate_life, true), true)?;
         }
     }
     Ok(())

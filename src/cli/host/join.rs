@@ -91,7 +91,7 @@ async fn has_foreign_data(settings: &Settings, endpoints: &[String]) -> Result<b
         return Ok(false);
     }
     let Ok(client) = probe(settings, endpoints.to_vec()).await else { return Ok(false) };
-    let mark = client.cluster_mark();
+    let mark = client.cluster_fingerprint();
     client.close().await;
     Ok(server::is_foreign(settings, &mark)?)
 }
@@ -185,7 +185,7 @@ pub(crate) fn check_bootstrap(settings: &Settings) -> LocalBoxed<'_, Result> {
             // The node already has data, so nothing will be bootstrapped.
             return Ok(());
         }
-        check_alone(settings)?;
+        check_solo_bootstrap(settings)?;
         let others = others(settings);
         if others.is_empty() {
             return Ok(());
@@ -197,7 +197,7 @@ pub(crate) fn check_bootstrap(settings: &Settings) -> LocalBoxed<'_, Result> {
         };
         let members = client.members();
         let leader = client.leader();
-        let is_formed = leader.is_some() || client.cluster_mark().bootstrap != 0;
+        let is_formed = leader.is_some() || client.cluster_fingerprint().bootstrap != 0;
         client.close().await;
         let others = members.iter().filter(|member| member.name != settings.name);
         match others.max_by_key(|member| leader == Some(member.id)) {
@@ -225,7 +225,7 @@ pub(crate) fn check_bootstrap(settings: &Settings) -> LocalBoxed<'_, Result> {
 }
 
 /// Only the node with ID 1 may bootstrap alone. Any other node would create a second cluster.
-fn check_alone(settings: &Settings) -> Result {
+fn check_solo_bootstrap(settings: &Settings) -> Result {
     match &settings.members[..] {
         [Member { id, name, .. }] if *id != 1 => Err(Failure::usage(format!(
             "{name} has ID {id} and no other members are configured: to join a running cluster, \
@@ -244,7 +244,7 @@ pub(crate) fn init_or_join(settings: &Settings) -> LocalBoxed<'_, Result> {
         if node::holds_data(&OsDisk, &settings.data).map_err(server::Error::from)? {
             return Ok(());
         }
-        check_alone(settings)?;
+        check_solo_bootstrap(settings)?;
         if has_leader(settings).await {
             return join(settings, None, true).await;
         }

@@ -29,7 +29,7 @@ use crate::cli::console::{
 use crate::config::Config;
 use crate::disk::{BUS_ERROR, install_sigbus_handler};
 use crate::proto::report::Start;
-use crate::server::{self, Ended, Overview, Phase, Settings};
+use crate::server::{self, Overview, Phase, RunOutcome, Settings};
 use crate::task::{self, LocalBoxed};
 use crate::{api, diagnostics};
 
@@ -254,10 +254,12 @@ fn run_with_restarts(
             let is_stopping = overview.activity().phase() == Phase::Stopping;
             let may_join = args.init_or_join && restarts == 0 && !is_stopping;
             match ended {
-                Ok(Ended::Stopped) => return Ok(()),
-                Ok(Ended::Restart | Ended::WithSnapshot) if is_stopping => return Ok(()),
-                Ok(Ended::WithSnapshot) => (restarts, port_tries) = (restarts.max(1), PORT_TRIES),
-                Ok(Ended::Restart) => (restarts, port_tries) = (restarts + 1, PORT_TRIES),
+                Ok(RunOutcome::Stopped) => return Ok(()),
+                Ok(RunOutcome::Restart | RunOutcome::WithSnapshot) if is_stopping => return Ok(()),
+                Ok(RunOutcome::WithSnapshot) => {
+                    (restarts, port_tries) = (restarts.max(1), PORT_TRIES)
+                }
+                Ok(RunOutcome::Restart) => (restarts, port_tries) = (restarts + 1, PORT_TRIES),
                 Err(error) if error.is_port_in_use() && restarts > 0 && port_tries > 0 => {
                     port_tries -= 1;
                     tokio::select! {

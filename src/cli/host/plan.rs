@@ -16,7 +16,7 @@ use super::first_start::{CLUSTER_NAME, certificate_hosts, listen_ip, with_port};
 use crate::cli::console::{Failure, Result, client_file, eprint_line, print_line, write_text};
 use crate::config::Config;
 use crate::disk;
-use crate::pki::{Authority, Identity, Role, Terms};
+use crate::pki::{Authority, Identity, IssueParams, Role};
 use crate::proto::address::{check_address, is_name};
 use crate::server::Member;
 
@@ -77,7 +77,7 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
         let certs = output.join(owner.name()).join("certs");
         fs::create_dir_all(&certs).map_err(Failure::io("create", &certs))?;
         ["ca.crt"].iter().chain(&SIGNER).try_for_each(|file| copy(&ca_dir, &certs, file))?;
-        let terms = Terms::now(config.settings.certificate_life, true);
+        let terms = IssueParams::now(config.settings.certificate_life, true);
         Authority::load_signer(&certs)?.issue(owner, hosts, terms, false)?;
         Ok(certs)
     };

@@ -119,8 +119,8 @@ pub(crate) async fn export(args: ExportArgs, client: &Client, output: &Output) -
     written.await.map_err(|failure| target.failure(failure))?;
     leased.report();
     let end = stream.finish().await?;
-    let left_out = leased.left_out;
-    let rows = end.rows - leased.left_out;
+    let left_out = leased.skipped;
+    let rows = end.rows - leased.skipped;
     let is_stdout = target.is_stdout();
     target.publish()?;
     if is_stdout {
@@ -136,7 +136,7 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
     let mut lines = args.lines(!output.in_shell)?;
     let mut leased = args.leased;
     let mut checked = 0_u64;
-    let mut writes = Writes::new(client);
+    let mut writes = PendingWrites::new(client);
     let mut number = 0;
     let bad = loop {
         number += 1;
@@ -175,11 +175,11 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
         (Some((first, error)), _) => (first.line, first.before, Failure::Client(error)),
         (None, Some(reason)) => (number, done, Failure::usage(reason)),
         (None, None) if args.dry_run => {
-            let json = || json!({"keys": 0, "checked": checked, "left_out": leased.left_out});
+            let json = || json!({"keys": 0, "checked": checked, "left_out": leased.skipped});
             return output.line(|| format!("{} can be written", keys(checked)), json);
         }
         (None, None) => {
-            let json = || json!({"keys": done, "left_out": leased.left_out});
+            let json = || json!({"keys": done, "left_out": leased.skipped});
             return output.line(|| format!("{} written", keys(done)), json);
         }
     };
@@ -201,7 +201,7 @@ fn stopped(location: String, cause: Failure, before: u64, after: u64) -> Failure
 }
 
 /// The in-flight writes of an import. No two of them are for the same key.
-struct Writes<'a> {
+struct PendingWrites<'a> {
     client: &'a Client,
     running: JoinSet<(PendingWrite, Result<u64, Error>)>,
     /// Total size of the keys and values in flight.
@@ -221,11 +221,11 @@ struct PendingWrite {
     bytes: usize,
 }
 
-impl Writes<'_> {
-    fn new(client: &Client) -> Writes<'_> {
+impl PendingWrites<'_> {
+    fn new(client: &Client) -> PendingWrites<'_> {
         let running = JoinSet::new();
         let keys = HashSet::new();
-        Writes { client, running, bytes: 0, keys, started: 0, done: 0, failed: None }
+        PendingWrites { client, running, bytes: 0, keys, started: 0, done: 0, failed: None }
     }
 
     /// Starts the write for one line, after any earlier write to the same key has completed.

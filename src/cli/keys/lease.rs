@@ -14,7 +14,7 @@ use crate::cli::console::{
     print_bytes, push_field, table, terminal_width,
 };
 use crate::client::{Client, Error, LeaseId, LeaseInfo};
-use crate::config::{LEASE_TIME, WAIT_OR_NONE};
+use crate::config::{LEASE_TTL, TIMEOUT_OR_ZERO};
 
 /// Subcommands of `quicraft lease`.
 #[derive(Clone, Debug, Subcommand)]
@@ -22,7 +22,7 @@ pub(crate) enum LeaseCommand {
     /// Create a lease and print its ID
     Grant {
         /// Time to live (TTL): the lease expires if it gets no keep-alive for this long
-        #[arg(value_name = "TIME", value_parser = LEASE_TIME, allow_hyphen_values = true)]
+        #[arg(value_name = "TIME", value_parser = LEASE_TTL, allow_hyphen_values = true)]
         time: Duration,
     },
     /// Keep a lease alive until Ctrl-C
@@ -51,7 +51,7 @@ pub(crate) enum LeaseCommand {
         #[arg(value_name = "ID", value_parser = parse_id, required_unless_present = "unused")]
         id: Option<LeaseId>,
         /// Revoke all leases that have no keys and have had no keep-alive for this long
-        #[arg(long, value_name = "TIME", value_parser = WAIT_OR_NONE, conflicts_with = "id")]
+        #[arg(long, value_name = "TIME", value_parser = TIMEOUT_OR_ZERO, conflicts_with = "id")]
         unused: Option<Duration>,
         /// Revoke unused leases without asking for confirmation
         #[arg(long, requires = "unused")]

@@ -25,7 +25,7 @@ use crate::cli::console::{
     print_bytes, push_field, terminal_text,
 };
 use crate::client::{Client, Error, Lock, Revision, Row, ScanMode, Sort, prefix};
-use crate::config::LEASE_TIME;
+use crate::config::LEASE_TTL;
 use crate::task::LocalBoxed;
 use crate::text;
 
@@ -33,7 +33,7 @@ const STOPPED: &str = "the command was stopped because the lock was about to exp
 /// The command receives SIGTERM when 1/`GRACE_DIVISOR` of the lock's TTL remains.
 const GRACE_DIVISOR: u32 = 5;
 /// How many times per TTL the watchdog process is sent the lock's current deadline.
-const RENEWALS: u32 = 8;
+const DEADLINE_UPDATES_PER_TTL: u32 = 8;
 /// How long to wait for a lock before reporting its holder.
 const REPORT_DELAY: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -52,7 +52,7 @@ pub(crate) struct LockArgs {
     #[arg(long)]
     now: bool,
     #[command(flatten)]
-    under: HoldArgs,
+    hold: HoldArgs,
 }
 
 /// Arguments of `quicraft elect`.
@@ -68,13 +68,13 @@ pub(crate) struct ElectArgs {
     #[arg(long, conflicts_with_all = ["value", "command"])]
     observe: bool,
     #[command(flatten)]
-    under: HoldArgs,
+    hold: HoldArgs,
 }
 
 #[derive(Clone, Debug, Args)]
 struct HoldArgs {
     /// Lease TTL: how long the lock stays held if this process dies or loses its connection
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = LEASE_TIME)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = LEASE_TTL)]
     #[arg(allow_hyphen_values = true)]
     ttl: Duration,
     /// Command to run; the lock is released when it exits
@@ -88,7 +88,7 @@ pub(crate) fn lock(args: LockArgs, flags: &ClientFlags) -> Result<u8> {
         // A lock is an election whose value identifies the holder.
         let name = &args.lock;
         let value = this_process();
-        campaign(name, value.as_bytes(), args.now, &args.under, client, output).await
+        campaign(name, value.as_bytes(), args.now, &args.hold, client, output).await
     })
 }
 
@@ -96,7 +96,7 @@ pub(crate) fn lock(args: LockArgs, flags: &ClientFlags) -> Result<u8> {
 pub(crate) fn elect(args: ElectArgs, flags: &ClientFlags) -> Result<u8> {
     flags.with_client(false, async |client, output| match &args.value {
         Some(value) => {
-            campaign(&args.election, value.as_bytes(), false, &args.under, client, output).await
+            campaign(&args.election, value.as_bytes(), false, &args.hold, client, output).await
         }
         None => observe(&args.election, client, output).await,
     })
@@ -108,12 +108,12 @@ fn campaign<'a>(
     name: &'a OsString,
     value: &'a [u8],
     now: bool,
-    under: &'a HoldArgs,
+    args: &'a HoldArgs,
     client: &'a Client,
     output: &'a Output,
 ) -> LocalBoxed<'a, Result<u8>> {
     Box::pin(async move {
-        let client = client.with_lock_ttl(under.ttl);
+        let client = client.with_lock_ttl(args.ttl);
         let mut signals = Signals::new()?;
         let bytes = name.as_bytes();
         let acquired = async {
@@ -131,7 +131,7 @@ fn campaign<'a>(
         let Some(lock) = acquired else {
             return Err(Failure::new(8, held_message(&client, bytes).await));
         };
-        let done = hold(&lock, name, under, &mut signals, output).await;
+        let done = hold(&lock, name, args, &mut signals, output).await;
         if let (Err(error), Ok(_)) = (lock.resign().await, &done) {
             eprint_line(format_args!(
                 "cannot release the lock, so it stays held until its TTL expires: {error}"
@@ -167,17 +167,17 @@ async fn observe(election: &OsString, client: &Client, output: &Output) -> Resul
 async fn hold(
     lock: &Lock,
     name: &OsString,
-    under: &HoldArgs,
+    args: &HoldArgs,
     signals: &mut Signals,
     output: &Output,
 ) -> Result<u8> {
     let revision = lock.fencing_revision();
-    if !under.command.is_empty() {
+    if !args.command.is_empty() {
         eprint_line(format_args!(
             "{}: fencing revision {revision}",
             terminal_text(name.as_bytes())
         ));
-        return run(lock, name, under, signals).await;
+        return run(lock, name, args, signals).await;
     }
     let json = || json!({"key": json_bytes(lock.key()), "fencing_revision": revision});
     output.line(|| revision.to_string(), json)?;
@@ -189,13 +189,13 @@ async fn hold(
 
 /// Runs the user's command under the lock. If the lock is lost, the result is a failure regardless
 /// of the command's exit code.
-async fn run(lock: &Lock, name: &OsString, under: &HoldArgs, signals: &mut Signals) -> Result<u8> {
+async fn run(lock: &Lock, name: &OsString, args: &HoldArgs, signals: &mut Signals) -> Result<u8> {
     let variables = [
         ("LOCK_NAME", Some(name.clone())),
         ("LOCK_KEY", Some(OsString::from_vec(lock.key().to_vec()))),
         ("LOCK_REVISION", Some(lock.fencing_revision().to_string().into())),
     ];
-    let running = ChildCommand::start_under_lock(&under.command, &variables)?;
+    let running = ChildCommand::start_under_lock(&args.command, &variables)?;
     let ended = running.exited();
     let lost = lock.lost();
     tokio::pin!(ended, lost);
@@ -212,13 +212,13 @@ async fn run(lock: &Lock, name: &OsString, under: &HoldArgs, signals: &mut Signa
                 break Error::Lost.into();
             }
             () = running.all_exited(), if is_terminating => break Failure::new(9, STOPPED),
-            () = nearly_lost(lock, under.ttl / GRACE_DIVISOR), if !is_terminating => {
+            () = wait_until_expiring(lock, args.ttl / GRACE_DIVISOR), if !is_terminating => {
                 eprint_line("cannot renew the lock: stopping the command before the lock expires");
                 running.signal(Signal::TERM);
                 is_terminating = true;
             }
             signal = signals.recv() => running.forward(signal),
-            () = sleep(under.ttl / RENEWALS) => {}
+            () = sleep(args.ttl / DEADLINE_UPDATES_PER_TTL) => {}
         }
     };
     running.kill().await;
@@ -226,7 +226,7 @@ async fn run(lock: &Lock, name: &OsString, under: &HoldArgs, signals: &mut Signa
 }
 
 /// Completes when the lock is within `grace` of expiring.
-async fn nearly_lost(lock: &Lock, grace: Duration) {
+async fn wait_until_expiring(lock: &Lock, grace: Duration) {
     loop {
         let left = lock.safe_until().saturating_duration_since(Instant::now());
         match left.checked_sub(grace) {
@@ -291,7 +291,7 @@ async fn describe_holder(client: &Client, holder: &Row) -> String {
     let key = terminal_text(&holder.key);
     let who = match &holder.value[..] {
         b"" => key,
-        value => format!("{} ({key})", text::part(&String::from_utf8_lossy(value))),
+        value => format!("{} ({key})", text::sanitize_fragment(&String::from_utf8_lossy(value))),
     };
     match written_at(client, holder.create_revision).await {
         Ok(Some(time)) => {

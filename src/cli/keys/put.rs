@@ -13,7 +13,7 @@ use serde_json::json;
 use super::lease::parse_id;
 use crate::cli::console::{Output, Result, json_value, print_line, read_value};
 use crate::client::{Client, LeaseId, Write};
-use crate::config::{LEASE_TIME, REVISION};
+use crate::config::{LEASE_TTL, REVISION};
 
 /// Arguments of `quicraft put`.
 #[derive(Clone, Debug, Args)]
@@ -34,7 +34,7 @@ pub(crate) struct PutArgs {
     #[arg(long, group = "condition", value_name = "VALUE|@FILE", allow_hyphen_values = true)]
     if_value: Option<OsString>,
     /// Delete the key after this time, using a dedicated lease
-    #[arg(long, value_name = "TIME", value_parser = LEASE_TIME, allow_hyphen_values = true)]
+    #[arg(long, value_name = "TIME", value_parser = LEASE_TTL, allow_hyphen_values = true)]
     #[arg(conflicts_with = "lease")]
     ttl: Option<Duration>,
     /// Attach the key to an existing lease; the key is deleted when the lease expires

@@ -35,7 +35,7 @@ pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) ->
     let revision = args.at.revision(client).await?;
     let prefix = args.prefix.into_vec();
     let find = async |mode| DeletedKeys::find(client, &prefix, revision, mode, args.leased).await;
-    let report = |written: u64, Leased { left_out, .. }| {
+    let report = |written: u64, Leased { skipped: left_out, .. }| {
         let json = || json!({"keys": written, "of_revision": revision, "left_out": left_out});
         output.line(|| format!("{} restored from revision {revision}", keys(written)), json)
     };

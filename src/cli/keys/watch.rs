@@ -218,7 +218,7 @@ async fn run_command(command: &[OsString], change: &Change, signals: &mut Signal
 /// while the executable is being replaced or memory is low.
 async fn start(command: &[OsString], change: &Change, report: impl Fn(&str)) -> ChildCommand {
     let input = change.now.as_ref().map_or(&[][..], |row| &row.value);
-    let mut pause = PAUSE_MIN;
+    let mut pause = BACKOFF_MIN;
     let mut reported = String::new();
     loop {
         let started = memfd_with(input)
@@ -233,7 +233,7 @@ async fn start(command: &[OsString], change: &Change, report: impl Fn(&str)) -> 
             reported = reason;
         }
         sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = (pause * 2).min(BACKOFF_MAX);
     }
 }
 
@@ -269,8 +269,8 @@ fn variables(change: &Change) -> [(&'static str, Option<OsString>); 6] {
 }
 
 /// Initial backoff after the command fails to start. It doubles on each retry.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// Maximum size of an environment variable passed to the command: half of Linux's 128 KiB limit.
 const VARIABLE_BYTES_MAX: usize = 64 << 10;
 

@@ -131,7 +131,7 @@ impl Link {
         if (self.node_id(), &self.node_name) == (member.id, &member.name) {
             return Ok(());
         }
-        let expected = format!("node {} ({})", member.id, text::part(&member.name));
+        let expected = format!("node {} ({})", member.id, text::sanitize_fragment(&member.name));
         let found = format!("node {} ({})", self.node_id(), self.node_name);
         Err(DialError::wrong_node(&self.address, expected, found))
     }
@@ -368,7 +368,7 @@ impl Drop for CancelGuard<'_> {
 }
 
 fn lost(error: &dyn std::fmt::Display) -> ConnectionLost {
-    ConnectionLost { reason: text::part(&error.to_string()) }
+    ConnectionLost { reason: text::sanitize_fragment(&error.to_string()) }
 }
 
 /// Creates a reader for a node's reply frames.

@@ -25,9 +25,9 @@ pub(in crate::client) struct DialError {
     pub(in crate::client) address: String,
     pub(in crate::client) reason: String,
     /// Whether either side rejected a certificate, so that retrying this node is futile.
-    pub(in crate::client) rejected: bool,
+    pub(in crate::client) certificate_error: bool,
     /// Whether the node rejected our certificate, as every other node will.
-    pub(in crate::client) refused: bool,
+    pub(in crate::client) our_certificate_rejected: bool,
     /// Whether the dial timed out without any response.
     pub(in crate::client) silent: bool,
     /// Whether the host reported that nothing is listening on the port.
@@ -114,13 +114,13 @@ impl DialError {
     pub(in crate::client) fn is_final(&self, to: Target) -> bool {
         match to {
             Target::Node(_) => self.is_permanent(),
-            Target::Leader | Target::Any => self.refused,
+            Target::Leader | Target::Any => self.our_certificate_rejected,
         }
     }
 
     /// Converts to the error for a request that is addressed to this specific node.
     pub(in crate::client) fn into_error(self) -> Error {
-        let DialError { address, reason, rejected, mismatch, .. } = self;
+        let DialError { address, reason, certificate_error, mismatch, .. } = self;
         match mismatch {
             Some(Mismatch::NoMember(node_id)) => Error::NoSuchNode { node_id },
             Some(Mismatch::Versions(theirs)) => Error::OtherVersions { address, theirs },
@@ -131,14 +131,14 @@ impl DialError {
                 let ForeignCluster { found, known, .. } = *foreign;
                 Error::OtherCluster { address, found, known }
             }
-            None if rejected => Error::Rejected { address, reason },
+            None if certificate_error => Error::Rejected { address, reason },
             None => Error::Unreachable { tried: vec![(address, reason)] },
         }
     }
 
     /// Whether the failure is permanent, so that retrying this node is futile.
     pub(in crate::client) fn is_permanent(&self) -> bool {
-        self.rejected || self.mismatch.is_some()
+        self.certificate_error || self.mismatch.is_some()
     }
 
     pub(in crate::client) fn is_foreign_cluster(&self) -> bool {
@@ -159,7 +159,7 @@ impl DialError {
     }
 
     pub(in crate::client) fn from_quic(address: &str, error: &quic::Error) -> DialError {
-        let (reason, rejected, refused) = match error {
+        let (reason, certificate_error, our_certificate_rejected) = match error {
             quic::Error::NothingListening { .. } => {
                 let reason = "nothing is listening";
                 return DialError { closed: true, ..DialError::unreachable(address, reason) };
@@ -184,7 +184,11 @@ impl DialError {
             }
             other => (other.to_string(), false, false),
         };
-        DialError { rejected, refused, ..DialError::unreachable(address, reason) }
+        DialError {
+            certificate_error,
+            our_certificate_rejected,
+            ..DialError::unreachable(address, reason)
+        }
     }
 }
 

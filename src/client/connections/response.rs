@@ -41,7 +41,7 @@ pub(in crate::client) enum Response {
     /// The key of a get does not exist.
     NotFound,
     /// The first reply to a scan.
-    ScanBegins {
+    ScanStart {
         revision: u64,
     },
     /// One page of a scan.
@@ -58,7 +58,7 @@ pub(in crate::client) enum Response {
     /// The snapshot is still being taken.
     SnapshotPending,
     /// The log index and size of the snapshot whose chunks follow.
-    SnapshotBegins {
+    SnapshotStart {
         index: u64,
         bytes: u64,
     },
@@ -67,7 +67,7 @@ pub(in crate::client) enum Response {
     Transacted(Transacted),
     Lease(LeaseReply),
     /// The first reply to a watch.
-    WatchBegins {
+    WatchStart {
         from: u64,
     },
     /// A batch of watch events; see [`Reply::Changes`].
@@ -115,7 +115,7 @@ impl Response {
                 Response::Value(Value::new(body.slice_ref(value), meta))
             }
             Reply::NotFound => Response::NotFound,
-            Reply::ScanStart { revision } => Response::ScanBegins { revision },
+            Reply::ScanStart { revision } => Response::ScanStart { revision },
             Reply::Rows(rows) => {
                 Response::Rows(rows.iter().map(|row| owned_row(body, row)).collect())
             }
@@ -127,7 +127,7 @@ impl Response {
             Reply::Large => Response::Large,
             Reply::Managed { id } => Response::Managed(id),
             Reply::SnapshotPending => Response::SnapshotPending,
-            Reply::SnapshotStart { index, bytes } => Response::SnapshotBegins { index, bytes },
+            Reply::SnapshotStart { index, bytes } => Response::SnapshotStart { index, bytes },
             Reply::SnapshotChunk(bytes) => Response::SnapshotChunk(body.slice_ref(bytes)),
             Reply::Transacted { revision, succeeded, results } => {
                 let own = |results: Vec<_>| {
@@ -137,7 +137,7 @@ impl Response {
                 Response::Transacted(Transacted { revision, succeeded, results })
             }
             Reply::Lease(reply) => Response::Lease(reply),
-            Reply::WatchStart { from } => Response::WatchBegins { from },
+            Reply::WatchStart { from } => Response::WatchStart { from },
             Reply::Changes { until, fragment: has_more, changes } => {
                 let changes =
                     changes.iter().map(|change| Change::from_wire(body, change)).collect();

@@ -66,7 +66,7 @@ pub(in crate::client) struct Request<'a> {
     pub(in crate::client) to: Target,
     /// A lower estimate of the encoded size.
     pub(in crate::client) bytes: usize,
-    /// Appends the encoded body. Called for each attempt, because `answered_below` can change.
+    /// Appends the encoded body. Called for each attempt, because `acked_below` can change.
     pub(in crate::client) encode: &'a (dyn Fn(&mut Vec<u8>) + Send + Sync),
 }
 

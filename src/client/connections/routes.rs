@@ -264,8 +264,8 @@ impl Routes {
 
     /// The fingerprint of the cluster, as reported by its nodes.
     #[cfg(feature = "server")]
-    pub(in crate::client) fn mark(&self) -> ClusterFingerprint {
-        self.state.lock().mark.clone()
+    pub(in crate::client) fn fingerprint(&self) -> ClusterFingerprint {
+        self.state.lock().fingerprint.clone()
     }
 
     /// The maximum value size that the cluster accepts.
@@ -326,7 +326,7 @@ impl Routes {
         if choices.iter().any(|(address, _)| !state.is_down(address)) {
             choices.retain(|(address, _)| !state.is_down(address));
         } else if let Some(error) = state.version_mismatch(&choices) {
-            return Err(DialError { refused: true, ..error });
+            return Err(DialError { our_certificate_rejected: true, ..error });
         }
         // All requests stick to one working node; `retry` rotates to the next after a failure.
         Ok(choices.swap_remove(state.next % choices.len()))
@@ -377,7 +377,7 @@ struct State {
     value_bytes_max: Option<u64>,
     applied_index: u64,
     /// The fingerprint of the cluster, as reported by its nodes.
-    mark: ClusterFingerprint,
+    fingerprint: ClusterFingerprint,
     next: usize,
     closed: bool,
 }
@@ -409,23 +409,23 @@ impl State {
     /// # Errors
     /// If the node belongs to a different cluster than the nodes that responded earlier.
     fn learn(&mut self, address: &str, hello: &HelloReply) -> Result<Vec<Arc<Link>>, DialError> {
-        let HelloReply { members, tail: TailWith(mark), .. } = hello;
+        let HelloReply { members, tail: TailWith(fingerprint), .. } = hello;
         let mut foreign_links = Vec::new();
-        if self.mark.conflicts_with(mark) {
+        if self.fingerprint.conflicts_with(fingerprint) {
             if self.covers_endpoints() || !self.covers_known_addresses(address, hello) {
                 let found = names(members);
                 let known = names(self.members.values());
-                let foreign = ForeignCluster { mark: mark.clone(), found, known };
+                let foreign = ForeignCluster { mark: fingerprint.clone(), found, known };
                 return Err(DialError::foreign_cluster(address, foreign));
             }
             foreign_links = self.open_links().cloned().collect();
-            (self.mark, self.members) = (ClusterFingerprint::default(), BTreeMap::new());
+            (self.fingerprint, self.members) = (ClusterFingerprint::default(), BTreeMap::new());
             (self.leader_link, self.applied_index) = (None, 0);
             self.slots.clear();
         }
-        if mark.bootstrap != 0 {
-            self.mark.bootstrap = mark.bootstrap;
-            self.mark.bindings.extend(&mark.bindings);
+        if fingerprint.bootstrap != 0 {
+            self.fingerprint.bootstrap = fingerprint.bootstrap;
+            self.fingerprint.bindings.extend(&fingerprint.bindings);
         }
         // A lagging node may not know the newest members.
         if !members.is_empty() && hello.applied_index >= self.applied_index {
@@ -450,13 +450,13 @@ impl State {
     /// Whether the node's cluster covers every address that this client knows. If so, it is the
     /// cluster that the user intended, or has replaced it.
     fn covers_known_addresses(&self, address: &str, hello: &HelloReply) -> bool {
-        let TailWith(mark) = &hello.tail;
+        let TailWith(fingerprint) = &hello.tail;
         let has = |known: &String| {
             let agrees = |slot: &Slot| match slot {
                 Slot::Down {
                     error: DialError { mismatch: Some(Mismatch::Cluster(found)), .. },
                     ..
-                } => !found.mark.conflicts_with(mark),
+                } => !found.mark.conflicts_with(fingerprint),
                 Slot::Down { .. } | Slot::Dialling { .. } | Slot::Up(_) => false,
             };
             known == address
@@ -476,6 +476,6 @@ impl State {
 }
 
 fn names<'a>(members: impl IntoIterator<Item = &'a MemberInfo>) -> String {
-    let names = members.into_iter().map(|member| text::part(&member.name));
+    let names = members.into_iter().map(|member| text::sanitize_fragment(&member.name));
     names.collect::<Vec<_>>().join(", ")
 }

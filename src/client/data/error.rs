@@ -257,8 +257,8 @@ impl Error {
             Refusal::LevelTooLow { needed, level } => {
                 Error::LevelTooLow { needed: needed.0, level: level.0 }
             }
-            Refusal::Denied { role } => Error::Denied { role: text::part(role) },
-            Refusal::Invalid { reason } => Error::Invalid { reason: text::line(reason) },
+            Refusal::Denied { role } => Error::Denied { role: text::sanitize_fragment(role) },
+            Refusal::Invalid { reason } => Error::Invalid { reason: text::sanitize_line(reason) },
         })
     }
 }

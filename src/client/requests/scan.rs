@@ -318,7 +318,7 @@ impl Source {
 
     fn on_response(&mut self, response: Response) -> Result<(), Interruption> {
         match response {
-            Response::ScanBegins { revision } => self.revision = Some(revision),
+            Response::ScanStart { revision } => self.revision = Some(revision),
             Response::Rows(rows) => {
                 self.received += rows.len() as u64;
                 self.empty_resumes = 0;

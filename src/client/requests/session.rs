@@ -1,7 +1,7 @@
 //! Allocates the sequence numbers of a session, which the cluster uses to deduplicate writes.
 //!
 //! Each write takes a unique number, starting at 1, and retires it on completion. Every attempt
-//! carries `answered_below`, the lowest number that is still pending.
+//! carries `acked_below`, the lowest number that is still pending.
 //!
 //! A new number must be less than `SESSION_IN_FLIGHT_MAX` above the lowest pending one, because the
 //! cluster caches a response for every number from there on. The limit therefore applies to the
@@ -58,7 +58,7 @@ pub(in crate::client) struct Seq {
 
 impl Seq {
     /// The session's lowest pending sequence number, which is at most `self.number`.
-    pub(in crate::client) fn answered_below(&self) -> u64 {
+    pub(in crate::client) fn acked_below(&self) -> u64 {
         self.session.window.lock().lowest()
     }
 }
@@ -122,9 +122,9 @@ mod tests {
         let three = session.take().await;
         assert_eq!((one.number, two.number, three.number), (1, 2, 3));
         drop(two);
-        assert_eq!(three.answered_below(), 1);
+        assert_eq!(three.acked_below(), 1);
         drop(one);
-        assert_eq!(three.answered_below(), 3);
+        assert_eq!(three.acked_below(), 3);
     }
 
     #[tokio::test]

@@ -46,7 +46,7 @@ impl SnapshotStream {
             }
             match self.next_response().await? {
                 Response::SnapshotPending => {}
-                Response::SnapshotBegins { index, bytes } => self.header = Some((index, bytes)),
+                Response::SnapshotStart { index, bytes } => self.header = Some((index, bytes)),
                 other => return Err(self.unexpected(&other)),
             }
         }

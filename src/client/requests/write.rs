@@ -154,13 +154,10 @@ impl Client {
         // `since_index` must not change across retries: with a later index, the cluster could apply
         // the write a second time after it has discarded the ID.
         let id = random_u64();
-        let born = self.inner.routes.applied_index();
+        let since_index = self.inner.routes.applied_index();
         let op = write.op;
         let encode = |body: &mut Vec<u8>| {
-            crate::proto::encode(
-                &Command::WriteOnce { id, since_index: born, op: op.clone() },
-                body,
-            );
+            crate::proto::encode(&Command::WriteOnce { id, since_index, op: op.clone() }, body);
         };
         let done = self.send_command(write.kind, write.bytes, &encode, attempts).await?;
         let needs_session =
@@ -179,7 +176,7 @@ impl Client {
             let command = Command::Write {
                 session: seq.session.id,
                 seq: seq.number,
-                acked_below: seq.answered_below(),
+                acked_below: seq.acked_below(),
                 op: write.op.clone(),
             };
             crate::proto::encode(&command, body);

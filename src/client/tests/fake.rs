@@ -264,10 +264,8 @@ impl Node {
 
     fn note(&self, shared: &mut Shared, frame: &Frame) {
         let (session, seq, below) = match decode(&frame.body, "c") {
-            Ok(Command::Write { session, seq, acked_below: answered_below, .. }) => {
-                (session, seq, answered_below)
-            }
-            Ok(Command::WriteOnce { id, since_index: born, .. }) => (SessionId(id), 0, born),
+            Ok(Command::Write { session, seq, acked_below, .. }) => (session, seq, acked_below),
+            Ok(Command::WriteOnce { id, since_index, .. }) => (SessionId(id), 0, since_index),
             _ => return,
         };
         shared.writes.push((self.reached(shared, frame), session, seq, below));

@@ -1,11 +1,11 @@
 //! Builds cluster states for tests, starting from a healthy cluster.
 
-use crate::health::{Facts, Finding, MemberView, Unreachable, evaluate};
+use crate::health::{ClusterState, Finding, MemberView, Unreachable, evaluate};
 use crate::proto::client::{MemberInfo, MemberKind, PeerStatus, RoleName, Status};
 use crate::proto::report::{Behind, Peer, Report, Start};
 
 /// A healthy cluster with this many voters, and n1 as the leader.
-pub(super) fn healthy(all: u64) -> Facts {
+pub(super) fn healthy(all: u64) -> ClusterState {
     let seen = |id| {
         let others = || (1..=all).filter(move |other| *other != id);
         let peer = |id| Peer { id, is_reached: true, ..Peer::default() };
@@ -35,16 +35,16 @@ pub(super) fn healthy(all: u64) -> Facts {
         let member = MemberInfo { id, name, peer_address, client_address, kind: MemberKind::Voter };
         MemberView { member, report: Ok(report), round_trip: None }
     };
-    Facts { own: None, members: (1..=all).map(seen).collect() }
+    ClusterState { observer: None, members: (1..=all).map(seen).collect() }
 }
 
-impl Facts {
+impl ClusterState {
     pub(super) fn report(&mut self, id: u64) -> &mut Report {
         self.members[id as usize - 1].report.as_mut().unwrap()
     }
 
     /// Makes a member unreachable for both the observer and the other members.
-    pub(super) fn lose(mut self, id: u64, is_closed: bool) -> Facts {
+    pub(super) fn lose(mut self, id: u64, is_closed: bool) -> ClusterState {
         let why = if is_closed { "nothing is listening" } else { "timed out" };
         let why = why.to_owned();
         self.members[id as usize - 1].report = Err(Unreachable { is_closed, why });
@@ -56,21 +56,21 @@ impl Facts {
         self
     }
 
-    pub(super) fn dies(self, id: u64) -> Facts {
+    pub(super) fn dies(self, id: u64) -> ClusterState {
         self.lose(id, true)
     }
 
-    pub(super) fn silenced(self, id: u64) -> Facts {
+    pub(super) fn silenced(self, id: u64) -> ClusterState {
         self.lose(id, false)
     }
 
-    pub(super) fn with(mut self, id: u64, change: impl FnOnce(&mut Report)) -> Facts {
+    pub(super) fn with(mut self, id: u64, change: impl FnOnce(&mut Report)) -> ClusterState {
         change(self.report(id));
         self
     }
 
     /// Makes all responding nodes report that they have had no leader for a while.
-    pub(super) fn leaderless(mut self) -> Facts {
+    pub(super) fn leaderless(mut self) -> ClusterState {
         for report in self.members.iter_mut().filter_map(|seen| seen.report.as_mut().ok()) {
             let status = &mut report.status;
             (status.role, status.leader) = (RoleName::PreCandidate, None);
@@ -81,7 +81,7 @@ impl Facts {
     }
 
     /// Makes a follower lag behind n1.
-    pub(super) fn lags(self, id: u64, left_ms: Option<u64>) -> Facts {
+    pub(super) fn lags(self, id: u64, left_ms: Option<u64>) -> ClusterState {
         let entries = Some(41_000);
         let for_ms = 60_000;
         let behind = Behind { entries, for_ms, left_ms, ..Behind::default() };
@@ -93,7 +93,7 @@ impl Facts {
 }
 
 /// Renders the write outcome, the exit code and the findings as text.
-pub(super) fn render(facts: &Facts) -> String {
+pub(super) fn render(facts: &ClusterState) -> String {
     let evaluation = evaluate(facts);
     let mut text = format!("{:?} {}", evaluation.writes, evaluation.code());
     for finding in &evaluation.findings {
@@ -108,6 +108,6 @@ pub(super) fn render(facts: &Facts) -> String {
 }
 
 #[track_caller]
-pub(super) fn check(facts: &Facts, expected: &str) {
+pub(super) fn check(facts: &ClusterState, expected: &str) {
     assert_eq!(render(facts), expected);
 }

@@ -168,7 +168,7 @@ pub fn is_superseded(options: OpenOptions) -> Result<bool, Error> {
             let state = core.roster().peer_state(core.id(), core.data());
             Ok(matches!(
                 state,
-                PeerState::InitialMember | PeerState::OtherData | PeerState::Removed
+                PeerState::InitialMember | PeerState::DataDirMismatch | PeerState::Removed
             ))
         }
         Opening::Repair(_) => Ok(false),

@@ -54,7 +54,7 @@ pub enum RepairRequest {
 
 /// The progress of a repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum RepairStatus {
     /// Some entries or keys are still missing.
     Incomplete,
     /// All missing data has been received.
@@ -87,7 +87,7 @@ pub(super) fn start(
         return rewrite_log(log, options, notes);
     }
     // Check the membership too: other nodes may have joined a single-node cluster.
-    if !options.has_others && membership.members().len() <= 1 {
+    if !options.has_peers && membership.members().len() <= 1 {
         let corruption = log.corruptions()[0].clone();
         return Err(Error::Corrupt { corruption, dir: options.dir });
     }
@@ -124,7 +124,7 @@ pub(super) fn start_snapshot(
             return Ok(Opening::Repair(Box::new(Repair { snapshot: Some(snapshot), ..repair })));
         }
     }
-    if !options.has_others {
+    if !options.has_peers {
         return Err(gap);
     }
     let repair = Repair::new(options, None, Some(gap.to_string()), &Membership::default());
@@ -243,7 +243,7 @@ impl Repair {
     /// peers may be gone permanently, and a majority that runs without this node has every
     /// committed entry. For a snapshot shard, one negative response is enough, since all nodes
     /// compact their history at about the same time.
-    fn is_given_up(&self) -> bool {
+    fn is_unrecoverable(&self) -> bool {
         let others = self.others().count();
         let members = self.others().count() + 1;
         let enough = if self.snapshot.is_some() { 1 } else { members / 2 + 1 };
@@ -251,23 +251,23 @@ impl Repair {
             && self.others().all(|(id, _)| self.tried.contains(&id))
     }
 
-    pub fn outcome(&self) -> Outcome {
+    pub fn outcome(&self) -> RepairStatus {
         if let Some(why) = &self.lost {
-            return Outcome::Lost(why.clone());
+            return RepairStatus::Lost(why.clone());
         }
         if self.missing_shards() > 0 {
             let why = "the other nodes' history does not reach back to the corrupt snapshot";
-            return if self.is_given_up() {
-                Outcome::Lost(why.to_owned())
+            return if self.is_unrecoverable() {
+                RepairStatus::Lost(why.to_owned())
             } else {
-                Outcome::Incomplete
+                RepairStatus::Incomplete
             };
         }
         match self.log.as_ref().and_then(|log| log.missing().first()) {
-            None => Outcome::Repairable,
-            Some(gap) if self.is_given_up() => {
+            None => RepairStatus::Repairable,
+            Some(gap) if self.is_unrecoverable() => {
                 let all = format!("entries {} to {}", gap.first, gap.last);
-                Outcome::Lost(match self.others().next() {
+                RepairStatus::Lost(match self.others().next() {
                     Some(_) => {
                         format!("{all} are lost here, and the other nodes no longer have them")
                     }
@@ -276,13 +276,13 @@ impl Repair {
                     }
                 })
             }
-            Some(_) => Outcome::Incomplete,
+            Some(_) => RepairStatus::Incomplete,
         }
     }
 
     /// The next peer to query, and the data to request from it.
     pub fn next_request(&mut self) -> Option<(NodeId, RepairRequest)> {
-        if self.outcome() != Outcome::Incomplete {
+        if self.outcome() != RepairStatus::Incomplete {
             return None;
         }
         let wanted = match &self.snapshot {

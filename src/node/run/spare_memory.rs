@@ -52,9 +52,9 @@ impl SpareMemory {
     }
 
     /// Retains enough of the freed memory for the next compaction, if one is expected soon.
-    pub(super) fn on_unread(&mut self, mut unread: Vec<UnusedArena>) {
+    pub(super) fn on_unused(&mut self, mut unused_arenas: Vec<UnusedArena>) {
         let last = self.last.filter(|_| self.is_wanted);
-        if let (Some((_, bytes)), Some(mut memory)) = (last, unread.pop()) {
+        if let (Some((_, bytes)), Some(mut memory)) = (last, unused_arenas.pop()) {
             memory.shrink(bytes);
             self.memory = Some(memory);
         }
@@ -85,7 +85,7 @@ mod tests {
         let compacted = job.compaction.run(&Pace::default()).expect("there is enough memory");
         spare.on_compacted(&compacted);
         assert!(matches!(store.adopt(compacted), Adoption::Adopted));
-        spare.on_unread(store.take_unused());
+        spare.on_unused(store.take_unused());
     }
 
     #[test]

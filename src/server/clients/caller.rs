@@ -60,7 +60,7 @@ impl Caller {
     }
 
     /// Returns this caller restricted to the permissions that both it and the etcd user have.
-    pub fn on_behalf(&self, user: Arc<Permissions>) -> Caller {
+    pub fn on_behalf_of(&self, user: Arc<Permissions>) -> Caller {
         Caller {
             identity: self.identity.clone(),
             certificate: None,
@@ -83,12 +83,12 @@ pub(super) fn invalid(reason: impl Into<String>) -> Refusal {
 
 /// A batch of requests that are submitted to the node together.
 #[derive(Default)]
-pub struct Requests {
+pub struct RequestBatch {
     pub(super) requests: Vec<Request>,
     pub(super) bytes: usize,
 }
 
-impl Requests {
+impl RequestBatch {
     /// Adds a request if the caller is authorized for these accesses, and rejects it otherwise.
     pub fn add(&mut self, caller: &Caller, accesses: &[Access<'_>], request: Request) {
         self.add_authorized(caller.authorize(accesses), request, 0);

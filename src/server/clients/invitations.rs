@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::caller::{Caller, invalid};
 use super::certificates::revoked_before;
 use super::service::Service;
-use crate::enrollment::{Request, Welcome, check_clock, name_for};
+use crate::enrollment::{EnrollResponse, Request, check_clock, name_for};
 use crate::pki::{
     CLOCK_SKEW_MAX, Identity, IdentityKind, JoinKind, Role, check_leaf_name, token_digest,
 };
@@ -67,7 +67,7 @@ impl Service {
     ///
     /// # Errors
     /// A message for the operator of the joining machine.
-    pub async fn enroll(&self, request: &Request) -> Result<Welcome, String> {
+    pub async fn enroll(&self, request: &Request) -> Result<EnrollResponse, String> {
         check_clock(request)?;
         // Take the issue time first, so that a concurrent revocation covers this certificate.
         let started = SystemTime::now();
@@ -77,7 +77,7 @@ impl Service {
         let files = self.enrollment.issuer.issue_files(request, who, issued_at)?;
         let members = self.members();
         let endpoints = members.into_iter().map(|member| member.client_address).collect();
-        Ok(Welcome { files, endpoints })
+        Ok(EnrollResponse { files, endpoints })
     }
 
     /// Redeems a join token. Returns the identity that it grants, and the latest revocation of

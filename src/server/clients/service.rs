@@ -14,11 +14,11 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use super::caller::{Caller, Requests, invalid};
+use super::caller::{Caller, RequestBatch, invalid};
 use super::inbox::Inbox;
 use super::retry::{Backoff, is_transient, retry_until};
-use super::session_pool::{Number, SessionPool};
-use super::snapshot_source::Source;
+use super::session_pool::{SequenceGuard, SessionPool};
+use super::snapshot_source::SnapshotSource;
 use super::watches::{ActiveWatch, Watches};
 use crate::auth::{Access, Verb};
 use crate::disk::{Disk, OsDisk, Space};
@@ -59,14 +59,14 @@ pub struct Service {
     pub(crate) session_pool: SessionPool,
     pub(crate) watches: Watches,
     /// Reads snapshot files for sending to clients and peers.
-    pub snapshots: Source,
+    pub snapshots: SnapshotSource,
     /// The URL that this node advertises to etcd clients.
     pub(crate) etcd_url: Option<String>,
 
     /// Set when a client has performed a local read, bypassing the event loop.
     pub(crate) was_read: AtomicBool,
     /// Whether the etcd auth state is known to be current. Cleared while the node has no leader.
-    pub knows_users: AtomicBool,
+    pub auth_is_current: AtomicBool,
     /// Whether this node has caught up with all acknowledged writes at least once since it started.
     pub(crate) has_caught_up: AtomicBool,
 
@@ -75,12 +75,12 @@ pub struct Service {
     pub metrics: Arc<Metrics>,
     pub monitoring: Monitoring,
     pub limits: Limits,
-    pub enrollment: Enrollment,
+    pub enrollment: EnrollmentServices,
     pub(crate) ui: UiAccess,
 }
 
 /// What a member needs to admit new nodes and clients.
-pub struct Enrollment {
+pub struct EnrollmentServices {
     /// Issues join tokens and certificates.
     pub issuer: Issuer,
     /// Verifies the addresses of joining nodes.
@@ -117,7 +117,7 @@ impl Service {
     }
 
     /// Submits the requests for the node's next turn, or rejects them if the queue is full.
-    pub fn submit(&self, batch: &mut Requests) {
+    pub fn submit(&self, batch: &mut RequestBatch) {
         self.inbox.request(&mut batch.requests, std::mem::take(&mut batch.bytes));
     }
 
@@ -136,8 +136,8 @@ impl Service {
 
     /// Submits the request that `add` builds, and waits for the response. Concurrent calls are
     /// batched into one turn, because a turn costs more than a request.
-    async fn request_with(&self, add: impl FnOnce(&mut Requests, Responder)) -> Response {
-        let mut batch = Requests::default();
+    async fn request_with(&self, add: impl FnOnce(&mut RequestBatch, Responder)) -> Response {
+        let mut batch = RequestBatch::default();
         let (responder, response) = Responder::oneshot();
         add(&mut batch, responder);
         if self.inbox.gather(&mut batch.requests, batch.bytes) {
@@ -309,8 +309,9 @@ impl Service {
             let shared = self.session_pool.of(caller.owner());
             let opened = shared.id.get_or_try_init(|| self.open_session(caller, until)).await;
             let session = *opened?;
-            let number = timeout_at(until, shared.number()).await.map_err(|_| Refusal::BUSY)?;
-            let Number { seq, acked_below, .. } = number;
+            let number =
+                timeout_at(until, shared.next_sequence()).await.map_err(|_| Refusal::BUSY)?;
+            let SequenceGuard { seq, acked_below, .. } = number;
             let command = Command::Write { session, seq, acked_below, op: op.clone() };
             match self.write_with_retry(caller, encode(&command), until).await? {
                 Some(outcome) => return Ok(outcome),
@@ -450,8 +451,8 @@ impl Service {
     }
 
     /// Statistics from the last turn that are not part of the status.
-    pub fn numbers(&self) -> Stats {
-        self.published().numbers
+    pub fn stats(&self) -> Stats {
+        self.published().stats
     }
 
     /// Sends a lease query or keep-alive to the leader.
@@ -459,7 +460,7 @@ impl Service {
     /// # Errors
     /// The refusal, if the request is rejected.
     pub async fn lease(&self, caller: &Caller, request: LeaseRequest) -> Result<Response, Refusal> {
-        let add = |batch: &mut Requests, to| batch.add_lease(caller, to, request, false);
+        let add = |batch: &mut RequestBatch, to| batch.add_lease(caller, to, request, false);
         match self.request_with(add).await {
             Response::Refused(refusal) => Err(refusal),
             response => Ok(response),
@@ -490,7 +491,7 @@ pub(crate) struct Published {
     pub(crate) view: Option<ReadView>,
     /// The etcd API's users; `None` during a WAL repair.
     pub(crate) users: Option<Arc<Users>>,
-    pub(crate) numbers: Stats,
+    pub(crate) stats: Stats,
 }
 
 impl Published {
@@ -502,7 +503,7 @@ impl Published {
                 members: opened.node.member_infos(),
                 view: Some(opened.node.read_view()),
                 users: Some(Arc::clone(opened.node.users())),
-                numbers: opened.node.stats(),
+                stats: opened.node.stats(),
             },
             Opening::Repair(repair) => Published {
                 status: repair.status(),

@@ -25,7 +25,7 @@ pub(crate) struct SessionPool(Mutex<BTreeMap<Principal, Arc<SharedSession>>>);
 pub(crate) struct SharedSession {
     /// The session ID. The first write opens the session.
     pub(crate) id: OnceCell<SessionId>,
-    numbers: Mutex<Numbers>,
+    sequences: Mutex<SequenceWindow>,
     /// Orders the writes that are waiting for a sequence number.
     queue: Queue<()>,
     /// Notified when the sequence window is no longer full.
@@ -33,14 +33,14 @@ pub(crate) struct SharedSession {
 }
 
 #[derive(Default)]
-struct Numbers {
+struct SequenceWindow {
     last: u64,
     /// Sequence numbers of the writes in flight.
     open: BTreeSet<u64>,
 }
 
 /// A write's sequence number, which occupies the window until dropped.
-pub(crate) struct Number<'a> {
+pub(crate) struct SequenceGuard<'a> {
     shared: &'a SharedSession,
     pub(crate) seq: u64,
     pub(crate) acked_below: u64,
@@ -66,7 +66,7 @@ impl SessionPool {
 
 impl SharedSession {
     /// Allocates the next sequence number, waiting while the window is full.
-    pub(crate) async fn number(&self) -> Number<'_> {
+    pub(crate) async fn next_sequence(&self) -> SequenceGuard<'_> {
         let _first = self.queue.lock().await;
         loop {
             if let Some(number) = self.take() {
@@ -76,8 +76,8 @@ impl SharedSession {
         }
     }
 
-    fn take(&self) -> Option<Number<'_>> {
-        let mut numbers = self.numbers.lock();
+    fn take(&self) -> Option<SequenceGuard<'_>> {
+        let mut numbers = self.sequences.lock();
         if numbers.is_full() {
             return None;
         }
@@ -85,20 +85,20 @@ impl SharedSession {
         let seq = numbers.last;
         numbers.open.insert(seq);
         let acked_below = *numbers.open.first().expect("one was just added");
-        Some(Number { shared: self, seq, acked_below })
+        Some(SequenceGuard { shared: self, seq, acked_below })
     }
 }
 
-impl Numbers {
+impl SequenceWindow {
     fn is_full(&self) -> bool {
         let lowest = self.open.first();
         lowest.is_some_and(|lowest| self.last - lowest + 1 >= SESSION_IN_FLIGHT_MAX as u64)
     }
 }
 
-impl Drop for Number<'_> {
+impl Drop for SequenceGuard<'_> {
     fn drop(&mut self) {
-        let mut numbers = self.shared.numbers.lock();
+        let mut numbers = self.shared.sequences.lock();
         let was_full = numbers.is_full();
         numbers.open.remove(&self.seq);
         if was_full && !numbers.is_full() {
@@ -123,13 +123,13 @@ mod tests {
     #[tokio::test]
     async fn a_retried_write_blocks_the_window_although_later_writes_complete() {
         let shared = SharedSession::default();
-        let refused = shared.number().await;
+        let refused = shared.next_sequence().await;
         for _ in 1..SESSION_IN_FLIGHT_MAX {
-            drop(shared.number().await);
+            drop(shared.next_sequence().await);
         }
         // Reset Tokio's cooperative budget, which the lock acquisitions above have used up.
         yield_now().await;
-        let mut next = pin!(shared.number());
+        let mut next = pin!(shared.next_sequence());
         assert!(timeout(Duration::ZERO, &mut next).await.is_err());
         drop(refused);
         assert_eq!(next.await.seq, SESSION_IN_FLIGHT_MAX as u64 + 1);

@@ -13,13 +13,13 @@ use crate::task;
 
 /// The snapshot directory, and the rate limit for sending snapshots.
 #[derive(Clone)]
-pub struct Source {
+pub struct SnapshotSource {
     pub(crate) dir: snapshot::Dir,
     /// Bytes per second; 0 for no limit.
     pub(crate) rate: u64,
 }
 
-impl Source {
+impl SnapshotSource {
     /// Creates the rate limiter for one transfer.
     pub fn throttle(&self) -> Throttle {
         Throttle { rate: self.rate, next: Instant::now() }
@@ -63,7 +63,7 @@ impl SnapshotReader {
     ///
     /// # Errors
     /// If the snapshot does not exist or cannot be read.
-    pub async fn open(source: &Source, index: Index) -> Result<SnapshotReader, Error> {
+    pub async fn open(source: &SnapshotSource, index: Index) -> Result<SnapshotReader, Error> {
         let dir = source.dir.clone();
         let opened = blocking(move || Outgoing::open(&dir, index)).await;
         let file = opened.map_err(Error::Stopped)??.ok_or(Error::None)?;

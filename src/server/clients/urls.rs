@@ -31,7 +31,7 @@ pub(crate) fn advertised(port: &EtcdPort) -> Option<String> {
 fn check(url: &str) -> Result<(), String> {
     match url.split_once("://") {
         Some(("http" | "https", address)) => check_contact([&address.to_owned()]),
-        _ => Err(format!("{} is not a valid etcd client URL", text::part(url))),
+        _ => Err(format!("{} is not a valid etcd client URL", text::sanitize_fragment(url))),
     }
 }
 
@@ -66,16 +66,16 @@ impl Service {
         }
         // Validate the URL: an administrator could have written any value to the log.
         let usable = |url: &&String| check(url).is_ok();
-        self.users()?.urls.get(&self.url_number(member)).filter(usable).cloned()
+        self.users()?.urls.get(&self.url_key(member)).filter(usable).cloned()
     }
 
     /// Returns an operation that corrects one outdated replicated URL, if there is one.
     fn outdated_url(&self) -> Option<UsersOp> {
         let users = self.users()?;
         let ClusterView { members, leader, .. } = self.cluster_view();
-        let members: Vec<u64> = members.iter().map(|member| self.url_number(member.id)).collect();
+        let members: Vec<u64> = members.iter().map(|member| self.url_key(member.id)).collect();
         let id = self.node_id();
-        let own = self.url_number(id);
+        let own = self.url_key(id);
         if members.contains(&own) && users.urls.get(&own) != self.etcd_url.as_ref() {
             return Some(UsersOp::SetUrl { member: own, url: self.etcd_url.clone() });
         }
@@ -86,7 +86,7 @@ impl Service {
 
     /// A member's key in the URL table. A cluster restored from a snapshot uses different keys than
     /// the original, whose URLs would direct clients to the old nodes.
-    fn url_number(&self, member: u64) -> u64 {
+    fn url_key(&self, member: u64) -> u64 {
         let admission = self.membership.admission.borrow();
         let origin = admission.bootstrap().map_or([0; 16], |bootstrap| bootstrap.origin);
         u64::from_le_bytes(*origin.first_chunk().expect("the origin has at least 8 bytes"))

@@ -31,10 +31,12 @@ pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
         let logs_all = status.leader.is_none_or(|leader| leader == status.node_id);
         let is_reachable = |name: &str| {
             let mut members = facts.members.iter();
-            members.any(|seen| seen.report.is_ok() && text::part(&seen.member.name) == name)
+            members.any(|seen| {
+                seen.report.is_ok() && text::sanitize_fragment(&seen.member.name) == name
+            })
         };
         let is_ours = |finding: &&Finding| match &finding.members[..] {
-            [one] if is_reachable(one) => *one == text::part(&status.name),
+            [one] if is_reachable(one) => *one == text::sanitize_fragment(&status.name),
             _ => logs_all,
         };
         for line in lines.next(&evaluation.findings, is_ours, Instant::now()) {

@@ -15,7 +15,7 @@ use crate::proto::report::Start;
 use crate::proto::users::AlarmKind;
 use crate::server::clients::retry::retry_until;
 use crate::server::monitoring::checks::QUORUM_TIMEOUT;
-use crate::server::{Activity, Alarms, Condition, Facts, Phase, Service, Tokens};
+use crate::server::{Activity, Alarms, CheckInputs, NodeCondition, Phase, Service, Tokens};
 use crate::task;
 
 /// A handle for observing a node, which stays valid across in-process restarts.
@@ -48,10 +48,10 @@ impl Overview {
     }
 
     /// Collects the inputs for all health checks, which may wait briefly for a quorum.
-    pub async fn facts(&self) -> Facts {
+    pub async fn facts(&self) -> CheckInputs {
         match self.service() {
             Some(service) => service.facts().await,
-            None => Facts::of(&self.activity),
+            None => CheckInputs::of(&self.activity),
         }
     }
 
@@ -65,7 +65,7 @@ impl Overview {
 impl Service {
     /// Collects the inputs for all checks. The quorum is queried at most twice per second, however
     /// many callers there are.
-    pub async fn facts(self: &Arc<Service>) -> Facts {
+    pub async fn facts(self: &Arc<Service>) -> CheckInputs {
         let service = Arc::clone(self);
         let condition = if self.activity.phase() == Phase::Stopping {
             // Skip the quorum read: the node may exit before it completes.
@@ -76,7 +76,7 @@ impl Service {
                 .get_or_probe(Instant::now(), || service.check_readiness())
                 .await
         };
-        Facts { condition, ..Facts::of(&self.activity) }
+        CheckInputs { condition, ..CheckInputs::of(&self.activity) }
     }
 
     /// The active alarms, which need an operator's attention.
@@ -95,11 +95,11 @@ impl Service {
 
     /// Whether writes that add data are rejected because the disk or the store is full.
     pub fn is_full(&self) -> bool {
-        let numbers = self.numbers();
+        let numbers = self.stats();
         numbers.is_disk_full || numbers.is_store_full
     }
 
-    async fn check_readiness(self: Arc<Service>) -> Condition {
+    async fn check_readiness(self: Arc<Service>) -> NodeCondition {
         let until = Instant::now() + QUORUM_TIMEOUT;
         let quorum_read_ok = retry_until(until, || self.probe()).await.is_ok();
         // Use a blocking thread: a hung event loop may hold the lock on the published state.
@@ -107,12 +107,12 @@ impl Service {
         condition.unwrap_or_default()
     }
 
-    fn condition(&self, quorum_read_ok: bool) -> Condition {
+    fn condition(&self, quorum_read_ok: bool) -> NodeCondition {
         let alarms = self.alarms();
         let published = self.published();
         let own = published.status.node_id;
         let mut members = published.members.iter();
-        Condition {
+        NodeCondition {
             has_leader: published.status.leader.is_some(),
             is_learner: members.any(|it| it.id == own && it.kind == MemberKind::Learner),
             local_read_ok: published.view.is_some(),

@@ -45,7 +45,7 @@ pub(crate) struct Driver {
     pub(crate) syncs: LogSyncs,
     pub(crate) causes: SustainedCauses,
     /// The commit index at startup; `None` once it has been applied.
-    pub(crate) replays: Option<Index>,
+    pub(crate) replay_until: Option<Index>,
 }
 
 impl Driver {
@@ -70,7 +70,7 @@ impl Driver {
                     self.timing.ticked(due);
                 }
                 () = &mut shutdown, if stop_deadline.is_none() => {
-                    self.replays = None;
+                    self.replay_until = None;
                     self.service.activity.enter(Phase::Stopping);
                     stop_deadline = Some(Instant::now() + STOP_TIMEOUT);
                     input.transfer = true;
@@ -91,14 +91,14 @@ impl Driver {
                 self.timing.written(&self.node, &self.service.limits.accounts);
             }
             if let Some(deadline) = stop_deadline
-                && (!self.is_needed() || Instant::now() >= deadline)
+                && (!self.should_delay_shutdown() || Instant::now() >= deadline)
             {
                 break;
             }
         }
         self.links.flush().await;
         self.threads.sync(self.node.last_records());
-        let waits = self.node.checkpoints_soon();
+        let waits = self.node.can_checkpoint_at_shutdown();
         if waits && let Some(last) = self.node.last_checkpoint() {
             self.threads.checkpoint(last);
         }
@@ -110,7 +110,7 @@ impl Driver {
 
     /// Whether shutdown should wait for a leadership transfer, or for pending etcd requests because
     /// etcd clients never retry a write.
-    fn is_needed(&self) -> bool {
+    fn should_delay_shutdown(&self) -> bool {
         let calls = self.service.metrics.calls.get();
         self.node.is_transferring() || calls.is_some_and(|calls| calls.has_open())
     }
@@ -192,7 +192,7 @@ impl Driver {
         );
         self.check_leaderless();
         self.check_consistency(output)?;
-        if std::mem::take(&mut output.again) {
+        if std::mem::take(&mut output.has_more_work) {
             self.service.inbox.notifier.notify_one();
             // Awaiting an already signaled notifier does not yield to other tasks or timers.
             // Without this yield, the node would be unresponsive until a long backlog is applied.
@@ -222,7 +222,7 @@ impl Driver {
     /// Dispatches work to the checkpoint thread, and sends the state hash to peers.
     fn dispatch(&self, output: &mut Output) {
         // Free unused memory before the next compaction allocates more.
-        self.threads.free(std::mem::take(&mut output.unread));
+        self.threads.free(std::mem::take(&mut output.unused_arenas));
         if let Some(job) = output.compaction.take() {
             self.threads.compact(job);
         }
@@ -252,15 +252,15 @@ impl Driver {
             std::mem::swap(&mut published.status, &mut self.status);
             std::mem::swap(&mut published.view, &mut newest);
             std::mem::swap(&mut published.users, &mut users);
-            published.numbers = numbers;
+            published.stats = numbers;
         }
         drop((newest, users));
         self.service.watches.hub.advance(&view.reader, view.at);
-        if let Some(last) = self.replays {
+        if let Some(last) = self.replay_until {
             let (applied, _) = self.node.applied();
             self.service.activity.replayed(applied);
             if applied >= last {
-                self.replays = None;
+                self.replay_until = None;
                 self.service.activity.enter(Phase::Running);
             }
         }
@@ -293,7 +293,7 @@ impl Driver {
         let has_leader = self.node.leader().is_some();
         if !has_leader || now >= leaderless.since + leaderless.timeout {
             // The auth state may be stale after a leaderless period or a process suspension.
-            self.service.knows_users.store(false, Ordering::Relaxed);
+            self.service.auth_is_current.store(false, Ordering::Relaxed);
         }
         if has_leader {
             leaderless.since = now;
@@ -307,7 +307,7 @@ impl Driver {
         if is_time && now >= leaderless.next_discovery {
             leaderless.next_discovery = now + DISCOVERY_INTERVAL;
             for (name, addresses) in self.node.known_nodes() {
-                task::spawn(discovery::query(Arc::clone(self.links.common()), name, addresses));
+                task::spawn(discovery::query(Arc::clone(self.links.context()), name, addresses));
             }
         }
         if is_bootstrapping && now >= leaderless.next_log {
@@ -363,7 +363,7 @@ impl Driver {
         }
         if self.node.leader() != self.leader {
             self.leader = self.node.leader();
-            events.leaders.add(u64::from(self.leader.is_some()));
+            events.leader_changes.add(u64::from(self.leader.is_some()));
             let own = self.node.role() == RoleKind::Leader;
             match self.leader {
                 Some(leader) if !own => {

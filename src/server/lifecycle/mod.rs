@@ -13,7 +13,7 @@ pub(super) mod run;
 
 /// Why a node's run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum RunOutcome {
     /// Shutdown was requested.
     Stopped,
     /// Restart immediately: the data directory was repaired or recreated, or corruption was found.

@@ -8,13 +8,13 @@ use crate::enrollment::Issuer;
 use crate::lock::Mutex;
 use crate::node::Admission;
 use crate::quic::Keyring;
-use crate::server::clients::service::{Enrollment, UiAccess};
+use crate::server::clients::service::{EnrollmentServices, UiAccess};
 use crate::server::clients::urls;
 use crate::server::limits::Limits;
 use crate::server::monitoring::Monitoring;
 use crate::server::{
     Accounts, DialBack, Findings, Gates, Inbox, Membership, Overview, ProbeCache, Published,
-    Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs, Source, Traffic,
+    Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs, SnapshotSource, Traffic,
     TransferFailures, Trends, Watches,
 };
 use crate::store::snapshot;
@@ -59,7 +59,7 @@ impl Service {
             findings: Findings::default(),
             start: overview.start.clone(),
         };
-        let enrollment = Enrollment {
+        let enrollment = EnrollmentServices {
             issuer: Issuer::new(settings.certs.clone(), settings.certificate_life),
             dial_back: DialBack::new(peer_endpoint, &settings.members),
         };
@@ -70,10 +70,10 @@ impl Service {
             keyring,
             session_pool: SessionPool::default(),
             watches: Watches::new(state.hash_seed),
-            snapshots: Source { dir: state.snapshot_dir, rate: settings.transfer_rate },
+            snapshots: SnapshotSource { dir: state.snapshot_dir, rate: settings.transfer_rate },
             etcd_url: urls::advertised(&settings.etcd),
             was_read: false.into(),
-            knows_users: false.into(),
+            auth_is_current: false.into(),
             has_caught_up: false.into(),
             activity: Arc::clone(overview.activity()),
             metrics,

@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::{Instant, interval};
 
 use crate::disk::OsDisk;
-use crate::node::{Input, Outcome, Repair, RepairRequest, Request, RequestBody, Response};
+use crate::node::{Input, Repair, RepairRequest, RepairStatus, Request, RequestBody, Response};
 use crate::proto;
 use crate::proto::client::Refusal;
 use crate::proto::peer::{FetchEntries, FetchedKeys};
@@ -21,12 +21,12 @@ use crate::server::members::joining;
 use crate::server::members::joining::Replacement;
 use crate::server::peers::fetch;
 use crate::server::peers::links::Links;
-use crate::server::{Ended, Error, Inbox, JoinFn, Phase, Service, Settings};
+use crate::server::{Error, Inbox, JoinFn, Phase, RunOutcome, Service, Settings};
 use crate::task;
 use crate::wal::Batch;
 
 /// Data received from a peer during a repair.
-enum Received {
+enum RepairData {
     /// The requested entries, or `None` if the peer does not have them.
     Entries(FetchEntries, Option<Batch>),
     /// An encoded message containing keys.
@@ -44,12 +44,12 @@ pub(crate) async fn run(
     service: &Service,
     shutdown: &mut (impl Future<Output = ()> + Unpin),
     join: &JoinFn<'_>,
-) -> Result<Ended, Error> {
+) -> Result<RunOutcome, Error> {
     repair.corruptions().iter().for_each(|corruption| tracing::warn!("{corruption}"));
     links.follow(repair.peers());
     let started = Instant::now();
     let mut ticker = interval(TICK);
-    let mut pending: Option<(NodeId, Receiver<Received>)> = None;
+    let mut pending: Option<(NodeId, Receiver<RepairData>)> = None;
     let mut replacement: Option<Replacement> = None;
     let mut next_log = Instant::now();
     let mut logged = BTreeSet::new();
@@ -72,7 +72,7 @@ pub(crate) async fn run(
             }
             () = &mut *shutdown => {
                 service.activity.enter(Phase::Stopping);
-                return Ok(Ended::Stopped);
+                return Ok(RunOutcome::Stopped);
             }
         }
         service.activity.turn(clock_ms());
@@ -90,10 +90,10 @@ pub(crate) async fn run(
             report(&repair, &outcome);
         }
         match outcome {
-            Outcome::Repairable => return finish(repair),
+            RepairStatus::Repairable => return finish(repair),
             // The pending response may still contain the missing data.
-            Outcome::Lost(_) if pending.is_some() => {}
-            Outcome::Lost(why) => {
+            RepairStatus::Lost(_) if pending.is_some() => {}
+            RepairStatus::Lost(why) => {
                 if logged.insert(why.clone()) {
                     tracing::warn!("{why}: requesting a new member to replace this one");
                 }
@@ -102,7 +102,9 @@ pub(crate) async fn run(
                     replacement = Some(joining::request_replacement(settings, others, join)?);
                 }
             }
-            Outcome::Incomplete if pending.is_none() && may_fetch(&repair, &links, started) => {
+            RepairStatus::Incomplete
+                if pending.is_none() && may_fetch(&repair, &links, started) =>
+            {
                 if let Some((to, want)) = repair.next_request()
                     && let Some(connection) = links.connection(to)
                 {
@@ -111,7 +113,7 @@ pub(crate) async fn run(
                     task::spawn(fetch_from(connection, want, sender));
                 }
             }
-            Outcome::Incomplete => {}
+            RepairStatus::Incomplete => {}
         }
     }
 }
@@ -124,13 +126,13 @@ fn may_fetch(repair: &Repair, links: &Links, started: Instant) -> bool {
 }
 
 /// Passes a peer's data to the repair. Returns whether more of the response is needed.
-fn take(repair: &mut Repair, from: NodeId, received: Received) -> bool {
+fn take(repair: &mut Repair, from: NodeId, received: RepairData) -> bool {
     match received {
-        Received::Entries(want, response) => {
+        RepairData::Entries(want, response) => {
             repair.on_entries(from, want, response);
             false
         }
-        Received::Keys(body) => {
+        RepairData::Keys(body) => {
             let keys = proto::decode(&body, "key chunk");
             let keys =
                 keys.inspect_err(|error| tracing::warn!("invalid response from a peer: {error}"));
@@ -140,36 +142,36 @@ fn take(repair: &mut Repair, from: NodeId, received: Received) -> bool {
 }
 
 /// Writes the repaired data. The next run opens it and reports the corruption.
-fn finish(repair: Box<Repair>) -> Result<Ended, Error> {
+fn finish(repair: Box<Repair>) -> Result<RunOutcome, Error> {
     let what = if repair.is_snapshot_repair() { "snapshot" } else { "WAL" };
     repair.finish()?;
     tracing::warn!("the {what} was repaired; restarting the node");
-    Ok(Ended::Restart)
+    Ok(RunOutcome::Restart)
 }
 
 /// Replaces this member with a new one in the same data directory.
-fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<Ended, Error> {
+fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<RunOutcome, Error> {
     new.write(&OsDisk, &settings.data)?;
     joining::finish_replacing(settings, &service.credentials())?;
     tracing::warn!("restarting as new member {}", new.id.unwrap_or_default());
-    Ok(Ended::Restart)
+    Ok(RunOutcome::Restart)
 }
 
 /// Fetches from a peer, and streams the response into the channel until the receiver is dropped.
 async fn fetch_from(
     connection: Connection,
     wanted: RepairRequest,
-    sender: Sender<Received>,
+    sender: Sender<RepairData>,
 ) -> Option<()> {
     match wanted {
         RepairRequest::Entries(want) => sender
-            .send(Received::Entries(want, fetch::request_entries(&connection, want).await?))
+            .send(RepairData::Entries(want, fetch::request_entries(&connection, want).await?))
             .await
             .ok(),
         RepairRequest::Keys(want) => {
             let mut response = fetch::request_keys(&connection, &want).await?;
             loop {
-                sender.send(Received::Keys(response.next().await?)).await.ok()?;
+                sender.send(RepairData::Keys(response.next().await?)).await.ok()?;
             }
         }
     }
@@ -177,21 +179,21 @@ async fn fetch_from(
 
 /// Waits for the next item from the queried peer. The item is `None` at the end of the response.
 async fn next_received(
-    pending: &mut Option<(NodeId, Receiver<Received>)>,
-) -> Option<(NodeId, Option<Received>)> {
+    pending: &mut Option<(NodeId, Receiver<RepairData>)>,
+) -> Option<(NodeId, Option<RepairData>)> {
     let (from, receiver) = pending.as_mut()?;
     Some((*from, receiver.recv().await))
 }
 
-fn report(repair: &Repair, outcome: &Outcome) {
-    if *outcome == Outcome::Incomplete && repair.is_snapshot_repair() {
+fn report(repair: &Repair, outcome: &RepairStatus) {
+    if *outcome == RepairStatus::Incomplete && repair.is_snapshot_repair() {
         tracing::warn!(
             "repair in progress: {} snapshot shards must still be fetched from other nodes before \
              this node can participate. If those nodes are permanently lost, use `quicraft \
              snapshot restore` to start a new cluster from a backup",
             repair.missing_shards()
         );
-    } else if *outcome == Outcome::Incomplete {
+    } else if *outcome == RepairStatus::Incomplete {
         tracing::warn!(
             "repair in progress: {} entries must still be fetched from other nodes before this \
              node can participate. If those nodes are permanently lost, use `quicraft log \

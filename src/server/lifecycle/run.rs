@@ -10,7 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use super::driver::{Driver, Leaderless};
 use super::new_service::InitialState;
 use super::notices::Notices;
-use super::{Ended, repair};
+use super::{RunOutcome, repair};
 use crate::node;
 use crate::node::run::Threads;
 use crate::node::{Admission, Node, Opened, Opening, Promise};
@@ -47,7 +47,7 @@ pub async fn run(
     start_frontends: impl FnOnce(Arc<Service>, Endpoint, Keyring),
     shutdown: &mut (impl Future<Output = ()> + Unpin),
     join: &JoinFn<'_>,
-) -> Result<Ended, Error> {
+) -> Result<RunOutcome, Error> {
     let (keyring, seen) = certificates::load(settings)?;
     let credentials = keyring.current();
     joining::finish_replacing(settings, &credentials)?;
@@ -56,7 +56,7 @@ pub async fn run(
     let own = options.raft.id;
     let data = node::data_id(&options)?;
     let cluster = options.identity.cluster;
-    let has_others = options.has_others;
+    let has_others = options.has_peers;
     let store_options = options.store;
     let mut snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
@@ -138,16 +138,16 @@ fn spawn_background(
 
 /// Turns two errors into restarts: corruption found at runtime, which startup repairs, and a
 /// received snapshot that does not fit alongside the current store.
-fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<Ended, Error> {
+fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<RunOutcome, Error> {
     match ended {
-        Ok(()) => Ok(Ended::Stopped),
+        Ok(()) => Ok(RunOutcome::Stopped),
         Err(Error::Log(error @ wal::Error::Corrupt(_))) if has_others => {
             tracing::error!("{error}; restarting the node to repair it");
-            Ok(Ended::Restart)
+            Ok(RunOutcome::Restart)
         }
         Err(error @ Error::SnapshotNeedsRestart { .. }) => {
             tracing::info!("{error}");
-            Ok(Ended::WithSnapshot)
+            Ok(RunOutcome::WithSnapshot)
         }
         Err(error) => Err(error),
     }
@@ -209,7 +209,7 @@ fn driver(
         timing,
         syncs: LogSyncs::default(),
         causes: SustainedCauses::new(slow_ns, node::run::clock_ns()),
-        replays: Some(committed),
+        replay_until: Some(committed),
     })
 }
 

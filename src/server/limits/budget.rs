@@ -21,7 +21,7 @@ use crate::quic::Meter;
 
 /// Node-wide counters of how often each limit was hit.
 #[derive(Default)]
-pub struct Counts {
+pub struct LimitCounters {
     /// Reads that were deferred until there was buffer space for their responses.
     pub deferred_reads: AtomicU64,
     /// Streams closed because the client did not read its responses.
@@ -35,7 +35,7 @@ pub struct Counts {
 /// The accounts of all principals, and the node-wide totals.
 pub struct Accounts {
     /// Counters for `status` and metrics.
-    pub counts: Counts,
+    pub counts: LimitCounters,
     /// Bytes of unread responses across all principals.
     pub(crate) replies: Arc<Meter>,
     pub(crate) partial_frames: Arc<Meter>,
@@ -70,7 +70,7 @@ struct Usage {
 impl Accounts {
     pub(crate) fn new() -> Accounts {
         Accounts {
-            counts: Counts::default(),
+            counts: LimitCounters::default(),
             replies: Meter::new(NODE_REPLY_BYTES_MAX),
             partial_frames: Meter::new(NODE_PARTIAL_BYTES_MAX),
             deferred: Meter::new(NODE_DEFERRED_BYTES_MAX),
@@ -222,15 +222,15 @@ impl Drop for WatchPermit {
 
 /// A connection's flow-control window in each direction. QUIC may buffer this much regardless of
 /// other limits. The bytes are released on drop.
-pub struct Window {
+pub struct WindowReservation {
     account: Arc<Account>,
     extra: usize,
 }
 
-impl Window {
+impl WindowReservation {
     /// Starts with the minimum window size.
-    pub fn new(account: Arc<Account>) -> Window {
-        Window { account, extra: 0 }
+    pub fn new(account: Arc<Account>) -> WindowReservation {
+        WindowReservation { account, extra: 0 }
     }
 
     /// Grows the window by a fraction of the free budget, leaving some for later connections.
@@ -259,7 +259,7 @@ impl Window {
     }
 }
 
-impl Drop for Window {
+impl Drop for WindowReservation {
     fn drop(&mut self) {
         for usage in self.account.usage() {
             usage.window_bytes.fetch_sub(self.extra, Ordering::Relaxed);
@@ -321,7 +321,7 @@ mod tests {
         let mut windows = Vec::new();
         for principal in ["a", "b", "c", "d", "e"] {
             for _ in 0..300 {
-                let mut window = Window::new(accounts.of(principal));
+                let mut window = WindowReservation::new(accounts.of(principal));
                 window.grow();
                 windows.push(window);
             }
@@ -332,7 +332,7 @@ mod tests {
         assert!(granted <= NODE_WINDOW_BYTES_MAX, "{granted}");
         let of_one: usize = windows[..300].iter().map(|window| window.extra).sum();
         assert!(of_one <= WINDOW_BYTES_MAX, "{of_one}");
-        let mut modest = Window::new(accounts.of("modest"));
+        let mut modest = WindowReservation::new(accounts.of("modest"));
         assert!(modest.grow(), "budget remains for another principal");
         windows.clear();
         drop(modest);

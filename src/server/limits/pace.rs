@@ -20,7 +20,7 @@ use crate::lock::Mutex;
 pub(crate) struct Pacer {
     /// Permits, granted in FIFO order.
     permits: Semaphore,
-    share: Mutex<Share>,
+    share: Mutex<CpuBudget>,
 }
 
 /// A permit to build one watch response.
@@ -31,7 +31,7 @@ pub struct Permit<'a> {
 
 impl Pacer {
     pub(crate) fn new() -> Pacer {
-        let share = Mutex::new(Share::new(Moment::now()));
+        let share = Mutex::new(CpuBudget::new(CpuSample::now()));
         Pacer { permits: Semaphore::new(PERMITS_MAX), share }
     }
 
@@ -39,7 +39,7 @@ impl Pacer {
     pub(crate) async fn acquire(&self) -> Permit<'_> {
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
         loop {
-            let started = self.share.lock().start(Moment::now());
+            let started = self.share.lock().start(CpuSample::now());
             match started {
                 Ok(()) => return Permit { pace: self, _permit: permit },
                 Err(until) => sleep_until(until.into()).await,
@@ -58,63 +58,63 @@ impl Permit<'_> {
 
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        self.pace.share.lock().end(Moment::now());
+        self.pace.share.lock().end(CpuSample::now());
     }
 }
 
 /// An instant, with the CPU time that the node's thread had consumed by then.
 #[derive(Clone, Copy, Debug)]
-struct Moment {
+struct CpuSample {
     at: Instant,
     busy: Duration,
 }
 
-impl Moment {
-    fn now() -> Moment {
+impl CpuSample {
+    fn now() -> CpuSample {
         let busy = clock_gettime(ClockId::ThreadCPUTime);
         let busy = Duration::new(busy.tv_sec as u64, busy.tv_nsec as u32);
-        Moment { at: Instant::now(), busy }
+        CpuSample { at: Instant::now(), busy }
     }
 }
 
 /// Tracks the CPU time used while permits are held. Overlapping permits are charged once.
 #[derive(Debug)]
-struct Share {
+struct CpuBudget {
     active: usize,
     /// The point up to which usage has been charged to `paid`.
-    counted: Moment,
+    counted: CpuSample,
     /// The earliest time at which the usage so far is within the allowed CPU share.
-    paid: Instant,
+    next_allowed: Instant,
 }
 
-impl Share {
-    fn new(now: Moment) -> Share {
-        Share { active: 0, counted: now, paid: now.at }
+impl CpuBudget {
+    fn new(now: CpuSample) -> CpuBudget {
+        CpuBudget { active: 0, counted: now, next_allowed: now.at }
     }
 
     /// Starts charging for a permit.
     ///
     /// # Errors
     /// If the budget is exhausted, returns the time to wait until.
-    fn start(&mut self, now: Moment) -> Result<(), Instant> {
+    fn start(&mut self, now: CpuSample) -> Result<(), Instant> {
         self.count(now);
-        if self.paid > now.at {
-            return Err(self.paid);
+        if self.next_allowed > now.at {
+            return Err(self.next_allowed);
         }
         self.active += 1;
         Ok(())
     }
 
-    fn end(&mut self, now: Moment) {
+    fn end(&mut self, now: CpuSample) {
         self.count(now);
         self.active -= 1;
     }
 
-    fn count(&mut self, now: Moment) {
+    fn count(&mut self, now: CpuSample) {
         if self.active > 0 {
-            let oldest = self.counted.at.checked_sub(SAVED_MAX).unwrap_or(self.counted.at);
+            let oldest = self.counted.at.checked_sub(BURST_CREDIT_MAX).unwrap_or(self.counted.at);
             let taken = now.busy.saturating_sub(self.counted.busy);
-            self.paid = self.paid.max(oldest) + taken * SHARE_DIVISOR;
+            self.next_allowed = self.next_allowed.max(oldest) + taken * SHARE_DIVISOR;
         }
         self.counted = now;
     }
@@ -123,7 +123,7 @@ impl Share {
 /// Watch responses may use 1 / `SHARE_DIVISOR` of the node thread's time.
 const SHARE_DIVISOR: u32 = 8;
 /// Maximum idle time for which unused CPU budget accumulates, to allow a later burst.
-const SAVED_MAX: Duration = Duration::from_millis(100);
+const BURST_CREDIT_MAX: Duration = Duration::from_millis(100);
 /// Maximum number of watch responses built together. QUIC packs them into shared datagrams, and an
 /// arriving write waits for at most this many.
 const PERMITS_MAX: usize = 16;
@@ -134,7 +134,7 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    impl Moment {
+    impl CpuSample {
         /// Simulates 1 ms of work on this thread, while other threads use the CPU for another 1 ms.
         fn work(&mut self) {
             self.busy += MS;
@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn responses_use_no_more_than_their_cpu_share() {
-        let start = Moment::now();
-        let mut share = Share::new(start);
+        let start = CpuSample::now();
+        let mut share = CpuBudget::new(start);
         let mut now = start;
         while now.at < start.at + 1000 * MS {
             match share.start(now) {
@@ -166,9 +166,9 @@ mod tests {
 
     #[test]
     fn a_burst_may_use_the_credit_from_idle_time() {
-        let mut now = Moment::now();
-        let mut share = Share::new(now);
-        now.at += 100 * SAVED_MAX;
+        let mut now = CpuSample::now();
+        let mut share = CpuBudget::new(now);
+        now.at += 100 * BURST_CREDIT_MAX;
         let rested = now;
         while share.start(now).is_ok() {
             now.work();
@@ -176,7 +176,8 @@ mod tests {
         }
         let burst = now.busy - rested.busy;
         assert!(
-            burst >= SAVED_MAX / SHARE_DIVISOR && burst <= SAVED_MAX / (SHARE_DIVISOR - 2) + MS,
+            burst >= BURST_CREDIT_MAX / SHARE_DIVISOR
+                && burst <= BURST_CREDIT_MAX / (SHARE_DIVISOR - 2) + MS,
             "{burst:?}"
         );
     }

@@ -99,11 +99,11 @@ fn serve_nonce(nonce: u64, endpoint: Endpoint, gate: Arc<Gate>) {
 
 /// Waits a few seconds at most for both ports to become free.
 async fn wait_for_free_ports(settings: &Settings) {
-    for _ in 0..FREE_TRIES {
+    for _ in 0..PORT_TRIES {
         if has_free_ports(settings) {
             return;
         }
-        sleep(FREE_PAUSE).await;
+        sleep(PORT_RETRY_DELAY).await;
     }
 }
 
@@ -212,5 +212,5 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for the nonce. A joining node closes immediately; a running one does not.
 const NONCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Enough attempts to outlast closing connections, which hold a port for up to 3 seconds.
-const FREE_TRIES: usize = 100;
-const FREE_PAUSE: Duration = Duration::from_millis(50);
+const PORT_TRIES: usize = 100;
+const PORT_RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -12,7 +12,7 @@ use crate::proto::client::{ClusterFingerprint, Manage};
 use crate::proto::command::Revision;
 use crate::raft::{Bootstrap, NodeId};
 use crate::server::joined::Joined;
-use crate::server::membership::{binding, mark_of};
+use crate::server::membership::{binding, fingerprint_of};
 use crate::server::setup::{
     check_writable, generate_data_id, load_credentials, open_options, own_member,
 };
@@ -110,7 +110,7 @@ pub fn is_foreign(settings: &Settings, theirs: &ClusterFingerprint) -> Result<bo
         // An initial member of another cluster, or a member that was removed from this one.
         None => {
             let admission = node::admission_of(options)?;
-            Ok(admission.is_some_and(|admission| mark_of(&admission).conflicts_with(theirs)))
+            Ok(admission.is_some_and(|admission| fingerprint_of(&admission).conflicts_with(theirs)))
         }
     }
 }
@@ -284,7 +284,7 @@ fn set_aside(disk: &dyn Disk, data: &Path) -> crate::disk::Result<()> {
     let mut numbers: Vec<u64> = numbers.collect();
     numbers.sort_unstable();
     let next = numbers.last().map_or(1, |last| last + 1);
-    for old in numbers.iter().rev().skip(KEPT - 1) {
+    for old in numbers.iter().rev().skip(LOST_DIRS_MAX - 1) {
         disk.remove_dir(&lost(*old))?;
     }
     disk.create_dir(&lost(next))?;
@@ -299,7 +299,7 @@ fn set_aside(disk: &dyn Disk, data: &Path) -> crate::disk::Result<()> {
 }
 
 /// Number of `lost-N` directories to keep.
-const KEPT: usize = 2;
+const LOST_DIRS_MAX: usize = 2;
 
 #[cfg(test)]
 mod tests {

@@ -70,18 +70,18 @@ impl Check {
 
 /// The inputs for all health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct CheckInputs {
     /// The node's lifecycle phase.
     pub phase: Phase,
     /// Time since the node's thread last made progress.
     pub stall_time: Duration,
     /// The node's state in the cluster.
-    pub condition: Condition,
+    pub condition: NodeCondition,
 }
 
 /// A node's state in its cluster. All flags are false while the node is loading its data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Condition {
+pub struct NodeCondition {
     /// Whether the node knows a leader.
     pub has_leader: bool,
     /// Whether the node is a non-voting member.
@@ -105,11 +105,11 @@ pub struct Alarms {
     pub certificate_expired: bool,
 }
 
-impl Facts {
+impl CheckInputs {
     /// The inputs for a node that has not loaded its data yet.
-    pub fn of(activity: &Activity) -> Facts {
-        let condition = Condition::default();
-        Facts { phase: activity.phase(), stall_time: activity.stall_time(), condition }
+    pub fn of(activity: &Activity) -> CheckInputs {
+        let condition = NodeCondition::default();
+        CheckInputs { phase: activity.phase(), stall_time: activity.stall_time(), condition }
     }
 
     /// Evaluates one check.
@@ -143,14 +143,18 @@ impl Facts {
 #[derive(Default)]
 pub(crate) struct ProbeCache(Mutex<Option<(Instant, ProbeResult)>>);
 
-type ProbeResult = watch::Receiver<Option<Condition>>;
+type ProbeResult = watch::Receiver<Option<NodeCondition>>;
 
 impl ProbeCache {
     /// Returns the cached or in-flight result, or starts a new probe. The probe continues if its
     /// caller is cancelled, so that callers with short timeouts do not each start another one.
-    pub(crate) async fn get_or_probe<F>(&self, now: Instant, probe: impl FnOnce() -> F) -> Condition
+    pub(crate) async fn get_or_probe<F>(
+        &self,
+        now: Instant,
+        probe: impl FnOnce() -> F,
+    ) -> NodeCondition
     where
-        F: Future<Output = Condition> + Send + 'static,
+        F: Future<Output = NodeCondition> + Send + 'static,
     {
         let (started, mut result) = {
             let mut last = self.0.lock();
@@ -194,7 +198,7 @@ mod tests {
     async fn concurrent_probes_share_one_result_per_half_second() {
         let cache = ProbeCache::default();
         let probes = Arc::new(AtomicUsize::new(0));
-        let good = Condition { quorum_read_ok: true, ..Condition::default() };
+        let good = NodeCondition { quorum_read_ok: true, ..NodeCondition::default() };
         let end = Arc::new(Notify::new());
         let probe = |now| {
             let probes = Arc::clone(&probes);
@@ -224,6 +228,9 @@ mod tests {
     async fn a_hung_probe_times_out() {
         let cache = ProbeCache::default();
         let long_ago = Instant::now() - PROBE_TIMEOUT;
-        assert_eq!(cache.get_or_probe(long_ago, std::future::pending).await, Condition::default());
+        assert_eq!(
+            cache.get_or_probe(long_ago, std::future::pending).await,
+            NodeCondition::default()
+        );
     }
 }

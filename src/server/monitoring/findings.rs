@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::health::{Evaluation, Facts};
+use crate::health::{ClusterState, Evaluation};
 use crate::lock::Mutex;
 use crate::proto::report::Start;
 
@@ -29,7 +29,7 @@ impl Findings {
     }
 
     /// Stores a new evaluation, and the start information from the reports that it was based on.
-    pub(crate) fn update(&self, facts: &Facts, evaluation: Evaluation) {
+    pub(crate) fn update(&self, facts: &ClusterState, evaluation: Evaluation) {
         let mut last = self.0.lock();
         for seen in &facts.members {
             let start = seen.report.as_ref().ok().and_then(|report| report.start.clone());

@@ -25,7 +25,7 @@ pub(crate) struct Recorder(Mutex<Records>);
 struct Records {
     samples: VecDeque<Sample>,
     events: VecDeque<Event>,
-    before: Option<View>,
+    before: Option<RecordedStatus>,
     /// The commit index at the previous sample.
     committed: u64,
     sampler: Sampler,
@@ -33,11 +33,11 @@ struct Records {
 
 /// The status fields whose changes are recorded as events.
 #[derive(Clone, Debug, Default)]
-struct View {
+struct RecordedStatus {
     role: RoleName,
     has_leader: bool,
     /// Whether the node had a leader and has lost it.
-    misses_leader: bool,
+    has_lost_leader: bool,
     members: BTreeMap<u64, (String, MemberKind)>,
     /// Members that are not responding to this leader.
     silent: BTreeSet<u64>,
@@ -58,7 +58,7 @@ impl Recorder {
         let mut records = self.0.lock();
         let sample = records.sampler.sample(metrics, load, at_ms);
         let before = records.before.take();
-        let view = View::of(status, members, before.as_ref());
+        let view = RecordedStatus::of(status, members, before.as_ref());
         if let Some(before) = before {
             let found = changes(&before, &view, status);
             let event = |(is_warning, text)| Event { at_ms, is_warning, text };
@@ -93,19 +93,23 @@ impl Recorder {
     }
 }
 
-impl View {
-    fn of(status: &Status, members: &[MemberInfo], before: Option<&View>) -> View {
+impl RecordedStatus {
+    fn of(
+        status: &Status,
+        members: &[MemberInfo],
+        before: Option<&RecordedStatus>,
+    ) -> RecordedStatus {
         let silent: BTreeSet<u64> =
             status.peers.iter().filter(|peer| !peer.alive).map(|peer| peer.id).collect();
         // Require two samples, because a new leader has not heard from every member yet.
         let lost = before.map_or_else(BTreeSet::new, |before| &before.silent & &silent);
         let has_leader = status.leader.is_some();
-        let has_known = |before: &View| before.has_leader || before.misses_leader;
-        let member = |one: &MemberInfo| (one.id, (text::part(&one.name), one.kind));
-        View {
+        let has_known = |before: &RecordedStatus| before.has_leader || before.has_lost_leader;
+        let member = |one: &MemberInfo| (one.id, (text::sanitize_fragment(&one.name), one.kind));
+        RecordedStatus {
             role: status.role,
             has_leader,
-            misses_leader: !has_leader && before.is_some_and(has_known),
+            has_lost_leader: !has_leader && before.is_some_and(has_known),
             members: members.iter().map(member).collect(),
             silent,
             lost,
@@ -114,8 +118,8 @@ impl View {
 }
 
 /// The events between two samples of the same node, each with a flag that marks warnings.
-fn changes(before: &View, now: &View, status: &Status) -> Vec<(bool, String)> {
-    let own = text::part(&status.name);
+fn changes(before: &RecordedStatus, now: &RecordedStatus, status: &Status) -> Vec<(bool, String)> {
+    let own = text::sanitize_fragment(&status.name);
     let term = status.term;
     let mut found = Vec::new();
     if before.role != now.role {
@@ -125,7 +129,7 @@ fn changes(before: &View, now: &View, status: &Status) -> Vec<(bool, String)> {
             _ => {}
         }
     }
-    match (before.misses_leader, now.misses_leader) {
+    match (before.has_lost_leader, now.has_lost_leader) {
         (false, true) => found.push((true, format!("{own} has no leader"))),
         (true, false) if now.role != RoleName::Leader => {
             found.push((false, format!("{own} has a leader again")));

@@ -51,7 +51,7 @@ impl SlowLog {
         if self.limit_ns == 0 || stages.took_ns() < self.limit_ns {
             return;
         }
-        let times = Times::of(stages, node.core().id());
+        let times = StageTimes::of(stages, node.core().id());
         let cause = times.cause();
         self.metrics.slow.count(cause, stages.requests);
         let Some(also) = self.lines.take(stages.written_ns, stages.requests) else { return };
@@ -82,16 +82,16 @@ impl SlowLog {
 
 /// How long requests took in each stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Times {
+struct StageTimes {
     queue_ns: u64,
     disk_ns: u64,
     network_ns: u64,
     cpu_ns: u64,
 }
 
-impl Times {
+impl StageTimes {
     /// Computes the stage durations of requests served by the local node.
-    fn of(stages: &Stages, own: NodeId) -> Times {
+    fn of(stages: &Stages, own: NodeId) -> StageTimes {
         let queue_ns = stages.proposed_ns.saturating_sub(stages.arrived_ns);
         let majority_ns = stages.committed_ns.saturating_sub(stages.appended_ns);
         // Cap the fsync time, because one fsync may cover the entries of several turns.
@@ -99,7 +99,7 @@ impl Times {
         let is_here = stages.decisive.is_some_and(|it| it.by == own);
         let network_ns = if is_here { 0 } else { majority_ns - disk_ns };
         let cpu_ns = stages.took_ns().saturating_sub(queue_ns + disk_ns + network_ns);
-        Times { queue_ns, disk_ns, network_ns, cpu_ns }
+        StageTimes { queue_ns, disk_ns, network_ns, cpu_ns }
     }
 
     /// The longest stage, which is reported as the cause.

@@ -29,8 +29,8 @@ struct PeerConnections {
     /// The outgoing connection, on which this node sends.
     link: Option<Connection>,
     /// Why the peer has been unreachable since it last responded.
-    silence: Option<Unreachable>,
-    snapshot: Transfer,
+    unreachable_reason: Option<Unreachable>,
+    snapshot: TransferState,
     /// Traffic totals of the closed connections.
     ended: TrafficTotals,
     rtt: Histogram,
@@ -39,7 +39,7 @@ struct PeerConnections {
 
 /// The state of the latest snapshot transfer to a peer.
 #[derive(Clone, Debug, Default)]
-pub(crate) enum Transfer {
+pub(crate) enum TransferState {
     /// The transfer succeeded, or there has been none.
     #[default]
     Done,
@@ -62,7 +62,7 @@ pub struct TrafficTotals {
 
 /// Traffic statistics for one peer; see [`Traffic::read`].
 #[derive(Clone, Copy, Debug)]
-pub struct Peer {
+pub struct PeerTraffic {
     pub id: NodeId,
     /// Whether the outgoing connection to the peer is up.
     pub is_connected: bool,
@@ -85,7 +85,7 @@ impl Traffic {
         peer_state.open.push(connection.clone());
         if connection.side().is_client() {
             peer_state.link = Some(connection.clone());
-            peer_state.silence = None;
+            peer_state.unreachable_reason = None;
         }
         let mut accepted = peer_state.open.iter().filter(|open| open.side().is_server());
         if accepted.clone().count() > ACCEPTED_MAX
@@ -96,39 +96,47 @@ impl Traffic {
     }
 
     /// Records why a peer is unreachable, or `None` if it is reachable again.
-    pub(crate) fn set_unreachable(&self, peer: NodeId, silence: Option<Unreachable>) {
+    pub(crate) fn set_unreachable(&self, peer: NodeId, unreachable_reason: Option<Unreachable>) {
         if let Some(peer_state) = self.0.lock().get_mut(&peer) {
-            let earlier = std::mem::replace(&mut peer_state.silence, silence);
-            if let (Some(silence), Some(earlier)) = (&mut peer_state.silence, earlier) {
-                silence.remember(&earlier);
+            let earlier = std::mem::replace(&mut peer_state.unreachable_reason, unreachable_reason);
+            if let (Some(unreachable_reason), Some(earlier)) =
+                (&mut peer_state.unreachable_reason, earlier)
+            {
+                unreachable_reason.remember(&earlier);
             }
         }
     }
 
     /// Records the state of the snapshot transfer to a peer.
-    pub(crate) fn set_transfer(&self, peer: NodeId, snapshot: Transfer) {
+    pub(crate) fn set_transfer(&self, peer: NodeId, snapshot: TransferState) {
         if let Some(peer_state) = self.0.lock().get_mut(&peer) {
             peer_state.snapshot = snapshot;
         }
     }
 
     /// The state of the latest snapshot transfer to a peer.
-    pub(crate) fn snapshot(&self, peer: NodeId) -> Transfer {
+    pub(crate) fn snapshot(&self, peer: NodeId) -> TransferState {
         self.0.lock().get(&peer).map(|peer_state| peer_state.snapshot.clone()).unwrap_or_default()
     }
 
     /// Why a peer is unreachable, or `None` if it is reachable.
-    pub(crate) fn silence(&self, peer: NodeId) -> Option<Unreachable> {
-        self.silences().into_iter().find(|(id, _)| *id == peer)?.1
+    pub(crate) fn unreachable_reason(&self, peer: NodeId) -> Option<Unreachable> {
+        self.unreachable_reasons().into_iter().find(|(id, _)| *id == peer)?.1
     }
 
     /// All peers, each with the reason if it is unreachable.
-    pub(crate) fn silences(&self) -> Vec<(NodeId, Option<Unreachable>)> {
+    pub(crate) fn unreachable_reasons(&self) -> Vec<(NodeId, Option<Unreachable>)> {
         let mut states = self.0.lock();
         let each = states.iter_mut().map(|(&id, peer_state)| {
             peer_state.reap_closed();
             let fresh = || Unreachable { is_closed: false, why: "not connected".to_owned() };
-            (id, peer_state.silence.clone().or_else(|| peer_state.link.is_none().then(fresh)))
+            (
+                id,
+                peer_state
+                    .unreachable_reason
+                    .clone()
+                    .or_else(|| peer_state.link.is_none().then(fresh)),
+            )
         });
         each.collect()
     }
@@ -169,13 +177,13 @@ impl Traffic {
     }
 
     /// The traffic statistics of each peer.
-    pub fn read(&self) -> Vec<Peer> {
+    pub fn read(&self) -> Vec<PeerTraffic> {
         let mut states = self.0.lock();
         let read = states.iter_mut().map(|(&id, peer_state)| {
             peer_state.reap_closed();
             let mut totals = peer_state.ended;
             peer_state.open.iter().for_each(|connection| totals.add(connection));
-            Peer {
+            PeerTraffic {
                 id,
                 is_connected: peer_state.link.is_some(),
                 totals,

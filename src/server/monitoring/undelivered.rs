@@ -1,7 +1,7 @@
 //! Logs failed snapshot transfers without repeating the same cause.
 //!
 //! A cause is logged when it first occurs, and again only if it has not occurred for
-//! [`FORGOTTEN_AFTER`].
+//! [`CAUSE_TTL`].
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -25,7 +25,13 @@ pub(crate) enum Direction {
 
 impl TransferFailures {
     /// Logs a failed transfer unless its cause is a repeat. `name` is the peer's name.
-    pub(crate) fn lost(&self, id: NodeId, direction: Direction, name: &str, error: &dyn Display) {
+    pub(crate) fn on_failure(
+        &self,
+        id: NodeId,
+        direction: Direction,
+        name: &str,
+        error: &dyn Display,
+    ) {
         let text = match direction {
             Direction::To => format!("cannot send a snapshot to {name}: {error}"),
             Direction::From => format!("cannot receive a snapshot from {name}: {error}"),
@@ -40,17 +46,17 @@ impl TransferFailures {
         // Ignore digits, because each snapshot has a different size.
         let cause = text.replace(|letter: char| letter.is_ascii_digit(), "");
         let last = self.0.lock().insert(with, (cause.clone(), now));
-        last.is_none_or(|(known, at)| known != cause || now - at >= FORGOTTEN_AFTER)
+        last.is_none_or(|(known, at)| known != cause || now - at >= CAUSE_TTL)
     }
 
     /// Clears the recorded cause after a successful transfer.
-    pub(crate) fn arrived(&self, id: NodeId, direction: Direction) {
+    pub(crate) fn on_success(&self, id: NodeId, direction: Direction) {
         self.0.lock().remove(&(id, direction));
     }
 }
 
 /// How long a cause is remembered. Longer than the interval at which a leader retries a transfer.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
+const CAUSE_TTL: Duration = Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {
@@ -70,7 +76,7 @@ mod tests {
         assert!(is_new(59, from, "its 6 bytes do not fit"), "another direction");
         assert!(is_new(60, to, "busy"), "another cause");
         assert!(is_new(120, to, "busy"), "the cause has expired");
-        all.arrived(NodeId(3), Direction::To);
+        all.on_success(NodeId(3), Direction::To);
         assert!(is_new(121, to, "busy"), "a transfer has succeeded since");
     }
 }

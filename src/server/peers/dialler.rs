@@ -77,7 +77,7 @@ pub(crate) enum Error {
 }
 
 impl Error {
-    fn silence(&self) -> Unreachable {
+    fn unreachable_reason(&self) -> Unreachable {
         match self {
             Error::Transport(quic::Error::NothingListening { addr }) => Unreachable::closed(addr),
             Error::Transport(quic::Error::TimedOut { addr }) => Unreachable::timed_out(addr),
@@ -90,7 +90,7 @@ impl Error {
 
 /// The task that keeps one peer link connected.
 pub(crate) struct Dialler {
-    pub(crate) common: Arc<LinkContext>,
+    pub(crate) context: Arc<LinkContext>,
     pub(crate) to: NodeId,
     pub(crate) name: String,
     pub(crate) data: Option<DataId>,
@@ -102,7 +102,7 @@ impl Dialler {
     /// Connects and reconnects until the task is aborted.
     pub(crate) async fn run(self) {
         let name = &self.name;
-        let service = &self.common.service;
+        let service = &self.context.service;
         let mut wait = BACKOFF_MIN;
         let mut reported = Vec::new();
         let mut has_stopped = false;
@@ -138,7 +138,8 @@ impl Dialler {
                         } else if closed.error_code == Closing::OtherData.into() {
                             service.membership.shut_down(server::Error::Superseded { by });
                         } else if closed.error_code == Closing::TooOld.into() {
-                            let why = text::part(&String::from_utf8_lossy(&closed.reason));
+                            let why =
+                                text::sanitize_fragment(&String::from_utf8_lossy(&closed.reason));
                             service.membership.shut_down(server::Error::TooOld { by, why });
                         }
                     }
@@ -157,7 +158,7 @@ impl Dialler {
                 }
                 // Failures are expected after the peer has shut down.
                 Err(error) => {
-                    self.set_unreachable(Some(error.silence()));
+                    self.set_unreachable(Some(error.unreachable_reason()));
                     if has_stopped {
                         tracing::debug!("cannot reach {name}: {error}");
                     } else {
@@ -173,7 +174,7 @@ impl Dialler {
     /// Dials a replacement once the connection is unresponsive, or a certificate on either side has
     /// changed or expired. Returns the new connection and the reason.
     async fn dial_replacement(&self, connection: &Connection) -> (Established, &'static str) {
-        let keyring = &self.common.service.keyring;
+        let keyring = &self.context.service.keyring;
         let mut silence = SilenceDetector::default();
         let with = keyring.current();
         loop {
@@ -195,7 +196,7 @@ impl Dialler {
                     Ok(up) => return (up, why),
                     Err(error) => {
                         if why == SILENT {
-                            self.set_unreachable(Some(error.silence()));
+                            self.set_unreachable(Some(error.unreachable_reason()));
                         }
                         sleep(jittered(pause)).await;
                     }
@@ -208,13 +209,13 @@ impl Dialler {
     }
 
     fn set_unreachable(&self, silence: Option<Unreachable>) {
-        self.common.service.monitoring.traffic.set_unreachable(self.to, silence);
+        self.context.service.monitoring.traffic.set_unreachable(self.to, silence);
     }
 
     /// Logs each distinct message once until a connection is stable, so that a peer that stays down
     /// or keeps disconnecting does not flood the logs. Logs nothing while this node shuts down.
     fn report(&self, reported: &mut Vec<String>, text: String) {
-        let is_stopping = self.common.service.activity.phase() == Phase::Stopping;
+        let is_stopping = self.context.service.activity.phase() == Phase::Stopping;
         if !is_stopping && !reported.contains(&text) {
             tracing::info!("{text}");
             reported.push(text);
@@ -234,13 +235,13 @@ impl Dialler {
         if addresses.is_empty() {
             return Err(Error::NoAddress);
         }
-        let LinkContext { endpoint, service, .. } = &*self.common;
+        let LinkContext { endpoint, service, .. } = &*self.context;
         let credentials = service.credentials();
         let kind = PortKind::Peer;
         let dialled = quic::dial_anywhere(endpoint, &addresses, &self.name, &credentials, kind);
         let (connection, address) = dialled.await?;
         let control = open(&connection, CONTROL_PRIORITY, CONTROL_BYTES_MAX).await?;
-        let hello = self.common.hello(self.to, self.data);
+        let hello = self.context.hello(self.to, self.data);
         let sent = control.push(|buffer| {
             encode_frame(buffer, FrameKind::PeerHello, 0, |body| proto::encode(&hello, body));
         });

@@ -26,7 +26,7 @@ use crate::proto::peer::split_forward;
 use crate::proto::{self, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, PushError};
 use crate::raft::NodeId;
-use crate::server::{Account, Caller, Requests, Service};
+use crate::server::{Account, Caller, RequestBatch, Service};
 
 /// Handles forwarded requests until the stream ends or `may` no longer authorizes the peer.
 pub(crate) async fn receive(
@@ -35,7 +35,7 @@ pub(crate) async fn receive(
     send: SendStream,
     from: &str,
     service: &Service,
-    may: impl Fn() -> bool,
+    is_allowed: impl Fn() -> bool,
 ) {
     let account = service.limits.accounts.of(&format!("forwarded by {from}"));
     let (writer, driver) = FrameWriter::metered(QUEUE_BYTES_MAX, Arc::clone(&account.replies));
@@ -46,7 +46,7 @@ pub(crate) async fn receive(
         account: &account,
         mailbox: Arc::default(),
         callers: HashMap::new(),
-        requests: Requests::default(),
+        requests: RequestBatch::default(),
         open: 0,
     };
     let mut batch = vec![first];
@@ -66,7 +66,7 @@ pub(crate) async fn receive(
             biased;
             () = inbound.mailbox.notifier().notified() => inbound.respond(&mut responses, &writer),
             read = frames.next_batch(&mut batch), if is_read && has_capacity => {
-                is_read = read.is_ok_and(|is_open| is_open) && may();
+                is_read = read.is_ok_and(|is_open| is_open) && is_allowed();
                 if is_read {
                     inbound.submit(&mut batch);
                 }
@@ -103,7 +103,7 @@ struct Inbound<'a> {
     mailbox: Arc<Mailbox>,
     /// Cache of recent callers, keyed by identity URI.
     callers: HashMap<String, Caller>,
-    requests: Requests,
+    requests: RequestBatch,
     /// Number of requests awaiting a response.
     open: usize,
 }

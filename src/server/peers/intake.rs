@@ -88,7 +88,7 @@ impl Receiver {
                     Received::Saved(index) => *index,
                 };
                 tracing::info!("received the snapshot at index {index} from {from}");
-                service.monitoring.undelivered.arrived(id, Direction::From);
+                service.monitoring.undelivered.on_success(id, Direction::From);
                 service.metrics.turns.events.snapshots_received.add(1);
                 match received {
                     Received::Loaded(snapshot) => {
@@ -106,7 +106,7 @@ impl Receiver {
                     remove_unused(self.dir.clone()).await;
                     service.metrics.turns.events.snapshots_no_space.add(1);
                 }
-                service.monitoring.undelivered.lost(id, Direction::From, from, &error);
+                service.monitoring.undelivered.on_failure(id, Direction::From, from, &error);
                 let damaged = matches!(&error, Error::NotInstalled(why) if why.is_corruption());
                 SnapshotDone { installed: false, corrupt: damaged }
             }
@@ -213,9 +213,9 @@ impl Receiver {
 
 /// Reports the byte ranges that the sender can skip. Returns false if they are not yet known.
 async fn send_present_ranges(transfer: &Transfer, send: &mut SendStream, from: &str) -> bool {
-    let Some(needless) = transfer.skippable() else { return false };
-    let needless = needless.iter().take(SKIP_RANGES_MAX);
-    let ranges: Vec<(u64, u64)> = needless.map(|range| (range.start, range.end)).collect();
+    let Some(skippable) = transfer.skippable() else { return false };
+    let skippable = skippable.iter().take(SKIP_RANGES_MAX);
+    let ranges: Vec<(u64, u64)> = skippable.map(|range| (range.start, range.end)).collect();
     if !ranges.is_empty() {
         let here: u64 = ranges.iter().map(|(from, end)| end - from).sum();
         let all = transfer.header().bytes;

@@ -30,7 +30,7 @@ use crate::wal::Batch;
 /// The outgoing links to all peers.
 pub(crate) struct Links {
     links: BTreeMap<NodeId, Link>,
-    common: Arc<LinkContext>,
+    context: Arc<LinkContext>,
 }
 
 struct Link {
@@ -43,14 +43,14 @@ struct Link {
 }
 
 impl Links {
-    pub(crate) fn new(common: LinkContext) -> Links {
-        Links { links: BTreeMap::new(), common: Arc::new(common) }
+    pub(crate) fn new(context: LinkContext) -> Links {
+        Links { links: BTreeMap::new(), context: Arc::new(context) }
     }
 
     /// Updates the links to exactly these peers and their current addresses.
     pub(crate) fn follow(&mut self, peers: BTreeMap<NodeId, Peer>) {
         let ids: BTreeSet<NodeId> = peers.keys().copied().collect();
-        self.common.service.monitoring.traffic.follow(&ids);
+        self.context.service.monitoring.traffic.follow(&ids);
         self.links.retain(|id, link| {
             peers.get(id).is_some_and(|peer| peer.name == link.name && link.targets(peer.data))
         });
@@ -64,7 +64,7 @@ impl Links {
             let up = Arc::new(Mutex::new(None));
             let addresses = Arc::new(Mutex::new(addresses));
             let dialler = Dialler {
-                common: Arc::clone(&self.common),
+                context: Arc::clone(&self.context),
                 to: id,
                 name: name.clone(),
                 data,
@@ -77,8 +77,8 @@ impl Links {
     }
 
     /// State shared by all links.
-    pub(crate) fn common(&self) -> &Arc<LinkContext> {
-        &self.common
+    pub(crate) fn context(&self) -> &Arc<LinkContext> {
+        &self.context
     }
 
     /// Names of the peers that are not connected.
@@ -90,7 +90,7 @@ impl Links {
     /// Queues messages for sending. Everything queued on a stream is written in one batch.
     pub(crate) fn send(&self, messages: impl Iterator<Item = (Message, Vec<Batch>)>) {
         for (message, batches) in messages {
-            let traffic = &self.common.service.monitoring.traffic;
+            let traffic = &self.context.service.monitoring.traffic;
             let Some(up) = self.links.get(&message.to).and_then(Link::up) else {
                 traffic.failed(message.to);
                 continue;

@@ -14,18 +14,18 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::streams;
-use crate::health::{Facts, MemberView, Unreachable};
+use crate::health::{ClusterState, MemberView, Unreachable};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::report::{Behind, Event, Failure, Peer, Question, REPORT_BYTES_MAX, Report};
 use crate::raft::NodeId;
 use crate::server::activity::{clock_ms, wall_clock_ms};
-use crate::server::{Service, Transfer};
+use crate::server::{Service, TransferState};
 use crate::task;
 use crate::{diagnostics, disk, quic, text};
 
 impl Service {
     /// Collects a report from every member, with samples and events from the `last` period.
-    pub async fn collect_reports(self: &Arc<Service>, last: Duration) -> Facts {
+    pub async fn collect_reports(self: &Arc<Service>, last: Duration) -> ClusterState {
         let query = Question { last_ms: last.as_millis() as u64 };
         let own = self.node_id();
         let members = self.members();
@@ -44,7 +44,7 @@ impl Service {
             }
             let id = NodeId(member.id);
             let link = self.monitoring.traffic.link(id);
-            let silence = self.monitoring.traffic.silence(id);
+            let silence = self.monitoring.traffic.unreachable_reason(id);
             queries.spawn(async move {
                 let report = match &link {
                     None => Err(silence.unwrap_or_default()),
@@ -62,7 +62,7 @@ impl Service {
         }
         let mut members = queries.join_all().await;
         members.sort_by_key(|seen| seen.member.id);
-        Facts { own: Some(own), members }
+        ClusterState { observer: Some(own), members }
     }
 
     /// Records the statistics of the past second.
@@ -89,12 +89,12 @@ impl Service {
         events.iter_mut().for_each(|event| event.at_ms = on_wall(event.at_ms));
         let space = self.space();
         let status = self.status();
-        let numbers = self.numbers();
+        let numbers = self.stats();
         let logged = diagnostics::warnings(Duration::from_millis(query.last_ms));
         events.extend(logged.into_iter().map(|warning| Event {
             at_ms: warning.at_ms,
             is_warning: true,
-            text: format!("{}: {}", text::part(&status.name), warning.text),
+            text: format!("{}: {}", text::sanitize_fragment(&status.name), warning.text),
         }));
         // Do not report an out-of-space failure if there is now enough space for the next snapshot.
         let has_space = |needed_bytes| self.snapshots.dir.available_bytes() >= needed_bytes;
@@ -128,22 +128,24 @@ impl Service {
 
     /// This node's view of the other members.
     fn peers(&self, now_ms: u64) -> Vec<Peer> {
-        let each = self.monitoring.traffic.silences().into_iter().map(|(id, silence)| {
-            let behind = self.monitoring.trends.behind(id.0, now_ms).map(|behind| {
-                let snapshot = self.monitoring.traffic.snapshot(id);
-                let gets_snapshot = matches!(snapshot, Transfer::Running);
-                let why = if let Transfer::Failed(why) = snapshot { Some(why) } else { None };
-                Behind { gets_snapshot, why, ..behind }
+        let each =
+            self.monitoring.traffic.unreachable_reasons().into_iter().map(|(id, silence)| {
+                let behind = self.monitoring.trends.behind(id.0, now_ms).map(|behind| {
+                    let snapshot = self.monitoring.traffic.snapshot(id);
+                    let gets_snapshot = matches!(snapshot, TransferState::Running);
+                    let why =
+                        if let TransferState::Failed(why) = snapshot { Some(why) } else { None };
+                    Behind { gets_snapshot, why, ..behind }
+                });
+                Peer {
+                    id: id.0,
+                    is_reached: silence.is_none(),
+                    is_closed: silence.as_ref().is_some_and(|silence| silence.is_closed),
+                    why: silence.map(|silence| silence.why),
+                    start: self.monitoring.findings.start(id.0),
+                    behind,
+                }
             });
-            Peer {
-                id: id.0,
-                is_reached: silence.is_none(),
-                is_closed: silence.as_ref().is_some_and(|silence| silence.is_closed),
-                why: silence.map(|silence| silence.why),
-                start: self.monitoring.findings.start(id.0),
-                behind,
-            }
-        });
         each.collect()
     }
 }
@@ -156,7 +158,7 @@ async fn request_report(
     let query = encode(FrameKind::GetReport, &query);
     let response = streams::request(connection, &query, REPORT_BYTES_MAX).await;
     let response = response.map_err(|error| match error {
-        quic::Error::Lost(_) => text::part(&error.to_string()),
+        quic::Error::Lost(_) => text::sanitize_fragment(&error.to_string()),
         _ => "it does not support health reports: is it running an older version?".to_owned(),
     })?;
     let report: Option<Report> = serde_json::from_slice(&response.body).ok();

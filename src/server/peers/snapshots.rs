@@ -25,7 +25,7 @@ use crate::proto::{self, Malformed};
 use crate::quic;
 use crate::raft::{Index, NodeId, Term};
 use crate::server::clients::snapshot_source;
-use crate::server::{Direction, Service, SnapshotReader, Source, Throttle, Transfer};
+use crate::server::{Direction, Service, SnapshotReader, SnapshotSource, Throttle, TransferState};
 use crate::store;
 use crate::task;
 
@@ -93,7 +93,7 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
     task::spawn(async move {
         let to = request.to;
         let name = request.name.clone();
-        service.monitoring.traffic.set_transfer(to, Transfer::Running);
+        service.monitoring.traffic.set_transfer(to, TransferState::Running);
         let sent = match (connection, request.newest) {
             (Some(connection), Some(index)) => {
                 send_to(&connection, index, request, &service.snapshots).await
@@ -102,20 +102,23 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
             (_, None) => Err(snapshot_source::Error::None.into()),
         };
         let end = sent.as_ref().err().map(ToString::to_string);
-        service.monitoring.traffic.set_transfer(to, end.map_or(Transfer::Done, Transfer::Failed));
+        service
+            .monitoring
+            .traffic
+            .set_transfer(to, end.map_or(TransferState::Done, TransferState::Failed));
         let events = &service.metrics.turns.events;
         let sent = match sent {
             Ok(index) => {
                 tracing::info!("sent the snapshot at index {index} to {name}");
-                service.monitoring.undelivered.arrived(to, Direction::To);
+                service.monitoring.undelivered.on_success(to, Direction::To);
                 events.snapshots_sent.add(1);
                 SendResult::Arrived(index)
             }
             Err(error) => {
                 if !matches!(error, Error::NotConnected) {
-                    service.monitoring.undelivered.lost(to, Direction::To, &name, &error);
+                    service.monitoring.undelivered.on_failure(to, Direction::To, &name, &error);
                 }
-                events.snapshots_lost.add(1);
+                events.snapshots_failed.add(1);
                 events.snapshots_no_space.add(matches!(error, Error::NoSpace { .. }).into());
                 if error.is_corruption() { SendResult::Corrupt } else { SendResult::Lost }
             }
@@ -128,7 +131,7 @@ async fn send_to(
     connection: &Connection,
     index: Index,
     request: SendRequest,
-    source: &Source,
+    source: &SnapshotSource,
 ) -> Result<Index, Error> {
     let mut file = SnapshotReader::open(source, index).await?;
     let bytes = file.bytes();
@@ -170,12 +173,12 @@ async fn send_file(
         return Err(Malformed("snapshot response").into());
     }
     file.offset = offset;
-    let needless = Mutex::new(Vec::new());
+    let skippable = Mutex::new(Vec::new());
     let response = async {
         let mut frame = responses.next().await?;
         if frame.kind == FrameKind::SnapshotSkip {
             let SnapshotSkip { ranges } = proto::decode(&frame.body, "snapshot response")?;
-            *needless.lock() = ranges;
+            *skippable.lock() = ranges;
             frame = responses.next().await?;
         }
         done(&frame, index)
@@ -183,7 +186,7 @@ async fn send_file(
     let mut response = std::pin::pin!(response);
     tokio::select! {
         response = &mut response => response,
-        sent = send_chunks(file, stream, &needless, throttle) => match sent {
+        sent = send_chunks(file, stream, &skippable, throttle) => match sent {
             Ok(()) => response.await,
             // The receiver has stopped the stream, and its response gives the reason.
             Err(Error::Write(quinn::WriteError::Stopped(_))) => response.await,
@@ -196,13 +199,13 @@ async fn send_file(
 async fn send_chunks(
     file: &mut SnapshotReader,
     stream: &mut SendStream,
-    needless: &Mutex<Vec<(u64, u64)>>,
+    skippable: &Mutex<Vec<(u64, u64)>>,
     mut throttle: Throttle,
 ) -> Result<(), Error> {
     let mut buffer = Vec::new();
     loop {
         let is_next = |&(from, end): &(u64, u64)| (from..end).contains(&file.offset);
-        let skipped = needless.lock().iter().copied().find(is_next);
+        let skipped = skippable.lock().iter().copied().find(is_next);
         file.offset = skipped.map_or(file.offset, |(_, end)| end.min(file.bytes()));
         let at = file.offset;
         let chunk = file.chunk().await?;

@@ -16,11 +16,11 @@ use super::sections::Tag;
 use super::snapshot::{Dir, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::{Level, Revision};
 use crate::raft::Index;
-use crate::store::keys::count::Counts;
+use crate::store::keys::count::SizeCounts;
 use crate::store::keys::frozen::FrozenKeys;
 use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
-use crate::store::state::once::Once;
+use crate::store::state::once::DedupTable;
 use crate::store::state::session::Sessions;
 use crate::store::{Error, Store, Users};
 
@@ -28,7 +28,7 @@ use crate::store::{Error, Store, Users};
 pub struct Checkpoint {
     frozen: FrozenKeys,
     sessions: Sessions,
-    once: Once,
+    once: DedupTable,
     leases: Leases,
     users: Arc<Users>,
     history: History,
@@ -36,7 +36,7 @@ pub struct Checkpoint {
     applied: Index,
     revision: Revision,
     state_hash: u64,
-    counts: Counts,
+    counts: SizeCounts,
     /// The oldest revision whose data is completely in the store.
     retained_from: Revision,
     chunk_bytes: u32,

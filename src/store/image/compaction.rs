@@ -23,7 +23,7 @@ use crate::proto::level;
 use crate::store::keys::arena::Arena;
 use crate::store::keys::change_log::Entry;
 use crate::store::keys::changes::Changes;
-use crate::store::keys::count::Counts;
+use crate::store::keys::count::SizeCounts;
 use crate::store::keys::keyspace::NewShard;
 use crate::store::keys::records;
 use crate::store::keys::shards::Shards;
@@ -40,7 +40,7 @@ pub struct Compaction {
     newest: Revision,
     /// The number of changes made in the selected shards up to `newest`.
     changes: u64,
-    counts: Counts,
+    counts: SizeCounts,
     /// The memory used by the selected shards.
     bytes: u64,
     /// The target size of the new shards, if the compaction is a split.
@@ -160,9 +160,9 @@ impl CompactedShards {
         self.new[0].1.image()
     }
 
-    fn is_worth_it(&self) -> bool {
+    fn is_worth_adopting(&self) -> bool {
         let freed = self.freed_bytes;
-        let least = DEAD_BYTES_MIN.max(self.old_bytes / FREED_SHARE);
+        let least = DEAD_BYTES_MIN.max(self.old_bytes / FREED_DIVISOR);
         let is_resharding = self.range.len() > 1 || self.new.len() > 1;
         is_resharding || self.force && freed > 0 || freed >= least
     }
@@ -275,7 +275,8 @@ impl Store {
         let range = compacted.range.clone();
         let old = if is_ours { &self.space.trees()[range.clone()] } else { &[] };
         let until = (self.revision, old.iter().map(Tree::changes).sum());
-        let backlog = (is_ours && compacted.is_worth_it()).then(|| until.1 - compacted.changes);
+        let backlog =
+            (is_ours && compacted.is_worth_adopting()).then(|| until.1 - compacted.changes);
         let changes_max = ADOPT_CHANGES_MIN << compacted.rounds.min(ADOPT_DOUBLINGS_MAX);
         match backlog {
             Some(count) if count > changes_max && compacted.rounds < ROUNDS_MAX => {
@@ -355,7 +356,11 @@ impl Store {
     /// The size above which a shard is split.
     fn shard_bytes_max(&self) -> u64 {
         let is_sharded = self.level >= level::SHARDS;
-        if is_sharded { self.options.shard_bytes.max(self.bytes() / SHARD_SHARE) } else { u64::MAX }
+        if is_sharded {
+            self.options.shard_bytes.max(self.bytes() / SHARD_DIVISOR)
+        } else {
+            u64::MAX
+        }
     }
 
     /// Plans the most useful compaction, if any. Except for splits and merges, it skips shards
@@ -402,28 +407,28 @@ impl Store {
 
 /// The address space to reserve for a shard of size `bytes`. A sole shard gets the whole limit.
 pub(crate) fn shard_address_bytes(all: u64, bytes: u64, is_only: bool) -> u64 {
-    if is_only { all } else { (all / SHARD_SHARE).max(bytes.saturating_mul(4)).min(all) }
+    if is_only { all } else { (all / SHARD_DIVISOR).max(bytes.saturating_mul(4)).min(all) }
 }
 
-fn counts<'a>(trees: impl IntoIterator<Item = &'a Tree>) -> Counts {
-    trees.into_iter().map(Tree::counts).fold(Counts::default(), Counts::plus)
+fn counts<'a>(trees: impl IntoIterator<Item = &'a Tree>) -> SizeCounts {
+    trees.into_iter().map(Tree::counts).fold(SizeCounts::default(), SizeCounts::plus)
 }
 
 /// Whether compacting this shard is likely to free enough memory for the copy to be adopted.
 fn is_worth_compacting(tree: &Tree) -> bool {
     let dead = tree.compactable_bytes();
-    dead >= DEAD_BYTES_MIN && dead >= tree.bytes() / DEAD_SHARE
+    dead >= DEAD_BYTES_MIN && dead >= tree.bytes() / DEAD_DIVISOR
 }
 
 /// In a large store, a shard is split when it exceeds 1/8 of the store.
-const SHARD_SHARE: u64 = 8;
+const SHARD_DIVISOR: u64 = 8;
 /// The number of changes that are prefetched together during catch-up.
 const CHANGES_PER_GROUP: usize = 64;
 /// The minimum number of dead bytes for which a memory compaction is worthwhile.
 pub(super) const DEAD_BYTES_MIN: u64 = 64 << 10;
 /// A copy is adopted if it frees 1/64 of the shard. This is below the threshold for starting a
 /// compaction, because the work is already done and dead long values may be left for the next one.
-const FREED_SHARE: u64 = 64;
+const FREED_DIVISOR: u64 = 64;
 /// The number of changes that may be replayed on the writer thread: less than a millisecond's work.
 const ADOPT_CHANGES_MIN: u64 = 1024;
 /// The writer thread's replay limit doubles with each catch-up round, up to this many times. Under
@@ -436,4 +441,4 @@ const SPLIT_FACTOR: u64 = 3;
 /// The maximum number of shards, limited by the number of sections in a snapshot.
 const SHARDS_MAX: usize = 48;
 /// A shard is worth compacting if 1/16 of it is dead.
-const DEAD_SHARE: u64 = 16;
+const DEAD_DIVISOR: u64 = 16;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::compaction::DEAD_BYTES_MIN;
 use super::files::{NewFile, Pace};
-use super::format::Output;
+use super::format::ImageWriter;
 use super::header::Header;
 use super::sections::{BLOCK_BYTES, Section, Tag};
 use super::shared::FileList;
@@ -18,12 +18,12 @@ use super::shared::writer::{Verify, Writer};
 use super::snapshot::{self, Dir, SnapshotInfo};
 use crate::proto::command::Level;
 use crate::proto::level;
-use crate::store::keys::count::Counts;
+use crate::store::keys::count::SizeCounts;
 use crate::store::keys::frozen::{FrozenKeys, FrozenShard};
 use crate::store::state::enrollment::Enrollment;
 use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
-use crate::store::state::once::Once;
+use crate::store::state::once::DedupTable;
 use crate::store::state::session::Sessions;
 use crate::store::{Error, Users};
 
@@ -100,7 +100,7 @@ impl Image {
         let group = main.group.clone();
         let index = self.header.meta.index;
         let set = group.dir.next_set(index)?;
-        let verify = if self.verify_all { Verify::All } else { Verify::Some(index) };
+        let verify = if self.verify_all { Verify::All } else { Verify::Sample(index) };
         Writer::new(group, set, "checkpoint.values", verify, &known)
     }
 
@@ -123,7 +123,7 @@ impl Image {
             (writer, list)
         });
         header.sections = sections(&small, arenas, &frozen, shared.as_ref().map(|(_, list)| list));
-        let mut output = Output::create(file, &header)?;
+        let mut output = ImageWriter::create(file, &header)?;
         let mut add = |block: &[u8]| {
             on_progress();
             output.block(block)
@@ -176,7 +176,7 @@ pub(crate) type SectionData = (Tag, Vec<u8>);
 pub(crate) fn state(
     level: Level,
     sessions: &Sessions,
-    once: &Once,
+    once: &DedupTable,
     leases: &Leases,
     users: &Users,
     history: &History,
@@ -218,8 +218,8 @@ pub(crate) struct ShardStats {
 }
 
 impl ShardStats {
-    pub(crate) fn counts(&self) -> Counts {
-        Counts { nodes: self.nodes, keys: self.keys, live_bytes: self.live_bytes }
+    pub(crate) fn counts(&self) -> SizeCounts {
+        SizeCounts { nodes: self.nodes, keys: self.keys, live_bytes: self.live_bytes }
     }
 }
 

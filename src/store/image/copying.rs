@@ -40,7 +40,7 @@ pub(crate) struct ShardBuilder {
 
 impl ShardBuilder {
     /// Returns the index of the shard to add `key` to, starting a new shard if the last is full.
-    fn number(&mut self, key: &[u8]) -> Result<usize, Error> {
+    fn shard_index(&mut self, key: &[u8]) -> Result<usize, Error> {
         if self.shards.last().is_none_or(|(_, tree)| tree.bytes() >= self.split_bytes) {
             let writer = self.spare.take();
             let writer = writer.map_or_else(|| Arena::reserve(self.arena_bytes), Ok)?;
@@ -73,7 +73,7 @@ pub(crate) fn copy(
     aggressive: bool,
     pace: &Pace,
 ) -> Result<(), Error> {
-    new.number(&old[0].from)?;
+    new.shard_index(&old[0].from)?;
     let mut changes: Vec<Vec<(ChangeId, ChangeRef)>> = Vec::new();
     for Shard { arena, .. } in old {
         // Splits and merges copy all long values, so that each extent belongs to one shard.
@@ -86,10 +86,10 @@ pub(crate) fn copy(
         };
         let mut copied = Vec::new();
         walk(arena, readable, pace, |walkers| {
-            let number = new.number(walkers[0].key)?;
+            let number = new.shard_index(walkers[0].key)?;
             walkers.iter().for_each(|walker| new.shards[number].1.prefetch(walker.key));
             for walker in walkers {
-                let number = new.number(walker.key)?;
+                let number = new.shard_index(walker.key)?;
                 walker.finish(&mut new.shards[number].1, &sharing, |revision, change| {
                     if revision >= *readable.start() {
                         let id = ChangeId { revision, sub: 0 };
@@ -137,14 +137,15 @@ fn walk(
     arena: &Arena,
     readable: &RangeInclusive<u64>,
     pace: &Pace,
-    mut each: impl FnMut(&[Walker<'_>]) -> Result<(), Error>,
+    mut each: impl FnMut(&[VersionCollector<'_>]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut nodes = {
         let mut ahead = Prefetch::new();
         let nodes = std::iter::successors(skiplist::first(arena), |node| node.next());
         nodes.inspect(move |&node| ahead.visit(node))
     };
-    let mut walkers: [Walker<'_>; WALKERS] = std::array::from_fn(|_| Walker::default());
+    let mut walkers: [VersionCollector<'_>; WALKERS] =
+        std::array::from_fn(|_| VersionCollector::default());
     let mut steps = 0_usize;
     loop {
         let mut used = 0;
@@ -196,7 +197,7 @@ fn find_change_ids(arena: &Arena, copied: &mut [CopiedChange], new: &[NewShard])
 
 /// The progress of collecting one key's readable versions.
 #[derive(Default)]
-struct Walker<'a> {
+struct VersionCollector<'a> {
     key: &'a [u8],
     next: Next<'a>,
     /// The key's readable versions found so far, newest first.
@@ -214,7 +215,7 @@ enum Next<'a> {
     Nothing,
 }
 
-impl<'a> Walker<'a> {
+impl<'a> VersionCollector<'a> {
     fn start(&mut self, node: Node<'a>) {
         node.arena.prefetch(node.newest_offset(), 0);
         self.key = node.key();
@@ -294,7 +295,7 @@ impl Sharing {
         tree: &mut Tree,
         aggressive: bool,
     ) -> Sharing {
-        let full_share = if aggressive { AGGRESSIVE_SHARE } else { FULL_SHARE };
+        let full_share = if aggressive { AGGRESSIVE_PERMILLE } else { FULL_PERMILLE };
         let extents = arena.extents().iter().zip(readable).enumerate();
         let mut extents: Vec<ExtentUsage<'_>> = extents
             .map(|(number, (extent, &readable))| {
@@ -311,7 +312,7 @@ impl Sharing {
                 continue;
             }
             let dead = usage.bytes.saturating_sub(usage.readable);
-            let is_full = usage.share() > FULL_SHARE;
+            let is_full = usage.share() > FULL_PERMILLE;
             numbers[usage.number] = tree.share(usage.extent, dead, is_full);
         }
         Sharing { numbers }
@@ -332,7 +333,7 @@ impl Sharing {
 
 /// The maximum that a compaction copies out of extents that total `bytes` bytes.
 pub(crate) fn copied_bytes(bytes: u64, aggressive: bool) -> u64 {
-    let share = if aggressive { 2 } else { COPIED_SHARE };
+    let share = if aggressive { 2 } else { COPIED_DIVISOR };
     (bytes / share).max(COPIED_BYTES_MIN).min(bytes)
 }
 
@@ -341,11 +342,11 @@ const WALKERS: usize = 16;
 /// The number of versions visited between checks of the cancel flag.
 const STEPS_PER_CHECK: usize = 4096;
 /// A regular compaction copies at most 1/8 of the bytes in extents.
-const COPIED_SHARE: u64 = 8;
+const COPIED_DIVISOR: u64 = 8;
 /// A compaction may always copy this many bytes from extents, since that is quick.
 const COPIED_BYTES_MIN: u64 = 2 * EXTENT_BYTES as u64;
 /// The utilization, in per mille, above which an extent is considered full and not worth copying.
-const FULL_SHARE: u64 = 875;
+const FULL_PERMILLE: u64 = 875;
 /// The utilization, in per mille, up to which an aggressive compaction copies an extent.
-const AGGRESSIVE_SHARE: u64 = 999;
+const AGGRESSIVE_PERMILLE: u64 = 999;
 const SHORT_BYTES: u64 = EXTENT_BYTES as u64 / 4;

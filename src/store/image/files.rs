@@ -37,7 +37,7 @@ impl Pace {
 
     /// Sleeps until the rate limit allows `bytes` more. `next` is the earliest time at which more
     /// I/O is allowed, and is advanced accordingly.
-    fn spend(&self, bytes: usize, next: &mut Option<Instant>) -> Result<(), Error> {
+    fn throttle(&self, bytes: usize, next: &mut Option<Instant>) -> Result<(), Error> {
         self.check()?;
         if let Some(rate) = self.bytes_per_second.filter(|&rate| rate > 0) {
             let now = Instant::now();
@@ -208,8 +208,8 @@ impl FileGroup {
     }
 
     /// Sleeps until the rate limit allows `bytes` more to be read or written.
-    pub(crate) fn spend(&self, bytes: usize) -> Result<(), Error> {
-        self.pace.spend(bytes, &mut self.state.lock().next)
+    pub(crate) fn throttle(&self, bytes: usize) -> Result<(), Error> {
+        self.pace.throttle(bytes, &mut self.state.lock().next)
     }
 
     /// Frees disk space for this snapshot. Returns false if nothing is left to free.
@@ -239,7 +239,7 @@ impl NewFile {
     }
 
     fn write_step(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        self.group.spend(bytes.len())?;
+        self.group.throttle(bytes.len())?;
         loop {
             match self.file.write_at(self.offset, bytes) {
                 Err(disk::Error::NoSpace { .. }) if self.group.free_space()? => {}
@@ -264,15 +264,15 @@ impl NewFile {
     }
 
     /// Opens the data written so far for reading, as the prefix of a file of length `len`.
-    pub(crate) fn open_prefix(&self, len: u64) -> Result<Source, Error> {
-        Ok(Source { len, ..Source::open(&self.group.dir, &self.temporary)? })
+    pub(crate) fn open_prefix(&self, len: u64) -> Result<SequentialReader, Error> {
+        Ok(SequentialReader { len, ..SequentialReader::open(&self.group.dir, &self.temporary)? })
     }
 
     /// Fsyncs the file and opens it for verification, with its pages evicted from the page cache.
-    pub(crate) fn sync(&mut self) -> Result<Source, Error> {
+    pub(crate) fn sync(&mut self) -> Result<SequentialReader, Error> {
         self.file.sync()?;
         self.file.drop_cache()?;
-        let mut source = Source::open(&self.group.dir, &self.temporary)?;
+        let mut source = SequentialReader::open(&self.group.dir, &self.temporary)?;
         source.is_uncached = self.group.pace.is_short_lived;
         Ok(source)
     }
@@ -305,7 +305,7 @@ impl Drop for NewFile {
 
 /// A sequential reader for a file.
 #[derive(Clone)]
-pub(crate) struct Source {
+pub(crate) struct SequentialReader {
     pub(crate) dir: Dir,
     file: Arc<dyn File>,
     pub(crate) path: PathBuf,
@@ -315,14 +315,14 @@ pub(crate) struct Source {
     is_uncached: bool,
 }
 
-impl Source {
-    pub(crate) fn open(dir: &Dir, path: &Path) -> Result<Source, Error> {
+impl SequentialReader {
+    pub(crate) fn open(dir: &Dir, path: &Path) -> Result<SequentialReader, Error> {
         let file = dir.disk.open(path)?;
         let len = file.bytes()?;
         if dir.low_priority {
             file.disable_readahead();
         }
-        Ok(Source {
+        Ok(SequentialReader {
             dir: dir.clone(),
             file,
             path: path.to_owned(),
@@ -333,9 +333,9 @@ impl Source {
     }
 
     /// Makes the reader fetch from the device instead of the page cache.
-    pub(crate) fn uncached(self) -> Result<Source, Error> {
+    pub(crate) fn uncached(self) -> Result<SequentialReader, Error> {
         self.file.drop_cache()?;
-        Ok(Source { is_uncached: true, ..self })
+        Ok(SequentialReader { is_uncached: true, ..self })
     }
 
     /// Reads exactly enough to fill `bytes`.
@@ -357,12 +357,12 @@ impl Source {
     }
 
     /// Splits off a reader for the next `bytes` bytes, and advances this reader past them.
-    pub(crate) fn split_off(&mut self, bytes: u64) -> Result<Source, Error> {
+    pub(crate) fn split_off(&mut self, bytes: u64) -> Result<SequentialReader, Error> {
         let end = self.offset + bytes;
         if end > self.len {
             return Err(self.corrupt(self.len, "unexpected end of file"));
         }
-        let source = Source { len: end, ..self.clone() };
+        let source = SequentialReader { len: end, ..self.clone() };
         self.offset = end;
         Ok(source)
     }

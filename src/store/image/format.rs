@@ -33,7 +33,7 @@
 
 use std::path::Path;
 
-use super::files::{Dir, NewFile, Source};
+use super::files::{Dir, NewFile, SequentialReader};
 use super::header::{
     DIGEST_BYTES, Digest, END_MAGIC, HEADER_BYTES, Header, MAGIC, SECTIONS_AT, SECTIONS_MAX, number,
 };
@@ -45,16 +45,16 @@ use crate::store::keys::arena::UNIT_BYTES;
 use crate::store::meta::{FILES_VERSION, FORMAT_VERSION, MEMBERSHIP_BYTES_MAX};
 
 /// A writer for a snapshot file.
-pub(crate) struct Output {
+pub(crate) struct ImageWriter {
     pub(crate) file: NewFile,
     digest: Digest,
     block: u64,
     pub(crate) bytes: u64,
 }
 
-impl Output {
-    pub(crate) fn create(file: NewFile, header: &Header) -> Result<Output, Error> {
-        let mut output = Output { file, digest: Digest::default(), block: 0, bytes: 0 };
+impl ImageWriter {
+    pub(crate) fn create(file: NewFile, header: &Header) -> Result<ImageWriter, Error> {
+        let mut output = ImageWriter { file, digest: Digest::default(), block: 0, bytes: 0 };
         output.put(&header.encode())?;
         Ok(output)
     }
@@ -88,23 +88,23 @@ impl Output {
 }
 
 /// A sequential reader that verifies a snapshot file as it reads.
-pub(crate) struct Input {
-    pub(crate) source: Source,
+pub(crate) struct ImageReader {
+    pub(crate) source: SequentialReader,
     digest: Digest,
     block: u64,
     /// Whether the shared files are inlined in the snapshot file. Valid once the header is read.
     pub(crate) has_inline_files: bool,
 }
 
-impl From<Source> for Input {
-    fn from(source: Source) -> Input {
-        Input { source, digest: Digest::default(), block: 0, has_inline_files: true }
+impl From<SequentialReader> for ImageReader {
+    fn from(source: SequentialReader) -> ImageReader {
+        ImageReader { source, digest: Digest::default(), block: 0, has_inline_files: true }
     }
 }
 
-impl Input {
-    pub(crate) fn open(dir: &Dir, path: &Path) -> Result<Input, Error> {
-        Ok(Input::from(Source::open(dir, path)?))
+impl ImageReader {
+    pub(crate) fn open(dir: &Dir, path: &Path) -> Result<ImageReader, Error> {
+        Ok(ImageReader::from(SequentialReader::open(dir, path)?))
     }
 
     pub(crate) fn header(&mut self) -> Result<Header, Error> {
@@ -153,7 +153,7 @@ impl Input {
             FORMAT_VERSION..=VERSION_MAX => SUPPORTED_VERSIONS.iter().all(|own| {
                 let mut prefix = prefix.clone();
                 prefix[8..12].copy_from_slice(&own.to_le_bytes());
-                Input::from(self.source.clone()).read_header(prefix).is_err()
+                ImageReader::from(self.source.clone()).read_header(prefix).is_err()
             }),
             _ => false,
         };
@@ -263,11 +263,11 @@ impl Input {
             let source = self.source.split_off(self.block_end(buffer.len()))?;
             let block = self.block;
             self.block += buffer.len().div_ceil(BLOCK_BYTES) as u64;
-            batches.push((Input { block, ..Input::from(source) }, buffer));
+            batches.push((ImageReader { block, ..ImageReader::from(source) }, buffer));
         }
         let last = batches.pop();
         let checked = std::thread::scope(|scope| {
-            let run = |(mut input, buffer): (Input, &mut [u8])| input.read_blocks(buffer);
+            let run = |(mut input, buffer): (ImageReader, &mut [u8])| input.read_blocks(buffer);
             let others: Vec<_> =
                 batches.into_iter().map(|work| scope.spawn(move || run(work))).collect();
             let last = last.map(run);

@@ -3,7 +3,7 @@
 use super::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
 use crate::proto::command::Revision;
 use crate::raft::{Index, Term};
-use crate::store::keys::count::Counts;
+use crate::store::keys::count::SizeCounts;
 use crate::store::keys::hash::{hash64, mix};
 use crate::store::meta::{FILES_VERSION, FORMAT_VERSION, MEMBERSHIP_BYTES_MAX, SnapshotMeta};
 
@@ -11,7 +11,7 @@ use crate::store::meta::{FILES_VERSION, FORMAT_VERSION, MEMBERSHIP_BYTES_MAX, Sn
 pub(crate) struct Header {
     pub(crate) meta: SnapshotMeta,
     pub(crate) state_hash: u64,
-    pub(crate) counts: Counts,
+    pub(crate) counts: SizeCounts,
     pub(crate) revision: Revision,
     /// The oldest revision that has not been compacted.
     pub(crate) oldest: Revision,
@@ -84,7 +84,7 @@ impl Header {
             revision: Revision(number(content, 48, 8)),
             oldest: Revision(number(content, 56, 8)),
             state_hash: number(content, 64, 8),
-            counts: Counts {
+            counts: SizeCounts {
                 keys: number(content, 72, 8),
                 nodes: number(content, 80, 8),
                 live_bytes: number(content, 88, 8),

@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::files::{Dir, NewFile, Pace};
-use super::format::Input;
+use super::format::ImageReader;
 use super::header::{END_BYTES, Header};
 use super::sections::Tag;
 use super::shared::file::FileId;
@@ -37,12 +37,12 @@ enum Stage {
     /// Receiving the sections that precede the shared files, which start at this offset.
     Sections(u64),
     /// Receiving the shared files and the footer.
-    Files(Box<Files>),
+    IncomingFiles(Box<IncomingFiles>),
     /// Writing all remaining bytes to the main snapshot file.
     SingleFile,
 }
 
-struct Files {
+struct IncomingFiles {
     writer: Writer,
     /// The remaining files, each with its end offset and whether the directory already has it.
     next: VecDeque<(FileId, u64, bool)>,
@@ -50,8 +50,8 @@ struct Files {
     current: Option<NewFile>,
     hasher: blake3::Hasher,
     /// The files that the directory already had. `arrived` lists those received in this transfer.
-    present: Vec<FileId>,
-    arrived: Vec<FileId>,
+    existing: Vec<FileId>,
+    received: Vec<FileId>,
     /// The stream byte ranges of the files that the directory already had.
     skippable: Vec<Range<u64>>,
 }
@@ -93,9 +93,9 @@ impl Incoming {
 
     /// The offset of the next byte that is needed. The sender may skip ahead to it.
     pub fn wanted(&self) -> u64 {
-        let Stage::Files(files) = &self.stage else { return self.offset };
-        let present = files.next.iter().take_while(|&&(.., is_present)| is_present);
-        present.last().map_or(self.offset, |&(_, end, _)| end)
+        let Stage::IncomingFiles(files) = &self.stage else { return self.offset };
+        let existing = files.next.iter().take_while(|&&(.., is_present)| is_present);
+        existing.last().map_or(self.offset, |&(_, end, _)| end)
     }
 
     /// Skips ahead to `offset` in the stream.
@@ -115,7 +115,7 @@ impl Incoming {
     /// The byte ranges that need not be sent, ascending, or `None` until the file list has arrived.
     /// Some of these bytes may already have arrived together with the list.
     pub fn skippable(&self) -> Option<&[Range<u64>]> {
-        let Stage::Files(files) = &self.stage else { return None };
+        let Stage::IncomingFiles(files) = &self.stage else { return None };
         Some(&files.skippable)
     }
 
@@ -151,11 +151,11 @@ impl Incoming {
     ) -> Result<(T, SnapshotMeta, PathBuf), Error> {
         let main = self.main.sync()?;
         let (content, meta) = match &mut self.stage {
-            Stage::Files(files) if files.next.is_empty() => {
+            Stage::IncomingFiles(files) if files.next.is_empty() => {
                 files.complete()?;
                 read(&main.dir, &main.path).map_err(|error| files.diagnose(error))?
             }
-            Stage::Files(_) => return Err(main.corrupt(main.len, "unexpected end of file")),
+            Stage::IncomingFiles(_) => return Err(main.corrupt(main.len, "unexpected end of file")),
             Stage::Header(_) | Stage::Sections(_) | Stage::SingleFile => {
                 read(&main.dir, &main.path)?
             }
@@ -172,7 +172,7 @@ impl Incoming {
         match &self.stage {
             Stage::Header(header) => Header::bytes_of(header) as u64,
             Stage::Sections(end) => *end,
-            Stage::Files(files) => files.next.front().map_or(u64::MAX, |&(_, end, _)| end),
+            Stage::IncomingFiles(files) => files.next.front().map_or(u64::MAX, |&(_, end, _)| end),
             Stage::SingleFile => u64::MAX,
         }
     }
@@ -181,7 +181,7 @@ impl Incoming {
     fn add(&mut self, bytes: &[u8]) -> Result<(), Error> {
         match &mut self.stage {
             Stage::Header(header) => header.extend_from_slice(bytes),
-            Stage::Files(files) => match files.next.front() {
+            Stage::IncomingFiles(files) => match files.next.front() {
                 Some((.., true)) => return Ok(()),
                 Some((.., false)) => return files.add(bytes),
                 None => {}
@@ -199,7 +199,7 @@ impl Incoming {
                     self.stage = files_offset(header).map_or(Stage::SingleFile, Stage::Sections);
                 }
                 Stage::Sections(_) => self.stage = self.start_files()?,
-                Stage::Files(files) => files.end_file()?,
+                Stage::IncomingFiles(files) => files.end_file()?,
                 Stage::SingleFile => break,
             }
         }
@@ -208,7 +208,7 @@ impl Incoming {
 
     /// Parses the file list, which has just arrived, and returns the next stage.
     fn start_files(&mut self) -> Result<Stage, Error> {
-        let input = Input::from(self.main.open_prefix(self.offset + END_BYTES)?);
+        let input = ImageReader::from(self.main.open_prefix(self.offset + END_BYTES)?);
         let list = match input.external_files() {
             Ok(Some(list)) => list,
             Err(error @ Error::Disk(_)) => return Err(error),
@@ -218,22 +218,22 @@ impl Incoming {
         let writer = Writer::new(group, list.set, "incoming.values", Verify::None, &list.files)?;
         // Remove the files left by earlier transfers that this transfer does not need.
         self.main.group.dir.remove_unused()?;
-        Ok(Stage::Files(Box::new(Files::new(writer, list.files, self.offset))))
+        Ok(Stage::IncomingFiles(Box::new(IncomingFiles::new(writer, list.files, self.offset))))
     }
 }
 
-impl Files {
+impl IncomingFiles {
     /// Prepares to receive the files in `all`, the first of which starts at stream offset `offset`.
-    fn new(writer: Writer, all: Vec<FileId>, mut offset: u64) -> Files {
+    fn new(writer: Writer, all: Vec<FileId>, mut offset: u64) -> IncomingFiles {
         let mut next = VecDeque::new();
-        let mut present = Vec::new();
+        let mut existing = Vec::new();
         let mut skippable: Vec<Range<u64>> = Vec::new();
         for file_id in all {
             let is_present = writer.has(&file_id);
             let end = offset + u64::from(file_id.bytes);
             next.push_back((file_id, end, is_present));
             if is_present {
-                present.push(file_id);
+                existing.push(file_id);
                 match skippable.last_mut() {
                     Some(last) if last.end == offset => last.end = end,
                     Some(_) | None => skippable.push(offset..end),
@@ -242,7 +242,15 @@ impl Files {
             offset = end;
         }
         let hasher = blake3::Hasher::new();
-        Files { writer, next, current: None, hasher, present, arrived: Vec::new(), skippable }
+        IncomingFiles {
+            writer,
+            next,
+            current: None,
+            hasher,
+            existing,
+            received: Vec::new(),
+            skippable,
+        }
     }
 
     /// Appends to the shared file that is being received.
@@ -260,17 +268,17 @@ impl Files {
     fn end_file(&mut self) -> Result<(), Error> {
         let Some((file_id, _, false)) = self.next.pop_front() else { return Ok(()) };
         let mut file = self.take_current()?;
-        self.arrived.push(file_id);
+        self.received.push(file_id);
         if std::mem::take(&mut self.hasher).finalize() != file_id.hash {
             return Ok(());
         }
         file.sync()?;
-        self.writer.name(file, &file_id)
+        self.writer.publish(file, &file_id)
     }
 
     /// Adds the skipped files to the snapshot's file set. Their contents are verified later.
     fn complete(&mut self) -> Result<(), Error> {
-        self.present.iter().try_for_each(|file_id| self.writer.reuse(file_id).map(drop))?;
+        self.existing.iter().try_for_each(|file_id| self.writer.reuse(file_id).map(drop))?;
         self.writer.sync()
     }
 
@@ -284,7 +292,7 @@ impl Files {
             let mut removed = files.iter().map(|file_id| self.writer.remove_corrupt(file_id));
             removed.try_fold(None, |first, next| Ok(first.or(next?)))
         };
-        match (remove(&self.arrived), remove(&self.present)) {
+        match (remove(&self.received), remove(&self.existing)) {
             (Err(error), _) | (_, Err(error)) => error,
             (Ok(None), Ok(Some(path))) => Error::LocalCopyCorrupt { path },
             (Ok(_), Ok(_)) => error,

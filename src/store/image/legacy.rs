@@ -23,7 +23,7 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::files::Dir;
-use super::format::Input;
+use super::format::ImageReader;
 use super::header::{END_BYTES, HEADER_BYTES, number};
 use super::sections::BLOCK_BYTES;
 use crate::proto::command::{Outcome, Principal, Revision, SessionId};
@@ -49,7 +49,7 @@ impl LegacySnapshot {
     /// # Errors
     /// [`Error::Corrupt`], [`Error::Disk`], [`Error::Reserve`].
     pub fn load(dir: &Dir, path: &Path) -> Result<Option<LegacySnapshot>, Error> {
-        let mut input = Input::open(dir, path)?;
+        let mut input = ImageReader::open(dir, path)?;
         let (prefix, version) = input.read_prefix()?;
         if !(RESTORE_VERSION_MIN..FORMAT_VERSION).contains(&version) {
             return Ok(None);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::compaction::shard_address_bytes;
 use super::content::{SectionData, ShardStats};
 use super::files::Dir;
-use super::format::{self, Input};
+use super::format::{self, ImageReader};
 use super::header::Header;
 use super::sections::{Section, Tag};
 use super::shared::chunks::{self, ChunkLayout, ChunkSource};
@@ -15,27 +15,27 @@ use super::snapshot::SnapshotMeta;
 use crate::proto::command::{Level, Revision};
 use crate::proto::level;
 use crate::store::keys::arena::{Arena, ArenaWriter};
-use crate::store::keys::count::Counts;
+use crate::store::keys::count::SizeCounts;
 use crate::store::keys::extents::{Extent, Extents};
 use crate::store::keys::keyspace::{Keyspace, NewShard};
 use crate::store::keys::skiplist;
 use crate::store::keys::tree::Tree;
 use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
-use crate::store::state::once::Once;
+use crate::store::state::once::DedupTable;
 use crate::store::state::session::Sessions;
 use crate::store::{Error, Options, Store, Users};
 
 impl Store {
     /// Loads a store from a snapshot, verifying every byte.
     pub fn load(dir: &Dir, path: &Path, options: Options) -> Result<(Store, SnapshotMeta), Error> {
-        Content::read(dir, path, options, OnCorruption::Fail)?.store()
+        LoadedSnapshot::read(dir, path, options, OnCorruption::Fail)?.store()
     }
 }
 
 /// The contents of a snapshot that has been read into memory.
-pub(super) struct Content {
-    input: Input,
+pub(super) struct LoadedSnapshot {
+    input: ImageReader,
     pub(super) header: Header,
     pub(super) options: Options,
     /// The sections that contain neither arenas nor long values.
@@ -48,7 +48,7 @@ pub(super) struct Content {
 pub(super) struct LoadedShard {
     /// The inclusive lower bound of the shard's key range.
     pub(super) from: Box<[u8]>,
-    pub(super) counts: Counts,
+    pub(super) counts: SizeCounts,
     /// The shard's data, or `None` if one of its files is corrupt.
     pub(super) tree: Option<Tree>,
 }
@@ -68,19 +68,19 @@ struct Values {
     fragmented_bytes: u64,
 }
 
-impl Content {
+impl LoadedSnapshot {
     pub(super) fn read(
         dir: &Dir,
         path: &Path,
         options: Options,
         on_corruption: OnCorruption,
-    ) -> Result<Content, Error> {
-        let mut input = Input::open(dir, path)?;
+    ) -> Result<LoadedSnapshot, Error> {
+        let mut input = ImageReader::open(dir, path)?;
         let header = input.header()?;
         let small = Vec::new();
         let shards = Vec::new();
         let retained_from = header.oldest;
-        let mut content = Content { input, header, options, small, shards, retained_from };
+        let mut content = LoadedSnapshot { input, header, options, small, shards, retained_from };
         content.read_sections(on_corruption)?;
         if let Some(retained_from) = content.section(Tag::RETAINED) {
             let retained_from = postcard::from_bytes(retained_from).ok().map(Revision);
@@ -256,7 +256,7 @@ impl Content {
     /// The statistics of the only shard in a snapshot that has no `PART` section.
     fn only_shard(&self, values: &Values) -> Option<ShardStats> {
         let dead_bytes = self.section(Tag::DEAD).map_or(Some(0), |_| self.decode(Tag::DEAD))?;
-        let Counts { nodes, keys, live_bytes } = self.header.counts;
+        let SizeCounts { nodes, keys, live_bytes } = self.header.counts;
         let extents = values.all.len() as u32;
         let fragmented_bytes = values.fragmented_bytes;
         Some(ShardStats { nodes, keys, live_bytes, dead_bytes, extents, fragmented_bytes })
@@ -267,7 +267,7 @@ impl Content {
         let header = &self.header;
         let index = header.meta.index.0;
         let sessions = Sessions::decode(self.section(Tag::SESSIONS)?, index)?;
-        let once = Once::decode(self.section(Tag::ONCE)?, index)?;
+        let once = DedupTable::decode(self.section(Tag::ONCE)?, index)?;
         let leases = match self.section(Tag::LEASES) {
             Some(leases) => Leases::decode(leases, self.section(Tag::IMPLICIT_LEASES))?,
             None => Leases::default(),

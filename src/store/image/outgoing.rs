@@ -18,11 +18,11 @@ pub struct Outgoing {
     /// The length of the stream, including all shared files.
     bytes: u64,
     digest: [u8; DIGEST_BYTES],
-    shared: Option<Shared>,
+    shared: Option<OutgoingFiles>,
 }
 
 /// The shared files of a snapshot, which are sent just before its footer.
-struct Shared {
+struct OutgoingFiles {
     files: Vec<FileSource>,
     /// The end offset of each file, relative to the start of the first file.
     ends: Vec<u64>,
@@ -52,7 +52,7 @@ impl Outgoing {
         });
         let ends: Vec<u64> = ends.collect();
         let bytes = file.bytes()? + ends.last().copied().unwrap_or(0);
-        let shared = Some(Shared { files, ends, last: Mutex::default(), _pin: used });
+        let shared = Some(OutgoingFiles { files, ends, last: Mutex::default(), _pin: used });
         Ok(Some(Outgoing { file, index, bytes, digest, shared }))
     }
 
@@ -99,7 +99,7 @@ impl Outgoing {
     }
 }
 
-impl Shared {
+impl OutgoingFiles {
     fn read(&self, offset: u64, bytes_max: usize) -> Result<Vec<u8>, Error> {
         let number = self.ends.partition_point(|&end| end <= offset);
         let start = if number == 0 { 0 } else { self.ends[number - 1] };

@@ -15,7 +15,7 @@ use std::ops::Bound;
 use std::path::Path;
 
 use super::files::{Dir, Pace};
-use super::load::{Content, OnCorruption};
+use super::load::{LoadedSnapshot, OnCorruption};
 use super::snapshot::SnapshotMeta;
 use crate::proto::Malformed;
 use crate::proto::command::Revision;
@@ -29,7 +29,7 @@ use crate::store::{Error, Options, Range, Reader};
 
 /// The repair of a snapshot whose main file is intact. Holds the intact shards in memory.
 pub struct SnapshotRepair {
-    content: Content,
+    content: LoadedSnapshot,
     /// The partially received replacement for the first corrupt shard.
     partial: Option<PartialShard>,
 }
@@ -48,7 +48,7 @@ impl SnapshotRepair {
     /// # Errors
     /// As [`Store::load`](crate::store::Store::load), except for corrupt files of a shard.
     pub fn open(dir: &Dir, path: &Path, options: Options) -> Result<SnapshotRepair, Error> {
-        let content = Content::read(dir, path, options, OnCorruption::SkipShard)?;
+        let content = LoadedSnapshot::read(dir, path, options, OnCorruption::SkipShard)?;
         Ok(SnapshotRepair { content, partial: None })
     }
 
@@ -64,7 +64,7 @@ impl SnapshotRepair {
 
     /// The request for the keys of the first corrupt shard, or `None` if all shards are intact.
     pub fn wanted(&self) -> Option<FetchKeys> {
-        let Content { shards, header, retained_from, .. } = &self.content;
+        let LoadedSnapshot { shards, header, retained_from, .. } = &self.content;
         let number = self.first_corrupt()?;
         Some(FetchKeys {
             from: shards[number].from.to_vec(),

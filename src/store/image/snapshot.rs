@@ -17,8 +17,8 @@
 use std::path::{Path, PathBuf};
 
 pub use super::files::Dir;
-use super::files::{CORRUPT_EXTENSION, NewFile, Pace, Source};
-use super::format::{self, Input, Output};
+use super::files::{CORRUPT_EXTENSION, NewFile, Pace, SequentialReader};
+use super::format::{self, ImageReader, ImageWriter};
 pub(crate) use super::header::Header;
 use super::header::{DIGEST_BYTES, END_BYTES};
 use super::sections::Tag;
@@ -107,7 +107,7 @@ impl Dir {
     /// # Errors
     /// As [`Dir::verify`].
     pub fn describe(&self, path: &Path) -> Result<Description, Error> {
-        describe(Input::open(self, path)?, true)
+        describe(ImageReader::open(self, path)?, true)
     }
 
     /// The feature level that a snapshot requires. Reads only the start of the file.
@@ -115,19 +115,19 @@ impl Dir {
     /// # Errors
     /// As [`Dir::verify`].
     pub fn level(&self, path: &Path) -> Result<Level, Error> {
-        let mut input = Input::open(self, path)?;
+        let mut input = ImageReader::open(self, path)?;
         let header = input.header()?;
         Ok(input.read_level(&header)?.unwrap_or(Level::FIRST))
     }
 
     /// The metadata of an already verified snapshot. Reads only the header.
     pub(crate) fn meta(&self, path: &Path) -> Result<SnapshotMeta, Error> {
-        Ok(Input::open(self, path)?.header()?.meta)
+        Ok(ImageReader::open(self, path)?.header()?.meta)
     }
 
     /// A snapshot's size including all its shared files, according to its header.
     pub(crate) fn total_bytes(&self, path: &Path) -> Result<u64, Error> {
-        let header = Input::open(self, path)?.header()?;
+        let header = ImageReader::open(self, path)?.header()?;
         Ok(header.file_bytes().expect("the header was validated"))
     }
 
@@ -136,7 +136,7 @@ impl Dir {
     /// # Errors
     /// [`Error::Disk`], [`Error::Corrupt`] for a file that is too short.
     pub fn digest(&self, path: &Path) -> Result<[u8; DIGEST_BYTES], Error> {
-        let mut source = Source::open(self, path)?;
+        let mut source = SequentialReader::open(self, path)?;
         let mut digest = [0; DIGEST_BYTES];
         source.offset = source.len.saturating_sub(END_BYTES);
         source.read(&mut digest)?;
@@ -159,7 +159,7 @@ impl Dir {
         skipped: u64,
         meta: impl FnOnce(SnapshotMeta) -> SnapshotMeta,
     ) -> Result<SnapshotInfo, Error> {
-        let mut input = Input::open(from, path)?;
+        let mut input = ImageReader::open(from, path)?;
         let mut header = input.header()?;
         header.meta = meta(header.meta);
         if skipped > 0 {
@@ -168,7 +168,7 @@ impl Dir {
             header.oldest = header.revision;
         }
         let file = NewFile::create(self, &name(header.meta.index), Pace::default())?;
-        let mut output = Output::create(file, &header)?;
+        let mut output = ImageWriter::create(file, &header)?;
         let mut extents = Vec::new();
         for section in &header.sections {
             match section.tag {
@@ -237,7 +237,7 @@ pub fn name(index: Index) -> String {
 }
 
 /// Writes the footer, verifies the file by reading it back, and gives it its final name.
-pub(crate) fn finish(mut output: Output, header: &Header) -> Result<SnapshotInfo, Error> {
+pub(crate) fn finish(mut output: ImageWriter, header: &Header) -> Result<SnapshotInfo, Error> {
     output.end()?;
     let back = describe(output.file.sync()?.into(), false)?;
     assert_eq!(back.meta, header.meta, "the metadata read back matches what was written");
@@ -250,7 +250,7 @@ pub(crate) fn finish(mut output: Output, header: &Header) -> Result<SnapshotInfo
 
 /// Verifies a snapshot and summarizes its contents. Shared files that are stored separately are
 /// verified only if `with_files` is set.
-fn describe(mut input: Input, with_files: bool) -> Result<Description, Error> {
+fn describe(mut input: ImageReader, with_files: bool) -> Result<Description, Error> {
     let header = input.header()?;
     let mut level = Some(Level::FIRST);
     let mut extents = Vec::new();

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
-use super::baseline::{LINE_UNITS, Lines};
+use super::baseline::{LINE_UNITS, LineBitmap};
 use super::extents::{Extents, prefetch};
 pub(crate) use super::offset::{Offset, UNIT_BYTES, word_of};
 use super::overwritten::OldWords;
@@ -53,7 +53,7 @@ pub(crate) struct ArenaWriter {
     /// The length in units of the last frozen or restored image. `changed` tracks which of its
     /// lines have been written since.
     image_units: u32,
-    changed: Lines,
+    changed: LineBitmap,
 }
 
 impl Arena {
@@ -175,13 +175,13 @@ impl Arena {
 
 impl ArenaWriter {
     fn new(arena: Arc<Arena>) -> ArenaWriter {
-        ArenaWriter { arena, overwritten: None, image_units: 0, changed: Lines::default() }
+        ArenaWriter { arena, overwritten: None, image_units: 0, changed: LineBitmap::default() }
     }
 
     /// Enables huge pages for the first `len` bytes only. An image is built off the writer thread,
     /// where the cost of faulting in a huge page delays no request, and later reads of the image
     /// cause fewer TLB misses.
-    pub(crate) fn expect_image(&mut self, len: u64) {
+    pub(crate) fn advise_huge_pages(&mut self, len: u64) {
         let map = &self.arena.map;
         let len = (len as usize).min(map.len()) / HUGE_BYTES * HUGE_BYTES;
         let rest = map.len() - len;
@@ -276,7 +276,7 @@ impl ArenaWriter {
     ///
     /// # Panics
     /// If the previous image is still being read.
-    pub(crate) fn freeze_image(&mut self) -> (Arc<OldWords>, Lines) {
+    pub(crate) fn freeze_image(&mut self) -> (Arc<OldWords>, LineBitmap) {
         let is_free = self.overwritten.as_ref().is_none_or(|earlier| earlier.is_read());
         assert!(is_free, "only one image of an arena is read at a time");
         self.image_units = self.arena.used.load(Ordering::Relaxed);
@@ -309,7 +309,7 @@ impl ArenaWriter {
             return Err(Error::ArenaTooSmall { bytes: capacity, needed: len });
         }
         assert_eq!(len % UNIT_BYTES as u64, 0, "an image is a whole number of units");
-        self.expect_image(len);
+        self.advise_huge_pages(len);
         let arena =
             Arc::get_mut(&mut self.arena).expect("an arena is restored before it is shared");
         let units =

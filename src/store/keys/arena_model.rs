@@ -149,7 +149,7 @@ impl Arena {
 }
 
 impl ArenaWriter {
-    pub(crate) fn expect_image(&mut self, _: u64) {}
+    pub(crate) fn advise_huge_pages(&mut self, _: u64) {}
 
     pub(crate) fn arena(&self) -> &Arc<Arena> {
         &self.arena

@@ -16,16 +16,16 @@ pub(crate) struct Baseline {
     /// The length and hash of each chunk's base file, a full copy of the chunk at an earlier time.
     pub(crate) bases: Vec<(u32, [u8; 32])>,
     /// The lines that have been modified since their chunk's base file was written.
-    pub(crate) changed: Lines,
+    pub(crate) changed: LineBitmap,
 }
 
 /// A sparse bitmap over the 64-byte lines of an arena.
 #[derive(Default)]
-pub(crate) struct Lines {
+pub(crate) struct LineBitmap {
     chunks: Vec<Option<Box<[u64; CHUNK_WORDS]>>>,
 }
 
-impl Lines {
+impl LineBitmap {
     #[inline]
     pub(crate) fn insert(&mut self, line: u32) {
         let word = line as usize / 64;
@@ -33,7 +33,7 @@ impl Lines {
     }
 
     /// Adds all lines of `other` to the set.
-    pub(crate) fn add(&mut self, other: &Lines) {
+    pub(crate) fn add(&mut self, other: &LineBitmap) {
         for (number, from) in other.chunks.iter().enumerate() {
             let Some(from) = from else { continue };
             self.chunk(number).iter_mut().zip(&**from).for_each(|(to, from)| *to |= from);
@@ -93,8 +93,8 @@ mod tests {
             others in prop::collection::vec(0..200_u32, 0..300),
             (from, len) in (0..300_u32, 0..70_000_u32),
         ) {
-            let mut lines = Lines::default();
-            let mut more = Lines::default();
+            let mut lines = LineBitmap::default();
+            let mut more = LineBitmap::default();
             some.iter().for_each(|&line| more.insert(line));
             others.iter().for_each(|&line| lines.insert(line));
             lines.add(&more);

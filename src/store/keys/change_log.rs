@@ -68,7 +68,7 @@ pub(crate) struct ChangeLog {
 impl ChangeLog {
     /// Opens the change log of a new or restored arena for appending. The newest chunk, if any,
     /// must be full, and the next change must start a new revision.
-    pub(crate) fn find(arena: &Arena) -> ChangeLog {
+    pub(crate) fn open(arena: &Arena) -> ChangeLog {
         let chunk = records::newest_changes(arena);
         let capacity = if chunk.is_null() { 0 } else { chunk_capacity(arena, chunk) };
         ChangeLog { chunk, used: capacity, capacity, count: 0, last: ChangeId::default() }

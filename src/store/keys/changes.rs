@@ -26,7 +26,7 @@ pub struct Change<'a> {
 /// An iterator over changes, oldest first, up to a revision that is fixed when it is created.
 #[derive(Clone)]
 pub struct Changes<'a> {
-    /// The cursor of the shard that has the next change, once [`Changes::settle`] has run.
+    /// The cursor of the shard that has the next change, once [`Changes::select_front`] has run.
     front: Cursor<'a>,
     /// The cursors of the other shards that have changes left, each with its next change ID.
     others: Vec<(ChangeId, Cursor<'a>)>,
@@ -69,12 +69,12 @@ impl<'a> Changes<'a> {
     /// same revision.
     #[must_use]
     pub fn after(mut self, count: usize) -> Changes<'a> {
-        self.settle();
+        self.select_front();
         let Some(Entry { id, .. }) = self.front.peek() else { return self };
         let mut at = id.sub;
         let end = id.sub + count as u32;
         while at < end {
-            self.settle();
+            self.select_front();
             // All changes before the next change of another shard are in the front shard.
             let until = self.until.filter(|until| until.revision == id.revision);
             let next = until.map_or(end, |until| until.sub.clamp(at + 1, end));
@@ -86,7 +86,7 @@ impl<'a> Changes<'a> {
 
     /// Returns the next change if it belongs to `revision`.
     pub fn next_of(&mut self, revision: Revision) -> Option<Change<'a>> {
-        self.settle();
+        self.select_front();
         let next = self.front.peek().filter(|next| next.id.revision == revision.0);
         next.and_then(|_| self.next())
     }
@@ -94,13 +94,13 @@ impl<'a> Changes<'a> {
     /// Returns the next change together with its ID.
     #[inline]
     pub(crate) fn next_entry(&mut self) -> Option<Entry<'a>> {
-        self.settle();
+        self.select_front();
         self.front.next()
     }
 
     /// Moves the cursor that has the next change to `front`.
     #[inline]
-    fn settle(&mut self) {
+    fn select_front(&mut self) {
         if self.until.is_some() {
             self.settle_shards();
         }
@@ -141,12 +141,12 @@ impl<'a> Change<'a> {
     }
 
     /// The key's new value, or `None` if the change is a deletion.
-    pub fn now(&self) -> Option<Versioned<'a>> {
+    pub fn value(&self) -> Option<Versioned<'a>> {
         (!self.version.is_tombstone()).then(|| Versioned::of(self.version))
     }
 
     /// The key's previous value; `None` if it had none, or the preceding revision is compacted.
-    pub fn before(&self) -> Option<Versioned<'a>> {
+    pub fn prev_value(&self) -> Option<Versioned<'a>> {
         // A compacted value may still be in memory here, but hide it so that all nodes agree.
         let is_readable = self.version.revision() > self.oldest;
         let before = self.version.before().filter(|before| is_readable && !before.is_tombstone());

@@ -12,7 +12,7 @@ use super::skiplist;
 
 /// The size statistics of one or more shards.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+pub(crate) struct SizeCounts {
     /// The number of skiplist nodes, including those of deleted keys.
     pub(crate) nodes: u64,
     /// The number of live keys.
@@ -21,9 +21,9 @@ pub(crate) struct Counts {
     pub(crate) live_bytes: u64,
 }
 
-impl Counts {
-    pub(crate) fn plus(self, other: Counts) -> Counts {
-        Counts {
+impl SizeCounts {
+    pub(crate) fn plus(self, other: SizeCounts) -> SizeCounts {
+        SizeCounts {
             nodes: self.nodes + other.nodes,
             keys: self.keys + other.keys,
             live_bytes: self.live_bytes + other.live_bytes,
@@ -38,7 +38,7 @@ pub(crate) fn live(first: Node<'_>, end: Option<Node<'_>>, at: u64) -> usize {
     let end_at = end.map_or(Offset::NULL, |end| end.at);
     let mut count = 0;
     let mut next = first.at;
-    let mut walkers = [Walker::default(); WALKERS];
+    let mut walkers = [RangeCounter::default(); WALKERS];
     loop {
         let mut active = false;
         for walker in &mut walkers {
@@ -86,7 +86,7 @@ fn stretch_end<'a>(from: Node<'a>, end: Option<Node<'a>>) -> Option<Node<'a>> {
 
 /// The progress of counting one stretch of the skiplist.
 #[derive(Clone, Copy, Default)]
-struct Walker {
+struct RangeCounter {
     /// The next node to visit. The stretch stops before `end`.
     at: Offset,
     end: Offset,
@@ -94,7 +94,7 @@ struct Walker {
     waiting: Offset,
 }
 
-impl Walker {
+impl RangeCounter {
     /// Whether the key of the previously visited node exists at revision `at`.
     #[inline]
     fn is_live(&mut self, arena: &Arena, at: u64) -> bool {

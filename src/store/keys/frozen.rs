@@ -22,8 +22,8 @@ use std::sync::{Arc, MutexGuard};
 use loom::sync::atomic::Ordering;
 
 use super::arena::{Arena, ArenaWriter, UNIT_BYTES};
-use super::baseline::{Baseline, Lines};
-use super::count::Counts;
+use super::baseline::{Baseline, LineBitmap};
+use super::count::SizeCounts;
 use super::extents::Extent;
 use super::overwritten::OldWords;
 use crate::lock::Mutex;
@@ -41,12 +41,12 @@ pub(crate) struct FrozenShard {
     overwritten: Arc<OldWords>,
     baseline: Arc<Mutex<Baseline>>,
     /// Changed lines not yet merged into `baseline`, since merging would delay the arena's writer.
-    changed: Mutex<Lines>,
+    changed: Mutex<LineBitmap>,
     /// The shard's extents, each with its length at the time of the freeze.
     extents: Vec<(Arc<Extent>, usize)>,
     /// The dead bytes in extents that are too densely used to be worth compacting.
     pub(crate) fragmented_bytes: u64,
-    pub(crate) counts: Counts,
+    pub(crate) counts: SizeCounts,
     /// An estimate of the bytes that a memory compaction would free.
     pub(crate) dead_bytes: u64,
 }
@@ -76,7 +76,7 @@ impl FrozenShard {
     pub(crate) fn of(
         writer: &mut ArenaWriter,
         baseline: &Arc<Mutex<Baseline>>,
-        counts: Counts,
+        counts: SizeCounts,
         fragmented_bytes: u64,
         dead_bytes: u64,
     ) -> FrozenShard {
@@ -229,7 +229,7 @@ mod tests {
                     }
                 }
             };
-            let frozen = FrozenShard::of(&mut writer, &Arc::default(), Counts::default(), 0, 0);
+            let frozen = FrozenShard::of(&mut writer, &Arc::default(), SizeCounts::default(), 0, 0);
             disturb(&mut writer);
             let mut read = Vec::new();
             let mut blocks = 0;

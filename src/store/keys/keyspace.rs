@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::arena::Arena;
 use super::change_log::ChangeId;
-use super::count::Counts;
+use super::count::SizeCounts;
 use super::frozen::FrozenKeys;
 use super::reader::Reader;
 use super::shards::{Shard, Shards};
@@ -80,8 +80,8 @@ impl Keyspace {
         self.free_bytes
     }
 
-    pub(crate) fn counts(&self) -> Counts {
-        self.trees.iter().map(Tree::counts).fold(Counts::default(), Counts::plus)
+    pub(crate) fn counts(&self) -> SizeCounts {
+        self.trees.iter().map(Tree::counts).fold(SizeCounts::default(), SizeCounts::plus)
     }
 
     /// Sums a statistic over all trees.
@@ -106,11 +106,11 @@ impl Keyspace {
 
     /// The length of the key's current value; 0 if the key does not exist.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> usize {
-        self.trees[self.shards.number(key)].value_bytes(key)
+        self.trees[self.shards.shard_index(key)].value_bytes(key)
     }
 
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
-        self.trees[self.shards.number(key)].exists(key)
+        self.trees[self.shards.shard_index(key)].exists(key)
     }
 
     /// Prefetches the data needed to write these keys into the CPU caches.
@@ -149,7 +149,7 @@ impl Keyspace {
 
     #[inline]
     fn change<T>(&mut self, key: &[u8], change: impl FnOnce(&mut Tree) -> T) -> T {
-        let tree = &mut self.trees[self.shards.number(key)];
+        let tree = &mut self.trees[self.shards.shard_index(key)];
         let before = tree.bytes();
         let changed = change(tree);
         self.bytes += tree.bytes() - before;

@@ -87,7 +87,7 @@ impl Reader {
     /// Narrows the reader to the shards that overlap `first..end`, pinned at the current revision,
     /// and releases the memory of the other shards.
     pub(crate) fn narrow(self, first: &[u8], end: Option<&[u8]>) -> Reader {
-        let all = &self.shards.all()[self.shards.number(first)..];
+        let all = &self.shards.all()[self.shards.shard_index(first)..];
         let more = all[1..].partition_point(|shard| end.is_none_or(|end| *shard.from < *end));
         let shards = Shards::new(all[..=more].into(), self.retained_from());
         shards.set_oldest(self.oldest());

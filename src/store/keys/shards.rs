@@ -82,7 +82,7 @@ impl Shards {
 
     /// The index of the shard whose range contains `key`.
     #[inline]
-    pub(crate) fn number(&self, key: &[u8]) -> usize {
+    pub(crate) fn shard_index(&self, key: &[u8]) -> usize {
         if self.shards.len() == 1 {
             0
         } else {
@@ -93,7 +93,7 @@ impl Shards {
     /// The arena of the shard whose range contains `key`.
     #[inline]
     pub(crate) fn arena(&self, key: &[u8]) -> &Arena {
-        &self.shards[self.number(key)].arena
+        &self.shards[self.shard_index(key)].arena
     }
 
     /// Groups the keys by shard, and calls `each` with each shard's index and keys.
@@ -107,7 +107,7 @@ impl Shards {
             return each(0, &mut keys);
         }
         let mut sorted = vec![Vec::new(); self.shards.len()];
-        keys.for_each(|key| sorted[self.number(key)].push(key));
+        keys.for_each(|key| sorted[self.shard_index(key)].push(key));
         for (number, keys) in sorted.into_iter().enumerate().filter(|(_, keys)| !keys.is_empty()) {
             each(number, &mut keys.into_iter());
         }
@@ -123,14 +123,14 @@ impl Shards {
 
     /// The first node whose key is `>= key`, or `> key` if `after` is set.
     pub(crate) fn seek(&self, key: &[u8], after: bool) -> Option<Node<'_>> {
-        let number = self.number(key);
+        let number = self.shard_index(key);
         let found = skiplist::seek(&self.shards[number].arena, key, after);
         found.or_else(|| self.first_from(number + 1))
     }
 
     /// The last node whose key is `< key`, or `<= key` if `or_at` is set.
     pub(crate) fn seek_before(&self, key: &[u8], or_at: bool) -> Option<Node<'_>> {
-        let number = self.number(key);
+        let number = self.shard_index(key);
         let found = skiplist::seek_before(&self.shards[number].arena, key, or_at);
         found.or_else(|| self.last_before(number))
     }

@@ -33,7 +33,7 @@ pub(crate) fn first(arena: &Arena) -> Option<Node<'_>> {
 }
 
 pub(crate) fn last(arena: &Arena) -> Option<Node<'_>> {
-    let tail = Tail::find(arena);
+    let tail = Tail::from_arena(arena);
     Node::at(arena, tail.nodes[0]).filter(|node| node.at != ROOT)
 }
 
@@ -57,7 +57,7 @@ pub(crate) struct Tail {
 
 impl Tail {
     /// Finds the tail by walking the skiplist.
-    pub(crate) fn find(arena: &Arena) -> Tail {
+    pub(crate) fn from_arena(arena: &Arena) -> Tail {
         let mut nodes = [ROOT; HEIGHT_MAX];
         let mut at = ROOT;
         for level in (0..HEIGHT_MAX).rev() {
@@ -76,7 +76,7 @@ impl Tail {
 
     /// Whether `key` sorts after every key in the skiplist.
     #[inline]
-    pub(crate) fn is_below(&self, arena: &Arena, key: &[u8]) -> bool {
+    pub(crate) fn precedes(&self, arena: &Arena, key: &[u8]) -> bool {
         match self.prefix.cmp(&records::long_prefix(key)) {
             Ordering::Equal => {
                 self.nodes[0] == ROOT || Node { arena, at: self.nodes[0] }.key() < key
@@ -88,7 +88,7 @@ impl Tail {
 
 /// What is already known about a new key's position in the skiplist.
 pub(crate) enum Hint {
-    /// The key belongs at the end ([`Tail::is_below`]).
+    /// The key belongs at the end ([`Tail::precedes`]).
     Last,
     /// The position found by an earlier search.
     Position(Position),
@@ -108,7 +108,7 @@ pub(crate) fn insert(
     let target = Target::new(key.bytes, false);
     let mut before = tail.nodes;
     let is_near = |position: &Position| {
-        height <= POSITION_LEVELS && position.is_below(writer.arena(), &target)
+        height <= POSITION_LEVELS && position.precedes(writer.arena(), &target)
     };
     match hint {
         Hint::Last => {}
@@ -204,7 +204,7 @@ pub(crate) fn search<'k>(
     found: &mut VecDeque<Position>,
 ) {
     let Some(top) = (0..HEIGHT_MAX).rev().find(|&level| tail.nodes[level] != ROOT) else { return };
-    let keys = keys.filter(|key| !tail.is_below(arena, key.bytes));
+    let keys = keys.filter(|key| !tail.precedes(arena, key.bytes));
     let mut searches: Vec<Search<'k>> = keys.map(|key| Search::new(key, top)).collect();
     let mut active = searches.len();
     while active > 0 {
@@ -223,12 +223,12 @@ pub(crate) struct Position {
 
 impl Position {
     /// Whether this position was found for a key with the same hash as `key`.
-    pub(crate) fn is_of(&self, key: Key<'_>) -> bool {
+    pub(crate) fn matches(&self, key: Key<'_>) -> bool {
         self.hash == key.hash
     }
 
     /// Whether the position precedes the target, which holds unless two keys have the same hash.
-    fn is_below(&self, arena: &Arena, target: &Target<'_>) -> bool {
+    fn precedes(&self, arena: &Arena, target: &Target<'_>) -> bool {
         self.before.iter().all(|&at| at == ROOT || target.precedes(arena, at))
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::arena::{Arena, ArenaWriter, Offset};
 use super::baseline::Baseline;
 use super::change_log::{ChangeId, ChangeLog, ChangeRef};
-use super::count::Counts;
+use super::count::SizeCounts;
 use super::extents::{Extent, Extents, ValueWriter};
 use super::frozen::FrozenShard;
 use super::index::{self, Lookup, NextSplit};
@@ -30,7 +30,7 @@ pub(crate) struct Tree {
     next_split: NextSplit,
     /// The insert positions that the last [`Tree::warm_up`] found for new keys, in batch order.
     positions: VecDeque<Position>,
-    counts: Counts,
+    counts: SizeCounts,
     /// The bytes of superseded versions and deleted keys.
     reclaimable_bytes: u64,
     changes: ChangeLog,
@@ -45,27 +45,27 @@ pub(crate) struct Tree {
 }
 
 /// The state of a key before it is written.
-enum Before {
+enum PrevState {
     /// The key has a skiplist node. `live` is its newest version, or `None` if the key is deleted.
-    Node { node: Offset, live: Option<Live> },
+    Node { node: Offset, live: Option<LiveVersion> },
     /// The key has no skiplist node.
     Missing { belongs_last: bool },
 }
 
 /// The metadata of a live key's current version.
 #[derive(Clone, Copy, Default)]
-struct Live {
+struct LiveVersion {
     create_revision: u64,
     version: u64,
     lease: LeaseId,
     value_bytes: usize,
 }
 
-impl Before {
-    fn live(&self) -> Option<Live> {
+impl PrevState {
+    fn live(&self) -> Option<LiveVersion> {
         match *self {
-            Before::Node { live, .. } => live,
-            Before::Missing { .. } => None,
+            PrevState::Node { live, .. } => live,
+            PrevState::Missing { .. } => None,
         }
     }
 }
@@ -78,12 +78,12 @@ impl Tree {
     fn in_arena(mut writer: ArenaWriter, hash_seed: u64) -> Tree {
         records::new_root(&mut writer, hash_seed);
         index::init(&mut writer);
-        Tree::of_image(writer, Counts::default())
+        Tree::of_image(writer, SizeCounts::default())
     }
 
-    pub(crate) fn of_image(writer: ArenaWriter, counts: Counts) -> Tree {
-        let tail = Tail::find(writer.arena());
-        let changes = ChangeLog::find(writer.arena());
+    pub(crate) fn of_image(writer: ArenaWriter, counts: SizeCounts) -> Tree {
+        let tail = Tail::from_arena(writer.arena());
+        let changes = ChangeLog::open(writer.arena());
         let next_split = NextSplit::default();
         let positions = VecDeque::new();
         Tree {
@@ -139,7 +139,7 @@ impl Tree {
         FrozenShard::of(&mut self.writer, &self.baseline, self.counts, fragmented_bytes, dead_bytes)
     }
 
-    pub(crate) fn counts(&self) -> Counts {
+    pub(crate) fn counts(&self) -> SizeCounts {
         self.counts
     }
 
@@ -181,7 +181,7 @@ impl Tree {
         self.positions.clear();
         let arena = self.writer.arena();
         let known = keys.filter(|key| {
-            let is_new = self.tail.is_below(arena, key);
+            let is_new = self.tail.precedes(arena, key);
             if is_new {
                 index::prefetch(arena, Key::new(arena, key));
             }
@@ -273,7 +273,7 @@ impl Tree {
     /// `sub`.
     fn change(
         &mut self,
-        before: Before,
+        before: PrevState,
         key: Key<'_>,
         sub: u32,
         header: VersionHeader,
@@ -289,22 +289,22 @@ impl Tree {
     /// Links a version to the key's node, creating the node if needed, and updates the statistics.
     fn push(
         &mut self,
-        before: Before,
+        before: PrevState,
         key: Key<'_>,
         header: VersionHeader,
         content: Content<'_>,
     ) -> ChangeRef {
         let live = before.live();
         let node = match before {
-            Before::Node { node, .. } => node,
-            Before::Missing { belongs_last } => self.insert(key, belongs_last),
+            PrevState::Node { node, .. } => node,
+            PrevState::Missing { belongs_last } => self.insert(key, belongs_last),
         };
         let was_removed =
             live.is_none() && Node { arena: self.arena(), at: node }.newest().is_some();
         let content = self.store_long_value(content);
         let version = versions::push(&mut self.writer, node, header, content)
             .unwrap_or_else(|| self.exhausted());
-        if let Some(Live { value_bytes, .. }) = live {
+        if let Some(LiveVersion { value_bytes, .. }) = live {
             self.counts.keys -= 1;
             self.counts.live_bytes -= (key.bytes.len() + value_bytes) as u64;
             self.reclaimable_bytes += VERSION_BYTES_MIN + value_bytes as u64;
@@ -333,20 +333,20 @@ impl Tree {
         at.map_or(content, |at| Content::InExtent(at, content.len()))
     }
 
-    fn before(&self, key: Key<'_>) -> Before {
-        if self.tail.is_below(self.arena(), key.bytes) {
-            return Before::Missing { belongs_last: true };
+    fn before(&self, key: Key<'_>) -> PrevState {
+        if self.tail.precedes(self.arena(), key.bytes) {
+            return PrevState::Missing { belongs_last: true };
         }
         let Lookup::Node(node) = index::find(self.arena(), key) else {
-            return Before::Missing { belongs_last: false };
+            return PrevState::Missing { belongs_last: false };
         };
-        let live = node.live_at(u64::MAX).map(|version| Live {
+        let live = node.live_at(u64::MAX).map(|version| LiveVersion {
             create_revision: version.create_revision(),
             version: version.version(),
             lease: LeaseId(version.lease()),
             value_bytes: version.value_bytes(),
         });
-        Before::Node { node: node.at, live }
+        PrevState::Node { node: node.at, live }
     }
 
     fn insert(&mut self, key: Key<'_>, belongs_last: bool) -> Offset {
@@ -360,7 +360,7 @@ impl Tree {
 
     /// The insert position that [`Tree::warm_up`] found for a new key, if any.
     fn hint(&mut self, key: Key<'_>) -> Hint {
-        let skipped = self.positions.iter().position(|position| position.is_of(key));
+        let skipped = self.positions.iter().position(|position| position.matches(key));
         let position = skipped.and_then(|skipped| self.positions.drain(..=skipped).next_back());
         position.map_or(Hint::None, Hint::Position)
     }
@@ -385,14 +385,14 @@ impl Tree {
         bytes: u64,
     ) -> Tree {
         let mut tree = Tree::in_arena(writer, hash_seed);
-        tree.writer.expect_image(bytes);
+        tree.writer.advise_huge_pages(bytes);
         index::reserve(&mut tree.writer, keys);
         tree
     }
 
     /// Disables huge pages for the unused space, before the writer thread takes over the tree.
     pub(crate) fn complete(&mut self) {
-        self.writer.expect_image(self.arena().used_bytes());
+        self.writer.advise_huge_pages(self.arena().used_bytes());
     }
 
     /// Attaches the extents loaded from a snapshot, before the tree has any readers. Returns `None`
@@ -460,14 +460,15 @@ impl Tree {
         mut added: impl FnMut(u64, ChangeRef),
     ) {
         let key = self.key(key);
-        let belongs_last = self.tail.is_below(self.arena(), key.bytes);
+        let belongs_last = self.tail.precedes(self.arena(), key.bytes);
         let node = self.insert(key, belongs_last);
         let mut live = None;
         for (header, content) in versions {
-            let change = self.push(Before::Node { node, live }, key, header, content);
+            let change = self.push(PrevState::Node { node, live }, key, header, content);
             added(header.revision, change);
             let value_bytes = content.len();
-            live = (!header.tombstone).then_some(Live { value_bytes, ..Live::default() });
+            live = (!header.tombstone)
+                .then_some(LiveVersion { value_bytes, ..LiveVersion::default() });
         }
     }
 

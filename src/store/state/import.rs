@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::history::History;
 use super::leases::Leases;
-use super::once::Once;
+use super::once::DedupTable;
 use super::session::Sessions;
 use crate::proto::command::{Level, Outcome, Revision};
 use crate::proto::lease::LeaseId;
@@ -56,7 +56,7 @@ impl Import {
         match self.leases.grant(id, ttl_s) {
             Outcome::LeaseGranted { ttl_s } => {
                 let left_ms = left_ms.map(|left_ms| left_ms.min(ttl_s * 1000));
-                left_ms.into_iter().for_each(|left_ms| self.leases.age(id, left_ms));
+                left_ms.into_iter().for_each(|left_ms| self.leases.checkpoint_ttl(id, left_ms));
                 Ok(())
             }
             Outcome::LeasesFull => Err(ImportError("there are too many leases")),
@@ -156,7 +156,7 @@ impl Import {
             users: Arc::default(),
             space,
             sessions: Sessions::default(),
-            once: Once::default(),
+            once: DedupTable::default(),
             leases,
             history,
             level: Level::FIRST,

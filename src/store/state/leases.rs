@@ -5,7 +5,7 @@
 //!
 //! This module reads no clock. The leader times the leases, and learns from
 //! [`Leases::take_changed`] which ones were granted, renewed or removed. A lease's remaining time
-//! is replicated only occasionally ([`Leases::age`]); without such a record, the lease is assumed
+//! is replicated only occasionally ([`Leases::checkpoint_ttl`]); without such a record, the lease is assumed
 //! to have its full TTL left.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,7 +97,7 @@ impl Leases {
     }
 
     /// Records the lease's remaining time.
-    pub(crate) fn age(&mut self, id: LeaseId, left_ms: u64) {
+    pub(crate) fn checkpoint_ttl(&mut self, id: LeaseId, left_ms: u64) {
         if let Some(lease) = self.all.get_mut(&id) {
             Arc::make_mut(lease).left_ms = Some(left_ms);
         }

@@ -3,8 +3,8 @@
 //! Sessionless writes suit clients that write once and disconnect, for which a session would cost
 //! two more log entries and two more round trips.
 //!
-//! [`Once::begin`] classifies a write as new, already applied, or of unknown outcome.
-//! [`Once::record`] caches the outcome, and [`Once::clock`] expires it after one minute of
+//! [`DedupTable::begin`] classifies a write as new, already applied, or of unknown outcome.
+//! [`DedupTable::record`] caches the outcome, and [`DedupTable::clock`] expires it after one minute of
 //! replicated time.
 //!
 //! # Invariants
@@ -24,7 +24,7 @@ use crate::proto::limits::{ONCE_MAX, ONCE_PER_PRINCIPAL_MAX, ONCE_RETENTION_MS};
 
 /// The cached outcomes of recent sessionless writes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Once {
+pub(crate) struct DedupTable {
     /// The cached writes, in log order.
     writes: VecDeque<CachedWrite>,
     outcomes: BTreeMap<(Principal, u64), Outcome>,
@@ -42,14 +42,14 @@ struct CachedWrite {
     id: u64,
 }
 
-impl Once {
+impl DedupTable {
     /// Looks up a write that was first sent after the index `born` had been applied. Returns `None`
     /// if the write should be applied now, and otherwise the outcome to respond with.
-    pub(crate) fn begin(&self, owner: Principal, id: u64, born: u64) -> Option<Outcome> {
+    pub(crate) fn begin(&self, owner: Principal, id: u64, since_index: u64) -> Option<Outcome> {
         if let Some(&outcome) = self.outcomes.get(&(owner, id)) {
             return Some(outcome);
         }
-        if born < self.horizon {
+        if since_index < self.horizon {
             return Some(Outcome::SessionUnknown);
         }
         let count = self.counts.get(&owner).copied().unwrap_or(0);
@@ -111,12 +111,12 @@ impl Once {
         postcard::to_allocvec(&(self.horizon, all)).expect("serializing to memory cannot fail")
     }
 
-    /// Decodes the output of [`Once::encode`] from a snapshot at `index`. Returns `None` if the
+    /// Decodes the output of [`DedupTable::encode`] from a snapshot at `index`. Returns `None` if the
     /// input is invalid.
-    pub(crate) fn decode(bytes: &[u8], index: u64) -> Option<Once> {
+    pub(crate) fn decode(bytes: &[u8], index: u64) -> Option<DedupTable> {
         let ((horizon, all), rest) =
             postcard::take_from_bytes::<(u64, Vec<(CachedWrite, Outcome)>)>(bytes).ok()?;
-        let mut once = Once { horizon, ..Once::default() };
+        let mut once = DedupTable { horizon, ..DedupTable::default() };
         let mut last = horizon;
         for (CachedWrite { index, time_ms, owner, id }, outcome) in all {
             if index <= last || once.outcomes.contains_key(&(owner, id)) {

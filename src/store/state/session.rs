@@ -65,7 +65,7 @@ pub(crate) struct WriteId {
 /// A new write whose outcome is yet to be cached in its session.
 pub(crate) struct PendingWrite<'a> {
     outcomes: &'a mut Outcomes,
-    share: Share<'a>,
+    share: OutcomeQuota<'a>,
     position: usize,
     seq: u64,
 }
@@ -328,7 +328,7 @@ struct Owner {
 }
 
 /// A handle for updating one principal's outcome count together with the global count.
-pub(crate) struct Share<'a> {
+pub(crate) struct OutcomeQuota<'a> {
     own: &'a mut usize,
     all: &'a mut usize,
     owners: usize,
@@ -389,14 +389,14 @@ impl Owners {
     ///
     /// # Panics
     /// If the principal has no session.
-    pub(crate) fn share(&mut self, owner: Principal) -> Share<'_> {
+    pub(crate) fn share(&mut self, owner: Principal) -> OutcomeQuota<'_> {
         let owners = self.owners.len();
         let own = self.owners.get_mut(&owner).expect("every session owner has an entry");
-        Share { own: &mut own.outcomes, all: &mut self.outcomes, owners }
+        OutcomeQuota { own: &mut own.outcomes, all: &mut self.outcomes, owners }
     }
 }
 
-impl Share<'_> {
+impl OutcomeQuota<'_> {
     pub(crate) fn add(&mut self, count: usize) {
         *self.own += count;
         *self.all += count;

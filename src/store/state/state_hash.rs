@@ -45,9 +45,9 @@ pub(crate) fn next(
             let (tag, content) = op_hash(op);
             [tag, hash::mix(session.0, seq), acked_below, content]
         }
-        Command::WriteOnce { id, since_index: born, ref op } => {
+        Command::WriteOnce { id, since_index, ref op } => {
             let (tag, content) = op_hash(op);
-            [tag + 4, id, born, content]
+            [tag + 4, id, since_index, content]
         }
     };
     let [result, detail, flag] = match outcome {

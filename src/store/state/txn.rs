@@ -122,7 +122,7 @@ fn compare_one(compare: &Compare<'_>, found: Option<Versioned<'_>>) -> bool {
 
 impl Reader {
     /// The steps that a transaction would execute at revision `at`. `txn` must be valid.
-    pub fn choose(&self, txn: &Txn<'_>, at: Revision) -> TxnPath {
+    pub fn txn_path(&self, txn: &Txn<'_>, at: Revision) -> TxnPath {
         TxnPath::find(txn, self, at)
     }
 

@@ -15,8 +15,8 @@ type ExpectedChange = (u64, Vec<u8>, Option<Vec<u8>>, Option<Vec<u8>>);
 fn collect_changes(changes: Changes<'_>) -> Vec<ExpectedChange> {
     let value = |found: crate::store::Versioned<'_>| found.value.to_vec();
     let change = changes.map(|change| {
-        let now = change.now().map(value);
-        let before = change.before().map(value);
+        let now = change.value().map(value);
+        let before = change.prev_value().map(value);
         (change.revision().0, change.key().to_vec(), now, before)
     });
     change.collect()

@@ -23,7 +23,7 @@ fn put(client: &mut Client, model: &mut Model, random: &mut Random, key: u64) {
 }
 
 /// Discards the history and compacts the store. Returns whether the copy was adopted.
-fn swap(client: &mut Client) -> bool {
+fn compact_store(client: &mut Client) -> bool {
     let now = client.store.revision();
     compact(&mut client.store, now);
     let image = compacted(merge_all(&client.store));
@@ -31,7 +31,7 @@ fn swap(client: &mut Client) -> bool {
 }
 
 /// Runs an aggressive compaction, as for a full store. Returns whether the copy was adopted.
-fn squeeze(client: &mut Client) -> bool {
+fn compact_aggressively(client: &mut Client) -> bool {
     let mut image = compacted(client.store.next_compaction(true, true, u64::MAX).unwrap());
     image.force = true;
     matches!(client.store.adopt(image), Adoption::Adopted)
@@ -53,7 +53,7 @@ fn a_compaction_copies_at_most_an_eighth_of_the_long_values() {
             put(&mut client, &mut model, &mut random, key);
         }
         let before = extents(&client);
-        assert!(swap(&mut client), "round {round}");
+        assert!(compact_store(&mut client), "round {round}");
         let is_new = |extent: &&Arc<Extent>| !before.iter().any(|it| Arc::ptr_eq(it, extent));
         let after = extents(&client);
         let copied: usize = after.iter().filter(is_new).map(|extent| extent.bytes().len()).sum();
@@ -106,7 +106,7 @@ fn repeated_compactions_without_writes_converge() {
     while client.store.is_worth_compacting() {
         rounds += 1;
         // A declined compaction corrects the store's estimate of its dead bytes.
-        if !swap(&mut client) {
+        if !compact_store(&mut client) {
             assert!(!client.store.is_worth_compacting(), "round {rounds}");
         }
     }
@@ -117,7 +117,7 @@ fn repeated_compactions_without_writes_converge() {
     // A full store reclaims almost every dead byte.
     let mut rounds = 0;
     while client.store.reclaimable_bytes() > bytes / 100 {
-        assert!(squeeze(&mut client) && rounds < 50, "round {rounds}");
+        assert!(compact_aggressively(&mut client) && rounds < 50, "round {rounds}");
         rounds += 1;
     }
     let least = client.store.bytes();

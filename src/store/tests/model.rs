@@ -11,8 +11,8 @@ use crate::proto::range::{End, KeyRange};
 use crate::store::{Options, Range, Reader, Row};
 
 /// A key's expected value, revision, create revision and version.
-type Seen = (Vec<u8>, u64, u64, u64);
-type Model = BTreeMap<Vec<u8>, Seen>;
+type ExpectedRow = (Vec<u8>, u64, u64, u64);
+type Model = BTreeMap<Vec<u8>, ExpectedRow>;
 
 fn random_key(random: &mut Random) -> Vec<u8> {
     // Short keys over a small alphabet with zeros often share prefixes, including the link prefix.
@@ -96,7 +96,7 @@ fn check(reader: &Reader, at: Revision, model: &Model, random: &mut Random) {
     }
 }
 
-fn assert_rows<'a>(rows: impl Iterator<Item = Row<'a>>, expected: &[(&Vec<u8>, &Seen)]) {
+fn assert_rows<'a>(rows: impl Iterator<Item = Row<'a>>, expected: &[(&Vec<u8>, &ExpectedRow)]) {
     let seen: Vec<_> = rows.map(|row| (row.key, row.value, row.revision.0)).collect();
     let expected: Vec<_> =
         expected.iter().map(|(key, value)| (&key[..], &value.0[..], value.1)).collect();

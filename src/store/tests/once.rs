@@ -10,8 +10,8 @@ use crate::store::{Pace, Store};
 
 const APPEND: Op<'static> = Op::Append { key: b"k", value: b"x" };
 
-fn send(store: &mut Store, owner: Principal, id: u64, born: u64) -> Outcome {
-    store.apply(next(store), owner, &Command::WriteOnce { id, since_index: born, op: APPEND })
+fn send(store: &mut Store, owner: Principal, id: u64, since_index: u64) -> Outcome {
+    store.apply(next(store), owner, &Command::WriteOnce { id, since_index, op: APPEND })
 }
 
 /// Applies one no-op write per ID, which caches an outcome but uses no arena space.
@@ -53,8 +53,11 @@ fn a_write_that_is_sent_again_applies_once_and_costs_one_entry() {
         assert_eq!(send(store, OWNER, 7, 1), Outcome::SessionUnknown);
         assert_eq!(store.value_bytes(b"k"), 2);
         // A write first sent after the expired writes is accepted as new.
-        let born = store.applied_index().0;
-        assert!(matches!(send(store, OWNER, 8, born), Outcome::Written { existed: true, .. }));
+        let since_index = store.applied_index().0;
+        assert!(matches!(
+            send(store, OWNER, 8, since_index),
+            Outcome::Written { existed: true, .. }
+        ));
     }
 }
 
@@ -93,7 +96,7 @@ fn excess_writes_are_rejected_without_evicting_sessions_or_outcomes() {
 struct Sent {
     owner: Principal,
     id: u64,
-    born: u64,
+    since_index: u64,
     outcome: Option<Outcome>,
 }
 
@@ -112,10 +115,10 @@ fn no_write_is_applied_twice_however_late_and_often_it_comes() {
             }
             1 if step % 100 == 0 => store = restarted(&mut store),
             2..=6 => {
-                let born = store.applied_index().0.saturating_sub(random.below(30));
+                let since_index = store.applied_index().0.saturating_sub(random.below(30));
                 let owner = Principal(1 + random.below(3));
                 let id = random.below(1 << 30);
-                sent.push(Sent { owner, id, born, outcome: None });
+                sent.push(Sent { owner, id, since_index, outcome: None });
             }
             _ => {}
         }
@@ -123,10 +126,10 @@ fn no_write_is_applied_twice_however_late_and_often_it_comes() {
         let Some(index) = (sent.len() as u64).checked_sub(1 + random.below(newest.max(1))) else {
             continue;
         };
-        let Sent { owner, id, born, outcome } = &mut sent[index as usize];
+        let Sent { owner, id, since_index, outcome } = &mut sent[index as usize];
         let key = [owner.0.to_le_bytes(), id.to_le_bytes()].concat();
         let op = Op::Append { key: &key, value: b"x" };
-        let command = Command::WriteOnce { id: *id, since_index: *born, op };
+        let command = Command::WriteOnce { id: *id, since_index: *since_index, op };
         let index = store.applied_index().next();
         let before = store.revision();
         let found = store.apply(index, *owner, &command);

@@ -84,8 +84,8 @@ pub(super) fn transact(client: &mut Client, random: &mut Random) {
 fn compare_changes(readers: &[Reader; 2], at: Revision, random: &mut Random) {
     let describe = |change: Change<'_>| {
         let value = |it: crate::store::Versioned<'_>| it.value.to_vec();
-        let now = change.now().map(value);
-        let before = change.before().map(value);
+        let now = change.value().map(value);
+        let before = change.prev_value().map(value);
         (change.revision(), change.key().to_vec(), now, before)
     };
     let [ours, theirs] =

@@ -77,7 +77,7 @@ fn follow(reader: &Reader, next: &mut Revision) -> u64 {
     let first = *next;
     for change in changes {
         assert_eq!(change.revision(), *next);
-        if let Some(now) = change.now() {
+        if let Some(now) = change.value() {
             assert_eq!(now.value, [change.key(), b" at ", &next.0.to_le_bytes()].concat());
         }
         *next = next.next();
@@ -94,7 +94,7 @@ impl Drop for StopGuard<'_> {
     }
 }
 
-fn swap(client: &mut Client, dir: &Dir) {
+fn compact_store(client: &mut Client, dir: &Dir) {
     let below = client.store.revision().0 - 1000;
     apply(&mut client.store, &Command::Compact { below });
     for _ in 0..client.store.shards() {
@@ -149,7 +149,7 @@ fn random_operations_match_a_sorted_map_with_concurrent_readers() {
         for count in 1..=operations {
             step(&mut client, &mut model, &mut random);
             if count.is_multiple_of(compaction_interval) {
-                swap(&mut client, &dir);
+                compact_store(&mut client, &dir);
                 shards = shards.max(client.store.shards());
                 *current.lock().unwrap() = client.store.reader();
                 let reader = client.store.reader();

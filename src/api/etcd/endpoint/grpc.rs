@@ -32,7 +32,7 @@ pub(crate) struct Method {
     pub(crate) service: &'static str,
     pub(crate) name: &'static str,
     /// The RPC type as it appears in metric labels: `unary`, `server_stream` or `bidi_stream`.
-    pub(crate) form: &'static str,
+    pub(crate) rpc_type: &'static str,
     /// The method's path in the JSON gateway, without `/v3/`; empty if it has none.
     pub(crate) json: &'static str,
     handler: Handler,
@@ -50,12 +50,12 @@ type ResponseFuture = Boxed<'static, Result<Bytes>>;
 impl Method {
     /// Whether the method responds with a stream of messages.
     pub(crate) fn is_stream(&self) -> bool {
-        self.form != UNARY
+        self.rpc_type != UNARY
     }
 
     /// Marks a streaming method as bidirectional.
     pub(crate) fn bidirectional(self) -> Method {
-        Method { form: "bidi_stream", ..self }
+        Method { rpc_type: "bidi_stream", ..self }
     }
 
     /// Handles a request for this method.
@@ -109,7 +109,7 @@ where
             Err(status) => Box::pin(async { Err(status) }),
         }
     };
-    Method { service, name, form: UNARY, json, handler: Handler::Unary(Box::new(handler)) }
+    Method { service, name, rpc_type: UNARY, json, handler: Handler::Unary(Box::new(handler)) }
 }
 
 /// Defines a server-streaming method.
@@ -128,7 +128,7 @@ where
     Method {
         service,
         name,
-        form: "server_stream",
+        rpc_type: "server_stream",
         json,
         handler: Handler::Stream(Box::new(handler)),
     }
@@ -158,7 +158,7 @@ impl CallRecorder {
 impl Drop for CallRecorder {
     fn drop(&mut self) {
         let took_ns = u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX);
-        self.calls.methods[self.method].ended(self.code as i32, took_ns);
+        self.calls.methods[self.method].completed(self.code as i32, took_ns);
     }
 }
 
@@ -183,7 +183,7 @@ async fn within_limits(
         let message = messages.only().await?;
         // A small compressed message can expand to a very large one.
         let inflated = Some(messages.inflated).filter(|&bytes| bytes > 0);
-        let _weight = inflated.map(|bytes| call.budget.charge(bytes)).transpose()?;
+        let _memory_charge = inflated.map(|bytes| call.budget.charge(bytes)).transpose()?;
         drop(messages);
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(deadline_exceeded());

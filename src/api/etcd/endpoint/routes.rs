@@ -18,7 +18,8 @@ use crate::metrics::{self, Calls};
 
 /// Creates the metrics of all methods, in the order of [`ALL`].
 pub(crate) fn calls() -> Arc<Calls> {
-    let methods = ALL.iter().map(|it| metrics::Method::new(it.service, it.name, it.form));
+    let methods =
+        ALL.iter().map(|it| metrics::MethodMetrics::new(it.service, it.name, it.rpc_type));
     Arc::new(Calls { methods: methods.collect(), ..Calls::default() })
 }
 

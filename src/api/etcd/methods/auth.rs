@@ -18,7 +18,7 @@ use crate::proto::users::{Keys, Permission, ROOT, Secret, UsersOp};
 
 pub(crate) async fn enable(call: Call, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse> {
     call.change_users(UsersOp::Enable).await?;
-    Ok(pb::AuthEnableResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthEnableResponse { header: Some(call.shared.current_header()) })
 }
 
 pub(crate) async fn disable(
@@ -26,13 +26,13 @@ pub(crate) async fn disable(
     _: pb::AuthDisableRequest,
 ) -> Result<pb::AuthDisableResponse> {
     call.change_users(UsersOp::Disable).await?;
-    Ok(pb::AuthDisableResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthDisableResponse { header: Some(call.shared.current_header()) })
 }
 
 /// Reports whether authentication is enabled. Requires no user.
 pub(crate) async fn status(call: Call, _: pb::AuthStatusRequest) -> Result<pb::AuthStatusResponse> {
     let users = call.users().await?;
-    let header = Some(call.shared.header_now());
+    let header = Some(call.shared.current_header());
     Ok(pb::AuthStatusResponse { header, enabled: users.is_enabled, auth_revision: users.revision })
 }
 
@@ -64,7 +64,7 @@ pub(crate) async fn authenticate(
     if users.users.get(&name).and_then(|user| user.password.clone()) != hash {
         return Err(errors::WRONG_PASSWORD.into());
     }
-    Ok(pb::AuthenticateResponse { header: Some(call.shared.header_now()), token })
+    Ok(pb::AuthenticateResponse { header: Some(call.shared.current_header()), token })
 }
 
 pub(crate) async fn user_add(
@@ -82,7 +82,7 @@ pub(crate) async fn user_add(
         _ => Some(hash_password(&call, password, &hashed_password).await?),
     };
     call.change_users(UsersOp::AddUser { name, password }).await?;
-    Ok(pb::AuthUserAddResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthUserAddResponse { header: Some(call.shared.current_header()) })
 }
 
 /// Returns the roles of a user. Users may query their own account.
@@ -97,7 +97,7 @@ pub(crate) async fn user_get(
     }
     let users = call.users().await?;
     let user = users.users.get(&request.name).ok_or(errors::USER_UNKNOWN)?;
-    let header = Some(call.shared.header_now());
+    let header = Some(call.shared.current_header());
     let roles = user.roles.iter().cloned().collect();
     Ok(pb::AuthUserGetResponse { header, roles })
 }
@@ -109,7 +109,7 @@ pub(crate) async fn user_list(
     call.confirm_auth().await?;
     call.authorize(Verb::Manage)?;
     let users = call.users().await?.users.keys().cloned().collect();
-    Ok(pb::AuthUserListResponse { header: Some(call.shared.header_now()), users })
+    Ok(pb::AuthUserListResponse { header: Some(call.shared.current_header()), users })
 }
 
 pub(crate) async fn user_delete(
@@ -117,7 +117,7 @@ pub(crate) async fn user_delete(
     request: pb::AuthUserDeleteRequest,
 ) -> Result<pb::AuthUserDeleteResponse> {
     call.change_users(UsersOp::DeleteUser { name: request.name }).await?;
-    Ok(pb::AuthUserDeleteResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthUserDeleteResponse { header: Some(call.shared.current_header()) })
 }
 
 pub(crate) async fn change_password(
@@ -128,7 +128,7 @@ pub(crate) async fn change_password(
     let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request;
     let password = hash_password(&call, password, &hashed_password).await?;
     call.change_users(UsersOp::ChangePassword { name, password }).await?;
-    Ok(pb::AuthUserChangePasswordResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthUserChangePasswordResponse { header: Some(call.shared.current_header()) })
 }
 
 pub(crate) async fn grant_role(
@@ -137,7 +137,7 @@ pub(crate) async fn grant_role(
 ) -> Result<pb::AuthUserGrantRoleResponse> {
     let pb::AuthUserGrantRoleRequest { user, role } = request;
     call.change_users(UsersOp::GrantRole { user, role }).await?;
-    Ok(pb::AuthUserGrantRoleResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthUserGrantRoleResponse { header: Some(call.shared.current_header()) })
 }
 
 pub(crate) async fn revoke_role(
@@ -146,7 +146,7 @@ pub(crate) async fn revoke_role(
 ) -> Result<pb::AuthUserRevokeRoleResponse> {
     let pb::AuthUserRevokeRoleRequest { name: user, role } = request;
     call.change_users(UsersOp::RevokeRole { user, role }).await?;
-    Ok(pb::AuthUserRevokeRoleResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthUserRevokeRoleResponse { header: Some(call.shared.current_header()) })
 }
 
 /// Hashes a password, unless the client has supplied the hash.
@@ -167,7 +167,7 @@ pub(crate) async fn role_add(
         return Err(errors::ROLE_EMPTY.into());
     }
     call.change_users(UsersOp::AddRole { name: request.name }).await?;
-    Ok(pb::AuthRoleAddResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthRoleAddResponse { header: Some(call.shared.current_header()) })
 }
 
 /// Returns the permissions of a role. Users may query the roles that they have.
@@ -189,7 +189,7 @@ pub(crate) async fn role_get(
         }
         _ => permissions.iter().map(describe).collect(),
     };
-    Ok(pb::AuthRoleGetResponse { header: Some(call.shared.header_now()), perm })
+    Ok(pb::AuthRoleGetResponse { header: Some(call.shared.current_header()), perm })
 }
 
 pub(crate) async fn role_list(
@@ -199,7 +199,7 @@ pub(crate) async fn role_list(
     call.confirm_auth().await?;
     call.authorize(Verb::Manage)?;
     let roles = call.users().await?.roles.keys().cloned().collect();
-    Ok(pb::AuthRoleListResponse { header: Some(call.shared.header_now()), roles })
+    Ok(pb::AuthRoleListResponse { header: Some(call.shared.current_header()), roles })
 }
 
 /// Deletes a role and revokes it from all users.
@@ -208,7 +208,7 @@ pub(crate) async fn role_delete(
     request: pb::AuthRoleDeleteRequest,
 ) -> Result<pb::AuthRoleDeleteResponse> {
     call.change_users(UsersOp::DeleteRole { name: request.role }).await?;
-    Ok(pb::AuthRoleDeleteResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthRoleDeleteResponse { header: Some(call.shared.current_header()) })
 }
 
 pub(crate) async fn grant_permission(
@@ -223,7 +223,7 @@ pub(crate) async fn grant_permission(
     };
     let permission = Permission { reads, writes, keys: keys(&given.key, &given.range_end) };
     call.change_users(UsersOp::GrantPermission { role: request.name, permission }).await?;
-    Ok(pb::AuthRoleGrantPermissionResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthRoleGrantPermissionResponse { header: Some(call.shared.current_header()) })
 }
 
 pub(crate) async fn revoke_permission(
@@ -232,7 +232,7 @@ pub(crate) async fn revoke_permission(
 ) -> Result<pb::AuthRoleRevokePermissionResponse> {
     let keys = keys(&request.key, &request.range_end);
     call.change_users(UsersOp::RevokePermission { role: request.role, keys }).await?;
-    Ok(pb::AuthRoleRevokePermissionResponse { header: Some(call.shared.header_now()) })
+    Ok(pb::AuthRoleRevokePermissionResponse { header: Some(call.shared.current_header()) })
 }
 
 /// Parses the key range of a permission. Unlike in KV requests, `key` may be empty.

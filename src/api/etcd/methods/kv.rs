@@ -30,10 +30,10 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Bytes
             || select().rows.iter().map(|row| row.key.len() + row.value.len()).sum::<usize>();
         if long_reads::read(&view.reader, ranges, bytes) >= LONG_BYTES {
             // Copy nothing until the response fits in the connection's budget.
-            call.ready().await?;
+            call.wait_for_capacity().await?;
         }
     }
-    let encode = || rows::frame(header, &arrange(&request, select()));
+    let encode = || rows::frame(header, &sort_and_limit(&request, select()));
     long_reads::read(&view.reader, ranges, encode)
 }
 
@@ -135,7 +135,7 @@ pub(crate) async fn compact(
             // As in etcd, the responding node has applied the compaction: it cancels a watch from
             // an older revision, and the header is at least as new as the compaction.
             call.catch_up_all().await.map_err(|_| errors::UNKNOWN_OUTCOME)?;
-            Ok(pb::CompactionResponse { header: Some(call.shared.header_now()) })
+            Ok(pb::CompactionResponse { header: Some(call.shared.current_header()) })
         }
         outcome => Err(errors::of_outcome(outcome)),
     }
@@ -147,13 +147,13 @@ pub(crate) fn store_query(request: &pb::RangeRequest) -> Result<Select<'_>> {
     let limit = match u64::try_from(request.limit) {
         Ok(0) | Err(_) => u64::MAX,
         // Read one extra row to determine `more`.
-        Ok(limit) if is_sorted_late(request) => limit + 1,
+        Ok(limit) if limits_before_sorting(request) => limit + 1,
         Ok(limit) => limit,
     };
     let mode = match (request.count_only, request.keys_only) {
         (true, _) => ScanMode::Count,
         // Sorting after the read may need the values, even with `keys_only`.
-        (false, true) if !is_sorted_late(request) => ScanMode::Keys,
+        (false, true) if !limits_before_sorting(request) => ScanMode::Keys,
         (false, _) => ScanMode::Rows,
     };
     let bounds = |least: i64, greatest: i64| {
@@ -164,7 +164,7 @@ pub(crate) fn store_query(request: &pb::RangeRequest) -> Result<Select<'_>> {
         keys: keys::range(&request.key, &request.range_end)?,
         revision: None,
         limit,
-        sort: if is_sorted_late(request) { Sort::Key } else { sort },
+        sort: if limits_before_sorting(request) { Sort::Key } else { sort },
         reverse: order == SortOrder::Descend,
         mode,
         filter: Filter {
@@ -180,15 +180,15 @@ pub(crate) fn range_response(
     header: pb::ResponseHeader,
     found: Rows<'_>,
 ) -> pb::RangeResponse {
-    let Rows { rows, count, more } = arrange(request, found);
+    let Rows { rows, count, more } = sort_and_limit(request, found);
     let kvs = rows.iter().map(keys::row).collect();
     pb::RangeResponse { header: Some(header), kvs, more, count: count as i64 }
 }
 
 /// Sorts and truncates the rows that the query of [`store_query`] returned, where etcd would.
-pub(crate) fn arrange<'a>(request: &pb::RangeRequest, found: Rows<'a>) -> Rows<'a> {
+pub(crate) fn sort_and_limit<'a>(request: &pb::RangeRequest, found: Rows<'a>) -> Rows<'a> {
     let Rows { mut rows, count, mut more } = found;
-    if is_sorted_late(request) {
+    if limits_before_sorting(request) {
         if let Ok((_, sort)) = sort(request) {
             rows.sort_by(|a, b| a.order(b, sort));
         }
@@ -220,7 +220,7 @@ pub(crate) fn sort(request: &pb::RangeRequest) -> Result<(SortOrder, Sort)> {
 
 /// Whether the limit applies before sorting. etcd sorts only the first keys if a request has a sort
 /// target but no sort order, unless it also has revision filters.
-fn is_sorted_late(request: &pb::RangeRequest) -> bool {
+fn limits_before_sorting(request: &pb::RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         && request.sort_target != SortTarget::Key as i32
         && request.limit > 0

@@ -143,7 +143,7 @@ pub(crate) async fn keep_alive(
         check_revoke(&call, LeaseId(id as u64)).await?;
         let ttl = renew(&call, LeaseId(id as u64)).await?;
         // As in etcd, the header has the local revision. No client waits for a revision here.
-        let header = Some(call.shared.header_now());
+        let header = Some(call.shared.current_header());
         responses.send(pb::LeaseKeepAliveResponse { header, id, ttl }).await;
     }
     Ok(())
@@ -164,7 +164,7 @@ pub(crate) async fn renew(call: &Call, id: LeaseId) -> Result<i64> {
 /// Returns the newer of `before` and the current header. A new leader may learn only during the
 /// call which writes were acknowledged before it.
 fn newest_header(call: &Call, before: pb::ResponseHeader) -> pb::ResponseHeader {
-    let now = call.shared.header_now();
+    let now = call.shared.current_header();
     if now.revision > before.revision { now } else { before }
 }
 

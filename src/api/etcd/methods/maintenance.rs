@@ -37,7 +37,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
     let own = members.iter().find(|member| member.id == status.node_id);
     let store_bytes = status.store_bytes.max(1) as i64;
     Ok(pb::StatusResponse {
-        header: Some(call.shared.header_now()),
+        header: Some(call.shared.current_header()),
         version: VERSION.to_owned(),
         db_size: store_bytes,
         leader: status.leader.map_or(0, |leader| call.shared.member_id(leader)),
@@ -57,7 +57,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
 /// clears automatically.
 pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::AlarmResponse> {
     let member_id = request.member_id;
-    let respond = |alarms| pb::AlarmResponse { header: Some(call.shared.header_now()), alarms };
+    let respond = |alarms| pb::AlarmResponse { header: Some(call.shared.current_header()), alarms };
     let is_on = match request.action() {
         AlarmAction::Get => {
             call.authorize(Verb::Status)?;
@@ -156,7 +156,7 @@ pub(crate) async fn downgrade(
     call.authorize(Verb::Manage)?;
     match request.action() {
         DowngradeAction::Cancel => {
-            let header = Some(call.shared.header_now());
+            let header = Some(call.shared.current_header());
             Ok(pb::DowngradeResponse { header, version: minor(CLUSTER_VERSION).to_owned() })
         }
         DowngradeAction::Validate | DowngradeAction::Enable if is_version(&request.version) => {
@@ -199,7 +199,7 @@ pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashRespo
 }
 
 fn read_view(call: &Call) -> Result<ReadView> {
-    call.authorize_copy()?;
+    call.authorize_snapshot()?;
     call.service().read_now().map_err(errors::of_read)
 }
 
@@ -232,7 +232,7 @@ pub(crate) async fn snapshot(
     responses: Responses<pb::SnapshotResponse>,
 ) -> Result<()> {
     requests.only().await?;
-    call.authorize_copy()?;
+    call.authorize_snapshot()?;
     let permit = TRANSFERS.try_acquire().map_err(|_| errors::TOO_MANY_REQUESTS)?;
     let view = call.read_view(&[], false).await?;
     let leases = lease::all(&call).await?;

@@ -16,7 +16,7 @@ pub(crate) async fn list(
         call.read_view(&[Access::all(Verb::Status)], false).await?;
     }
     call.authorize(Verb::Status)?;
-    let (header, members) = members_now(&call);
+    let (header, members) = current_members(&call);
     Ok(pb::MemberListResponse { header, members })
 }
 
@@ -49,7 +49,7 @@ pub(crate) async fn remove(
         return Err(errors::LAST_VOTER.into());
     }
     manage(&call, Manage::Remove { id }).await?;
-    let (header, mut members) = members_now(&call);
+    let (header, mut members) = current_members(&call);
     // A node that has removed itself may not have applied the change yet.
     members.retain(|member| member.id != request.id);
     Ok(pb::MemberRemoveResponse { header, members })
@@ -65,7 +65,7 @@ pub(crate) async fn promote(
         return Err(errors::NOT_A_LEARNER.into());
     }
     manage(&call, Manage::Promote { id }).await?;
-    let (header, members) = members_now(&call);
+    let (header, members) = current_members(&call);
     Ok(pb::MemberPromoteResponse { header, members })
 }
 
@@ -97,8 +97,8 @@ async fn manage(call: &Call, manage: Manage) -> Result<()> {
 }
 
 /// Returns the current members, with a header whose revision is 0, as in etcd.
-fn members_now(call: &Call) -> (Option<pb::ResponseHeader>, Vec<pb::Member>) {
-    let header = pb::ResponseHeader { revision: 0, ..call.shared.header_now() };
+fn current_members(call: &Call) -> (Option<pb::ResponseHeader>, Vec<pb::Member>) {
+    let header = pb::ResponseHeader { revision: 0, ..call.shared.current_header() };
     let members = call.service().members();
     (Some(header), members.iter().map(|member| describe(call, member)).collect())
 }

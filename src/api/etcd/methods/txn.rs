@@ -21,7 +21,7 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnRe
     let (txn, is_serializable) = flatten(&request, call.service().limits.txn_operations_max)?;
     if txn.steps.iter().any(has_many_rows) {
         // Wait for response memory first: an applied transaction can no longer be rejected.
-        call.ready().await?;
+        call.wait_for_capacity().await?;
     }
     let (txn, view, done) = if txn.is_read_only() {
         let (view, done) = call.query(&txn, is_serializable).await?;

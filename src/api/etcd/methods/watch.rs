@@ -347,8 +347,8 @@ fn keys(request: &pb::WatchCreateRequest) -> KeyRange<'_> {
 pub(super) fn event(change: &Change<'_>, has_previous: bool) -> Event {
     let key = Bytes::copy_from_slice(change.key());
     let row = |found| key_value(key.clone(), found);
-    let prev_kv = if has_previous { change.before().map(row) } else { None };
-    let (kind, kv) = match change.now() {
+    let prev_kv = if has_previous { change.prev_value().map(row) } else { None };
+    let (kind, kv) = match change.value() {
         Some(now) => (EventType::Put, row(now)),
         None => {
             let mod_revision = change.revision().0 as i64;

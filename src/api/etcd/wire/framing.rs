@@ -31,7 +31,7 @@ pub(crate) struct Messages<B = Body> {
     unread: BytesMut,
     /// The budget that `unread` is charged to. Only for streams: `PartialBody` covers unary calls.
     budget: Option<Arc<ConnectionBudget>>,
-    weight: Option<MeterGuard>,
+    memory_charge: Option<MeterGuard>,
     bytes_max: usize,
 }
 
@@ -72,8 +72,8 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
         let body = request.into_body();
         let unread = BytesMut::new();
         let budget = None;
-        let weight = None;
-        Messages { body, has_gzip, inflated: 0, unread, budget, weight, bytes_max }
+        let memory_charge = None;
+        Messages { body, has_gzip, inflated: 0, unread, budget, memory_charge, bytes_max }
     }
 
     /// Returns the next message, or `None` at the end of the body. Cancel-safe.
@@ -121,9 +121,9 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
     /// Charges the buffered part of the next message to the connection's budget.
     fn count(&mut self) -> Result<()> {
         // Release the previous charge first, so that no byte is counted twice.
-        self.weight = None;
+        self.memory_charge = None;
         let budget = self.budget.as_ref().filter(|_| self.unread.len() > SHORT_BYTES);
-        self.weight = budget.map(|budget| budget.charge(self.unread.len())).transpose()?;
+        self.memory_charge = budget.map(|budget| budget.charge(self.unread.len())).transpose()?;
         Ok(())
     }
 

@@ -70,8 +70,8 @@ impl ConnectionBudget {
     /// # Errors
     /// If the client's partial requests exceed its limit.
     pub(crate) fn charge(&self, bytes: usize) -> Result<MeterGuard> {
-        let weight = self.partial.track(bytes);
-        if self.is_over_limit() { Err(errors::TOO_MANY_REQUESTS.into()) } else { Ok(weight) }
+        let memory_charge = self.partial.track(bytes);
+        if self.is_over_limit() { Err(errors::TOO_MANY_REQUESTS.into()) } else { Ok(memory_charge) }
     }
 
     /// Whether the principal's partial requests exceed its limit. Connections that use little get
@@ -92,7 +92,7 @@ pub(crate) struct OpenRequest {
     budget: Arc<ConnectionBudget>,
     is_stream: bool,
     /// The memory charge for the response, if its size was known in advance.
-    weight: Option<MeterGuard>,
+    memory_charge: Option<MeterGuard>,
 }
 
 /// A response extension that marks a streaming response.
@@ -110,7 +110,7 @@ impl OpenRequest {
             return Err(errors::TOO_MANY_REQUESTS.into());
         }
         budget.account.charge_requests(1);
-        Ok(OpenRequest { budget: Arc::clone(budget), is_stream: false, weight: None })
+        Ok(OpenRequest { budget: Arc::clone(budget), is_stream: false, memory_charge: None })
     }
 
     fn meter(&self) -> &Arc<Meter> {
@@ -150,7 +150,7 @@ impl ResponseBody {
         let chunk_bytes_max = if has_lines { usize::MAX } else { CHUNK_BYTES };
         // A unary response is already encoded, so its size is known.
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(0);
-        open.weight = (bytes > 0).then(|| open.meter().track(bytes));
+        open.memory_charge = (bytes > 0).then(|| open.meter().track(bytes));
         response.map(|body| ResponseBody {
             chunk_bytes_max,
             ..ResponseBody::new(body, Some(Arc::new(open)))
@@ -164,7 +164,7 @@ impl ResponseBody {
     /// Charges a stream message until it has been sent. A unary response is already charged.
     fn counted(&self, message: Bytes) -> Bytes {
         match &self.open {
-            Some(open) if open.weight.is_none() => responses::counted(message, open.meter()),
+            Some(open) if open.memory_charge.is_none() => responses::counted(message, open.meter()),
             Some(_) | None => message,
         }
     }

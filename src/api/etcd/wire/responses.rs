@@ -116,7 +116,7 @@ impl<A: Message> HttpBody for StreamBody<A> {
             }
             next = self.responses.lock().take();
         }
-        let ended = match next.map(|(response, _weight)| frame(&response)) {
+        let ended = match next.map(|(response, _memory_charge)| frame(&response)) {
             Some(Ok(message)) => return Poll::Ready(Some(Ok(Frame::data(message)))),
             Some(Err(status)) => Err(status),
             None => match self.ended.take() {
@@ -147,7 +147,7 @@ fn trailers(ended: Result<()>) -> Result<Frame<Bytes>> {
 /// An encoded response message together with its memory charge.
 struct Encoded {
     message: Bytes,
-    _weight: MeterGuard,
+    _memory_charge: MeterGuard,
 }
 
 /// Charges the bytes to `unread` until they have been sent. Releasing the charge only with the next
@@ -156,8 +156,8 @@ pub(crate) fn counted(message: Bytes, unread: &Arc<Meter>) -> Bytes {
     if message.len() <= SHORT_BYTES {
         return message;
     }
-    let weight = unread.track(message.len());
-    Bytes::from_owner(Encoded { message, _weight: weight })
+    let memory_charge = unread.track(message.len());
+    Bytes::from_owner(Encoded { message, _memory_charge: memory_charge })
 }
 
 impl AsRef<[u8]> for Encoded {
@@ -190,20 +190,20 @@ impl<A: Message> Responses<A> {
         // Yield periodically: a fast client would otherwise let the handler monopolize the thread.
         consume_budget().await;
         let bytes = message.encoded_len();
-        let weight = (bytes > SHORT_BYTES).then(|| self.unread.track(bytes));
-        self.taken().await;
-        *self.next.lock() = Some((message, weight));
+        let memory_charge = (bytes > SHORT_BYTES).then(|| self.unread.track(bytes));
+        self.wait_until_consumed().await;
+        *self.next.lock() = Some((message, memory_charge));
     }
 
     /// Waits until the client has read enough from the connection's streams for a large message to
     /// fit in the budget.
     pub(crate) async fn wait_for_capacity(&self) {
-        self.taken().await;
+        self.wait_until_consumed().await;
         self.unread.wait_for_capacity().await;
     }
 
     /// Waits until the connection has picked up the previous message.
-    async fn taken(&self) {
+    async fn wait_until_consumed(&self) {
         poll_fn(|_| if self.next.lock().is_some() { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 }

@@ -11,7 +11,9 @@ use serde_json::{Value as Json, json};
 use tokio::time::Instant;
 
 use super::series::{self, ClusterEvent, Series};
-use crate::health::{Evaluation, Facts, Finding, MemberView, Severity, Writes, evaluate};
+use crate::health::{
+    ClusterState, Evaluation, Finding, MemberView, Severity, WriteAvailability, evaluate,
+};
 use crate::proto::client::{MemberKind, RoleName};
 use crate::proto::report::Report;
 use crate::text;
@@ -26,7 +28,7 @@ pub(super) struct View {
     now_ms: u64,
     takes_writes: bool,
     /// What currently happens to a write that adds data.
-    writes: Writes,
+    writes: WriteAvailability,
     /// The number of voters that can fail without blocking writes.
     failure_tolerance: usize,
     /// The health findings, most severe first; never empty.
@@ -42,12 +44,13 @@ pub(super) struct View {
 
 /// Builds the current cluster status.
 pub(super) fn view(
-    facts: &Facts,
+    facts: &ClusterState,
     last_reports: &BTreeMap<u64, LastReport>,
     own: u64,
     now: Instant,
 ) -> View {
-    let Evaluation { takes_writes, writes, tolerance, findings, .. } = evaluate(facts);
+    let Evaluation { accepts_writes: takes_writes, writes, tolerance, findings, .. } =
+        evaluate(facts);
     let members = &facts.members;
     let own_report = members.iter().find(|seen| seen.member.id == own);
     let own_status = own_report.and_then(|seen| seen.status());
@@ -126,7 +129,7 @@ pub(super) struct Certificate {
 
 /// Builds a member's row from its current report or, failing that, from its last one.
 pub(super) fn node(
-    facts: &Facts,
+    facts: &ClusterState,
     seen: &MemberView,
     last_report: Option<&LastReport>,
     now: Instant,
@@ -134,8 +137,8 @@ pub(super) fn node(
     let member = &seen.member;
     let node = Node {
         id: member.id,
-        name: text::part(&member.name),
-        address: text::part(&member.client_address),
+        name: text::sanitize_fragment(&member.name),
+        address: text::sanitize_fragment(&member.client_address),
         kind: member.kind,
         is_reachable: seen.report.is_ok(),
         error: seen.report.as_ref().err().map(|silence| silence.why.clone()),
@@ -152,7 +155,7 @@ pub(super) fn node(
     let status = &report.status;
     let soonest = status.certificates.iter().min_by_key(|certificate| certificate.days_left);
     let certificate = soonest.map(|soonest| Certificate {
-        name: text::part(&soonest.name),
+        name: text::sanitize_fragment(&soonest.name),
         days_left: soonest.days_left,
     });
     let left_ms = facts.behind(member.id).and_then(|after| after.left_ms);
@@ -169,7 +172,7 @@ pub(super) fn node(
         store_bytes_max: Some(report.store_bytes_max),
         keys: Some(status.keys),
         revision: Some(status.revision),
-        version: Some(text::part(&status.version)),
+        version: Some(text::sanitize_fragment(&status.version)),
         certificate,
         ..node
     }
@@ -208,7 +211,8 @@ fn clients(seen: &[MemberView]) -> Vec<Client> {
     let mut all: BTreeMap<(String, String), Vec<(u64, u64)>> = BTreeMap::new();
     for seen in seen {
         for client in seen.report.iter().flat_map(|report| &report.clients) {
-            let who = (text::part(&client.name), text::part(&client.role));
+            let who =
+                (text::sanitize_fragment(&client.name), text::sanitize_fragment(&client.role));
             all.entry(who).or_default().push((seen.member.id, client.connections));
         }
     }

@@ -87,7 +87,7 @@ pub(super) struct ApiRequest<'a> {
 ///
 /// # Errors
 /// The reason for rejecting the request; [`error_response`] converts it to a response.
-pub(super) async fn value(
+pub(super) async fn respond(
     endpoint: Endpoint,
     request: ApiRequest<'_>,
     cache: &Arc<StatusCache>,

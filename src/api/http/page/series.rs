@@ -55,9 +55,9 @@ pub(super) fn events(seen: &[MemberView], own: u64) -> Vec<ClusterEvent> {
         let Ok(report) = &seen.report else { continue };
         all.extend(report.events.iter().map(|event| ClusterEvent {
             at_ms: clock.read(event.at_ms),
-            node: text::part(&seen.member.name),
+            node: text::sanitize_fragment(&seen.member.name),
             is_warning: event.is_warning,
-            text: text::part(&event.text),
+            text: text::sanitize_fragment(&event.text),
         }));
     }
     all.sort_by_key(|event| event.at_ms);

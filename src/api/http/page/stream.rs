@@ -15,7 +15,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use crate::api::http::response::{Body, full};
 
 /// The sending half of an event stream.
-pub(super) struct Events(Sender<Bytes>);
+pub(super) struct EventSender(Sender<Bytes>);
 
 /// The browser has disconnected.
 pub(super) struct Disconnected;
@@ -23,16 +23,16 @@ pub(super) struct Disconnected;
 struct Stream(Receiver<Bytes>);
 
 /// Creates a streaming response and the sender for its events.
-pub(super) fn open() -> (Events, Response<Body>) {
+pub(super) fn open() -> (EventSender, Response<Body>) {
     let (sender, receiver) = channel(1);
     let response = full(StatusCode::OK, "text/event-stream", "");
     let mut response = response.map(|_| Stream(receiver).boxed_unsync());
     // Disable buffering in reverse proxies.
     response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
-    (Events(sender), response)
+    (EventSender(sender), response)
 }
 
-impl Events {
+impl EventSender {
     /// Sends a JSON event. After reconnecting, the browser resumes after the last `id`.
     pub(super) async fn send(
         &self,

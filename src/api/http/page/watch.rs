@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::keys::{PREVIEW_BYTES, Value, value};
 use super::status_cache::StatusCache;
-use super::stream::{self, Disconnected, Events};
+use super::stream::{self, Disconnected, EventSender};
 use super::{ApiRequest, base64url, bytes, number, write};
 use crate::api::http::response::Body;
 use crate::api::subscription::Subscription;
@@ -71,7 +71,7 @@ pub(super) async fn respond(
 
 async fn send_changes(
     mut subscription: Subscription,
-    events: &Events,
+    events: &EventSender,
     node: Weak<Service>,
     grant: StreamGrant,
 ) -> Result<(), Disconnected> {
@@ -103,7 +103,7 @@ async fn send_changes(
 
 fn change(change: &store::Change<'_>) -> Change {
     let key = change.key();
-    let row = change.now().map(|now| value(key, &now, PREVIEW_BYTES));
+    let row = change.value().map(|now| value(key, &now, PREVIEW_BYTES));
     Change { key: base64url(key), revision: change.revision().0, row }
 }
 

@@ -20,7 +20,7 @@ pub(super) struct CpuSampler {
 
 /// CPU times in microseconds, either cumulative or between two samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Usage {
+pub(super) struct CpuUsage {
     /// CPU time of the benchmark process.
     pub(super) client: Option<u64>,
     /// CPU time of each local node's process, by node name.
@@ -47,12 +47,12 @@ impl CpuSampler {
     }
 
     /// Returns the cumulative CPU times.
-    pub(super) fn sample(&self) -> Usage {
+    pub(super) fn sample(&self) -> CpuUsage {
         let nodes = self.nodes.iter();
         let nodes = nodes.filter_map(|(name, pid)| {
             Some((name.clone(), process_us(&format!("/proc/{pid}/stat"))?))
         });
-        Usage {
+        CpuUsage {
             client: process_us("/proc/self/stat"),
             nodes: nodes.collect(),
             machine: fs::read_to_string("/proc/stat").ok().and_then(|text| machine(&text)),
@@ -60,15 +60,15 @@ impl CpuSampler {
     }
 }
 
-impl Usage {
+impl CpuUsage {
     /// Returns the CPU time used since the sample `before`.
-    pub(super) fn since(&self, before: &Usage) -> Usage {
+    pub(super) fn since(&self, before: &CpuUsage) -> CpuUsage {
         let nodes = self.nodes.iter().filter_map(|(name, now)| {
             let (_, then) = before.nodes.iter().find(|(other, _)| other == name)?;
             Some((name.clone(), now.saturating_sub(*then)))
         });
         let machine = self.machine.zip(before.machine);
-        Usage {
+        CpuUsage {
             client: self.client.zip(before.client).map(|(now, then)| now.saturating_sub(then)),
             nodes: nodes.collect(),
             machine: machine.map(|(now, then)| from_fn(|at| now[at].saturating_sub(then[at]))),

@@ -7,7 +7,7 @@
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-use super::keys::{Keys, PREFIX, Rng};
+use super::keys::{BenchKeys, PREFIX, Rng};
 use super::progress;
 use crate::cli::console::{Failure, Result, Signals, next_result, runtime};
 use crate::client::{Builder, Client, Error, ScanMode, ScanRequest};
@@ -17,14 +17,14 @@ pub(super) struct Fixture {
     pub(super) runtime: Runtime,
     pub(super) client: Client,
     pub(super) signals: Signals,
-    pub(super) keys: Keys,
+    pub(super) keys: BenchKeys,
     /// Whether this run may have written keys.
     pub(super) wrote: bool,
 }
 
 impl Fixture {
     /// Connects to the cluster and installs signal handlers, so that cleanup can run after Ctrl-C.
-    pub(super) fn connect(builder: Builder, keys: Keys) -> Result<Fixture> {
+    pub(super) fn connect(builder: Builder, keys: BenchKeys) -> Result<Fixture> {
         let runtime = runtime()?;
         let client = runtime.block_on(builder.connect())?;
         let signals = runtime.block_on(async { Signals::new() })?;
@@ -75,7 +75,7 @@ impl Fixture {
     }
 }
 
-async fn is_loaded(client: &Client, keys: Keys, value_bytes: usize) -> Result<bool, Error> {
+async fn is_loaded(client: &Client, keys: BenchKeys, value_bytes: usize) -> Result<bool, Error> {
     let first = client.get(keys.key(0)).await?;
     if first.is_none_or(|first| first.bytes.len() != value_bytes) {
         return Ok(false);
@@ -85,7 +85,11 @@ async fn is_loaded(client: &Client, keys: Keys, value_bytes: usize) -> Result<bo
 }
 
 /// Writes a value of `value_bytes` bytes to every key, or deletes every key if it is `None`.
-async fn write_all(client: &Client, keys: Keys, value_bytes: Option<usize>) -> Result<(), Error> {
+async fn write_all(
+    client: &Client,
+    keys: BenchKeys,
+    value_bytes: Option<usize>,
+) -> Result<(), Error> {
     let message = if value_bytes.is_some() { "writing keys" } else { "removing keys" };
     let bar = progress(keys.count, message, "{msg} {wide_bar} {pos}/{len}");
     let mut tasks = JoinSet::new();

@@ -9,16 +9,16 @@ pub(super) const PREFIX: &str = "bench/";
 
 /// The key space of a benchmark run, which maps key numbers to keys.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Keys {
+pub(super) struct BenchKeys {
     pub(super) count: u64,
     digits: usize,
     filler: usize,
 }
 
-impl Keys {
+impl BenchKeys {
     /// Creates a key space of `count` keys of `bytes` bytes each. The error is a user-facing
     /// message.
-    pub(super) fn new(count: u64, bytes: usize) -> Result<Keys, String> {
+    pub(super) fn new(count: u64, bytes: usize) -> Result<BenchKeys, String> {
         let available = bytes.saturating_sub(PREFIX.len());
         let digits = available.min(DIGITS_MAX);
         if u128::from(count) > 1 << (4 * digits) {
@@ -28,7 +28,7 @@ impl Keys {
                 PREFIX.len()
             ));
         }
-        Ok(Keys { count, digits, filler: available - digits })
+        Ok(BenchKeys { count, digits, filler: available - digits })
     }
 
     pub(super) fn key(&self, number: u64) -> String {
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn keys_differ_and_have_their_length() {
         for bytes in [9, 16, 22, 40] {
-            let keys = Keys::new(4096, bytes).unwrap();
+            let keys = BenchKeys::new(4096, bytes).unwrap();
             let all: BTreeSet<_> = (0..4096).map(|number| keys.key(number)).collect();
             assert_eq!(all.len(), 4096, "{bytes}");
             assert!(all.iter().all(|key| key.len() == bytes && key.starts_with(PREFIX)));
@@ -138,9 +138,9 @@ mod tests {
 
     #[test]
     fn too_short_keys_are_rejected() {
-        assert!(Keys::new(16, 7).is_ok());
-        assert!(Keys::new(17, 7).unwrap_err().contains("--key-size"));
-        assert!(Keys::new(2, 3).is_err());
+        assert!(BenchKeys::new(16, 7).is_ok());
+        assert!(BenchKeys::new(17, 7).unwrap_err().contains("--key-size"));
+        assert!(BenchKeys::new(2, 3).is_err());
     }
 
     #[test]

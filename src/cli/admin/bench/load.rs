@@ -15,7 +15,7 @@ use tokio::sync::watch::Receiver;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, sleep_until};
 
-use super::keys::{KeyPicker, Keys, PREFIX, Rng};
+use super::keys::{BenchKeys, KeyPicker, PREFIX, Rng};
 use super::tally::Tally;
 use super::{BenchArgs, Workload};
 use crate::cli::console::next_result;
@@ -35,7 +35,7 @@ const REVISIONS: usize = 1 << 18;
 pub(super) async fn run(
     thread: u32,
     connections: Vec<Client>,
-    plan: Arc<Plan>,
+    plan: Arc<LoadPlan>,
     mut stopped: Receiver<bool>,
 ) -> Tally {
     let tally = Arc::new(Mutex::new(Tally::default()));
@@ -69,7 +69,7 @@ pub(super) async fn run(
 /// A simulated client.
 struct Worker {
     client: Client,
-    plan: Arc<Plan>,
+    plan: Arc<LoadPlan>,
     rng: Rng,
     value: Vec<u8>,
     /// The client's lease in the `lease` workload, once granted.
@@ -188,7 +188,7 @@ impl Worker {
 }
 
 /// Watches `keys` and records each delivered change until the plan ends, retrying after errors.
-async fn watch(client: &Client, keys: client::Keys, plan: &Plan, tally: &Mutex<Tally>) {
+async fn watch(client: &Client, keys: client::Keys, plan: &LoadPlan, tally: &Mutex<Tally>) {
     while let Err(error) = count(client, &keys, plan, tally).await {
         tally.lock().error(&error);
         sleep(ERROR_PAUSE).await;
@@ -198,7 +198,7 @@ async fn watch(client: &Client, keys: client::Keys, plan: &Plan, tally: &Mutex<T
 async fn count(
     client: &Client,
     keys: &client::Keys,
-    plan: &Plan,
+    plan: &LoadPlan,
     tally: &Mutex<Tally>,
 ) -> Result<(), Error> {
     let mut changes = client.watch(keys.clone()).start().await?;
@@ -216,9 +216,9 @@ async fn count(
 
 /// The workload and schedule shared by all simulated clients.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub(super) struct LoadPlan {
     pub(super) args: BenchArgs,
-    pub(super) keys: Keys,
+    pub(super) keys: BenchKeys,
     pub(super) pick: KeyPicker,
     pub(super) start: Instant,
     pub(super) measured_from: Instant,
@@ -226,7 +226,7 @@ pub(super) struct Plan {
     pub(super) acknowledged: AckTimes,
 }
 
-impl Plan {
+impl LoadPlan {
     /// Number of clients that issue operations, as opposed to watching.
     fn active(&self) -> u32 {
         if self.args.work.watches() { 1 } else { self.args.clients }

@@ -30,8 +30,8 @@ use tokio::sync::watch;
 
 use self::cpu::CpuSampler;
 use self::fixture::Fixture;
-use self::keys::{KeyPicker, Keys};
-use self::load::{AckTimes, Plan};
+use self::keys::{BenchKeys, KeyPicker};
+use self::load::{AckTimes, LoadPlan};
 use self::report::Report;
 use self::tally::Tally;
 use super::health;
@@ -39,7 +39,7 @@ use crate::cli::console::{
     ClientFlags, Failure, Output, Result, Signals, runtime, stderr, terminal_width, wrap,
 };
 use crate::client::{Builder, Client};
-use crate::config::{VALUE_SIZE, WAIT, WAIT_OR_NONE, count, show_size, size};
+use crate::config::{TIMEOUT, TIMEOUT_OR_ZERO, VALUE_SIZE, count, show_size, size};
 use crate::proto::limits::KEY_BYTES_MAX;
 
 /// The benchmark workload.
@@ -130,10 +130,10 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_enum, default_value_t = Distribution::Uniform)]
     pub(crate) distribution: Distribution,
     /// Duration of the measurement
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = WAIT)]
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = TIMEOUT)]
     pub(crate) duration: Duration,
     /// Duration of the unmeasured warm-up
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = WAIT_OR_NONE)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = TIMEOUT_OR_ZERO)]
     pub(crate) warmup: Duration,
     /// Target operations per second (open loop); by default, each client sends its next request as
     /// soon as it has a response
@@ -184,13 +184,13 @@ impl BenchArgs {
         }
     }
 
-    fn plan(&self, keys: Keys, start: Instant) -> Plan {
+    fn plan(&self, keys: BenchKeys, start: Instant) -> LoadPlan {
         let pick = match self.distribution {
             Distribution::Uniform => KeyPicker::Uniform { count: self.keys },
             Distribution::Zipf => KeyPicker::zipf(self.keys),
         };
         let measured_from = start + self.warmup;
-        Plan {
+        LoadPlan {
             args: self.clone(),
             keys,
             pick,
@@ -206,7 +206,7 @@ impl BenchArgs {
 /// no operation succeeds, or a signal interrupts the run.
 pub(crate) fn run(args: &BenchArgs, flags: &ClientFlags) -> Result {
     args.check()?;
-    let keys = Keys::new(args.keys, args.key_size).map_err(Failure::usage)?;
+    let keys = BenchKeys::new(args.keys, args.key_size).map_err(Failure::usage)?;
     let builder = Builder::from(flags.options()?);
     let builder = if args.pinned { builder.pinned() } else { builder };
     stderr::show_warnings();
@@ -286,7 +286,7 @@ fn connect(args: &BenchArgs, builder: &Builder) -> Result<Vec<(Runtime, Vec<Clie
 
 /// The CPU usage and duration of the measurement phase, and whether a signal cut it short.
 struct Measurement {
-    usage: cpu::Usage,
+    usage: cpu::CpuUsage,
     measured: Duration,
     interrupted: bool,
 }
@@ -294,7 +294,7 @@ struct Measurement {
 /// Shows progress and samples CPU time until the run ends or a signal arrives. Returns `None` if
 /// the run was interrupted during the warm-up.
 async fn watch_run(
-    plan: &Plan,
+    plan: &LoadPlan,
     sampler: &CpuSampler,
     signals: &mut Signals,
 ) -> Option<Measurement> {
@@ -316,7 +316,7 @@ async fn watch_run(
     started.then_some(Measurement { usage, measured, interrupted })
 }
 
-async fn sleep_until(until: Instant, plan: &Plan, bar: &ProgressBar) {
+async fn sleep_until(until: Instant, plan: &LoadPlan, bar: &ProgressBar) {
     loop {
         let now = Instant::now();
         let left = until.saturating_duration_since(now);

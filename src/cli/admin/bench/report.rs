@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::ValueEnum;
 use serde_json::{Value as Json, json};
 
-use super::cpu::{Machine, Usage};
+use super::cpu::{CpuUsage, Machine};
 use super::tally::Tally;
 use super::{BenchArgs, Workload};
 
@@ -14,7 +14,7 @@ pub(super) struct Report<'a> {
     pub(super) args: &'a BenchArgs,
     pub(super) tally: &'a Tally,
     pub(super) seconds: f64,
-    pub(super) usage: &'a Usage,
+    pub(super) usage: &'a CpuUsage,
 }
 
 /// The reported latency percentiles, with their labels.
@@ -191,7 +191,7 @@ mod tests {
         (0..operations).for_each(|_| tally.success(Duration::from_millis(2)));
         tally.error(&Error::NoSpace);
         let machine = Some([3_000, 6_000, 1_000]);
-        let usage = Usage { client: Some(500), nodes: vec![("n1".into(), 1_000)], machine };
+        let usage = CpuUsage { client: Some(500), nodes: vec![("n1".into(), 1_000)], machine };
         let report = Report { args: &args, tally: &tally, seconds: 2.0, usage: &usage };
         (report.text(), report.json())
     }

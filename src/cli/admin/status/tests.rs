@@ -7,7 +7,7 @@ use crate::health::Unreachable;
 use crate::proto::report::Report;
 
 /// A two-voter cluster with a leader and an unreachable follower.
-fn facts() -> Facts {
+fn facts() -> ClusterState {
     let member = |id: u64| MemberInfo {
         id,
         name: format!("n{id}"),
@@ -32,7 +32,7 @@ fn facts() -> Facts {
     let report = Ok(Report { status, ..Report::default() });
     let gone = Err(Unreachable::closed("127.0.0.1:7002"));
     let seen = |id, report| MemberView { member: member(id), report, round_trip: None };
-    Facts { own: None, members: vec![seen(1, report), seen(2, gone)] }
+    ClusterState { observer: None, members: vec![seen(1, report), seen(2, gone)] }
 }
 
 #[test]
@@ -52,7 +52,10 @@ fn the_text_shows_lag_unreachable_nodes_and_the_next_step() {
     assert_eq!(problem.join(" "), "no quorum: 1 of 2 voters is down (n2); writes are blocked");
     assert_eq!(why.join(" "), "n2: 127.0.0.1:7002: nothing is listening");
     let next = next.join(" ");
-    assert_eq!(next, "next: quicraft node (on the host of n2; docs/recover.md#a-majority-is-down)");
+    assert_eq!(
+        next,
+        "next: quicraft node (on the machine of n2; docs/recover.md#a-majority-is-down)"
+    );
 }
 
 #[test]

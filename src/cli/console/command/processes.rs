@@ -66,7 +66,7 @@ pub(super) fn reap_all() {
 /// Returns the name of a process, sanitized for use in a message.
 pub(super) fn name(pid: Pid) -> String {
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-    crate::text::part(name.trim_end())
+    crate::text::sanitize_fragment(name.trim_end())
 }
 
 fn all() -> impl Iterator<Item = Process> {

@@ -17,7 +17,7 @@ pub(super) const BASE_PORT_DEFAULT: u16 = if cfg!(test) { 17_001 } else { 7001 }
 /// Maximum number of nodes in a local cluster.
 pub(super) const NODES_MAX: u16 = 7;
 /// The lowest unprivileged port.
-const PORT_FREE_MIN: u16 = 1024;
+const UNPRIVILEGED_PORT_MIN: u16 = 1024;
 /// A node's HTTP port is its client port plus this offset.
 const HTTP_PORT_OFFSET: u16 = 200;
 /// The highest base port for which the last node's HTTP port is still valid.
@@ -55,7 +55,7 @@ impl Listen {
 /// Derives a node's etcd address from its client address.
 fn etcd_address(client: SocketAddr) -> SocketAddr {
     let port = client.port();
-    let below = port.checked_sub(ETCD_PORT_OFFSET).filter(|below| *below >= PORT_FREE_MIN);
+    let below = port.checked_sub(ETCD_PORT_OFFSET).filter(|below| *below >= UNPRIVILEGED_PORT_MIN);
     SocketAddr::new(client.ip(), below.unwrap_or(port.saturating_add(ETCD_PORT_OFFSET)))
 }
 

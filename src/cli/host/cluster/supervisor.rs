@@ -23,7 +23,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) fn run(plan: Plan, control: Control) -> Result {
     let (sender, events) = sync_channel(EVENTS_MAX);
     watch_signals(sender.clone())?;
-    let nodes = plan.nodes.iter().map(|_| Node::default()).collect();
+    let nodes = plan.nodes.iter().map(|_| NodeProcess::default()).collect();
     let mut supervisor = Supervisor { plan, nodes, sender };
     supervisor.plan.reserved.clear();
     for index in 0..supervisor.nodes.len() {
@@ -38,7 +38,7 @@ pub(super) fn run(plan: Plan, control: Control) -> Result {
 
 /// The process state of one node, at the same index as its settings in the plan.
 #[derive(Default)]
-struct Node {
+struct NodeProcess {
     process: Option<Child>,
     /// Number of times the node has been started. Events from earlier runs are ignored.
     run: u64,
@@ -48,7 +48,7 @@ struct Node {
 
 struct Supervisor {
     plan: Plan,
-    nodes: Vec<Node>,
+    nodes: Vec<NodeProcess>,
     sender: SyncSender<Event>,
 }
 

@@ -20,7 +20,7 @@ use crate::cli::console::bytes_of;
 use crate::cli::keys::lease::parse_id;
 use crate::cli::keys::scan::{FilterArgs, Order, mode};
 use crate::client::{self, Action, Condition, LeaseId, Relation, from_key, key, prefix, range};
-use crate::config::{LEASE_TIME, ValueFormat};
+use crate::config::{LEASE_TTL, ValueFormat};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -141,8 +141,8 @@ impl TryFrom<String> for Time {
     type Error = String;
 
     fn try_from(text: String) -> Result<Time, String> {
-        let time = LEASE_TIME.read(&text).map(Time);
-        time.ok_or_else(|| format!("expected {}", LEASE_TIME.allowed()))
+        let time = LEASE_TTL.read(&text).map(Time);
+        time.ok_or_else(|| format!("expected {}", LEASE_TTL.allowed()))
     }
 }
 

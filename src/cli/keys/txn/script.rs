@@ -27,7 +27,7 @@ use crate::client::{
     Action, Condition, Consistency, Keys, LeaseId, Put, Relation, ScanRequest, Txn, from_key, key,
     prefix, range,
 };
-use crate::config::LEASE_TIME;
+use crate::config::LEASE_TTL;
 use crate::proto::limits::TXN_DEPTH_MAX;
 
 /// An incremental parser that builds a transaction line by line.
@@ -65,7 +65,7 @@ enum Step {
         value: OsString,
         #[arg(long, value_name = "ID", value_parser = parse_id)]
         lease: Option<LeaseId>,
-        #[arg(long, value_name = "TIME", value_parser = LEASE_TIME, conflicts_with = "lease")]
+        #[arg(long, value_name = "TIME", value_parser = LEASE_TTL, conflicts_with = "lease")]
         ttl: Option<Duration>,
         #[arg(long, conflicts_with_all = ["lease", "ttl"])]
         keep_lease: bool,

@@ -187,7 +187,7 @@ impl Source {
             response => response?,
         };
         let node_id = response.node_id;
-        let Response::WatchBegins { from } = response.first else {
+        let Response::WatchStart { from } = response.first else {
             return Err(unexpected(node_id, "a watch"));
         };
         if since.is_some() && from > self.next {

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::time::Duration;
 
-use crate::metrics::{BUCKETS, Log, Metrics, bound};
+use crate::metrics::{BUCKETS, Metrics, WalMetrics, bound};
 use crate::node::Node;
 use crate::raft::{NodeId, RoleKind};
 use crate::server::setup::TICK;
@@ -33,10 +33,10 @@ pub(crate) struct SustainedCauses {
     /// The longest event-loop delay in the current second, and in the previous one.
     late_ns: (u64, u64),
     /// The local fsync histogram at the start of the current second.
-    synced: Counts,
+    synced: SyncHistogram,
     /// Per-peer counts of sent and lost packets at the start of the current second.
     packets: BTreeMap<NodeId, (u64, u64)>,
-    windows: BTreeMap<Measure, Window>,
+    windows: BTreeMap<Measure, SlidingWindow>,
 }
 
 /// A monitored quantity, with the name of the node that it refers to.
@@ -87,7 +87,7 @@ impl SustainedCauses {
         if self.limit_ns == 0 {
             return;
         }
-        let synced = Counts::of(&metrics.log);
+        let synced = SyncHistogram::of(&metrics.log);
         let sync_ns = synced.worst_since(&self.synced).max(metrics.log.running_ns(now_ns));
         self.synced = synced;
         let measured = self.measure(sync_ns, node, traffic, syncs);
@@ -107,10 +107,10 @@ impl SustainedCauses {
             };
             match self.windows.entry(measure.clone()).or_default().observe(worst, limit) {
                 None => {}
-                Some(Change::Started { worst }) => {
+                Some(Transition::Started { worst }) => {
                     tracing::warn!("{measure} is slow: {}", measure.describe(worst));
                 }
-                Some(Change::Ended { after_s }) => {
+                Some(Transition::Ended { after_s }) => {
                     tracing::info!("{measure} is back to normal after {after_s} s");
                 }
             }
@@ -199,19 +199,19 @@ fn lost_percent(before: (u64, u64), now: (u64, u64)) -> u64 {
 
 /// A reading of the fsync histogram: bucket counts and total time.
 #[derive(Clone, Copy, Debug, Default)]
-struct Counts {
+struct SyncHistogram {
     counts: [u64; BUCKETS + 1],
     sum: Duration,
 }
 
-impl Counts {
-    fn of(log: &Log) -> Counts {
-        Counts { counts: log.sync.counts(), sum: log.sync.sum() }
+impl SyncHistogram {
+    fn of(log: &WalMetrics) -> SyncHistogram {
+        SyncHistogram { counts: log.sync.counts(), sum: log.sync.sum() }
     }
 
     /// A lower bound on the longest fsync since `before`: the greater of its bucket's lower bound
     /// and the mean.
-    fn worst_since(&self, before: &Counts) -> u64 {
+    fn worst_since(&self, before: &SyncHistogram) -> u64 {
         let new = |bucket: usize| self.counts[bucket].saturating_sub(before.counts[bucket]);
         let Some(longest) = (0..=BUCKETS).rev().find(|&bucket| new(bucket) > 0) else { return 0 };
         let least = longest.checked_sub(1).map_or(Duration::ZERO, bound);
@@ -223,7 +223,7 @@ impl Counts {
 
 /// A sliding window over one measurement.
 #[derive(Debug, Default)]
-struct Window {
+struct SlidingWindow {
     /// Number of seconds observed so far.
     second: u64,
     /// The worst value in each recent second, newest first.
@@ -236,16 +236,16 @@ struct Window {
 
 /// A state change to log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Change {
+enum Transition {
     /// A slow episode started. `worst` is the highest value in the window.
     Started { worst: u64 },
     /// The slow episode ended, having lasted `after_s` seconds.
     Ended { after_s: u64 },
 }
 
-impl Window {
+impl SlidingWindow {
     /// Adds the worst value of the past second (0 if none), and returns any state change.
-    fn observe(&mut self, worst: u64, limit: u64) -> Option<Change> {
+    fn observe(&mut self, worst: u64, limit: u64) -> Option<Transition> {
         self.second += 1;
         self.worst.push_front(worst);
         self.worst.truncate(SECONDS);
@@ -257,11 +257,11 @@ impl Window {
             None if slow().count() >= SLOW_SECONDS => {
                 self.since = slow().map(|(ago, _)| self.second - ago).min();
                 let worst = self.worst.iter().copied().max().unwrap_or_default();
-                Some(Change::Started { worst })
+                Some(Transition::Started { worst })
             }
             Some(since) if slow().count() == 0 => {
                 self.since = None;
-                Some(Change::Ended { after_s: self.last_slow - since + 1 })
+                Some(Transition::Ended { after_s: self.last_slow - since + 1 })
             }
             None | Some(_) => None,
         }
@@ -285,30 +285,34 @@ mod tests {
 
     /// Returns the state changes, with their seconds, for one latency digit per second. The
     /// threshold is 5.
-    fn changes(seconds: &str) -> Vec<(usize, Change)> {
-        let mut window = Window::default();
+    fn changes(seconds: &str) -> Vec<(usize, Transition)> {
+        let mut window = SlidingWindow::default();
         let times = seconds.bytes().map(|digit| u64::from(digit - b'0'));
         (1..).zip(times).filter_map(|(at, time)| Some((at, window.observe(time, 5)?))).collect()
     }
 
     #[test]
     fn the_longest_sync_is_estimated_from_the_histogram() {
-        let log = Log::default();
+        let log = WalMetrics::default();
         log.sync.observe(3_000_000_000, 1);
-        let before = Counts::of(&log);
-        assert_eq!(Counts::of(&log).worst_since(&before), 0);
+        let before = SyncHistogram::of(&log);
+        assert_eq!(SyncHistogram::of(&log).worst_since(&before), 0);
         log.sync.observe(100_000, 50);
         log.sync.observe(300_000_000, 1);
-        assert_eq!(Counts::of(&log).worst_since(&before), 256_000_000, "the bucket's lower bound");
-        let before = Counts::of(&log);
+        assert_eq!(
+            SyncHistogram::of(&log).worst_since(&before),
+            256_000_000,
+            "the bucket's lower bound"
+        );
+        let before = SyncHistogram::of(&log);
         log.sync.observe(120_000_000, 3);
-        assert_eq!(Counts::of(&log).worst_since(&before), 120_000_000, "the mean");
+        assert_eq!(SyncHistogram::of(&log).worst_since(&before), 120_000_000, "the mean");
     }
 
     #[test]
     fn a_sustained_cause_is_logged_at_its_start_and_end() {
-        let begins = |at, worst| (at, Change::Started { worst });
-        let ends = |at, after_s| (at, Change::Ended { after_s });
+        let begins = |at, worst| (at, Transition::Started { worst });
+        let ends = |at, after_s| (at, Transition::Ended { after_s });
         for (seconds, expected) in [
             ("", vec![]),
             ("11411111411", vec![]),

@@ -17,7 +17,7 @@ fn cause([proposed, appended, committed, written]: [u64; 4], by: u64, disk_ms: u
         written_ns: (1000 + written) * MS,
         ..Stages::default()
     };
-    Times::of(&stages, NodeId(1)).cause()
+    StageTimes::of(&stages, NodeId(1)).cause()
 }
 
 #[test]

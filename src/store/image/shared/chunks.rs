@@ -111,7 +111,7 @@ fn patch_of(baseline: &Baseline, number: usize, units: &Range<u32>) -> Option<(F
     let first_new = if base_end < end { base_end / LINE_UNITS } else { end_line };
     let mut lines = baseline.changed.within(units.start / LINE_UNITS..first_new);
     lines.extend(first_new..end_line);
-    (lines.len() * ENTRY_BYTES <= units.len() * UNIT_BYTES / PATCH_SHARE).then_some((base, lines))
+    (lines.len() * ENTRY_BYTES <= units.len() * UNIT_BYTES / PATCH_DIVISOR).then_some((base, lines))
 }
 
 /// Appends the patch entries for the given lines of a chunk to `patch`.
@@ -196,4 +196,4 @@ fn apply(patch: &[u8], chunk: &mut [u8]) -> Option<Vec<u32>> {
 /// The size of a patch entry: a line number and the line's contents.
 const ENTRY_BYTES: usize = 4 + LINE_BYTES;
 /// A patch may be at most 1/8 of the size of its chunk.
-const PATCH_SHARE: usize = 8;
+const PATCH_DIVISOR: usize = 8;

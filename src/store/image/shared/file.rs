@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::lock::Mutex;
 use crate::store::Error;
-use crate::store::image::files::{Dir, Source};
+use crate::store::image::files::{Dir, SequentialReader};
 use crate::store::image::sections::BLOCK_BYTES;
 
 /// The log target of earlier releases, kept so that existing log filters still match.
@@ -36,7 +36,7 @@ pub(crate) struct FileSource {
 
 pub(super) enum Location {
     /// Inlined in the main snapshot file.
-    Inline(Source),
+    Inline(SequentialReader),
     /// A separate file in the given directory and file set, for the snapshot at the given path.
     External(Dir, Set, PathBuf),
 }
@@ -57,7 +57,7 @@ impl FileId {
     }
 
     /// Reads this file's contents from `source` into `to`, and verifies the hash.
-    fn fill(&self, source: &mut Source, to: &mut [u8]) -> Result<(), Error> {
+    fn fill(&self, source: &mut SequentialReader, to: &mut [u8]) -> Result<(), Error> {
         let mut hasher = blake3::Hasher::new();
         for block in to.chunks_mut(BLOCK_BYTES) {
             source.read(block)?;
@@ -67,13 +67,13 @@ impl FileId {
     }
 
     /// Reads and verifies this file's contents from `source`.
-    pub(super) fn read(&self, source: &mut Source) -> Result<Vec<u8>, Error> {
+    pub(super) fn read(&self, source: &mut SequentialReader) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; self.bytes as usize];
         self.fill(source, &mut bytes).map(|()| bytes)
     }
 
     /// Verifies this file's contents in `source` without keeping them.
-    pub(super) fn check(&self, source: &mut Source) -> Result<(), Error> {
+    pub(super) fn check(&self, source: &mut SequentialReader) -> Result<(), Error> {
         let mut hasher = blake3::Hasher::new();
         let mut block = vec![0; BLOCK_BYTES];
         let mut left = self.bytes as usize;
@@ -86,7 +86,7 @@ impl FileId {
         self.compare(source, &hasher)
     }
 
-    fn compare(&self, source: &Source, hasher: &blake3::Hasher) -> Result<(), Error> {
+    fn compare(&self, source: &SequentialReader, hasher: &blake3::Hasher) -> Result<(), Error> {
         if hasher.finalize() == self.hash && source.offset == source.len {
             Ok(())
         } else {
@@ -108,8 +108,8 @@ impl FileId {
         }
     }
 
-    pub(super) fn open(&self, dir: &Dir, set: Set) -> Result<Source, Error> {
-        Source::open(dir, &dir.path.join(self.name(set)))
+    pub(super) fn open(&self, dir: &Dir, set: Set) -> Result<SequentialReader, Error> {
+        SequentialReader::open(dir, &dir.path.join(self.name(set)))
     }
 }
 
@@ -141,7 +141,10 @@ impl FileSource {
 
     /// Calls `read` on the file. If the file is corrupt, falls back to its second copy and removes
     /// the corrupt one, so that the next snapshot in its set rewrites it.
-    fn read<T>(&self, mut read: impl FnMut(&mut Source) -> Result<T, Error>) -> Result<T, Error> {
+    fn read<T>(
+        &self,
+        mut read: impl FnMut(&mut SequentialReader) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let (dir, set) = match &self.location {
             Location::Inline(source) => return read(&mut source.clone()),
             Location::External(dir, set, _) => (dir, *set),

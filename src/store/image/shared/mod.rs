@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use self::file::{FileId, FileSource, Location, SUFFIXES, Set};
 use super::files::{CORRUPT_EXTENSION, Dir};
-use super::format::Input;
+use super::format::ImageReader;
 use super::header::Header;
 use super::in_use::PinGuard;
 use super::sections::Tag;
@@ -49,7 +49,7 @@ impl FileList {
     }
 }
 
-impl Input {
+impl ImageReader {
     /// Decodes and validates the file list in the `EXTE` section.
     pub(super) fn file_list(&self, header: &Header, section: &[u8]) -> Result<FileList, Error> {
         let bytes = header.shared_bytes();
@@ -98,7 +98,7 @@ impl Input {
 
 impl Dir {
     fn file_list(&self, path: &Path) -> Result<Option<FileList>, Error> {
-        Input::open(self, path)?.external_files()
+        ImageReader::open(self, path)?.external_files()
     }
 
     /// Pins the given files in both sets until the returned guard is dropped.

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use super::file::{FileId, Set};
 use crate::raft::Index;
 use crate::store::Error;
-use crate::store::image::files::{FileGroup, NewFile, Source};
+use crate::store::image::files::{FileGroup, NewFile, SequentialReader};
 use crate::store::image::in_use::PinGuard;
 
 /// Writes the shared files of one snapshot, and pins them until it is dropped.
@@ -31,7 +31,7 @@ pub(crate) struct Writer {
 #[derive(Clone, Copy)]
 pub(crate) enum Verify {
     /// A rotating sample, selected by the snapshot's index.
-    Some(Index),
+    Sample(Index),
     All,
     /// None of the files, because the caller verifies the whole snapshot afterward.
     None,
@@ -68,7 +68,8 @@ impl Writer {
         if self.is_intact(file_id)? {
             return Ok(true);
         }
-        let other_copy = file_id.open(&self.group.dir, self.set.other()).and_then(Source::uncached);
+        let other_copy =
+            file_id.open(&self.group.dir, self.set.other()).and_then(SequentialReader::uncached);
         match other_copy.and_then(|mut other_copy| file_id.read(&mut other_copy)) {
             Ok(bytes) => self.write(file_id, &bytes).map(|()| true),
             Err(error) if error.is_lost() => Ok(false),
@@ -82,7 +83,7 @@ impl Writer {
     }
 
     /// Renames a completely written and fsynced file to its content-addressed name.
-    pub(crate) fn name(&mut self, file: NewFile, file_id: &FileId) -> Result<(), Error> {
+    pub(crate) fn publish(&mut self, file: NewFile, file_id: &FileId) -> Result<(), Error> {
         let name = file_id.name(self.set);
         file.rename_to(&name)?;
         self.existing.insert(name);
@@ -117,7 +118,7 @@ impl Writer {
             }
             other => other,
         })?;
-        self.name(file, file_id)
+        self.publish(file, file_id)
     }
 
     /// Whether this writer's set has the file. Verifies its contents if [`Verify`] selects it.
@@ -133,15 +134,15 @@ impl Writer {
             (u64::from(file_id.hash[0]) + index.0).is_multiple_of(SNAPSHOTS_PER_CHECK)
         };
         let is_read = match self.verify {
-            Verify::Some(index) => is_sampled(index),
+            Verify::Sample(index) => is_sampled(index),
             Verify::All => true,
             Verify::None => false,
         };
         if !is_read {
             return Ok(true);
         }
-        self.group.spend(file_id.bytes as usize)?;
-        let source = file_id.open(dir, self.set).and_then(Source::uncached);
+        self.group.throttle(file_id.bytes as usize)?;
+        let source = file_id.open(dir, self.set).and_then(SequentialReader::uncached);
         let checked = source.and_then(|mut source| file_id.check(&mut source));
         if let Err(error) = &checked {
             tracing::warn!(%error, "rewriting a corrupt snapshot file: check the disk");

@@ -201,9 +201,9 @@ impl<'a> Run<'a> {
         for expected in self.oracle.changes.iter().filter(|change| change.revision > *until) {
             let change = changes.next().expect("every change is reported");
             assert_eq!((change.revision().0, change.key()), (expected.revision, &expected.key[..]));
-            assert_eq!(change.before().map(value), keys.remove(change.key()));
-            assert_eq!(change.now().map(value), expected.now);
-            keys.extend(change.now().map(|now| (change.key().to_vec(), value(now))));
+            assert_eq!(change.prev_value().map(value), keys.remove(change.key()));
+            assert_eq!(change.value().map(value), expected.value);
+            keys.extend(change.value().map(|now| (change.key().to_vec(), value(now))));
         }
         assert!(changes.next().is_none());
         *until = self.oracle.revision;

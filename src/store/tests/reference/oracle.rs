@@ -33,8 +33,8 @@ pub(super) struct Lease {
 pub(super) struct Change {
     pub(super) revision: u64,
     pub(super) key: Key,
-    pub(super) before: Option<Value>,
-    pub(super) now: Option<Value>,
+    pub(super) prev_value: Option<Value>,
+    pub(super) value: Option<Value>,
 }
 
 pub(super) struct Oracle {
@@ -145,7 +145,12 @@ impl Oracle {
         let now = Value { bytes, revision, created, version, lease };
         self.keys.insert(key.to_vec(), now.clone());
         let existed = before.is_some();
-        self.changes.push_back(Change { revision, key: key.to_vec(), before, now: Some(now) });
+        self.changes.push_back(Change {
+            revision,
+            key: key.to_vec(),
+            prev_value: before,
+            value: Some(now),
+        });
         existed
     }
 
@@ -156,7 +161,7 @@ impl Oracle {
         if existed {
             let revision = self.revision + 1;
             let key = key.to_vec();
-            self.changes.push_back(Change { revision, key, before, now: None });
+            self.changes.push_back(Change { revision, key, prev_value: before, value: None });
         }
         existed
     }
@@ -186,7 +191,7 @@ impl Oracle {
     pub(super) fn keys_at(&self, revision: u64) -> State {
         let mut keys = self.keys.clone();
         for change in self.changes.iter().rev().take_while(|change| change.revision > revision) {
-            match &change.before {
+            match &change.prev_value {
                 Some(before) => drop(keys.insert(change.key.clone(), before.clone())),
                 None => drop(keys.remove(&change.key)),
             }
