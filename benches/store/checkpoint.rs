@@ -159,8 +159,8 @@ fn report(bytes: u64, elapsed: Duration, writer: &Writer, latencies: [&Histogram
         histogram.value_at_quantile(quantile) as f64 / 1000.0
     };
     println!(
-        "checkpoint of {} MB in {elapsed:.1?} under {puts_per_second} puts/s of {value_bytes} B, in \
-         batches of {batch}:",
+        "checkpoint of {} MB in {elapsed:.1?} under {puts_per_second} puts/s of {value_bytes} B, \
+         in batches of {batch}:",
         bytes / 1_000_000
     );
     for (name, histogram) in [("without", without), ("with", with)] {

@@ -2,7 +2,8 @@
 //!
 //! [`start`] installs the process-wide log subscriber. Lines go to standard error, and the most
 //! recent ones are also kept in memory for [`Diagnostics::report`]. [`finish`] flushes the logs
-//! before the process exits. Errors of CLI commands are printed elsewhere (`cli/console/stderr.rs`).
+//! before the process exits. Errors of CLI commands are printed elsewhere
+//! (`cli/console/stderr.rs`).
 //!
 //! # Invariants
 //!

@@ -75,7 +75,8 @@ fn the_next_command_fits_how_the_node_was_started() {
             "",
             "/srv/q",
             "quicraft cluster start n3 (on the machine of n3, in /srv/q)",
-            "quicraft cluster kill n3 && quicraft cluster start n3 (on the machine of n3, in /srv/q)",
+            "quicraft cluster kill n3 && quicraft cluster start n3 \
+             (on the machine of n3, in /srv/q)",
         ),
         (
             "systemd",

@@ -67,9 +67,9 @@ pub enum Error {
     },
     /// The WAL is corrupt, and there is no other node to repair it from.
     #[error(
-        "{corruption}. Nothing was changed, and there is no other node to repair it from. Check the \
-         disk; then restore from a backup, or run `quicraft log salvage {}` to continue without \
-         the lost entries",
+        "{corruption}. Nothing was changed, and there is no other node to repair it from. Check \
+         the disk; then restore from a backup, or run `quicraft log salvage {}` to continue \
+         without the lost entries",
         dir.display()
     )]
     Corrupt {

@@ -1,5 +1,7 @@
 //! Hidden aliases that keep the former names of renamed methods, for compatibility.
 
+#[cfg(feature = "server")]
+use super::Token;
 use super::{Certificate, Credentials, Error};
 
 impl Credentials {
@@ -33,7 +35,7 @@ impl Error {
 }
 
 #[cfg(feature = "server")]
-impl super::Token {
+impl Token {
     /// Former name of [`Self::matches`].
     #[doc(hidden)]
     pub fn is(&self, token: &str) -> bool {

@@ -8,8 +8,8 @@
 //!   discarded and the connection starts over like a new one.
 //! - Sporadic loss: a long path drops the occasional packet, and each time Cubic would cut the
 //!   window by a third and take many seconds to recover. Loss is treated as congestion only if it
-//!   exceeds 1/[`LOSS_DIVISOR`] of the bytes of the last two round trips, and [`LOSS_BYTES_MIN`]. An
-//!   overflowing bottleneck loses more than that.
+//!   exceeds 1/[`LOSS_DIVISOR`] of the bytes of the last two round trips, and [`LOSS_BYTES_MIN`].
+//!   An overflowing bottleneck loses more than that.
 //! - Ceiling: Cubic grows until a queue overflows, and heartbeats would wait in that queue. The
 //!   ceiling is the bandwidth-delay product of [`RATE_BYTES`] and the minimum RTT. The minimum RTT
 //!   excludes queueing delay, so a growing queue does not raise the ceiling.

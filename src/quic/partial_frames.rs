@@ -84,7 +84,9 @@ impl PartialFrames {
             tokio::select! {
                 () = changed => {}
                 () = self.meter.wait_for_capacity() => {}
-                permit = self.meter.acquire_overdraft(), if needs_permit => self.start_overdraft(permit),
+                permit = self.meter.acquire_overdraft(), if needs_permit => {
+                    self.start_overdraft(permit);
+                }
             }
         }
     }

@@ -36,6 +36,7 @@ mod progress;
 mod quorum;
 mod read;
 mod receive;
+mod refusal;
 mod replication;
 mod role;
 mod snapshot;
@@ -43,12 +44,12 @@ mod types;
 
 use std::collections::BTreeSet;
 
-pub use change::ChangeRefused;
 pub use effects::{Effects, Refused, Write};
 pub use lease::TICK_MS;
 pub use membership::{Bootstrap, Change, Contact, Learner, Membership, MembershipAt};
 pub use message::{Body, EntryMeta, Event, Message, Payload, ReadId, WriteId};
 pub use permissions::{PeerMessage, PeerState, Roster};
+pub use refusal::ChangeRefused;
 pub use role::RoleKind;
 pub use types::{
     DataId, EntryKind, FENCED_MAX, HardState, INDEX_MAX, Index, MEMBERS_MAX, NodeId, Term,

@@ -63,8 +63,6 @@ pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
 pub use settings::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, Settings};
 
-pub use crate::disk::process_usage;
-
 pub(crate) use self::{
     clients::{
         inbox::Inbox, service::Published, session_pool::SessionPool,
@@ -82,3 +80,8 @@ pub(crate) use self::{
     },
     tokens::Tokens,
 };
+
+/// The resource usage of this process, for the frontends, which do not use `disk` directly.
+pub fn process_usage() -> Option<crate::disk::ProcessUsage> {
+    crate::disk::process_usage()
+}

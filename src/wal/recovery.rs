@@ -270,8 +270,11 @@ fn last_segment(log_dir: &LogDir, mark: &Mark) -> Result<(u32, Option<String>), 
     for seq in seqs.into_iter().filter(|seq| *seq > mark.last_seq) {
         let path = segment_path(dir, seq);
         let is_valid = seq == mark.last_seq.saturating_add(1)
-            && matches!(UnreadSegment::open(&**disk, path.clone())?, loaded::SegmentFile::Segment(segment)
-                if segment.header.seq == seq && segment.header.identity == *identity);
+            && matches!(
+                UnreadSegment::open(&**disk, path.clone())?,
+                loaded::SegmentFile::Segment(segment)
+                    if segment.header.seq == seq && segment.header.identity == *identity
+            );
         if is_valid {
             last = seq;
             continue;

@@ -9,20 +9,19 @@
 
 mod blocking;
 mod browsers;
-mod faults;
 mod generator;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod json;
-mod large;
 mod metrics;
 mod permissions;
 mod random;
-mod restart;
 #[allow(dead_code, reason = "only the simulator uses every method")]
 #[path = "../sim/rng.rs"]
 mod rng;
+#[allow(dead_code, reason = "shared with long.rs")]
 mod rpc;
+#[allow(dead_code, reason = "shared with long.rs")]
 mod server;
 mod tls;
 

@@ -123,7 +123,8 @@ impl Expected {
         let disk: Arc<dyn Disk> = Arc::new(OsDisk);
         let salvaged = salvage(&disk, data).unwrap();
         let current = json!({
-            "index": salvaged.last.0.0, "state_hash": format!("{:016x}", salvaged.store.state_hash()),
+            "index": salvaged.last.0.0,
+            "state_hash": format!("{:016x}", salvaged.store.state_hash()),
             "tokens": salvaged.store.users().enrollment.invitations.len(),
         });
         assert!(

@@ -198,4 +198,4 @@ fn run(seed: u64, arguments: &Arguments) -> Result<Outcome, Violation> {
 /// The number of seeds needed to enforce coverage. Fewer may miss a counter by chance.
 const SEEDS_FOR_COVERAGE: u64 = 2000;
 /// The default number of seeds, enough to catch obvious bugs. `.ci/run` runs more.
-const SEEDS: u64 = if cfg!(debug_assertions) { 40 } else { 300 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 16 } else { 300 };

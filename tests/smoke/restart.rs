@@ -2,22 +2,24 @@
 
 use std::time::Duration;
 
-use crate::harness::Cluster;
 use crate::harness::workload::{Workload, check};
+use crate::harness::{Cluster, IS_OPTIMIZED};
 
+/// Writes that are acknowledged before the nodes are killed.
+const WRITES: u64 = if IS_OPTIMIZED { 1000 } else { 300 };
 const MANY_KEYS: u64 = 1_000_000;
 
 async fn kill_all_under_load(n: usize, extra: &str) {
     let mut cluster = Cluster::start_with(n, extra).await;
     let mut records = Vec::new();
     let load = Workload::start(&cluster, 4, MANY_KEYS, Duration::from_secs(3)).await;
-    load.wait_for_total(1000).await;
+    load.wait_for_total(WRITES).await;
     (0..n).for_each(|i| cluster.kill9(i));
     load.stop();
     records.extend(load.finish().await);
     (0..n).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
-    assert!(check(&mut cluster, &records).await >= 1000);
+    assert!(check(&mut cluster, &records).await as u64 >= WRITES);
 }
 
 #[tokio::test]

@@ -39,12 +39,8 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
         Inspect::LogLevel { target, level, for_ms } => {
             let time = Duration::from_millis(for_ms).min(WAIT_MAX);
             let level = level.to_string().parse().expect("tracing uses the same level names");
-            let changed = own_diagnostics()?.set_level(
-                caller.identity.name(),
-                target.as_deref(),
-                level,
-                time,
-            );
+            let client = caller.identity.name();
+            let changed = own_diagnostics()?.set_level(client, target.as_deref(), level, time);
             changed.map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
             stream.reply_directly(number, &done);
         }

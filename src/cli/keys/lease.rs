@@ -82,7 +82,7 @@ pub(crate) async fn run(command: LeaseCommand, client: &Client, output: &Output)
         LeaseCommand::Keep { id, once } => {
             let mut ttl = leases.keep_alive(id).await?;
             let json = || json!({"lease": id.to_string(), "ttl_s": ttl.as_secs()});
-            output.line(|| format!("lease {id} renewed with TTL {}", time_text(ttl)), json)?;
+            output.line(|| format!("{id} renewed with TTL {}", time_text(ttl)), json)?;
             if !once {
                 loop {
                     tokio::time::sleep(ttl / 3).await;

@@ -11,4 +11,5 @@ pub(super) mod renewal;
 pub(super) mod response;
 pub(super) mod retry;
 pub(super) mod routes;
+pub(super) mod send_once;
 pub(super) mod transport;

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use super::connection::Link;
 use super::files::Files;
 use super::response::Response;
-use super::retry::send_once;
+use super::send_once::send_once;
 use crate::pki::{self, Credentials};
 use crate::proto::certificates::CertificateRequest;
 use crate::proto::frame::FrameKind;

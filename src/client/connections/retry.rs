@@ -14,15 +14,14 @@ use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::Serialize;
 use tokio::time::sleep;
 
 use super::connection::Link;
 use super::dial_error::Target;
 use super::response::{Failure, Replies, Response};
 use super::routes::Routes;
+use crate::client::Error;
 use crate::client::data::error::refusal_text;
-use crate::client::{Error, unexpected};
 use crate::proto::client::{Consistency, Get, Query, Refusal};
 use crate::proto::frame::FrameKind;
 use crate::proto::limits::LARGE_BYTES;
@@ -295,25 +294,6 @@ fn jitter(full: Duration) -> Duration {
 /// A non-cryptographic random number, derived from the standard library's hash seeds.
 pub(in crate::client) fn random_u64() -> u64 {
     RandomState::new().build_hasher().finish()
-}
-
-/// Sends one request on `link`, without retries or failover. `what` describes the request in error
-/// messages.
-pub(in crate::client) async fn send_once(
-    link: &Link,
-    kind: FrameKind,
-    request: &(impl Serialize + Sync),
-    what: &str,
-) -> Result<Response, Error> {
-    let unreachable = |cause| Error::Unreachable { tried: vec![(link.address.clone(), cause)] };
-    let called = link.call(kind, &|body| encode(request, body), &mut false).await;
-    let frame = called.map_err(|lost| unreachable(lost.reason))?;
-    match Response::from_frame(&frame) {
-        Ok(Response::Refused(refusal)) => Err(Error::from_refusal(&refusal)
-            .unwrap_or_else(|| unreachable("the node is too busy".to_owned()))),
-        Ok(response) => Ok(response),
-        Err(_) => Err(unexpected(link.node_id(), what)),
-    }
 }
 
 #[cfg(test)]

@@ -66,8 +66,8 @@ impl Client {
 }
 
 impl Leases<'_> {
-    /// Grants a lease that expires after `ttl` unless it is renewed with [`Leases::keep_alive`]. Returns
-    /// its ID and the granted TTL, which is rounded up to whole seconds (minimum 2).
+    /// Grants a lease that expires after `ttl` unless it is renewed with [`Leases::keep_alive`].
+    /// Returns its ID and the granted TTL, which is rounded up to whole seconds (minimum 2).
     ///
     /// # Errors
     /// [`Error::Invalid`] for a TTL of zero or of centuries, [`Error::TooManyLeases`]; otherwise as

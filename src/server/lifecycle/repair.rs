@@ -102,10 +102,10 @@ pub(crate) async fn run(
                     replacement = Some(joining::request_replacement(settings, others, join)?);
                 }
             }
-            RepairStatus::Incomplete
-                if pending.is_none() && may_fetch(&repair, &links, started) =>
-            {
-                if let Some((to, want)) = repair.next_request()
+            RepairStatus::Incomplete => {
+                if pending.is_none()
+                    && may_fetch(&repair, &links, started)
+                    && let Some((to, want)) = repair.next_request()
                     && let Some(connection) = links.connection(to)
                 {
                     let (sender, receiver) = mpsc::channel(1);
@@ -113,7 +113,6 @@ pub(crate) async fn run(
                     task::spawn(fetch_from(connection, want, sender));
                 }
             }
-            RepairStatus::Incomplete => {}
         }
     }
 }

@@ -5,8 +5,8 @@
 //!
 //! This module reads no clock. The leader times the leases, and learns from
 //! [`Leases::take_changed`] which ones were granted, renewed or removed. A lease's remaining time
-//! is replicated only occasionally ([`Leases::checkpoint_ttl`]); without such a record, the lease is assumed
-//! to have its full TTL left.
+//! is replicated only occasionally ([`Leases::checkpoint_ttl`]); without such a record, the lease
+//! is assumed to have its full TTL left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};

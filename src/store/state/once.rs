@@ -4,8 +4,8 @@
 //! two more log entries and two more round trips.
 //!
 //! [`DedupTable::begin`] classifies a write as new, already applied, or of unknown outcome.
-//! [`DedupTable::record`] caches the outcome, and [`DedupTable::clock`] expires it after one minute of
-//! replicated time.
+//! [`DedupTable::record`] caches the outcome, and [`DedupTable::clock`] expires it after one minute
+//! of replicated time.
 //!
 //! # Invariants
 //!
@@ -111,8 +111,8 @@ impl DedupTable {
         postcard::to_allocvec(&(self.horizon, all)).expect("serializing to memory cannot fail")
     }
 
-    /// Decodes the output of [`DedupTable::encode`] from a snapshot at `index`. Returns `None` if the
-    /// input is invalid.
+    /// Decodes the output of [`DedupTable::encode`] from a snapshot at `index`. Returns `None` if
+    /// the input is invalid.
     pub(crate) fn decode(bytes: &[u8], index: u64) -> Option<DedupTable> {
         let ((horizon, all), rest) =
             postcard::take_from_bytes::<(u64, Vec<(CachedWrite, Outcome)>)>(bytes).ok()?;

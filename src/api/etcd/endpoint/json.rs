@@ -34,7 +34,7 @@ use super::routes;
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::long_reads;
-use crate::api::etcd::wire::framing::HEADER_BYTES;
+use crate::api::etcd::wire::HEADER_BYTES;
 use crate::api::etcd::wire::open_requests::{IsStream, PartialBody};
 
 static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {

@@ -17,6 +17,7 @@ use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::HEADER_BYTES;
 use super::open_requests::ConnectionBudget;
 use crate::api::etcd::errors::Result;
 use crate::quic::MeterGuard;
@@ -181,8 +182,6 @@ pub(crate) fn check_encoding(headers: &HeaderMap) -> Result<()> {
 
 /// Buffers up to this size are not accounted for: the stream limit already bounds their total.
 const SHORT_BYTES: usize = 1024;
-/// The size of a gRPC frame header: a compression flag and a 32-bit length.
-pub(crate) const HEADER_BYTES: usize = 5;
 /// The HTTP header that specifies the message compression.
 const ENCODING: &str = "grpc-encoding";
 const GZIP: &str = "gzip";

@@ -7,3 +7,6 @@ pub(super) mod framing;
 pub(super) mod open_requests;
 pub(super) mod responses;
 pub(super) mod rows;
+
+/// The size of a gRPC frame header: a compression flag and a 32-bit length.
+pub(crate) const HEADER_BYTES: usize = 5;

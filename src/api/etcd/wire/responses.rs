@@ -18,7 +18,7 @@ use tokio::task::coop::consume_budget;
 use tonic::Status;
 use tonic::body::Body;
 
-use super::framing::HEADER_BYTES;
+use super::HEADER_BYTES;
 use crate::api::etcd::errors::Result;
 use crate::lock::Mutex;
 use crate::quic::{Meter, MeterGuard};

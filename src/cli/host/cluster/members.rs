@@ -140,8 +140,8 @@ pub(super) fn existing(data: &Path) -> Result<Option<Vec<Member>>> {
 pub(super) fn check_flags(args: &ClusterArgs, members: &[Member]) -> Result {
     let other = |is: String, requested: String, flag: &str| {
         Err(Failure::usage(format!(
-            "{} already contains a cluster {is}, not {requested}: omit {flag}, or use another --data \
-             directory",
+            "{} already contains a cluster {is}, not {requested}: omit {flag}, or use another \
+             --data directory",
             args.data.display()
         )))
     };

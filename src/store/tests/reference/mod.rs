@@ -145,7 +145,8 @@ impl<'a> Run<'a> {
         let reader = self.stores[generator.below(2) as usize].reader();
         let before = done.revision.0 - u64::from(done.has_changed);
         let oldest = self.oracle.oldest;
-        let is_gone = |wanted: &Expected| matches!(wanted, Expected::Rows { at: Some(at), .. } if *at < oldest);
+        let is_gone =
+            |it: &Expected| matches!(it, Expected::Rows { at: Some(at), .. } if *at < oldest);
         let Some(results) = reader.results(txn, *done) else {
             return assert!(before < oldest || wanted.iter().any(is_gone), "{txn:?}");
         };
