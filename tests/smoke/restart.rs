@@ -3,41 +3,52 @@
 use std::time::Duration;
 
 use crate::harness::workload::{Workload, check};
-use crate::harness::{Cluster, IS_OPTIMIZED};
+use crate::harness::{Cluster, IS_OPTIMIZED, until};
 
 /// Writes that are acknowledged before the nodes are killed.
 const WRITES: u64 = if IS_OPTIMIZED { 1000 } else { 300 };
 const MANY_KEYS: u64 = 1_000_000;
 
-async fn kill_all_under_load(n: usize, extra: &str) {
-    let mut cluster = Cluster::start_with(n, extra).await;
+async fn kill_all_under_load(cluster: &mut Cluster) {
+    let n = cluster.len();
     let mut records = Vec::new();
-    let load = Workload::start(&cluster, 4, MANY_KEYS, Duration::from_secs(3)).await;
+    let load = Workload::start(cluster, 4, MANY_KEYS, Duration::from_secs(3)).await;
     load.wait_for_total(WRITES).await;
     (0..n).for_each(|i| cluster.kill9(i));
     load.stop();
     records.extend(load.finish().await);
     (0..n).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
-    assert!(check(&mut cluster, &records).await as u64 >= WRITES);
+    assert!(check(cluster, &records).await as u64 >= WRITES);
 }
 
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_when_all_three_nodes_are_killed_at_once() {
-    kill_all_under_load(3, "").await;
+    kill_all_under_load(&mut Cluster::start(3).await).await;
 }
 
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_when_the_only_node_is_killed() {
-    kill_all_under_load(1, "").await;
+    kill_all_under_load(&mut Cluster::start(1).await).await;
 }
 
 #[tokio::test]
 async fn no_acknowledged_write_is_lost_with_a_memory_mapped_wal() {
-    kill_all_under_load(1, "log_io = \"map\"").await;
+    kill_all_under_load(&mut Cluster::start_with(1, "log_io = \"map\"").await).await;
 }
 
 #[tokio::test]
 async fn a_restart_from_snapshots_and_the_wal_gives_the_same_state() {
-    kill_all_under_load(3, "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"").await;
+    let settings = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"";
+    let mut cluster = Cluster::start_with(3, settings).await;
+    let client = cluster.client().await;
+    let value = vec![7; 200_000];
+    client.put("large", &value).await.unwrap();
+    until("a snapshot on every node", async || {
+        let all = cluster.statuses().await;
+        (all.iter().filter(|status| status.snapshot_index > 0).count() == 3).then_some(())
+    })
+    .await;
+    kill_all_under_load(&mut cluster).await;
+    assert_eq!(client.get("large").await.unwrap().unwrap().bytes, value);
 }
