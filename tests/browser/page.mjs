@@ -199,6 +199,9 @@ test("the plots show data, and the page renders in dark mode and at phone width"
     assert.ok(await figure.locator("canvas").evaluate(isDrawn), title);
   }
   await page.screenshot({ path: `${TOOLS}/light.png`, fullPage: true });
+  if (process.env.UPDATE_GOLDENFILES) {
+    await page.screenshot({ path: "docs/pictures/status-page.png" });
+  }
   await page.emulateMedia({ colorScheme: "dark" });
   await page.screenshot({ path: `${TOOLS}/dark.png`, fullPage: true });
   await page.emulateMedia({ colorScheme: "light" });

@@ -4,6 +4,7 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use tokio::task::JoinSet;
 
 use crate::harness::joiner::Joiner;
 use crate::harness::{Cluster, until};
@@ -358,7 +359,12 @@ async fn a_node_rejoins_if_the_history_of_its_corrupt_shard_was_compacted() {
     let (mut cluster, client) = with_corrupt_keys("history_revisions = 1\n").await;
     let killed_at = cluster.statuses().await.iter().map(|it| it.applied_index).max().unwrap();
     until("the other nodes have compacted their stores", async || {
-        fill(&client, 2).await;
+        // Concurrent writes share their fsyncs, so a slow disk does not exhaust the timeout.
+        let puts = (0..KEYS).map(|key| {
+            let client = client.clone();
+            async move { client.put(format!("k{key:03}"), value(2, key)).await.unwrap() }
+        });
+        puts.collect::<JoinSet<_>>().join_all().await;
         // Compact explicitly, because automatic history compaction runs only once per second.
         client.compact(client.put("k", "v").await.ok()?).await.ok()?;
         let statuses = cluster.statuses().await;

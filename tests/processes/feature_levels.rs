@@ -3,9 +3,8 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
-use crate::harness::{Cluster, until};
+use crate::harness::{Cluster, WAIT_TIMEOUT, until};
 use quicraft::disk::OsDisk;
 use quicraft::pki::Credentials;
 use quicraft::proto::closing::Closing;
@@ -85,7 +84,7 @@ async fn a_member_below_the_cluster_feature_level_is_rejected() {
     let mut bytes = Vec::new();
     encode_frame(&mut bytes, FrameKind::PeerHello, 0, |body| encode(&hello, body));
     connection.open_uni().await.unwrap().write_all(&bytes).await.unwrap();
-    let closed = tokio::time::timeout(Duration::from_secs(10), connection.closed()).await;
+    let closed = tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await;
     let line = "it supports feature levels up to 0, and the cluster has level ";
     assert!(closed.unwrap().to_string().contains(line));
     // Log lines are written asynchronously.

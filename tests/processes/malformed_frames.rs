@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::harness::{Cluster, until};
+use crate::harness::{Cluster, WAIT_TIMEOUT, until};
 use quicraft::pki::Credentials;
 use quicraft::proto::client::{Consistency, Get, Refusal, Reply};
 use quicraft::proto::frame::{Frame, FrameKind, encode_frame};
@@ -61,7 +61,7 @@ pub(crate) async fn exchange(connection: &Connection, bytes: &[u8]) -> Vec<Frame
     let mut reader = FrameReader::new(receive, 1 << 24);
     let mut frames = Vec::new();
     let read = async { while let Ok(true) = reader.read_batch(&mut frames).await {} };
-    timeout(Duration::from_secs(5), read).await.expect("the node should respond or close");
+    timeout(WAIT_TIMEOUT, read).await.expect("the node should respond or close");
     frames
 }
 
@@ -93,7 +93,7 @@ async fn a_malformed_frame_closes_the_connection() {
     for bytes in &cases {
         let connection = connect(&cluster, 0, PortKind::Client, "client").await;
         assert_eq!(exchange(&connection, bytes).await.len(), 0, "{bytes:?}");
-        timeout(Duration::from_secs(5), connection.closed()).await.expect("not disconnected");
+        timeout(WAIT_TIMEOUT, connection.closed()).await.expect("not disconnected");
     }
     assert_serving(&cluster, "frames").await;
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::harness::isolated_init::init_isolated;
 use crate::harness::joiner::{Joiner, run_until_exit};
-use crate::harness::{Cluster, free_ports, until};
+use crate::harness::{Cluster, WAIT_TIMEOUT, free_ports, until};
 use crate::malformed_frames::connect;
 use quicraft::client::{Client, Error, Manage, RoleName};
 use quicraft::pki::{Authority, Credentials, Issue};
@@ -223,7 +223,7 @@ async fn a_node_certificate_without_a_member_identity_changes_nothing() {
             for i in 0..3 {
                 if name != format!("n{}", i + 1) {
                     let connection = impersonate(&cluster, i, name, (id, data)).await;
-                    let closed = tokio::time::timeout(Duration::from_secs(5), connection.closed());
+                    let closed = tokio::time::timeout(WAIT_TIMEOUT, connection.closed());
                     closed.await.unwrap_or_else(|_| panic!("{name} as {id} was not rejected"));
                 }
             }
@@ -269,10 +269,10 @@ async fn a_removed_node_is_fenced_on_both_ports_until_it_is_added_again() {
     assert!(cluster.cli(&["member", "remove", "n4"]).status.success());
     let (code, log) = n4.wait().await;
     assert_eq!(code, Some(76), "{log}");
-    let closed = tokio::time::timeout(Duration::from_secs(10), live.closed()).await;
+    let closed = tokio::time::timeout(WAIT_TIMEOUT, live.closed()).await;
     assert!(closed.expect("the connection should be closed").to_string().contains("removed"));
     if let Ok(connection) = dial_client().await {
-        let closed = tokio::time::timeout(Duration::from_secs(10), connection.closed()).await;
+        let closed = tokio::time::timeout(WAIT_TIMEOUT, connection.closed()).await;
         assert!(closed.expect("a new connection should be closed").to_string().contains("removed"));
     }
     // A removed name cannot join again on its own, with either `--join` or `--rejoin`.

@@ -17,7 +17,7 @@ use quicraft::raft::{DataId, MembershipAt, NodeId};
 use quinn::{Connection, ConnectionError};
 use tokio::time::timeout;
 
-use crate::harness::{Cluster, until};
+use crate::harness::{Cluster, WAIT_TIMEOUT, until};
 use crate::malformed_frames::{assert_serving, connect, exchange, frame};
 
 const NEWER: Versions = Versions { min: VERSIONS.max + 1, max: VERSIONS.max + 2 };
@@ -60,11 +60,17 @@ async fn send_peer_hello(connection: &Connection, versions: Versions, then: &[u8
 }
 
 /// Waits for a version-mismatch close, whose format is the same in all protocol versions.
-async fn expect_rejection(connection: &Connection) {
-    let closed = timeout(Duration::from_secs(5), connection.closed()).await.unwrap();
-    let ConnectionError::ApplicationClosed(closed) = closed else { panic!("{closed}") };
+/// Returns `None` after a stateless reset, which a stalled client can see instead of the close
+/// (RFC 9000 10.2).
+async fn rejection(connection: &Connection) -> Option<()> {
+    let closed = match timeout(WAIT_TIMEOUT, connection.closed()).await.unwrap() {
+        ConnectionError::ApplicationClosed(closed) => closed,
+        ConnectionError::Reset => return None,
+        other => panic!("{other}"),
+    };
     assert_eq!(closed.error_code, Closing::VersionMismatch.into());
     assert_eq!(Versions::at_start_of(&closed.reason), Ok(VERSIONS));
+    Some(())
 }
 
 fn count(cluster: &Cluster, line: &str) -> usize {
@@ -93,20 +99,27 @@ async fn an_incompatible_version_is_rejected_and_logged_once() {
     let cluster = Cluster::start(1).await;
     for (versions, older) in [(NEWER, ["this node"; 2]), (OLDER, ["client", "n1"])] {
         for _ in 0..3 {
-            let client = connect(&cluster, 0, PortKind::Client, "client").await;
-            exchange(&client, &frame(FrameKind::Hello, &hello_bytes(versions, b"future fields")))
-                .await;
-            expect_rejection(&client).await;
-            let node = connect(&cluster, 0, PortKind::Peer, "n1").await;
-            // The bytes after the hello are not a valid frame in this version.
-            send_peer_hello(&node, versions, &[20, 0, 0, 0, 200, 7]).await;
-            expect_rejection(&node).await;
+            until("a rejection on the client port", async || {
+                let client = connect(&cluster, 0, PortKind::Client, "client").await;
+                let hello = hello_bytes(versions, b"future fields");
+                exchange(&client, &frame(FrameKind::Hello, &hello)).await;
+                rejection(&client).await
+            })
+            .await;
+            until("a rejection on the peer port", async || {
+                let node = connect(&cluster, 0, PortKind::Peer, "n1").await;
+                // The bytes after the hello are not a valid frame in this version.
+                send_peer_hello(&node, versions, &[20, 0, 0, 0, 200, 7]).await;
+                rejection(&node).await
+            })
+            .await;
         }
         for (who, older) in ["client", "n1"].into_iter().zip(older) {
             let line = format!(
                 "rejected: {who} speaks protocol versions {versions}, this node speaks {VERSIONS}: \
                  upgrade {older}"
             );
+            until(&line, async || (count(&cluster, &line) > 0).then_some(())).await;
             assert_eq!(count(&cluster, &line), 1, "{line}\n{}", cluster.log(0));
         }
     }
