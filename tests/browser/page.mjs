@@ -200,7 +200,8 @@ test("the plots show data, and the page renders in dark mode and at phone width"
   }
   await page.screenshot({ path: `${TOOLS}/light.png`, fullPage: true });
   if (process.env.UPDATE_GOLDENFILES) {
-    await page.screenshot({ path: "docs/pictures/status-page.png" });
+    const clip = { x: 0, y: 0, width: 1280, height: 720 };
+    await page.screenshot({ path: "docs/pictures/status-page.png", fullPage: true, clip });
   }
   await page.emulateMedia({ colorScheme: "dark" });
   await page.screenshot({ path: `${TOOLS}/dark.png`, fullPage: true });
