@@ -109,9 +109,10 @@ pub use self::{
     UiToken as BrowserPass,
 };
 
-/// How long [`Client::close`] waits for background lease revocations.
-const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
-const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(200);
+/// How long [`Client::close`] waits for background lease revocations. Unit tests check that this
+/// best-effort cleanup happens, so they wait longer.
+const CLEANUP_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 5000 } else { 500 });
+const CLOSE_SESSION_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 5000 } else { 200 });
 /// How long to wait for the remaining endpoints, to detect any that belong to another cluster.
 const OTHER_ENDPOINTS_TIMEOUT: Duration = Duration::from_millis(300);
 

@@ -1,6 +1,6 @@
 //! Evaluates cluster health: whether writes succeed, what is wrong, and what to do next.
 //!
-//! The input is [`Facts`]: each member's report on itself and its peers, or the reason it is
+//! The input is [`ClusterState`]: each member's report on itself and its peers, or why it is
 //! unreachable. The output is an [`Evaluation`]: the expected outcome of a write, and a list of
 //! [`Finding`]s, most urgent first. A finding has a severity, a stable name, a message, a suggested
 //! command and a documentation page.

@@ -55,7 +55,7 @@ pub fn open(
 }
 
 /// Like [`open`], but skips the segments covered by a valid snapshot at index `covered`, unless
-/// corruption is found. See [`Skip`].
+/// corruption is found. See `Skip`.
 ///
 /// # Errors
 /// As [`open`].

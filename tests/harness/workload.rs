@@ -38,7 +38,9 @@ impl Workload {
         let mut all = Vec::new();
         for _ in 0..clients {
             let endpoints = (0..cluster.len()).map(|i| cluster.endpoint(i)).collect();
-            all.push(cluster.client_for(endpoints, timeout).await);
+            all.push(
+                cluster.client_for(endpoints, super::WAIT_TIMEOUT).await.with_timeout(timeout),
+            );
         }
         Self::with_clients(all, keys)
     }

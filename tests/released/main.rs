@@ -128,7 +128,7 @@ async fn the_surface_of_each_release_is_still_provided() {
     let breaks = breaks.lines().filter(|line| !line.starts_with('#') && !line.is_empty());
     let mut breaks: BTreeMap<&str, &str> =
         breaks.map(|line| line.split_once(" => ").expect("expected `LINE => ADVICE`")).collect();
-    let mut missing = Vec::new();
+    let mut missing = BTreeSet::new();
     for release in releases("surface.txt") {
         let read = |file: &str| fs::read_to_string(release.join(file)).unwrap();
         let frames = frames(&read("protocol.txt"))
@@ -137,7 +137,7 @@ async fn the_surface_of_each_release_is_still_provided() {
         missing.extend(surface::missing(&read("surface.txt"), &current).into_iter().chain(frames));
     }
     missing.retain(|line| breaks.remove(&**line).is_none());
-    assert!(missing.is_empty(), "removed or changed since a release:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "removed or changed since a release: {missing:#?}");
     assert!(breaks.is_empty(), "breaks.txt lists lines that are not broken: {breaks:?}");
 }
 

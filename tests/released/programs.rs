@@ -81,7 +81,8 @@ async fn programs_of_each_release_compile_and_run() {
         for entry in fs::read_dir(release.join("programs")).unwrap() {
             let path = entry.unwrap().path();
             let name = target_of(&path);
-            if !seen.insert(name.clone()) {
+            // The provider also tests the consumer of its release.
+            if !seen.insert(name.clone()) && !path.ends_with("provider.rs") {
                 continue;
             }
             let mut program = example_command(&name, &dir);

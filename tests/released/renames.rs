@@ -7,15 +7,18 @@ const RENAMES: &str = include_str!("renames.txt");
 
 /// Whether `current` contains a released line, apart from such renames.
 pub(crate) fn contains(current: &BTreeSet<String>, released: &str) -> bool {
-    let is_frame = released.starts_with(char::is_uppercase);
-    let may_differ = is_frame || released.starts_with("library ");
-    current.contains(released) || may_differ && current.iter().any(|line| matches(released, line))
+    let kind = match released.split(' ').next() {
+        Some("library") => "library",
+        _ if released.starts_with(char::is_uppercase) => "wire",
+        _ => return current.contains(released),
+    };
+    current.contains(released) || current.iter().any(|line| matches(kind, released, line))
 }
 
-fn matches(released: &str, current: &str) -> bool {
+fn matches(kind: &str, released: &str, current: &str) -> bool {
     let mut current = words(current);
     let same = |old: &str, new: &str| {
-        old == new || RENAMES.lines().any(|line| line.split_once(' ') == Some((old, new)))
+        old == new || RENAMES.lines().any(|line| line.split(' ').eq([kind, old, new]))
     };
     words(released).all(|old| current.next().is_some_and(|new| same(old, new)))
         && current.next().is_none()

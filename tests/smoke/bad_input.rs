@@ -168,7 +168,8 @@ async fn a_timeout_of_any_length_is_accepted() {
     client.put("key", "value").await.unwrap();
     assert!(client.get("key").await.unwrap().is_some());
     assert_eq!(client.scan(ScanRequest::default()).await.unwrap().finish().await.unwrap().rows, 1);
-    assert!(client.status_all().await[0].status.is_ok());
+    crate::harness::until("a status", async || client.status_all().await.remove(0).status.ok())
+        .await;
 }
 
 #[tokio::test]

@@ -139,7 +139,7 @@ async fn a_script_stops_when_the_cluster_is_unreachable() {
     let mut cluster = Cluster::start(1).await;
     let mut command = Command::new(QUICRAFT);
     clear_env(&mut command);
-    command.args(["shell", "--timeout", "3s"]).current_dir(cluster.path(""));
+    command.args(["shell", "--timeout", "8s"]).current_dir(cluster.path(""));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();

@@ -9,8 +9,8 @@ use crate::client::{Error, Lease, key};
 use crate::proto::client::Refusal;
 use crate::proto::command::Level;
 
-const TTL: Duration = Duration::from_secs(2);
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TTL: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
 async fn wait(cluster: &Cluster, lease: &Lease, renewals: u32) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::fake::Cluster;
-use crate::client::{Client, Error, Options, ScanMode, ScanRequest};
+use crate::client::{Error, ScanMode, ScanRequest};
 
 #[allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
 async fn all_rows(client: &Client, request: ScanRequest) -> Vec<String> {
@@ -71,14 +71,13 @@ async fn an_interrupted_scan_resumes_after_its_last_row_at_the_same_revision() {
 #[tokio::test]
 async fn a_call_after_a_canceled_one_gets_a_fresh_timeout() {
     let cluster = Cluster::start(1);
-    let limit = Duration::from_millis(500);
-    let options = Options { timeout: limit, ..cluster.options(1) };
-    let client = Client::connect(options).await.unwrap();
+    let limit = Duration::from_secs(3);
+    let client = cluster.client().await;
     for i in 0..95 {
         client.put(format!("k{i:02}"), "v").await.unwrap();
     }
     cluster.with(|shared| shared.pages_max = Some(1));
-    let mut stream = client.scan(ScanRequest::default()).await.unwrap();
+    let mut stream = client.with_timeout(limit).scan(ScanRequest::default()).await.unwrap();
     cluster.with(|shared| shared.mute.push(1));
     let mut rows = 0;
     while let Ok(row) = timeout(limit / 5, stream.next()).await {

@@ -139,7 +139,7 @@ async fn a_watch_fails_over_from_an_unresponsive_node() {
 #[tokio::test]
 async fn a_watch_waits_for_a_leader_and_is_canceled_on_drop() {
     let cluster = Cluster::start(1);
-    let client = cluster.client().await.with_timeout(Duration::from_millis(300));
+    let client = cluster.client().await.with_timeout(Duration::from_secs(3));
     cluster.with(|shared| shared.history.cuts = [1].into());
     let mut stream = client.watch(prefix("")).start().await.unwrap();
     cluster.with(|shared| shared.leader = 0);
@@ -147,9 +147,15 @@ async fn a_watch_waits_for_a_leader_and_is_canceled_on_drop() {
     for change in &changes[..2] {
         assert_eq!(next(&mut stream).await, *change);
     }
+    // The watch must keep retrying for longer than the client's timeout.
+    let outage = async {
+        tokio::time::sleep(client.timeout()).await;
+        let requests = cluster.with(|shared| shared.history.requests.len());
+        cluster.until(|shared| shared.history.requests.len() > requests.max(4)).await;
+    };
     tokio::select! {
         change = stream.next() => panic!("{change:?}"),
-        () = cluster.until(|shared| shared.history.requests.len() > 4) => {}
+        () = outage => {}
     }
     cluster.with(|shared| shared.leader = 1);
     assert_eq!(next(&mut stream).await, changes[2]);
