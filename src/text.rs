@@ -8,7 +8,7 @@
 
 /// The maximum length of an untrusted fragment of a message, such as a name or an address.
 const FRAGMENT_CHARS_MAX: usize = 256;
-/// The maximum length of a log or error line. The longest regular lines list all members.
+/// The maximum length of a log or error line, large enough for a line that lists all members.
 const LINE_CHARS_MAX: usize = 8192;
 
 /// Splits a version string such as `0.1.0 (27ed185)` into the version and the commit.
@@ -35,8 +35,8 @@ pub fn is_plain(c: char) -> bool {
     if c.is_ascii() {
         return !c.is_ascii_control();
     }
-    // Use the standard library's tables. Prepend a letter, because a leading combining mark is
-    // always escaped.
+    // A character is printable if `escape_debug` leaves it unchanged. Test it after a letter,
+    // because `escape_debug` always escapes a combining mark at the start of a string.
     let mut letter_and_mark = [b'a'; 5];
     let end = 1 + c.encode_utf8(&mut letter_and_mark[1..]).len();
     let pair = std::str::from_utf8(&letter_and_mark[..end]);

@@ -44,8 +44,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    // `cluster` and `node` take their help from their argument structs; a doc comment would hide
-    // it.
+    // `Cluster` and `Node` have no doc comments, because clap would show those instead of the help
+    // text on their argument structs.
     Cluster(host::cluster::ClusterArgs),
     Node(Box<host::node::NodeArgs>),
     /// Manage TLS certificates
@@ -237,7 +237,7 @@ fn run_client_command(command: ClientCommand, matches: &clap::ArgMatches) -> Res
         matches = deeper;
     }
     let flags = ClientFlags::from_arg_matches(matches)
-        .expect("`definition` adds the client flags to each cluster command");
+        .expect("`definition()` must add ClientFlags to every command that connects");
     match command {
         ClientCommand::Data(command) => {
             command.check()?;

@@ -356,7 +356,7 @@ impl Commands {
         let word = &line[start..];
         let choices: Vec<String> = match line[..start].split_whitespace().next() {
             None => self.0.get_subcommands().map(|it| it.get_name().to_owned()).collect(),
-            // Offer no flags for an empty word, which may become a positional argument.
+            // Do not suggest flags for an empty word: the user may want to type a key or value.
             Some(_) if word.is_empty() => Vec::new(),
             Some(command) => {
                 let flags = self.0.find_subcommand(command).map(clap::Command::get_arguments);

@@ -52,7 +52,8 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
         if matches!(command, CaCommand::Add | CaCommand::Drop(_)) && pki::has_next(certs) {
             let (next, _) = pki::next_authority(certs)?;
             if members.iter().all(|(_, state)| state.own == next) {
-                // An earlier `ca use` was interrupted before its final step, so complete it.
+                // Finish an interrupted `ca use`: all nodes use the new CA, so its key becomes
+                // ca.key.
                 pki::promote_next(certs)?;
             }
         }
@@ -71,12 +72,12 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
 struct Rotation<'a> {
     client: &'a Client,
     members: Members,
-    /// The operator's certificate directory. `name` is the client that runs this command.
+    /// The operator's certificate directory.
     certs: &'a Path,
     name: &'a str,
 }
 
-/// The name and CA state of each member.
+/// Each member's name, with the CAs that it trusts and the CA that issued its certificate.
 type Members = Vec<(String, Authorities)>;
 
 async fn members(client: &Client) -> Result<Members> {
@@ -154,7 +155,7 @@ impl Rotation<'_> {
                 check_renewal_period(next.made_s, state.life_s, skip_wait)?;
             }
         }
-        // Skip this step if an interrupted earlier run has already completed it.
+        // Skip switching the nodes to the new CA if an interrupted earlier run already did so.
         if !is_done {
             let step = AuthorityStep::Sign { certificate, key };
             apply_step(client, &step, |state| state.own == id).await?;
@@ -212,7 +213,7 @@ impl Rotation<'_> {
             let step = AuthorityStep::Drop { id: id.to_owned() };
             apply_step(client, &step, |state| find(state, id).is_none()).await?;
         }
-        // Always update the local trust file: an earlier run may have been interrupted here.
+        // Always remove old CAs from the local ca.crt: an interrupted run may have left them there.
         let credentials = Credentials::load(certs, name)?;
         for known in pki::trusted(certs, &credentials)? {
             if known.id != own {

@@ -256,14 +256,14 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
 fn short_validity_warning(path: &Path, days: u32) -> Option<String> {
     let certificate = read(path).ok()?.into_iter().next()?;
     let left = certificate.not_after.duration_since(SystemTime::now()).ok()?;
-    // Add an hour of slack, because the certificate was issued a moment ago.
+    // Add an hour, so that the seconds since issuance do not round the validity down by a day.
     let left = (left + Duration::from_secs(3600)).as_secs() / 86_400;
     let is_early = left < u64::from(days);
     is_early.then(|| format!("Valid for only {left} days, not {days}: the CA expires then."))
 }
 
-/// Columns of `cert show`, with their drop priority on a narrow terminal. The expiry date is never
-/// dropped, because it is what users look for.
+/// Columns of `cert show`, each with a rank: on a narrow terminal, the highest rank is hidden
+/// first. Rank 0, as for the expiry date, is always shown.
 const COLUMNS: [Column; 6] =
     [("FILE", 0), ("WHO", 0), ("ROLE", 1), ("CLUSTER", 3), ("VALID UNTIL", 0), ("HOSTS", 2)];
 

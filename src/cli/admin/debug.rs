@@ -42,7 +42,7 @@ pub(crate) struct DebugArgs {
 pub(crate) fn run(args: &DebugArgs, flags: &ClientFlags) -> Result {
     let work = async |client: &Client, output: &Output| collect(args.clone(), client, output).await;
     flags.with_client(false, work).map_err(|failure| match failure.code() {
-        // The node is unreachable: point to the offline way of creating the bundle.
+        // Exit code 3 means unreachable: suggest the command that needs no running node.
         3 => Failure::unavailable(format!(
             "{failure}. If {} does not start, run `quicraft node --report FILE` on its machine",
             args.node
@@ -86,7 +86,7 @@ impl Archive {
         Ok(Archive { node, file, target, staged })
     }
 
-    /// Writes `files` to the archive, publishes it, and prints a summary.
+    /// Writes `files` to the tar archive, moves it to its destination, and prints a summary.
     pub(crate) fn write(self, files: &[(String, Bytes)], output: &Output) -> Result {
         let Archive { node, file, target, staged } = self;
         let failed = |error| target.staging_failure(Failure::Output(error));

@@ -9,7 +9,7 @@ use crate::client::{Client, NodeReport, NodeStatus};
 use crate::health::{ClusterState, Evaluation, MemberView, Unreachable, evaluate};
 use crate::proto::report::Report;
 
-/// Queries all members. If their reports contradict each other, waits and queries them again.
+/// Fetches each member's status report, and does so once more after a delay if they disagree.
 pub(crate) async fn collect(client: &Client) -> ClusterState {
     let facts = collect_once(client).await;
     if !facts.has_contradiction() {
@@ -70,5 +70,5 @@ pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> F
     }
 }
 
-/// How long the other members need to notice that a member has failed.
+/// Delay before members with conflicting reports are queried again, so they can notice a failure.
 const RECHECK_DELAY: Duration = Duration::from_secs(1);

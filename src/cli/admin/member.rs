@@ -165,7 +165,7 @@ fn unique_id(members: &[MemberInfo], name: &str, id: Option<u64>) -> Result<u64>
     )))
 }
 
-/// Columns of `member list`, with their drop priority on a narrow terminal.
+/// Columns of `member list`, each with a rank: a narrow terminal hides the highest first, never 0.
 const COLUMNS: [Column; 5] = [("ID", 2), ("NODE", 0), ("ROLE", 0), ("PEERS", 3), ("CLIENTS", 1)];
 
 fn list(client: &Client, output: &Output) -> Result {

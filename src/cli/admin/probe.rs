@@ -20,7 +20,7 @@ pub(crate) async fn run(is_local: bool, client: &Client, output: &Output) -> Res
         } else {
             None
         };
-        // A single node's problem is printed only once, as the error on standard error.
+        // If the only node checked is not ready, skip its line: the final error says the same.
         if problem.is_none() || output.is_json() || nodes.len() > 1 {
             output.line(|| line(node, problem), || as_json(node, problem, report.as_deref()))?;
         }
@@ -58,7 +58,7 @@ fn line(node: &EndpointHealth, problem: Option<&str>) -> String {
     terminal_text(text.as_bytes())
 }
 
-/// Formats a node's result as JSON. `report` is the node's own report, which has its findings.
+/// Formats a node's readiness as JSON. `report` is its serialized health report, if it sent one.
 fn as_json(node: &EndpointHealth, problem: Option<&str>, report: Option<&[u8]>) -> Json {
     let report = report.and_then(|report| serde_json::from_slice::<Report>(report).ok());
     let checks = node.checks.iter().flatten();

@@ -100,7 +100,7 @@ pub(crate) struct RestoreArgs {
     node: NodeFlags,
 }
 
-/// Hides the settings that do not matter to a restore from its help. They are still accepted.
+/// Hides a node setting from `snapshot restore --help` unless a restore uses it. It still parses.
 fn hide_node_setting(arg: Arg) -> Arg {
     let is_setting = KEYS.iter().any(|key| arg.get_id() == key.name);
     let matters = ["name", "data", "certs", "store_max"].contains(&arg.get_id().as_str());
@@ -126,7 +126,7 @@ pub(crate) fn run(command: SnapshotCommand) -> Result {
     }
 }
 
-/// Downloads a snapshot, verifies it, and only then publishes it at `path`.
+/// Downloads a snapshot to a staging file, verifies it, and only then moves or copies it to `path`.
 fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
     let target = Target::open(path, overwrite)?;
     if target.is_stdout() && io::stdout().is_terminal() {
@@ -182,7 +182,7 @@ async fn download_once(client: &Client, staged: &File, bar: &ProgressBar) -> Res
     let style = ProgressStyle::with_template(
         "{bar:30} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left",
     );
-    bar.set_style(style.expect("the progress bar template is valid"));
+    bar.set_style(style.expect("invalid progress bar template"));
     bar.set_length(bytes);
     bar.set_position(0);
     let file = staged.try_clone()?;

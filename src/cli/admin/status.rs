@@ -43,7 +43,7 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
         let waits = args.check && !args.watch;
         let (facts, evaluation) = query(client, waits, &before).await;
         let fails = args.check || facts.members.iter().all(|seen| seen.report.is_err());
-        // The problem that fails the command is printed only once, on standard error.
+        // If the command is about to fail, its error names the problem, so omit that finding here.
         let ends = fails && signals.is_none();
         if args.watch && output.terminal && output.format == Format::Text {
             // Move the cursor home and clear the screen, to redraw the table in place.
@@ -90,7 +90,7 @@ async fn query(client: &Client, waits: bool, before: &ClusterState) -> (ClusterS
 
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
-/// Columns of the status table, with their drop priority on a narrow terminal.
+/// Status table columns, each with a rank: a narrow terminal hides the highest first, never 0.
 const COLUMNS: [Column; 13] = [
     ("NODE", 0),
     ("ROLE", 0),
@@ -107,7 +107,7 @@ const COLUMNS: [Column; 13] = [
     ("WATCHES", 11),
 ];
 
-/// Returns the detail lines of a finding: its reasons and the suggested next step.
+/// Returns the detail lines of a finding (a diagnosed cluster condition): reasons and next step.
 fn details(finding: &Finding) -> impl Iterator<Item = String> {
     let page = &finding.page;
     let next = match (&finding.command, &finding.place) {
@@ -148,7 +148,7 @@ fn text(facts: &ClusterState, more: impl Iterator<Item = String>, width: Option<
 }
 
 fn rfc3339(since_1970_s: u64) -> String {
-    // Clamp the untrusted value, because RFC 3339 cannot represent years after 9999.
+    // Clamp the node-reported time, because RFC 3339 cannot represent years after 9999.
     let seconds = since_1970_s.min(253_402_300_799);
     let time = SystemTime::UNIX_EPOCH + Duration::from_secs(seconds);
     humantime::format_rfc3339_seconds(time).to_string()

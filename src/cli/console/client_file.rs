@@ -48,7 +48,7 @@ pub(super) fn refresh(certs: &Path, members: &[MemberInfo]) {
     let Ok(known) = toml::from_str::<ClientFile>(&old) else { return };
     let current: Vec<String> = members.iter().map(|it| it.client_address.clone()).collect();
     if old == text(&known.endpoints) && current != known.endpoints && !current.is_empty() {
-        // Ignore the error: the old list may still work, and the next command retries.
+        // Ignore a write error: the old endpoints may still work, and the next command retries.
         let _ = write(certs, &current);
     }
 }

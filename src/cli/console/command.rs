@@ -99,7 +99,7 @@ impl ChildCommand {
     pub(crate) fn exited(&self) -> impl Future<Output = ()> + use<> {
         let pid = self.pid;
         let (end, ended) = oneshot::channel::<()>();
-        // A detached thread, so that this process can exit even if the command cannot be killed.
+        // Wait on a detached thread, so that an unkillable command cannot block our own exit.
         thread::spawn(move || {
             processes::wait(pid);
             drop(end);

@@ -2,7 +2,7 @@
 //!
 //! Tests check that every command has an example and that every example parses.
 
-/// One example per entry. A command's help also shows the examples of its subcommands.
+/// Example command lines for `--help`. A command's help also shows those of its subcommands.
 const EXAMPLES: &[&str] = &[
     "quicraft cluster",
     "quicraft cluster -n 5 --data five --base-port 8001",
@@ -122,8 +122,8 @@ fn invokes(line: &str, path: &str) -> bool {
 #[cfg(test)]
 pub(crate) fn words() -> impl Iterator<Item = Vec<std::ffi::OsString>> {
     EXAMPLES.iter().map(|line| {
-        let line = &line[line.find("quicraft").expect("every example invokes quicraft")..];
+        let line = &line[line.find("quicraft").expect("a help example must invoke quicraft")..];
         let line = line.split(['<', '>', '|']).next().unwrap_or(line);
-        super::shell_words::split(line.as_bytes()).expect("every example is correctly quoted")
+        super::shell_words::split(line.as_bytes()).expect("invalid quoting in a help example")
     })
 }

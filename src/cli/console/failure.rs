@@ -90,7 +90,7 @@ pub(crate) enum Failure {
         location: String,
         /// The underlying failure, which determines the exit code.
         cause: Box<Failure>,
-        /// What happened to the other lines.
+        /// End of the message: whether the input's other lines were run or imported.
         rest: String,
     },
     /// Only some of several changes were applied. The text says which, and why the rest failed.
@@ -127,8 +127,8 @@ impl Failure {
         move |error| Failure::usage(format!("cannot {action} {}: {error}", path.display()))
     }
 
-    /// A failure after `count` changes of a batch were applied, as described by `done`. It is a
-    /// partial success unless `count` is 0.
+    /// Builds the failure of a batch that hit `error` after applying `count` changes, which `done`
+    /// describes. Unless `count` is 0, it is reported as a partial success.
     pub(crate) fn after(count: u64, done: impl Display, error: Error) -> Failure {
         match count {
             0 => error.into(),
@@ -157,8 +157,8 @@ impl Failure {
         }
     }
 
-    /// Adds the cluster-wide diagnosis `problem` to the failure. In a timeout, it replaces the
-    /// error of the last node tried.
+    /// Adds `problem`, a diagnosis of the cluster's health, to the failure's message. For a
+    /// timeout, the diagnosis replaces the error from the last node that was tried.
     pub(crate) fn with_diagnosis(self, problem: &str) -> Failure {
         let explained = |error| match error {
             Error::Timeout { may_have_happened, .. } => {
@@ -236,7 +236,7 @@ impl From<server::Error> for Failure {
 
 /// Formats a clap error as a single line.
 pub(crate) fn one_line(error: &clap::Error) -> String {
-    // Keep the first paragraph: the error, and possibly a list that continues it.
+    // Keep only the first paragraph of clap's message: the error and any list that belongs to it.
     let text = error.to_string();
     let lines = text.lines().take_while(|line| !line.is_empty()).map(str::trim);
     lines.collect::<Vec<_>>().join(" ").trim_start_matches("error: ").to_owned()
@@ -249,7 +249,7 @@ fn server_code(error: &server::Error) -> u8 {
     match error {
         _ if error.is_port_in_use() => 2,
         _ if error.needs_newer() => EXIT_NEEDS_UPGRADE,
-        // A transient error: the service manager should restart the node.
+        // A transient failure to load certificates: exit with 1 so that the node is restarted.
         Server::Credentials(error) if error.is_transient() => 1,
         Server::Credentials(_)
         | Server::WrongCertificate { .. }

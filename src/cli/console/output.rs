@@ -132,7 +132,7 @@ pub(crate) fn json_bytes(bytes: &[u8]) -> Json {
     }
 }
 
-/// The inverse of [`json_bytes`]. The error text completes the sentence "the field is …".
+/// Decodes the output of [`json_bytes`]. An error is a fragment such as "not valid base64: …".
 pub(crate) fn bytes_of(json: &Json) -> Result<Vec<u8>, String> {
     if let Some(text) = json.as_str() {
         return Ok(text.as_bytes().to_vec());

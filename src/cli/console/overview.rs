@@ -33,8 +33,8 @@ pub(crate) fn add_to(definition: Command) -> Command {
     for (group, names) in GROUPS {
         let _ = write!(help, "\n{header}{group}:{header:#}\n");
         for name in *names {
-            let command = definition.find_subcommand(name).expect("groups list existing commands");
-            let about = command.get_about().expect("every command has a summary");
+            let command = definition.find_subcommand(name).expect("unknown command name in GROUPS");
+            let about = command.get_about().expect("every command must have a help summary");
             let _ = writeln!(help, "  {literal}{name:12}{literal:#}{about}");
         }
     }

@@ -64,8 +64,8 @@ static IS_FROM_KERNEL: AtomicBool = AtomicBool::new(false);
 
 fn listen(number: Number) -> io::Result<Signal> {
     let kind = SignalKind::from_raw(number.as_raw());
-    // Registered before Tokio's handler, so that the flag is set when the task wakes up.
-    // SAFETY: the handler does no more than a store, which is async-signal-safe.
+    // Register before Tokio's handler, so `IS_FROM_KERNEL` is set before the waiting task wakes.
+    // SAFETY: the handler only writes an atomic variable, which is async-signal-safe.
     unsafe {
         signal_hook_registry::register_sigaction(kind.as_raw_value(), |info| {
             IS_FROM_KERNEL.store(info.si_code > 0, Ordering::SeqCst);

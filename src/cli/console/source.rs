@@ -128,7 +128,7 @@ fn read_batch(source: &mut BufReader<impl Read>) -> io::Result<Vec<Vec<u8>>> {
 const LINE_BYTES_MAX: u64 = 6 * (VALUE_BYTES_CEILING + KEY_BYTES_MAX) as u64 + 1024;
 /// Size of the read buffer.
 const CHUNK_BYTES: usize = 64 << 10;
-/// Maximum number of queued batches. Each holds one line or one read buffer's worth of lines.
+/// Maximum batches of input lines queued by the reader thread; each is about one read buffer.
 const BATCHES_MAX: usize = 4;
 
 #[cfg(test)]

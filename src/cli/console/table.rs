@@ -8,7 +8,7 @@ use std::io;
 
 use comfy_table::{CellAlignment, ContentArrangement, Table, presets};
 
-/// A column's header and drop priority. The highest priority is dropped first; 0 is never dropped.
+/// A column's header and rank. A narrow terminal hides the highest rank first, and never rank 0.
 pub(crate) type Column = (&'static str, u8);
 
 /// Returns the terminal width, or `None` if standard output is not a terminal.

@@ -120,8 +120,8 @@ impl Target {
         }
     }
 
-    /// Moves or copies the staging file to the destination, then prints `about`: on standard error
-    /// if the data went to standard output, and on standard output otherwise.
+    /// Moves or copies the completed staging file to the destination, then prints the summary
+    /// `about` on standard output, or on standard error if the data itself went to standard output.
     pub(crate) fn publish_staged(self, staged: File, about: &str) -> Result {
         let is_stdout = self.is_stdout();
         self.copy_staged(staged)?;

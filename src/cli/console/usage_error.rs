@@ -41,7 +41,7 @@ fn correct(mut error: clap::Error, words: &[OsString], definition: &Command) -> 
     if !names.is_empty() {
         error.insert(hint, ContextValue::Strings(names));
     }
-    // Recognize how other tools spell `-o json`.
+    // If the unknown flag is another tool's way to request JSON, suggest `--output json`.
     let is_other = |text: &str| ["--json", "-w", "--format", "--write-out"].contains(&text);
     if let Some(ContextValue::String(argument)) = error.get(ContextKind::InvalidArg)
         && is_other(argument)

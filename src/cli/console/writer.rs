@@ -36,7 +36,7 @@ impl Writer {
                 }
                 dest.flush()
             };
-            // Ignore the error: the task has dropped its `Writer`.
+            // Sending the result fails only if the `Writer` was dropped, so nobody needs it.
             let _ = end.send(write());
         })?;
         Ok(Writer { buffer: Vec::with_capacity(CHUNK_BYTES), chunks, ended })

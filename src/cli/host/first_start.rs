@@ -62,7 +62,7 @@ pub(crate) fn bootstrap(keys: &NodeFlags, host: Option<&str>) -> Result<bool> {
     Ok(true)
 }
 
-/// Rejects directories that hold a node or cluster not created by an interrupted `--new`.
+/// Fails if the data or certificate directory is in use, except by an interrupted earlier `--new`.
 fn check_new(settings: &Settings) -> Result {
     let Settings { certs, data, .. } = settings;
     let holds_data = node::holds_data(&OsDisk, data).map_err(server::Error::from)?;
@@ -74,7 +74,7 @@ fn check_new(settings: &Settings) -> Result {
             data.display()
         )));
     }
-    // `client.toml` is written after the data directory, so without data it implies data loss.
+    // `client.toml` is written after the data directory, so if only it exists, the data was lost.
     if !holds_data && (has(CLIENT_FILE) || has_signer(certs) && !has("ca.key")) {
         return Err(Failure::usage(format!(
             "{} belongs to an existing cluster: to bootstrap another cluster, use an empty \
@@ -106,7 +106,7 @@ fn create_certificates(settings: &Settings, host: &str) -> Result<(), Error> {
     if !has_signer(certs) {
         let key = certs.join("ca.key");
         if key.exists() && !certs.join("ca.crt").exists() {
-            // An earlier attempt stopped before writing ca.crt. Its key is unused; move it aside.
+            // An interrupted run wrote ca.key but not ca.crt, so the key is unused. Rename it.
             let old = key.with_extension("key.old");
             fs::rename(&key, old).map_err(|source| Error::Io {
                 op: "rename",
@@ -150,7 +150,7 @@ pub(crate) async fn enroll(
     }
     let token = parse_token(text, JoinKind::Node)?;
     let host = host.map_or_else(|| local_address(via), |host| Ok(host.to_owned()))?;
-    // Validate the addresses first, because the token is single-use.
+    // Validate the addresses before enrolling, so that a mistake does not use up the token.
     first_config(&given, name, &host, JOINER_ID)?;
     let key = NewKey::load_or_generate(certs)?;
     let request = Request {
@@ -287,8 +287,8 @@ fn local_address(via: &str) -> Result<String> {
 
 /// The default cluster name, to which a random suffix is added.
 pub(super) const CLUSTER_NAME: &str = "quicraft";
-/// The member ID in the configuration of a node that bootstraps a cluster. A joining node gets its
-/// real ID from the cluster, and must use a different placeholder so that it never bootstraps.
+/// The member ID of a node that bootstraps a cluster. A joining node's configuration holds
+/// `JOINER_ID` instead, so that it never bootstraps; the cluster assigns its real ID.
 const BOOTSTRAP_ID: u64 = 1;
 const JOINER_ID: u64 = 2;
 /// The endpoint list for clients, stored in the certificate directory.

@@ -24,7 +24,7 @@ use crate::task::LocalBoxed;
 /// Log target from earlier releases, kept so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::cli::machine::join";
 
-/// Joins the cluster through `via` and creates the data directory, unless already a member.
+/// Joins the cluster via the node at `via` and creates the data directory, unless already a member.
 pub(crate) fn join(
     settings: &Settings,
     via: Option<String>,
@@ -116,7 +116,7 @@ async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]
         });
         let findings = match result.await {
             Ok(findings) => findings,
-            // The leader runs an older version that does not support dial-back.
+            // The leader's version is too old to test this node's addresses, so skip the check.
             Err(ClientError::Invalid { .. }) => break Ok(()),
             Err(error) => break Err(refused(error)),
         };
@@ -160,7 +160,7 @@ async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]
 /// from a copy of its data directory. If no member responds, the node may start.
 pub(crate) async fn check_not_running(settings: &Settings) -> Result {
     let Some((id, others)) = server::local_member(settings)? else { return Ok(()) };
-    // If the ports are taken on this machine, binding them reports a clearer error later.
+    // Skip the check if this node's ports are in use: binding them later gives a clearer error.
     if others.is_empty() || !server::has_free_ports(settings) {
         return Ok(());
     }
@@ -249,7 +249,7 @@ pub(crate) fn init_or_join(settings: &Settings) -> LocalBoxed<'_, Result> {
             return join(settings, None, true).await;
         }
         match server::init(settings) {
-            // An earlier join is unfinished, and that cluster may return soon, so do not bootstrap.
+            // This node had begun to join a cluster: resume the join instead of bootstrapping.
             Err(server::Error::Joining(_)) => return join(settings, None, true).await,
             result => result?,
         }
@@ -280,8 +280,8 @@ pub(crate) async fn join_late(settings: &Settings, ended: server::Error) -> Resu
     }
 }
 
-/// Stops a bootstrapping node if the other nodes have formed the cluster without it. Polling is
-/// needed because nodes with a different initial member list do not notify it.
+/// Stops a bootstrapping node if the other nodes have formed the cluster without it. It polls them,
+/// because nodes that have a different initial member list never contact this node.
 pub(crate) async fn watch_bootstrap(settings: Settings, overview: Arc<Overview>) {
     let mut is_formed = false;
     loop {
@@ -296,7 +296,7 @@ pub(crate) async fn watch_bootstrap(settings: Settings, overview: Arc<Overview>)
             return service.membership.missed_bootstrap();
         }
         drop(service);
-        // Act only on the next poll: this node may have just voted for the leader found here.
+        // A leader exists, but this node may have just voted for it, so decide on the next poll.
         is_formed = has_leader(&settings).await;
     }
 }

@@ -180,7 +180,7 @@ fn runtime_failure(error: io::Error) -> Failure {
     Failure::new(1, format!("cannot start the runtime: {error}"))
 }
 
-/// Uses exit code 1 if the address is not assigned yet, because systemd does not restart on code 2.
+/// Maps a bind error to exit code 2, or to 1 (systemd restarts) if the IP is not assigned yet.
 fn bind_failure(error: io::Error) -> Failure {
     Failure::new(if error.kind() == io::ErrorKind::AddrNotAvailable { 1 } else { 2 }, error)
 }
@@ -250,7 +250,7 @@ fn run_with_restarts(
                 server::run(&config.settings, &overview, open_frontends, &mut shutdown, &rejoin)
                     .await;
             drop(open);
-            // Do not restart during a shutdown. The next start will repair the data.
+            // Do not restart for a repair during a shutdown: the next start repairs the data.
             let is_stopping = overview.activity().phase() == Phase::Stopping;
             let may_join = args.init_or_join && restarts == 0 && !is_stopping;
             match ended {
@@ -364,7 +364,7 @@ fn abort_on_panic() {
     }));
 }
 
-/// Describes how this node was started. `is_supervised` means by `quicraft cluster`.
+/// Records how this node was launched: by `quicraft cluster` (`is_supervised`), systemd or a shell.
 fn current_start(is_supervised: bool) -> Start {
     let dir = std::env::current_dir().unwrap_or_default().display().to_string();
     let args = std::env::args_os().map(|arg: OsString| arg.to_string_lossy().into_owned());

@@ -44,8 +44,8 @@ pub(crate) fn shutdown(on_stdin_end: bool) -> io::Result<impl Future<Output = ()
     })
 }
 
-/// Forwards the first shutdown request through `stop` and waits for the node to acknowledge it.
-/// Exits the process on the second request.
+/// Waits for a signal or the supervisor's exit, asks the node to shut down through `stop`, and
+/// waits for its acknowledgement. A second signal exits the process immediately.
 async fn listen(
     mut terminate: Signal,
     mut interrupt: Signal,
@@ -89,7 +89,7 @@ async fn listen(
 /// Calls `end` to terminate the process if it is still running after [`EXIT_TIMEOUT`]. Writing the
 /// final log lines can block forever if nothing reads standard error.
 pub(crate) fn exit_after_timeout(end: impl FnOnce() + Send + 'static) {
-    // If the thread cannot be spawned, the process exits once standard error is read again.
+    // If spawning fails there is no timeout: the process exits once its log writes unblock.
     let _ = thread::Builder::new().spawn(move || {
         thread::sleep(EXIT_TIMEOUT);
         end();

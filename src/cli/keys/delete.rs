@@ -107,7 +107,7 @@ async fn with_prefix(
     if !yes {
         let count = ScanRequest { mode: ScanMode::Count, ..ScanRequest::prefix(from.clone()) };
         let count = client.scan(count).await?.finish().await?.rows;
-        // If the count is 0 there is no prompt, so do not delete: a key may have just been created.
+        // With no matching keys, skip the delete too: it could remove a new key unconfirmed.
         let action = || format!("delete {} with prefix '{}'", keys(count), terminal_text(&from));
         if count == 0 || !confirm::prompt(&action()).await? {
             return output.line(|| format!("{} removed", keys(0_u64)), || json!({"keys": 0}));

@@ -26,7 +26,7 @@ use crate::proto::limits::key_is_valid;
 
 /// The UTF-8 byte order mark, which some programs write at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
-/// Maximum number of keys tracked to keep writes to the same key in order.
+/// Maximum number of recent keys that an import remembers to keep writes to one key in order.
 const KEYS_MAX: usize = 64 * WRITES_MAX;
 /// Maximum number of in-flight writes during an import.
 const WRITES_MAX: usize = 256;
@@ -170,7 +170,7 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
     writes.drain(0).await;
     leased.report();
     let done = writes.done;
-    // A failed write takes precedence, because it comes from a line before the invalid one.
+    // Report a failed write rather than an invalid input line, because the write's line came first.
     let (line, before, cause) = match (writes.failed, bad) {
         (Some((first, error)), _) => (first.line, first.before, Failure::Client(error)),
         (None, Some(reason)) => (number, done, Failure::usage(reason)),
@@ -209,7 +209,7 @@ struct PendingWrites<'a> {
     keys: HashSet<Vec<u8>>,
     started: u64,
     done: u64,
-    /// The earliest failed write. Once no write is in flight, all earlier ones have succeeded.
+    /// The failed write with the lowest line number so far, and its error.
     failed: Option<(PendingWrite, Error)>,
 }
 
@@ -235,7 +235,7 @@ impl PendingWrites<'_> {
         }
         self.drain(WRITES_MAX - 1).await;
         let bytes = key.len() + value.len();
-        // A value larger than the byte limit is sent when nothing else is in flight.
+        // Wait until the write fits in `BYTES_MAX`. A larger write is sent on its own.
         while self.bytes + bytes > BYTES_MAX && !self.running.is_empty() {
             self.drain(self.running.len() - 1).await;
         }

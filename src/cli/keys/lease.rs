@@ -187,7 +187,7 @@ fn json_of(info: &LeaseInfo) -> Json {
     })
 }
 
-/// Columns of `lease list`, with their drop priority on a narrow terminal.
+/// Columns of `lease list`, each with a rank: a narrow terminal hides the highest first, never 0.
 const COLUMNS: [Column; 4] = [("LEASE", 0), ("LEFT", 0), ("TTL", 2), ("KEYS", 1)];
 
 fn list(leases: &[LeaseInfo], output: &Output) -> Result {

@@ -242,7 +242,7 @@ fn this_process() -> String {
     format!("{}, process {}", host.trim_end(), std::process::id())
 }
 
-/// Reports the lock's holder once the wait gets long, and again whenever the holder changes.
+/// Prints who holds the lock after `REPORT_DELAY` of waiting, and whenever the holder changes.
 async fn report_holder(client: &Client, name: &[u8]) -> Infallible {
     let shown = terminal_text(name);
     let mut pause = REPORT_DELAY;
@@ -303,7 +303,7 @@ async fn describe_holder(client: &Client, holder: &Row) -> String {
     }
 }
 
-/// Returns the oldest key under `NAME/` if it predates the holder's key and so is not a lock key.
+/// Returns the oldest non-lock key under `NAME/` that predates the holder; it blocks etcd clients.
 async fn older_foreign_key(
     client: &Client,
     name: &[u8],

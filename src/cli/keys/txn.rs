@@ -233,9 +233,9 @@ fn count_step(keys: &Keys) -> Action {
 #[derive(Default)]
 struct Preview {
     lines: Vec<String>,
-    /// Whether an operation requires a key that does not exist.
+    /// Whether a previewed operation needs a key that is missing, so the transaction would fail.
     is_key_missing: bool,
-    /// The leases that the operations require.
+    /// The leases that must exist for the previewed operations to succeed.
     leases: Vec<LeaseId>,
 }
 

@@ -73,7 +73,7 @@ async fn write(client: &Client, missing: &mut DeletedKeys) -> Result<u64> {
         while let Some(mut part) = parts.pop() {
             match restore(client, &part).await {
                 Ok(count) => written += count,
-                // The nodes may have a lower `txn_max`. Nothing was written, so retry in halves.
+                // The transaction may exceed the nodes' `txn_max`: split it in two and retry.
                 Err(Error::Invalid { .. }) if part.len() > 1 => {
                     let rest = part.split_off(part.len() / 2);
                     parts.extend([rest, part]);
@@ -158,5 +158,5 @@ impl DeletedKeys {
 
 /// Maximum number of keys per transaction: the default `txn_max`.
 const PAGE_KEYS: usize = 128;
-/// Size limit per transaction. The last row may exceed it.
+/// Size at which a batch of keys to restore is complete. Its last key and value may exceed it.
 const PAGE_BYTES: usize = 256 << 10;

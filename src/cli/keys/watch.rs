@@ -92,7 +92,7 @@ pub(crate) async fn run(args: WatchArgs, client: &Client, output: &Output) -> Re
     }
 }
 
-/// Returns the change. For a compaction error, prints a warning and returns `None`.
+/// Unwraps a watch event. If the history was compacted, prints a warning and returns `None`.
 fn warn_if_compacted(change: Result<Change, Error>) -> Result<Option<Change>> {
     match change {
         Ok(change) => Ok(Some(change)),
@@ -136,14 +136,14 @@ async fn print(
             writer.write(&line).await?;
         }
     }
-    // Drain the output. The reader may be slow, so a second signal cancels the wait.
+    // Flush the remaining output. That can block on a slow pipe, so a second signal cancels it.
     tokio::select! {
         written = writer.finish() => Ok(written?),
         () = signals.next() => Ok(()),
     }
 }
 
-/// Completes when the reader closes standard output, which is detectable only for a pipe.
+/// Completes when standard output is a pipe and its reading end is closed; otherwise never.
 async fn stdout_closed() {
     // This only polls for readiness and never writes, so the pipe can stay in blocking mode.
     let stdout =
@@ -187,8 +187,8 @@ fn kind(change: &Change) -> &'static str {
     if change.now.is_some() { "put" } else { "del" }
 }
 
-/// Runs the user's command for one change. A failure is only reported. Returns `false` if a signal
-/// arrived in the meantime.
+/// Runs the user's command for one watched change. If the command fails, prints a warning and
+/// continues. Returns `false` if a termination signal arrived in the meantime.
 async fn run_command(command: &[OsString], change: &Change, signals: &mut Signals) -> bool {
     let report = |reason: &str| eprint_line(format_args!("revision {}: {reason}", change.revision));
     let running = tokio::select! {

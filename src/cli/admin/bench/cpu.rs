@@ -96,7 +96,7 @@ fn socket(line: &str, port: u16) -> Option<u64> {
     fields.nth(7)?.parse().ok()
 }
 
-/// Returns the PID that owns one of these sockets, if this user has permission to see it.
+/// Returns the PID that owns a socket with one of these inodes, if this user may inspect it.
 fn holder(inodes: &BTreeSet<u64>) -> Option<u32> {
     let wanted: BTreeSet<_> = inodes.iter().map(|inode| format!("socket:[{inode}]")).collect();
     let pids = fs::read_dir("/proc").ok()?.flatten();

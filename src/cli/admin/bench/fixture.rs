@@ -49,7 +49,7 @@ impl Fixture {
         })
     }
 
-    /// Deletes the keys if this run wrote any, and closes the connection. Fails if keys are left.
+    /// Deletes any benchmark keys this run wrote and disconnects. Fails if the deletion fails.
     pub(super) fn clean_up(mut self) -> Result {
         let client = &self.client;
         let signals = &mut self.signals;

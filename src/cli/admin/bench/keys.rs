@@ -32,7 +32,7 @@ impl BenchKeys {
     }
 
     pub(super) fn key(&self, number: u64) -> String {
-        // Multiplying by an odd number is a bijection on the low bits.
+        // Multiplying by an odd number permutes the low bits, so distinct numbers never collide.
         let scattered = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         let shown = u128::from(scattered) % (1 << (4 * self.digits));
         format!(
@@ -149,7 +149,7 @@ mod tests {
         let mut rng = Rng::new(7);
         let mut seen = [0_u32; 1000];
         (0..100_000).for_each(|_| seen[pick.next(&mut rng) as usize] += 1);
-        // 1 / zeta(1000, 0.99) is 0.13.
+        // The hottest of 1000 keys should get 1 / zeta(1000, 0.99) = 13% of the picks.
         assert!((11_000..15_000).contains(&seen[0]), "{}", seen[0]);
         assert!(seen[0] > seen[1] && seen[1] > seen[20] && seen[20] > seen[900]);
     }

@@ -24,14 +24,14 @@ use crate::lock::Mutex;
 
 /// TTL of each client's lease in the `lease` workload.
 const LEASE_TTL: Duration = Duration::from_secs(60);
-/// Maximum timer delay that is excluded from the measured latency.
+/// How late a timer may fire before the excess counts toward an operation's measured latency.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// How long a client pauses after an error before its next operation.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
-/// Capacity of [`AckTimes`]: more revisions than a watcher is expected to lag behind.
+/// Number of revisions whose acknowledgement time [`AckTimes`] keeps; must exceed a watcher's lag.
 const REVISIONS: usize = 1 << 18;
 
-/// Runs the simulated clients of one thread until the plan ends or `stopped` becomes true.
+/// Runs the simulated clients of one thread until the benchmark's end time or until `stopped`.
 pub(super) async fn run(
     thread: u32,
     connections: Vec<Client>,
@@ -59,7 +59,7 @@ pub(super) async fn run(
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
     tasks.shutdown().await;
-    // Closing also ends the session, so an in-flight write cannot be applied after the cleanup.
+    // Closing a client ends its session, so no in-flight write can recreate a key after cleanup.
     for client in &connections {
         client.close().await;
     }
@@ -92,7 +92,7 @@ impl Worker {
                 Some(rate) => self.wait_until_due(rate, iteration).await,
                 None => Instant::now(),
             };
-            // Check the clock too: a client that has fallen behind must not run past the end.
+            // A lagging client's scheduled time is in the past, so also check the current time.
             if started.max(Instant::now()) >= self.plan.end {
                 return;
             }
@@ -187,7 +187,7 @@ impl Worker {
     }
 }
 
-/// Watches `keys` and records each delivered change until the plan ends, retrying after errors.
+/// Watches `keys` and records each change's delay until the benchmark ends. Retries after errors.
 async fn watch(client: &Client, keys: client::Keys, plan: &LoadPlan, tally: &Mutex<Tally>) {
     while let Err(error) = count(client, &keys, plan, tally).await {
         tally.lock().error(&error);
@@ -232,7 +232,7 @@ impl LoadPlan {
         if self.args.work.watches() { 1 } else { self.args.clients }
     }
 
-    /// Maps `number` to a watched key. Each watcher watches one of the lowest-numbered keys.
+    /// Maps any `number` to a watched key. With N watchers, the first N keys are the watched ones.
     fn watched_key(&self, number: u64) -> String {
         let watchers = u64::from(self.args.clients - self.active()).min(self.keys.count);
         self.keys.key(number % watchers)

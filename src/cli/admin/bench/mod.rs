@@ -235,7 +235,7 @@ fn measure(
     }
     fixture.wrote |= !args.work.writes_no_key();
     let sampler = CpuSampler::find(&fixture.client.members());
-    // Start the schedule only now, after connecting and preloading.
+    // Start the benchmark clock only now, so that connecting and preloading are not timed.
     let plan = Arc::new(args.plan(fixture.keys, Instant::now() + START_DELAY));
     let (stop, stopped) = watch::channel(false);
     let threads: Vec<_> = (0..)
@@ -333,7 +333,7 @@ fn progress(length: u64, message: &'static str, template: &str) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }
-    let style = ProgressStyle::with_template(template).expect("the progress bar template is valid");
+    let style = ProgressStyle::with_template(template).expect("invalid progress bar template");
     ProgressBar::new(length).with_style(style).with_message(message)
 }
 
@@ -341,6 +341,6 @@ fn progress(length: u64, message: &'static str, template: &str) -> ProgressBar {
 const KEYS_MAX: u64 = 1_000_000_000;
 /// Upper bound for the total size of the clients' value buffers.
 const VALUES_BYTES_MAX: usize = 4 << 30;
-/// Delay before the schedule starts, to give the threads time to spawn.
+/// Delay before the first benchmark operation is due, to give the load threads time to spawn.
 const START_DELAY: Duration = Duration::from_millis(20);
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);

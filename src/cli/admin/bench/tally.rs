@@ -25,7 +25,7 @@ pub(super) struct Tally {
 impl Default for Tally {
     fn default() -> Tally {
         let latencies = Histogram::new_with_bounds(1, LATENCY_MAX_US, 3)
-            .expect("the histogram bounds and precision are valid");
+            .expect("invalid bounds or precision for the latency histogram");
         Tally { latencies, errors: BTreeMap::new(), cause: None, writes: 0 }
     }
 }
@@ -46,9 +46,9 @@ impl Tally {
         *self.errors.entry(name).or_default() += 1;
     }
 
-    /// Merges another tally into this one.
+    /// Adds the latencies, error counts and write count of `other` to this tally.
     pub(super) fn add(&mut self, other: &Tally) {
-        self.latencies.add(&other.latencies).expect("all tallies have the same bounds");
+        self.latencies.add(&other.latencies).expect("latency histogram bounds must match");
         for (error, count) in &other.errors {
             *self.errors.entry(error.clone()).or_default() += count;
         }

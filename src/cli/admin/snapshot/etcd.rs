@@ -40,7 +40,7 @@ pub(super) fn convert((dir, file): (&Dir, &Path), to: &Path, overwrite: bool) ->
     if target.is_stdout() && io::stdout().is_terminal() {
         return Err(Failure::usage("refusing to write a snapshot to a terminal: specify a file"));
     }
-    // The file contains all keys, so its size bounds the memory that the store needs.
+    // The snapshot holds all keys, so its size is enough for the in-memory store that loads it.
     let arena_bytes = dir.describe(file).map_err(Failure::refused)?.bytes;
     let (store, _) =
         Store::load(dir, file, Options::new(arena_bytes, 0)).map_err(Failure::refused)?;

@@ -52,7 +52,7 @@ impl Terminal {
     /// the terminal.
     pub(super) fn restore(&self) {
         let Ok(group) = tcgetpgrp(&self.device) else { return };
-        // The command may be a shell that made its own, now dead, group the foreground group.
+        // If the killed command was a shell, its dead process group may still own the terminal.
         let is_free = || test_kill_process_group(group) == Err(Errno::SRCH);
         if group == getpgrp() || is_free() {
             with_sigttou_blocked(|| {

@@ -37,7 +37,7 @@ impl Watchdog {
         watchdog.arg0("quicraft").arg(NAME).args([command, getpid()].map(|pid| pid.to_string()));
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut process = terminal::start(watchdog.process_group(0))?;
-        let pipe = process.stdin.take().expect("stdin is piped");
+        let pipe = process.stdin.take().expect("the watchdog was spawned with a piped stdin");
         let watchdog = Watchdog { pid: Pid::from_child(&process), pipe };
         // Non-blocking, so that a stopped watchdog cannot block this process.
         ioctl_fionbio(&watchdog.pipe, true)?;
@@ -51,7 +51,7 @@ impl Watchdog {
     }
 
     fn send(&self, until_ms: u64) {
-        // Ignore the error: while this process runs, it enforces the deadline itself.
+        // Ignore a failed write to the watchdog: this process also enforces the lock's deadline.
         let _ = write(&self.pipe, &until_ms.to_le_bytes());
     }
 }
@@ -74,8 +74,8 @@ pub(crate) fn main() -> Option<ExitCode> {
 /// Supervises `command` until it exits. `lock` is the `quicraft lock` process that started it.
 fn supervise(command: Pid, lock: Pid) {
     let Some(until_ms) = wait_for_deadline() else { return };
-    // Include the descendants of `lock` only while it is still our parent. Otherwise its PID may
-    // have been reused.
+    // Include the descendants of the `quicraft lock` process only while it is still our parent.
+    // Once it has died, its PID may have been reused.
     let roots = if getppid() == Some(lock) { &[lock, command][..] } else { &[command] };
     let mut left = tree(roots);
     left.retain(|&pid| pid != lock && pid != getpid());
@@ -95,11 +95,11 @@ fn supervise(command: Pid, lock: Pid) {
 /// Waits until `quicraft lock` dies or the lock expires, and returns the lock's last deadline.
 /// Returns `None` if the command exits first.
 fn wait_for_deadline() -> Option<u64> {
-    // A placeholder: `quicraft lock` sends the real deadline immediately.
+    // A provisional deadline, until `quicraft lock` sends the real one just after startup.
     let mut until_ms = now_ms() + TIMEOUT_MS;
     loop {
         let left = Duration::from_millis(until_ms.saturating_sub(now_ms())).min(DAY);
-        let left = Timespec::try_from(left).expect("a day fits in a timespec");
+        let left = Timespec::try_from(left).expect("a poll timeout of at most one day must fit");
         let mut bytes = [0; 8];
         match poll(&mut [PollFd::new(&stdin(), PollFlags::IN)], Some(&left)) {
             Ok(1..) if read(stdin(), &mut bytes) != Ok(bytes.len()) => return Some(until_ms),
@@ -125,5 +125,5 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a killed process to exit.
 const TIMEOUT_MS: u64 = 10_000;
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// Sent instead of a deadline once the command has exited.
+/// Value that `quicraft lock` sends the watchdog instead of a deadline once the command has exited.
 const DONE: u64 = 0;

@@ -30,9 +30,9 @@ pub(super) enum Event {
     Stop,
 }
 
-/// Starts the node at `index` in the plan, with `--rejoin` if `rejoins` is set. The node stops when
-/// its standard input closes. Its log lines and exit arrive as events tagged with `index` and
-/// `run`.
+/// Spawns the process of the local cluster's node at `index`, with `--rejoin` if `rejoins` is set.
+/// The node stops when its standard input closes. Its log lines and exit are sent to `events`,
+/// tagged with `index` and `run` (the node's start count).
 pub(super) fn start(
     plan: &Plan,
     index: usize,
@@ -92,8 +92,8 @@ pub(super) fn wait(mut child: Child) -> String {
     }
 }
 
-/// The running binary. This link stays valid even if a build or upgrade has replaced the file on
-/// disk.
+/// Path of the running binary, used to spawn nodes. It stays valid even if a build or upgrade has
+/// replaced the file on disk.
 const PROGRAM: &str = "/proc/self/exe";
 
 fn show_status(status: ExitStatus) -> String {

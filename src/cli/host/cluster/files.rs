@@ -27,7 +27,7 @@ const CLIENT_NAME: &str = "client";
 /// How long to wait for the nodes of a killed supervisor to exit and release their ports.
 const PORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The nodes that the supervisor is to run.
+/// A prepared local cluster: the settings and reserved ports of the nodes to start.
 pub(super) struct Plan {
     pub(super) args: ClusterArgs,
     pub(super) nodes: Vec<Settings>,
@@ -35,7 +35,7 @@ pub(super) struct Plan {
     pub(super) reserved: ReservedPorts,
     /// One-line messages to show the user at startup.
     pub(super) notes: Vec<String>,
-    /// The address of one node, if `client.toml` points to a different cluster.
+    /// A client address to suggest to the user if `client.toml` points to a different cluster.
     pub(super) endpoint: Option<String>,
 }
 
@@ -68,7 +68,7 @@ fn create(args: &ClusterArgs, new: NewCluster) -> Result<Plan> {
 fn restore(nodes: &[Settings], snapshot: &Dir, path: &Path) -> Result {
     let mut created = Vec::new();
     for settings in nodes {
-        // Clean up only directories that are known not to have existed before.
+        // If a restore fails, delete only the data directories that this call created.
         if matches!(settings.data.try_exists(), Ok(false)) {
             created.push(&settings.data);
         }
@@ -76,7 +76,7 @@ fn restore(nodes: &[Settings], snapshot: &Dir, path: &Path) -> Result {
         let restored = server::restore(settings, snapshot, path, SKIP_REVISIONS_DEFAULT);
         if let Err(error) = restored {
             for data in created {
-                // Ignore the error: the next attempt reports a leftover directory.
+                // Ignore a failed removal: the next restore reports the leftover directory.
                 let _ = fs::remove_dir_all(data);
             }
             return Err(match error {

@@ -12,7 +12,7 @@ use crate::cli::console::{Failure, Result};
 
 /// A node's peer port is its client port plus this offset.
 pub(super) const PEER_PORT_OFFSET: u16 = 100;
-/// Default client port of the first node. Unit tests use another one, to avoid a running cluster.
+/// Default client port of the first node. It differs in unit tests, to avoid port conflicts.
 pub(super) const BASE_PORT_DEFAULT: u16 = if cfg!(test) { 17_001 } else { 7001 };
 /// Maximum number of nodes in a local cluster.
 pub(super) const NODES_MAX: u16 = 7;

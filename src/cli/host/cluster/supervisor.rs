@@ -36,7 +36,7 @@ pub(super) fn run(plan: Plan, control: Control) -> Result {
     ended
 }
 
-/// The process state of one node, at the same index as its settings in the plan.
+/// The supervisor's record of one node of the local cluster, and its child process if running.
 #[derive(Default)]
 struct NodeProcess {
     process: Option<Child>,

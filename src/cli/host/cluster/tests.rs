@@ -140,7 +140,7 @@ fn a_cluster_whose_port_is_taken_can_move() {
     let n2 = args.data.join("n2.toml");
     let text = std::fs::read_to_string(&n2).unwrap();
     std::fs::write(&n2, format!("heartbeat = \"20ms\" # mine\n{text}")).unwrap();
-    // Occupy the first port, so that the new range overlaps the old one.
+    // Occupy only the first port, so that the cluster moves to a range overlapping its old ports.
     let _taken = std::net::UdpSocket::bind(("127.0.0.1", old)).unwrap();
     let message = refusal(&ClusterArgs { n: None, base_port: None, ..args.clone() });
     let hint = message.split_once("move this cluster to free ports with --base-port ");

@@ -111,7 +111,7 @@ impl Reporter {
         let activity = self.overview.activity();
         let phase = if is_over { Phase::Stopping } else { activity.phase() };
         let silence = activity.stall_time();
-        // A running node completes an event-loop iteration every few milliseconds.
+        // A healthy event loop runs every few milliseconds, so a long stall means that it is hung.
         let has_turns = |watchdog| phase != Phase::Running || silence < watchdog / 2;
         let is_stuck = phase == Phase::Stopping && silence >= STOP_TIMEOUT;
         let is_alive = phase.is_alive(silence) && !is_stuck && self.watchdog.is_none_or(has_turns);
@@ -141,7 +141,7 @@ struct ReportedState {
 }
 
 impl ReportedState {
-    /// Records the current state and returns the message to send. A stuck node gets no keep-alive.
+    /// Returns the `sd_notify` message for this state. Keep-alives are included only if `is_alive`.
     fn update(&mut self, phase: Phase, is_alive: bool, is_watched: bool, status: String) -> String {
         let mut lines = Vec::new();
         let is_stopping = phase == Phase::Stopping;

@@ -191,7 +191,7 @@ impl Script {
     }
 
     fn top(&mut self) -> &mut Block {
-        self.open.last_mut().expect("the outermost transaction is never popped")
+        self.open.last_mut().expect("the block stack always holds the outermost transaction")
     }
 
     /// Starts a `then` or `else` branch, and parses the rest of its line (`words`).
