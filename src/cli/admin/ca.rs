@@ -52,8 +52,7 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
         if matches!(command, CaCommand::Add | CaCommand::Drop(_)) && pki::has_next(certs) {
             let (next, _) = pki::next_authority(certs)?;
             if members.iter().all(|(_, state)| state.own == next) {
-                // Finish an interrupted `ca use`: all nodes use the new CA, so its key becomes
-                // ca.key.
+                // Finish an interrupted `ca use` by renaming next.ca.key to ca.key.
                 pki::promote_next(certs)?;
             }
         }
