@@ -6,7 +6,7 @@ use crate::pki;
 /// print IDs as signed integers.
 pub(super) fn cluster_id(name: &str) -> u64 {
     let cluster = pki::cluster_id(name);
-    let first = *cluster.first_chunk().expect("the cluster ID has 16 bytes");
+    let first = *cluster.first_chunk().expect("the cluster ID must have at least 8 bytes");
     u64::from_be_bytes(first) >> 1 | 1
 }
 

@@ -90,7 +90,7 @@ impl Port {
                 task::spawn(async move {
                     let served = tokio::select! {
                         served = served => served,
-                        // Eviction also applies during the handshake, which bounds handshakes.
+                        // Evict during TLS handshakes too, to bound how many are pending.
                         () = permit.evicted() => Ok(()),
                     };
                     if let Err(error) = served {

@@ -1,4 +1,4 @@
-//! Lists the accesses that each type of request must be authorized for.
+//! Lists the accesses (an action and a key range) that each type of request must be authorized for.
 
 use super::{Access, Verb};
 use crate::proto::certificates::{AuthorityStep, CertificateRequest};
@@ -7,8 +7,8 @@ use crate::proto::inspect::Inspect;
 use crate::proto::lease::LeaseRequest;
 use crate::proto::txn::{NewLease, Select, Step, Txn};
 
-/// Returns the accesses of a command. A transaction requires those of all its steps, whether or not
-/// they are executed.
+/// Returns the accesses that a command must be authorized for. A transaction requires those of all
+/// its steps, whether or not they are executed.
 pub fn of_command<'a>(command: &Command<'a>) -> Vec<Access<'a>> {
     match command {
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => of_op(op),
@@ -32,7 +32,7 @@ fn of_op<'a>(op: &Op<'a>) -> Vec<Access<'a>> {
     }
 }
 
-/// Returns the accesses of all steps of a transaction.
+/// Returns the accesses that a transaction must be authorized for: those of all its steps.
 pub fn of_txn<'a>(txn: &Txn<'a>) -> Vec<Access<'a>> {
     let mut accesses = Vec::new();
     for step in &txn.steps {

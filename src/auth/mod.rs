@@ -36,7 +36,7 @@ pub enum Verb {
     Manage,
 }
 
-/// One access that a request needs.
+/// An action on a key range, for which a request must be authorized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Access<'a> {
     /// The kind of access.

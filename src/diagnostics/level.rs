@@ -18,8 +18,8 @@ use crate::lock::Mutex;
 pub(super) struct Level {
     configured: LevelFilter,
     filter: reload::Handle<Targets, Registry>,
-    /// Number of changes so far. Locked while the filter is updated, so that the level of an
-    /// expired change never stays in effect.
+    /// The number of log level changes so far. Also locked while the filter is updated, so that a
+    /// new change cannot race with restoring the configured level.
     changes: Mutex<u64>,
     changed: Condvar,
 }
@@ -32,11 +32,11 @@ impl Level {
     }
 
     fn apply(&self, targets: Targets) {
-        // Fails only without a subscriber, and then nothing is logged.
+        // Reloading fails only if the tracing subscriber is gone, and then nothing is logged.
         let _ = self.filter.reload(targets);
     }
 
-    /// Applies a new filter, cancels the pending restore, and returns this change's number.
+    /// Applies a log filter, cancels any pending reset, and returns the change's sequence number.
     fn change(&self, targets: Targets) -> u64 {
         let mut changes = self.changes.lock();
         *changes += 1;

@@ -48,7 +48,7 @@ pub struct Diagnostics {
     warnings: Warnings,
     stderr: StderrWriter,
     about: NodeInfo,
-    /// Locked while a bundle is collected. Holds the thread that is stuck on the disk, if any.
+    /// Locked while a diagnostics bundle is collected. Holds any earlier thread stuck in disk I/O.
     reporting: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -68,7 +68,7 @@ pub struct NodeInfo {
     pub config: String,
 }
 
-/// A global, because the tracing subscriber is process-wide.
+/// The logging and diagnostics state. Global, because the tracing subscriber is process-wide.
 static GLOBAL: OnceLock<Diagnostics> = OnceLock::new();
 
 /// Starts logging with this format and minimum level. A second call has no effect.
@@ -83,7 +83,7 @@ pub fn start(about: NodeInfo, format: LogFormat, level: LevelFilter) {
         .with_writer(move || written.clone())
         .with_ansi(is_colorful)
         .fmt_fields(fields())
-        // Otherwise a failed write to standard error is reported on standard error, which panics.
+        // Do not report failed writes to standard error: printing the report would panic.
         .log_internal_errors(false)
         .event_format(LineFormatter::new(&about.name, format, is_journal()));
     let kept = fmt::layer()

@@ -66,8 +66,8 @@ fn version() -> String {
     format!("quicraft {} at {now}\n{}", env!("QUICRAFT_VERSION"), read_files(&["/proc/version"]))
 }
 
-/// Collects the parts that need disk access on a separate thread, so that a hung disk does not
-/// block the bundle. While an earlier such thread is `hanging`, the disk is not accessed again.
+/// Collects the bundle's disk information on a separate thread, so that a hung disk does not block
+/// the bundle. If an earlier such thread (`hanging`) is still stuck, the disk is skipped.
 fn inspect_disk(data: &Path, hanging: &mut Option<JoinHandle<()>>) -> [String; 3] {
     let each = |text: String| std::array::from_fn(|_| text.clone());
     if hanging.as_ref().is_some_and(|thread| !thread.is_finished()) {

@@ -43,7 +43,7 @@ impl StderrWriter {
 impl Write for StderrWriter {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let written = self.lines.write(line);
-        // Use `raise`, because another thread may have stored a higher count in the meantime.
+        // Only increase the gauge: another thread may already have stored a higher count.
         LOG_LINES_LOST.raise(self.lost.dropped_lines() as u64);
         written
     }

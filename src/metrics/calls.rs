@@ -34,7 +34,7 @@ pub struct CallsByVersion {
 }
 
 impl CallsByVersion {
-    /// Counts a call. Clients can report any version, so only a limited number are tracked.
+    /// Counts a call by client version. Clients can report any version, so only a few are tracked.
     pub fn count(&self, version: Option<&str>, is_stream: bool) {
         let found = version.filter(|version| is_version(version)).and_then(|version| {
             self.named.iter().find(|(known, _)| known.get_or_init(|| version.to_owned()) == version)

@@ -19,7 +19,7 @@ pub type Histogram = Buckets<FIRST_BOUND_NS>;
 pub type Sizes = Buckets<1>;
 
 impl<const FIRST_BOUND: u64> Buckets<FIRST_BOUND> {
-    /// Records a value `times` times. Requires a single writer.
+    /// Records `times` observations of a value. Only one thread may update the histogram.
     pub fn observe(&self, value: u64, times: u64) {
         self.buckets[bucket(value, FIRST_BOUND)].add(times);
         self.total.add(value.wrapping_mul(times));

@@ -29,12 +29,12 @@ impl Counter {
         Counter(AtomicU64::new(0))
     }
 
-    /// Adds `more`. Requires a single writer.
+    /// Increments the counter by `more`. Only one thread may update the counter.
     pub fn add(&self, more: u64) {
         self.0.store(self.get().wrapping_add(more), Ordering::Relaxed);
     }
 
-    /// Adds `more`. Safe with multiple writers.
+    /// Increments the counter by `more`. Safe if several threads update the counter.
     pub fn add_shared(&self, more: u64) {
         self.0.fetch_add(more, Ordering::Relaxed);
     }
@@ -67,10 +67,10 @@ impl Gauge {
     }
 }
 
-/// Log lines of this process by level: error, warn, info, and debug or trace. Multiple writers.
+/// Counts of log lines by level: error, warn, info, and debug or trace. Updated by any thread.
 pub static LOG_LINES: [Counter; 4] = [const { Counter::new() }; 4];
 
-/// Log lines dropped because standard error did not accept them. Multiple writers.
+/// Log lines dropped because standard error did not accept them. Updated by any thread.
 pub static LOG_LINES_LOST: Gauge = Gauge::new();
 
 /// All metrics that a node records. Other values are read from its components at scrape time.
@@ -88,7 +88,7 @@ pub struct Metrics {
     pub checkpoints: Checkpoints,
     /// etcd API call metrics, set once the etcd port is open.
     pub calls: OnceLock<Arc<Calls>>,
-    /// Watches cancelled because their next revision was compacted. Multiple writers.
+    /// Watches cancelled because their next revision was compacted. Updated by any thread.
     pub watches_compacted: Counter,
 }
 
@@ -145,7 +145,7 @@ pub struct Events {
 pub struct WalMetrics {
     /// Time to write and fsync a batch.
     pub sync: Histogram,
-    /// Start of the write in progress, in nanoseconds on the event loop's clock; 0 if idle.
+    /// Start time of the current WAL write, in nanoseconds on the event loop's clock; 0 if idle.
     pub started_ns: Gauge,
 }
 
@@ -179,7 +179,7 @@ pub struct FailureStreak {
     pub since_ns: u64,
     /// The reason for the latest failure.
     pub why: String,
-    /// Disk space that the last checkpoint needed; 0 if it failed for another reason.
+    /// Disk space needed by the last checkpoint, if it failed for lack of space; otherwise 0.
     pub needed_bytes: u64,
 }
 
@@ -192,7 +192,7 @@ impl Checkpoints {
         *failing = error.map(|(why, needed_bytes)| FailureStreak { since_ns, why, needed_bytes });
     }
 
-    /// The ongoing series of failures; `None` after a success.
+    /// The current run of consecutive checkpoint failures; `None` if the last one succeeded.
     pub fn failing(&self) -> Option<FailureStreak> {
         self.failing.lock().clone()
     }

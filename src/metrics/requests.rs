@@ -72,15 +72,15 @@ impl RequestCounters {
 /// The cause of a slow request, as classified by `server/monitoring/slow.rs`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// A WAL fsync.
+    /// The request was slow because of a WAL fsync.
     Disk,
-    /// The round trip to another node.
+    /// The request was slow because of the round trip to another node.
     Network,
-    /// Waiting behind earlier requests.
+    /// The request was slow because it waited behind earlier requests.
     Queue,
-    /// Processing on this node.
+    /// The request was slow because of processing on this node.
     Cpu,
-    /// The client, or the network path to it.
+    /// The request was slow because of the client, or the network path to it.
     Client,
 }
 

@@ -35,7 +35,7 @@ pub(super) struct Call {
     pub(super) is_stream: bool,
     /// The authenticated etcd user (`None` if auth is disabled), or the authentication error.
     pub(super) user: Result<Option<User>>,
-    /// Whether the request was authenticated against up-to-date auth state.
+    /// Whether this node's copy of the users and roles was up to date at authentication.
     pub(super) auth_is_current: bool,
     /// Whether the client asked for its stream to fail when there is no leader (`hasleader`).
     pub(super) requires_leader: bool,
@@ -106,7 +106,7 @@ impl Call {
         })
     }
 
-    /// Authorizes a read and returns its view. A `serializable` read uses the local state.
+    /// Authorizes a read and returns a view of the store. A `serializable` read may be stale.
     pub(super) async fn read_view(
         &self,
         accesses: &[Access<'_>],
@@ -120,7 +120,7 @@ impl Call {
             retry_until(self.deadline, || self.service().read(&self.caller, accesses, consistency));
         let view = view.await.map_err(errors::of_read)?;
         self.wait_for_memory().await?;
-        // If this node was lagging, the view may be newer than the auth state checked so far.
+        // The view may hold newer users and roles than those that authorized this request.
         self.check_auth(&view.users)?;
         Ok(view)
     }
@@ -138,7 +138,7 @@ impl Call {
     pub(super) async fn apply(&self, op: &Op<'_>) -> Result<Outcome> {
         self.confirm_auth().await?;
         if self.check_alarms(op).is_err() {
-            // The alarm may have been cleared without this node knowing yet.
+            // Catch up before rejecting the write: the alarm may already have been cleared.
             Box::pin(self.catch_up_all()).await?;
             self.check_alarms(op)?;
         }
@@ -197,9 +197,9 @@ impl Call {
         };
         let done = TxnOutcome { revision: Revision(revision), has_changed };
         let view = self.catch_up(done.revision).await?;
-        // The transaction is already applied, so the error must not claim a rejection.
+        // The transaction was applied, so report an unknown outcome instead of a rejection.
         self.wait_for_memory().await.map_err(|_| errors::UNKNOWN_OUTCOME)?;
-        let Op::Transact(txn) = op else { unreachable!("op was built from a transaction") };
+        let Op::Transact(txn) = op else { unreachable!("the operation must be a transaction") };
         Ok(Ok((txn, view, done)))
     }
 
@@ -212,11 +212,11 @@ impl Call {
         let view = self.read_view(&accesses::of_txn(txn), serializable).await?;
         // Only the revisions requested by the branch that is taken have to be valid.
         let choose = || view.reader.txn_path(txn, view.at);
-        // The comparisons may visit many keys.
+        // Choosing the branch may be a long read, because comparisons can cover many keys.
         let chosen = long_reads::read(&view.reader, long_reads::ranges(txn), choose);
         for index in chosen.steps {
             if let Step::Select(Select { revision: Some(at), .. }) = txn.steps[index] {
-                // 0 stands for a negative revision in the request.
+                // Revision 0 here means that the client requested a negative revision.
                 if at == 0 {
                     return Err(errors::COMPACTED.into());
                 }
@@ -227,7 +227,7 @@ impl Call {
         Ok((view, done))
     }
 
-    /// Returns the auth state, including every acknowledged change.
+    /// Returns etcd's users and roles, including every acknowledged change to them.
     pub(super) async fn users(&self) -> Result<Arc<Users>> {
         self.catch_up_all().await?;
         self.service().users().ok_or_else(|| errors::NO_LEADER.into())
@@ -309,7 +309,7 @@ impl Call {
         self.caller.authorize(&[Access::all(verb)]).map_err(errors::of_read)
     }
 
-    /// Applies a change to the auth state, and returns the state once this node has the change.
+    /// Applies a change to users or roles, and returns them once this node has applied it.
     pub(super) async fn change_users(&self, op: UsersOp) -> Result<Arc<Users>> {
         match self.apply(&Op::Users(op)).await? {
             Outcome::Done => self.users().await,
@@ -317,8 +317,8 @@ impl Call {
         }
     }
 
-    /// Waits until the client has read enough responses for a large one to fit in the connection's
-    /// budget. Small responses do not have to wait.
+    /// Waits until the client has read enough earlier responses for a large response to fit in the
+    /// connection's memory budget. Small responses do not have to wait.
     pub(super) async fn wait_for_capacity(&self) -> Result<()> {
         let ready = timeout_at(self.deadline, self.budget.replies.wait_for_capacity()).await;
         ready.map_err(|_| errors::TOO_MANY_REQUESTS.into())

@@ -42,7 +42,7 @@ pub(super) const DOWNGRADE_FORMAT: Error =
 pub(super) const DOWNGRADE_TARGET: Error =
     Error(Code::InvalidArgument, "invalid downgrade target version");
 pub(super) const MEMBER_UNKNOWN: Error = Error(Code::NotFound, "member not found");
-/// etcd assigns no status code to this error.
+/// Rejects removing the last voter. The code is `Unknown`, because etcd assigns this error none.
 pub(super) const LAST_VOTER: Error =
     Error(Code::Unknown, "re-configuration failed due to not enough started members");
 pub(super) const NOT_A_LEARNER: Error =

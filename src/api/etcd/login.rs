@@ -18,7 +18,7 @@ use crate::store::Users;
 
 /// Gives the call its user's permissions. If authentication fails, [`Call::user`] holds the error.
 pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
-    // Load this flag first, so that it cannot mark older auth state as current.
+    // Load the flag before the users and roles, so that stale ones are never marked as up to date.
     call.auth_is_current = call.service().auth_is_current.load(Ordering::Acquire);
     // The two rarely awaited futures are boxed, so that they do not enlarge every request.
     let is_started = call.service().activity.phase().is_started();
@@ -61,7 +61,7 @@ async fn find(
     Ok((User { name, token, auth_revision: users.revision }, permissions))
 }
 
-/// Waits for WAL replay, before which the auth state is stale or missing. False on timeout.
+/// Waits for WAL replay to restore etcd's users and roles. Returns false on timeout.
 async fn has_started(call: &Call) -> bool {
     let mut phases = call.service().activity.phases();
     let started = async { phases.wait_for(|phase| phase.is_started()).await.is_ok() };

@@ -14,10 +14,10 @@ use crate::proto::txn::Txn;
 use crate::store::Reader;
 
 static LONG_READS: Semaphore = Semaphore::const_new(LONG_READS_MAX);
-/// Limits full scans. Not shared with the native port, where large transactions can form a queue.
+/// Limits concurrent scans of the entire store. The native port has a separate limit for its reads.
 static FULL_SCANS: Semaphore = Semaphore::const_new(FULL_SCANS_MAX);
 
-/// Runs `work`, as a long read if the ranges contain many keys.
+/// Runs `work`, using `block_in_place` if the ranges contain many keys and a permit is free.
 pub(super) fn read<'a, T>(
     reader: &Reader,
     ranges: impl IntoIterator<Item = KeyRange<'a>>,
@@ -26,7 +26,7 @@ pub(super) fn read<'a, T>(
     run(reader.has_many(ranges, SHORT_KEYS), work)
 }
 
-/// Runs `work`. It blocks the worker's other tasks if it is short or if no permit is free.
+/// Runs `work` with `block_in_place` if it is long and a permit is free, and otherwise inline.
 pub(super) fn run<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
     if !is_long {
         return work();
@@ -50,8 +50,8 @@ pub(super) fn ranges<'a>(txn: &Txn<'a>) -> impl Iterator<Item = KeyRange<'a>> {
     accesses::of_txn(txn).into_iter().map(|access| access.range)
 }
 
-/// Reading this many keys takes less than a millisecond, whereas moving the other requests to
-/// another thread takes a few microseconds.
+/// The most keys that are read without `block_in_place`. Reading them takes less than a
+/// millisecond, whereas `block_in_place` costs a few microseconds.
 const SHORT_KEYS: usize = 4096;
 /// The maximum number of concurrent `block_in_place` reads. Without a limit, hundreds of threads
 /// would starve the node's event loop of CPU.

@@ -25,7 +25,7 @@ pub(super) struct Shared {
     pub(super) keyring: Keyring,
     /// The state for serving plain HTTP paths.
     pub(super) site: Arc<Site>,
-    /// Per-method call metrics, in the order of the method table.
+    /// Per-method call metrics, in the order of `routes::ALL`.
     pub(super) calls: Arc<Calls>,
     pub(super) tokens: Tokens,
     pub(super) passwords: Passwords,
@@ -33,7 +33,7 @@ pub(super) struct Shared {
     pub(super) has_certificates: bool,
     /// The interval between progress notifications on an idle watch.
     pub(super) progress: Duration,
-    /// The admin caller that the frontend uses for its internal operations.
+    /// The admin identity with which the etcd frontend performs its own internal operations.
     pub(super) frontend: Arc<Caller>,
     cluster_id: u64,
     member_id: u64,

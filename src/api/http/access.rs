@@ -74,8 +74,8 @@ fn token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then_some(token.trim())
 }
 
-/// Returns the caller for a certificate that is still valid, and when to check it again. The
-/// certificate may have expired or been revoked since the TLS handshake.
+/// Authenticates a client by its certificate, and returns the time at which to do so again. Returns
+/// `None` if the certificate has expired or been revoked since the TLS handshake.
 fn by_certificate(service: &Service, chain: &[CertificateDer<'_>]) -> Option<(Caller, Instant)> {
     let certificate = tls::certificate(chain).ok()?;
     let identity = certificate.identity().ok()?.clone();

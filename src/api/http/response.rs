@@ -15,7 +15,7 @@ use crate::server::RequestGuard;
 /// An HTTP response body, either complete or streamed.
 pub(crate) type Body = http_body_util::combinators::UnsyncBoxBody<Bytes, Infallible>;
 
-/// A response body that keeps its connection marked as busy until the body has been sent.
+/// A response body that marks its connection as busy (not idle) until the body has been sent.
 pub(in crate::api) struct BusyBody<B> {
     pub(in crate::api) body: B,
     pub(in crate::api) _busy: RequestGuard,
@@ -36,7 +36,7 @@ impl<B: HttpBody + Unpin> HttpBody for BusyBody<B> {
         self.body.is_end_stream()
     }
 
-    /// Forwarded, so that responses get a `Content-Length`.
+    /// Returns the inner body's size hint, so that responses get a `Content-Length`.
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
     }

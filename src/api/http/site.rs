@@ -24,7 +24,7 @@ pub struct Site {
     files: Files,
 }
 
-/// Loads the node's certificate from disk while there is no service to provide it.
+/// Loads the node's certificate from disk during recovery or repair, when no `Service` is running.
 struct Files {
     dir: PathBuf,
     name: String,

@@ -44,7 +44,7 @@ where
     let streams = Arc::new(Streams::default());
     let guard = AbortOnDrop(Arc::clone(&streams));
     let spawn = |id: u64, request: Request<()>| {
-        // The stream may have been reset by a later frame of the same read.
+        // A later frame in the same socket read may already have reset this stream.
         if !streams.lock().open.contains_key(&id) {
             return;
         }
@@ -136,7 +136,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 return Poll::Ready(Ok(()));
             }
             let mut streams = self.frames.streams.lock();
-            // If the backlog has shrunk below the limit, loop to resume reading.
+            // If unsent output has dropped below the limit, loop again to resume reading.
             let is_read = unsent < 2 * OUT_BYTES_MAX || streams.out.len() >= 2 * OUT_BYTES_MAX;
             if is_read && (streams.out.is_empty() || !is_written) {
                 streams.connection = Some(context.waker().clone());

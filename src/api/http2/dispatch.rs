@@ -159,7 +159,7 @@ impl Frames {
         let block = block.map_err(|_| ErrorCode::Compression)?;
         let mut streams = self.streams.lock();
         if id <= self.last {
-            // Trailers are ignored. The client may not know yet that the stream is closed.
+            // A second header block holds trailers, which are discarded. The stream may be closed.
             return if is_last {
                 streams.recv_data(u64::from(id), &[], 0, true)
             } else {
@@ -236,7 +236,7 @@ impl Frames {
                 _ => {}
             }
         }
-        // Apply only the last value, because each change visits every stream.
+        // Apply only the last initial window size, because each change updates every stream.
         new_window.map_or(Ok(()), |bytes| streams.set_initial_window(bytes))?;
         frame::write(&mut streams.out, frame::SETTINGS, frame::ACK, 0, &[]);
         Ok(())

@@ -71,7 +71,7 @@ pub(super) struct Stream {
 enum QueueState {
     None,
     Queued,
-    /// The stream was woken. If it is blocked again, it returns to the front of the queue.
+    /// The stream was woken to send. If it blocks again, it returns to the front of the queue.
     Next,
 }
 
@@ -135,7 +135,7 @@ impl State {
             reader.wake_by_ref();
         }
         self.wake();
-        // The stream may have been woken to send, so pass the wakeup on.
+        // The removed stream may have been next to send, so wake the next blocked response.
         self.wake_next();
         Some(stream)
     }
@@ -306,7 +306,7 @@ impl State {
     ) -> Result<(), ErrorCode> {
         self.recv_window = self.recv_window.checked_sub(length).ok_or(ErrorCode::FlowControl)?;
         let Some(stream) = self.open.get_mut(&id).filter(|stream| !stream.is_complete) else {
-            // The client may not know yet that the stream is closed.
+            // DATA on a closed stream is not a connection error: it may have been in flight.
             self.release_window(length);
             frame::reset(&mut self.out, id as u32, ErrorCode::StreamClosed);
             return Ok(());

@@ -56,8 +56,8 @@ impl Families {
         let row = DOCUMENT.lines().find_map(|line| {
             line.strip_prefix("| `")?.strip_prefix(name)?.strip_prefix("` | ")?.strip_suffix(" |")
         });
-        let mut cells = row.expect("docs/metrics.md lists every metric").splitn(3, " | ");
-        let mut cell = || cells.next().expect("each row has four cells");
+        let mut cells = row.expect("every metric must be in docs/metrics.md").splitn(3, " | ");
+        let mut cell = || cells.next().expect("docs/metrics.md rows must have four cells");
         let kind = match cell() {
             "counter" => MetricType::Counter,
             "histogram" => MetricType::Histogram,
@@ -68,7 +68,7 @@ impl Families {
         let labels = cell().split(", ").map(|label| label.trim_matches('`'));
         let labels = labels.filter(|label| !label.is_empty()).collect();
         self.0.push(Family { name, kind, labels, help: cell(), series: Vec::new() });
-        self.0.last_mut().expect("a family was just added")
+        self.0.last_mut().expect("the metric family list cannot be empty after a push")
     }
 
     /// Adds a family that has one series without labels.
@@ -115,7 +115,7 @@ impl Family {
     }
 
     fn encode(&self, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
-        // The encoder appends these suffixes itself.
+        // Strip `_total` and `_info` from the name, because the encoder appends them itself.
         let name = match self.kind {
             MetricType::Counter => self.name.strip_suffix("_total"),
             MetricType::Info => self.name.strip_suffix("_info"),

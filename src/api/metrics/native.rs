@@ -12,7 +12,7 @@ use crate::proto::client::{MemberInfo, MemberKind, RoleName, Status};
 use crate::server::{Activity, ClusterView, PeerTraffic, Phase, Service, process_usage};
 use crate::text;
 
-/// Collects all native metrics. Only a few exist during recovery, when there is no service yet.
+/// Collects the metrics under Quicraft's names. Only a few are available during recovery.
 pub fn native(activity: &Activity, service: Option<&Service>) -> Families {
     let mut families = Families::default();
     add_state(&mut families, activity, service);
@@ -35,7 +35,7 @@ fn add_node(families: &mut Families, service: &Service, status: &Status) {
     add_times(families, service);
 }
 
-/// Adds the node's state, which is available even while the node has no service.
+/// Adds the metrics for the node's lifecycle state, which are available even during recovery.
 fn add_state(families: &mut Families, activity: &Activity, service: Option<&Service>) {
     let current = match activity.phase() {
         Phase::Joining => "joining",

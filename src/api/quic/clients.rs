@@ -37,7 +37,7 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
     let _connected = ConnectionGuard::new(&caller.account);
     let limits = StreamLimits::new(connection.clone());
     let partial_frames = PartialFrames::new(Arc::clone(&caller.account.partial_frames));
-    // Wake readers that wait for memory, or they would miss the close and keep their buffers.
+    // On exit, wake stream readers that are waiting for memory, so that they free their buffers.
     let _end =
         scopeguard::guard(Arc::clone(&partial_frames), |partial_frames| partial_frames.end());
     let frame_bytes_max = service.limits.value_bytes_max + FRAME_OVERHEAD_BYTES_MAX;
@@ -56,7 +56,7 @@ async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identit
         };
         let Ok((send, recv)) = accepted else { return };
         widen(&mut window, &connection);
-        // Fails only for a closed stream, which the first write reports.
+        // Setting the priority fails only if the stream is closed, which the first write detects.
         let _ = send.set_priority(i32::from(is_shared));
         let stream = start(streams, send, is_shared, &caller, &limits);
         let reader = FrameReader::limited(recv, frame_bytes_max, Arc::clone(&partial_frames));
@@ -101,7 +101,7 @@ fn start(
 ) -> Arc<Stream> {
     let limit_bytes = REPLY_BYTES_MAX + streams.service.limits.value_bytes_max;
     let (writer, driver) = FrameWriter::metered(limit_bytes, Arc::clone(&caller.account.replies));
-    // Ignore the driver's error: the stream is closed, which the reader detects as well.
+    // Ignore the writer task's error: it means the stream is closed, which the reader also sees.
     task::spawn(driver.drive(send));
     let stream = streams.open(writer, is_shared, Arc::clone(caller), Arc::clone(limits));
     let streams = Arc::clone(streams);

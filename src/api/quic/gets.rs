@@ -18,7 +18,7 @@ pub(super) struct Gets {
     requests: Vec<PendingGet>,
     /// The number of gets that have been replied to.
     replied: usize,
-    /// The batch's memory charge against the principal, released on drop.
+    /// Counts the batch's memory against the client's memory limit until dropped.
     memory_charge: Option<MeterGuard>,
 }
 
@@ -36,7 +36,7 @@ impl Gets {
         self.requests.push(PendingGet { request_id, key_end, revision });
     }
 
-    /// Charges the batch's memory to the account until the batch is dropped.
+    /// Counts the batch's memory against the client's memory limit until the batch is dropped.
     pub(super) fn charge(&mut self, account: &Account) {
         let bytes = self.keys.len() + self.requests.len() * size_of::<PendingGet>();
         self.memory_charge = Some(account.deferred.track(bytes));
@@ -59,8 +59,8 @@ impl Gets {
         self.replied = self.requests.len();
     }
 
-    /// Reads values in order until the replies take `capacity` bytes; the last one may exceed it.
-    /// On a shared stream, a large value is replaced by [`Reply::Large`].
+    /// Encodes replies to the gets, in order, until they reach `capacity` bytes. On the stream that
+    /// small requests share, a large value is replaced by [`Reply::Large`].
     pub(super) fn read(
         &mut self,
         view: &ReadView,
@@ -88,7 +88,7 @@ impl Gets {
         }
     }
 
-    /// Prefetches the memory for the reads.
+    /// Prefetches into the CPU cache the store memory that the remaining gets will read.
     pub(super) fn warm_up(&self, view: &ReadView) {
         if self.remaining() > 1 {
             view.reader.warm_up((self.replied..self.requests.len()).map(|index| {

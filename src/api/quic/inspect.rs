@@ -38,7 +38,7 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
         }),
         Inspect::LogLevel { target, level, for_ms } => {
             let time = Duration::from_millis(for_ms).min(WAIT_MAX);
-            let level = level.to_string().parse().expect("tracing uses the same level names");
+            let level = level.to_string().parse().expect("tracing must parse every log level");
             let client = caller.identity.name();
             let changed = own_diagnostics()?.set_level(client, target.as_deref(), level, time);
             changed.map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
@@ -103,7 +103,7 @@ fn reply_later(
     });
 }
 
-/// Spawns a task that awaits the files and sends them as a report.
+/// Spawns a task that awaits diagnostics files and sends them to the client in one reply.
 fn send_later(
     number: u64,
     stream: &Arc<Stream>,
@@ -134,7 +134,7 @@ async fn blocking<T: Send + 'static>(
 
 fn json(name: &'static str, content: &impl Serialize) -> BundleFile {
     let written = serde_json::to_vec(content);
-    BundleFile { name, content: written.expect("the content serializes to JSON") }
+    BundleFile { name, content: written.expect("cannot serialize a report file to JSON") }
 }
 
 fn findings(facts: &CheckInputs) -> Vec<Finding> {

@@ -66,7 +66,7 @@ pub(super) async fn serve(
 pub(super) struct Dispatcher {
     stream: Arc<Stream>,
     requests: RequestBatch,
-    /// The client's protocol versions, if its hello shares none with this node.
+    /// The protocol versions that the client supports, if this node supports none of them.
     other_versions: Option<Versions>,
 }
 
@@ -98,7 +98,7 @@ impl Dispatcher {
                 Ok(()) if op == Op::Status => {
                     service.metrics.requests.count(op, RequestResult::Ok, 1)
                 }
-                // Other requests are counted when they are replied to.
+                // Other requests are counted in the metrics when their reply is sent.
                 Ok(()) => {}
                 Err(refusal) => stream.finish(request_id, op, Some(Reply::Refused(refusal))),
             }
@@ -107,7 +107,7 @@ impl Dispatcher {
             linearizable.charge(account);
             stream.wait(linearizable);
             let responder = stream.mailbox.responder(batch_id);
-            // Each key was authorized when its get was added to the batch.
+            // The batch needs no access check: each key was authorized when its get was added.
             self.requests.add(&stream.caller, &[], Request { responder, body: RequestBody::Read });
         }
         service.submit(&mut self.requests);

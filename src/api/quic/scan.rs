@@ -54,8 +54,8 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
         // Yield between pages, so that a scan does not delay heartbeats.
         tokio::task::yield_now().await;
         if timeout(READER_TIMEOUT, stream.wait_for_capacity(QUEUED_BYTES_MAX)).await.is_err() {
-            // Drop the reader: a stalled scan must not pin memory that the store may have replaced
-            // in the meantime.
+            // Drop the store reader while the client is stalled, so that the scan does not keep
+            // obsolete store memory allocated.
             reader = None;
         }
         stream.wait_for_capacity(QUEUED_BYTES_MAX).await.ok()?;
@@ -122,7 +122,7 @@ fn page<'r>(
             }
         };
         if !scan.filter.matches(row.revision.0, row.create_revision.0) {
-            // Filtered rows count against the page's step limit, like deleted keys.
+            // Filtered-out rows count toward the limit on keys visited per page.
             cursor.after = Some(row.key.to_vec());
             if steps == 0 {
                 cursor.is_finished = false;

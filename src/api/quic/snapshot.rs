@@ -19,8 +19,8 @@ pub(super) async fn run(request_id: u64, stream: Arc<Stream>) {
     stream.end();
 }
 
-/// Stops early if the client disconnects or the file becomes unreadable. In the latter case, the
-/// client detects that the file is truncated.
+/// Sends the snapshot file. Stops early if the client disconnects or the file becomes unreadable;
+/// in the latter case, the client detects that its copy is truncated.
 async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
     let snapshots = &stream.service.snapshots;
     // Returns whether the client is still connected.
@@ -41,7 +41,7 @@ async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
     let mut file = SnapshotReader::open(snapshots, index).await.map_err(|error| {
         tracing::warn!("cannot read the snapshot at index {index} for a client: {error}");
         report_corruption(&error);
-        // The client retries and gets a different snapshot.
+        // Reply `Busy`, so that the client retries and gets a different snapshot.
         Refusal::Busy { retry_after_ms: RETRY_MS }
     })?;
     let mut throttle = snapshots.throttle();

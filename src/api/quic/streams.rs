@@ -43,7 +43,7 @@ pub(super) struct Stream {
     pub(super) is_shared: bool,
     /// The stream limit of the connection that this stream belongs to.
     pub(super) limits: Arc<StreamLimits>,
-    /// The mailbox that receives the node's responses for this stream.
+    /// The queue on which the node's event loop delivers responses for this stream.
     pub(super) mailbox: Arc<Mailbox>,
     state: Mutex<State>,
     /// Wakes the request task to check whether it may read again or must stop.
@@ -121,7 +121,7 @@ impl Streams {
             let is_unread = code == STREAM_REPLIES_UNREAD;
             let count = if is_unread { &counts.unread_streams } else { &counts.frame_timeouts };
             count.fetch_add(1, Ordering::Relaxed);
-            // Report the wait here: it never completes, so nothing else measures it.
+            // Log the slow client here, because only completed waits are logged elsewhere.
             let awaited = if is_unread { Awaited::Response } else { Awaited::Request };
             let client = &stream.caller.identity;
             self.service.monitoring.slow_clients.waited(client, awaited, STALL_TIMEOUT);
@@ -152,7 +152,7 @@ pub(super) async fn reset_stalled_loop(streams: Weak<Streams>) {
 
 /// Methods for the request task.
 impl Stream {
-    /// The number of additional pending requests that the stream and its principal may have.
+    /// How many more requests fit within the pending-request limits of the stream and client.
     pub(super) fn request_capacity(&self) -> usize {
         let own = STREAM_REQUESTS_MAX.saturating_sub(self.state.lock().pending);
         own.min(self.caller.account.request_capacity())
@@ -211,7 +211,7 @@ impl Stream {
 
 /// Methods for sending replies.
 impl Stream {
-    /// Waits until fewer than `bytes` are queued and the principal is below its reply limit.
+    /// Waits until fewer than `bytes` are queued and the client is below its unread-reply limit.
     ///
     /// # Errors
     /// [`PushError::Closed`] if the client has disconnected.
@@ -223,19 +223,19 @@ impl Stream {
             self.writer.wait_for_capacity(bytes).await;
             tokio::select! {
                 () = self.caller.account.replies.wait_for_capacity() => {}
-                // Completes only when the stream is closed.
+                // Waiting for fewer than 0 queued bytes ends only when the stream is closed.
                 () = self.writer.wait_for_capacity(0) => {}
             }
         }
         Ok(())
     }
 
-    /// Whether fewer than `bytes` are queued and the principal is below its reply limit.
+    /// Whether fewer than `bytes` are queued and the client is below its unread-reply limit.
     pub(super) fn has_capacity(&self, bytes: usize) -> bool {
         self.writer.available_bytes(bytes) > 0 && !self.caller.account.replies.is_full()
     }
 
-    /// Removes and returns the batch with this ID from those that are waiting for a read view.
+    /// Removes and returns the batch of gets with this ID, which was waiting for a read view.
     pub(super) fn take_waiting(&self, batch_id: u64) -> Option<Gets> {
         let waiting = &mut self.state.lock().waiting;
         // Read views arrive in request order, unless a client reuses a request ID.
@@ -332,7 +332,7 @@ impl Stream {
         self.writer.push(encode).inspect_err(|_| self.writer.close())
     }
 
-    /// Counts pending requests as completed, and closes an ending stream after the last one.
+    /// Marks requests as completed. Closes the stream if none remain and no more will arrive.
     pub(super) fn complete(&self, requests: usize) {
         let mut state = self.state.lock();
         state.pending -= requests;
@@ -385,8 +385,8 @@ impl Stream {
     }
 }
 
-/// The reply task of a stream. It queues the responses of each turn in a single write, until the
-/// stream has finished.
+/// The reply task of a stream. It queues the responses from each event-loop iteration in a single
+/// write, until the stream has finished.
 pub(super) async fn send_replies(stream: &Stream) {
     let mut mail = Vec::new();
     while !stream.is_finished() {
@@ -432,7 +432,7 @@ fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
     for (number, response) in mail.drain(..) {
         match response {
             Response::Applied(_) | Response::Managed(_) => {}
-            // These responses go only to tasks that await them directly, never to a mailbox.
+            // These response types never arrive here: the requesting task awaits them directly.
             Response::Snapshot(_) | Response::Fetched(_) => {}
             Response::Lease(found) => stream.finish(number, Op::Write, Some(Reply::Lease(found))),
             Response::ReadView(view) => match stream.take_waiting(number) {

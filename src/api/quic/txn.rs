@@ -32,7 +32,7 @@ pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
         stream.service.limits.accounts.count_busy();
         Err(Reply::Refused(Refusal::BUSY))
     } else {
-        // Charge the request to the principal until it has been replied to.
+        // Count the request against the client's memory limit until it has been replied to.
         let _memory_charge = pending.track(frame.body.len());
         respond(frame, &stream).await
     };
@@ -66,18 +66,18 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
     }
     drop(txn);
     let Applied { view, done, succeeded } = applied;
-    // Drop the view: a stalled client must not pin memory that the store may replace.
+    // Drop the read view, so that a stalled client does not keep obsolete store memory allocated.
     drop(view);
     if stream.wait_for_capacity(STREAM_REPLY_BYTES).await.is_err() {
         return Ok(());
     }
-    let permit = LONG_READS.acquire().await.expect("the semaphore is never closed");
+    let permit = LONG_READS.acquire().await.expect("LONG_READS must never be closed");
     let view = service.read_from(&stream.caller, done.revision).await;
     let view = view.map_err(|refusal| match succeeded {
         None => Reply::Refused(refusal),
         Some(_) => Reply::Refused(RESULTS_UNAVAILABLE),
     })?;
-    // A read-only query is evaluated against the newer view.
+    // A read-only transaction uses the new view's revision; a write keeps its own revision.
     let revision = if succeeded.is_none() { view.at } else { done.revision };
     let applied = Applied { view, done: TxnOutcome { revision, ..done }, succeeded };
     let stream = Arc::clone(stream);
@@ -99,7 +99,7 @@ fn is_long(txn: &Txn<'_>, view: &ReadView) -> bool {
         return true;
     }
     let ranges = accesses::of_txn(txn).into_iter().map(|access| access.range);
-    // Each row is checked against all earlier writes of the transaction.
+    // Allow fewer keys in a longer transaction: each row is checked against its earlier writes.
     let keys_max = STEPS_MAX / (1 + txn.steps.len() / 16);
     view.reader.has_many(ranges, keys_max)
 }
@@ -129,8 +129,8 @@ impl Applied {
     }
 }
 
-/// Validates the revisions that the executed steps request. Returns whether the comparisons of the
-/// first step succeeded.
+/// Checks that every revision that the transaction's chosen branch reads is available. Returns
+/// whether the transaction's top-level comparisons succeeded.
 fn check_revisions(txn: &Txn<'_>, view: &ReadView) -> Result<bool, Refusal> {
     let chosen = view.reader.txn_path(txn, view.at);
     for &at in &chosen.steps {
@@ -167,8 +167,8 @@ async fn read(query: &[u8], stream: &Stream) -> Result<Applied, Refusal> {
     Ok(Applied { view, done, succeeded: None })
 }
 
-/// Validates and authorizes a query, except for its revisions. The decoded steps are not kept while
-/// the query waits, because they take much more memory than the encoded request.
+/// Validates and authorizes a read-only transaction, except for its revisions. The decoded form is
+/// discarded while the request waits, because it takes much more memory than the encoded form.
 fn check_query(query: &[u8], caller: &Caller, service: &Service) -> Result<Consistency, Refusal> {
     let Query { consistency, txn } =
         proto::decode(query, "query").map_err(|error| invalid(&error))?;

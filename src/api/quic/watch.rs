@@ -72,7 +72,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
         tokio::select! {
             // Read again after a change, or when a progress notification is due.
             _ = timeout_at(last + PROGRESS_INTERVAL, subscription.changed()) => {}
-            // Completes only when the stream is closed.
+            // Waiting for fewer than 0 queued bytes ends only when the stream is closed.
             () = stream.writer.wait_for_capacity(0) => break,
         }
     }

@@ -99,7 +99,7 @@ async fn serve_http(
         let responding = Box::pin(respond(Box::new(CallRequest { call, request })));
         async move { responding.await.map(|body| BusyBody { body, _busy: busy }) }
     };
-    // On shutdown, open calls complete here and the client sends new ones to other nodes.
+    // On shutdown, calls in progress finish, and the client sends new calls to other nodes.
     let shutdown = stopping(&shared.service);
     let served = async {
         if timeout(PREFACE_TIMEOUT, counted.has_preface(http2::PREFACE)).await?? {
@@ -134,7 +134,7 @@ async fn serve_http(
 /// Completes when the node starts shutting down.
 async fn stopping(service: &Service) {
     let mut phases = service.activity.phases();
-    // The sender lives as long as the service.
+    // Cannot fail: the sender of the phase channel lives as long as the service.
     let _ = phases.wait_for(|phase| *phase == Phase::Stopping).await;
 }
 
@@ -157,7 +157,7 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     let load = match started {
         Ok(load) => load,
         Err(status) => {
-            // Only gRPC clients look for an error in a response with HTTP status 200.
+            // gRPC reports errors with HTTP status 200, so other clients get a JSON error instead.
             let refused =
                 if is_grpc(request) { status.into_http() } else { json::error_response(&status) };
             return refused.map(|body| ResponseBody::new(body, None));
@@ -166,7 +166,7 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     let response = if is_grpc(request) {
         routes::grpc(inbound).await
     } else if request.uri().path().starts_with("/v3") {
-        // Boxed, because every request's future is as large as the largest branch.
+        // Boxed, so that this branch does not enlarge the future of every gRPC request.
         Box::pin(json::respond(inbound.call, inbound.request)).await
     } else {
         Box::pin(plain::respond(inbound.call, inbound.request)).await
@@ -174,8 +174,8 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     ResponseBody::of(response, load)
 }
 
-/// Whether to treat a request as gRPC. Browser requests never are, for the same reason as in
-/// `json`. Only POST qualifies, because browsers omit `Origin` from same-origin GET requests.
+/// Whether to treat a request as gRPC. Browser requests (with `Origin`) are excluded, so that web
+/// pages cannot call the API. POST is required, because a browser's GET may omit `Origin`.
 fn is_grpc(request: &Request<Body>) -> bool {
     let headers = request.headers();
     let kind = headers.get(CONTENT_TYPE).filter(|_| !headers.contains_key(ORIGIN));

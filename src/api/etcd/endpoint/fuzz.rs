@@ -19,10 +19,10 @@ pub fn read_json(path: &str, body: &[u8]) -> bool {
     let input = json::describe(method).input();
     let Ok(mut frames) = json::frames(body, &input) else { return false };
     while frames.has_remaining() {
-        assert_eq!(frames.get_u8(), 0, "the frame is not compressed");
+        assert_eq!(frames.get_u8(), 0, "a gRPC frame converted from JSON must be uncompressed");
         let length = frames.get_u32() as usize;
         let message = frames.split_to(length);
-        DynamicMessage::decode(input.clone(), &message[..]).expect("the message was just encoded");
+        DynamicMessage::decode(input.clone(), &message[..]).expect("gateway output must decode");
         if method.name == "Txn" {
             read_txn(&message);
         }

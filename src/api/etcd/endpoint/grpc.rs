@@ -38,7 +38,7 @@ pub(crate) struct Method {
     handler: Handler,
 }
 
-/// The handler of a method. Type-erased, so that the surrounding code is compiled only once.
+/// The handler of a gRPC method. Type-erased, so that dispatch is not compiled once per method.
 enum Handler {
     /// Takes one request message and returns one framed response message.
     Unary(Box<dyn Fn(Call, Bytes) -> ResponseFuture + Send + Sync>),
@@ -169,7 +169,7 @@ async fn within_limits(
     let CallRequest { call, request } = &*inbound;
     let deadline = grpc_timeout(request.headers())?.map(|timeout| Instant::now() + timeout);
     check(call, request.headers())?;
-    // Limits how many request bodies are being received at the same time.
+    // Wait while partially received requests exhaust the connection's memory budget.
     if call.budget.partial.is_full() {
         let ready =
             Box::pin(timeout_at(call.deadline, call.budget.partial.wait_for_capacity())).await;
@@ -181,7 +181,7 @@ async fn within_limits(
         let request = request.map(|body| PartialBody::new(body, &call.budget));
         let mut messages = Messages::of(request, call.shared.request_bytes_max());
         let message = messages.only().await?;
-        // A small compressed message can expand to a very large one.
+        // Count the decompressed size against the memory budget: it can be far larger.
         let inflated = Some(messages.inflated).filter(|&bytes| bytes > 0);
         let _memory_charge = inflated.map(|bytes| call.budget.charge(bytes)).transpose()?;
         drop(messages);
@@ -190,7 +190,7 @@ async fn within_limits(
         }
         // The request timeout starts now, however slow the upload was.
         call.reset_deadline();
-        // The permissions were computed before the upload and may have changed.
+        // The user's permissions may have changed while the request body was being received.
         call.recheck_auth()?;
         handler(call, message).await
     });

@@ -99,7 +99,7 @@ pub(crate) async fn respond(mut call: Call, request: Request<Body>) -> Response<
 pub(crate) fn describe(method: &Method) -> MethodDescriptor {
     let service = MESSAGES.get_service_by_name(method.service);
     let found = service.and_then(|it| it.methods().find(|found| found.name() == method.name));
-    found.expect("every method in the table has a descriptor")
+    found.expect("every etcd method must have a protobuf descriptor")
 }
 
 /// Converts a JSON request to the equivalent gRPC request.
@@ -123,7 +123,7 @@ async fn encode(
     Ok(request)
 }
 
-/// Copies the headers that affect the call, and those prefixed with `Grpc-Metadata-`.
+/// Copies the HTTP headers that the gRPC handler needs, and those prefixed with `Grpc-Metadata-`.
 fn copy_headers(from: &HeaderMap, to: &mut HeaderMap) {
     for (name, value) in from {
         let marked = name.as_str().strip_prefix("grpc-metadata-").and_then(|it| it.parse().ok());

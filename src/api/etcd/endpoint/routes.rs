@@ -63,7 +63,7 @@ pub(crate) async fn respond(mut inbound: Box<CallRequest>, index: usize) -> Resp
     if admitted.is_ok() && !call.service().has_caught_up() && reports_revision(method) {
         admitted = Box::pin(call.initial_catch_up()).await;
     }
-    // Record the start only now: a client that disconnects above must not leave a call open.
+    // Count the call as started only now: a disconnect above would leave it forever in progress.
     let recorder = CallRecorder::of(call, index);
     if let Err(status) = admitted {
         recorder.finish(status.code());
@@ -96,7 +96,7 @@ fn check_user(call: &Call, method: &Method) -> Result<()> {
     }
 }
 
-/// Whether a method needs no authenticated user. `Watch` reports denials on its stream instead.
+/// Whether a method needs no authenticated user. `Watch` checks permissions per watch instead.
 fn is_public(method: &Method) -> bool {
     match method.service {
         AUTH => ["Authenticate", "AuthStatus"].contains(&method.name),
@@ -115,7 +115,7 @@ fn requires_root(method: &Method) -> bool {
     }
 }
 
-/// Maps a handler's errors to `Unknown`, as in etcd, where they come from the client library.
+/// Gives a handler's errors the gRPC code `Unknown`, as etcd's lock and election services do.
 fn as_unknown<Q, A, F: Future<Output = Result<A>> + Send + 'static>(
     handler: impl Fn(Call, Q) -> F + Copy,
 ) -> impl Fn(Call, Q) -> Pin<Box<dyn Future<Output = Result<A>> + Send>> + Copy {

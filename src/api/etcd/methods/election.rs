@@ -27,7 +27,7 @@ pub(crate) async fn campaign(
         let lease_of_key = entry.lease;
         let leader = pb::LeaderKey { name: name.clone(), key, rev, lease: lease_of_key };
         if entry.value != value {
-            // The lease was already a candidate, with a different value.
+            // This lease is already campaigning with a different value, so update the value.
             write_value(&call, &leader, &value).await?;
         }
         match entry.wait_until_first().await? {
@@ -35,7 +35,7 @@ pub(crate) async fn campaign(
                 let header = Some(call.shared.header(at));
                 return Ok(pb::CampaignResponse { header, leader: Some(leader) });
             }
-            // The key is gone, but the client has no lease that could have expired: queue again.
+            // The candidate's key was deleted, but the client supplied no lease: campaign again.
             None if lease == 0 => {}
             None => return Err(failed("election: session expired")),
         }

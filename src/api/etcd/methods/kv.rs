@@ -29,7 +29,7 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Bytes
         let bytes =
             || select().rows.iter().map(|row| row.key.len() + row.value.len()).sum::<usize>();
         if long_reads::read(&view.reader, ranges, bytes) >= LONG_BYTES {
-            // Copy nothing until the response fits in the connection's budget.
+            // Copy no rows until the response fits in the connection's memory budget.
             call.wait_for_capacity().await?;
         }
     }
@@ -146,7 +146,7 @@ pub(crate) fn store_query(request: &pb::RangeRequest) -> Result<Select<'_>> {
     let (order, sort) = sort(request)?;
     let limit = match u64::try_from(request.limit) {
         Ok(0) | Err(_) => u64::MAX,
-        // Read one extra row to determine `more`.
+        // Read one extra row to find out whether to set the response's `more` flag.
         Ok(limit) if limits_before_sorting(request) => limit + 1,
         Ok(limit) => limit,
     };

@@ -142,7 +142,7 @@ pub(crate) async fn keep_alive(
         }
         check_revoke(&call, LeaseId(id as u64)).await?;
         let ttl = renew(&call, LeaseId(id as u64)).await?;
-        // As in etcd, the header has the local revision. No client waits for a revision here.
+        // As in etcd, the header has this node's revision, which may lag the leader's.
         let header = Some(call.shared.current_header());
         responses.send(pb::LeaseKeepAliveResponse { header, id, ttl }).await;
     }
@@ -161,8 +161,8 @@ pub(crate) async fn renew(call: &Call, id: LeaseId) -> Result<i64> {
     }
 }
 
-/// Returns the newer of `before` and the current header. A new leader may learn only during the
-/// call which writes were acknowledged before it.
+/// Returns whichever has the higher revision: `before` or this node's current header. A newly
+/// elected leader may apply earlier acknowledged writes only while the call is running.
 fn newest_header(call: &Call, before: pb::ResponseHeader) -> pb::ResponseHeader {
     let now = call.shared.current_header();
     if now.revision > before.revision { now } else { before }
@@ -193,7 +193,7 @@ async fn readable_keys(call: &Call, id: LeaseId) -> Result<Vec<Bytes>> {
 /// If the caller lacks write permission for any key attached to the lease.
 async fn check_revoke(call: &Call, id: LeaseId) -> Result<()> {
     if call.caller.user().is_none_or(Permissions::is_root) {
-        // Root and callers without an etcd user may write either all keys or none.
+        // No per-key check: root and callers without an etcd user may write all keys or none.
         return Ok(());
     }
     authorized_keys(call, id, Verb::Write).await.map(drop)

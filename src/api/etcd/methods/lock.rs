@@ -16,7 +16,7 @@ pub(crate) async fn lock(call: Call, request: pb::LockRequest) -> Result<pb::Loc
                 let header = Some(call.shared.header(at));
                 return Ok(pb::LockResponse { header, key: entry.key.clone() });
             }
-            // The key is gone, but the client has no lease that could have expired: queue again.
+            // The waiter's key was deleted, but the client supplied no lease: queue again.
             None if request.lease == 0 => {}
             None => return Err(Status::new(Code::Unknown, "mutex: session is expired")),
         }

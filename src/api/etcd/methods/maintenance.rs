@@ -253,7 +253,7 @@ pub(crate) async fn snapshot(
             queued.map_err(|_| io::ErrorKind::TimedOut.into())
         })
     });
-    // Send from this task, not the thread: the call's deadline is checked only while it runs.
+    // Relay chunks through this task, because the gRPC deadline is checked only when it is polled.
     while let Some(chunk) = chunks.recv().await {
         responses.send(chunk).await;
     }

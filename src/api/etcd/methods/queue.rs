@@ -33,7 +33,7 @@ pub(crate) struct QueueEntry {
     pub(crate) created: Revision,
     /// The value of the entry's key.
     pub(crate) value: Bytes,
-    /// The revision at which the entry was created, or found to exist.
+    /// The revision at which this client's key in the queue was created, or found to exist.
     at: Revision,
     /// Whether the client is still waiting, in which case dropping the entry deletes its key.
     is_waiting: bool,
@@ -90,8 +90,8 @@ impl QueueEntry {
     async fn wait(&mut self) -> Result<Option<Revision>> {
         let mut has_waited = false;
         loop {
-            // After a snapshot, the published store may briefly predate this entry's key, and so
-            // lack the entries ahead of it.
+            // Wait until the local store has this entry's key. Just after a snapshot is installed,
+            // the store may be older, and so lack the entries ahead of this one.
             let view = self.call.with_new_deadline().catch_up(self.created).await?;
             let at = view.at;
             let Some(before) = self.predecessor(&view.reader, at) else { break };
@@ -151,7 +151,7 @@ async fn renew_lease(call: &Call, lease: Option<i64>) -> Infallible {
         sleep(Duration::from_secs(LEASE_TTL_S as u64 / 3)).await;
         if let Some(lease) = lease {
             let id = LeaseId(lease as u64);
-            // Ignore a failure: renewals are a third of the TTL apart.
+            // Ignore a failed renewal: the next one, a third of the TTL later, is still in time.
             let _ = lease::renew(&call.with_new_deadline(), id).await;
         }
     }
@@ -206,14 +206,14 @@ pub(crate) async fn next_events(call: &Call, keys: &mut Subscription) -> Result<
             Err(Refusal::NotLeader { .. }) if call.requires_leader => {
                 return Err(errors::NO_LEADER.into());
             }
-            // As in etcd, a queue entry survives a period without a leader.
+            // As in etcd, keep waiting for the lock or election while the cluster has no leader.
             Err(Refusal::NotLeader { .. }) => {
                 sleep(LEADER_POLL_INTERVAL).await;
                 continue;
             }
             Err(refusal) => return Err(errors::of_read(refusal)),
         };
-        // Check after the read, so that no change made after a permission was revoked is sent.
+        // Recheck permissions after the read, so that no event newer than a revocation is sent.
         call.recheck_auth()?;
         if !events.is_empty() {
             return Ok(events);

@@ -38,7 +38,7 @@ pub(crate) async fn range_stream(
     let mut left = if query.mode == ScanMode::Count { 0 } else { query.limit };
     while left > 0 {
         let mut bytes = 0;
-        // The final rows go into the chunk with the header, even if they fill it.
+        // The last rows are always sent in the final chunk, which carries the response header.
         let is_finished = {
             let mut range = Range::of(&query.keys);
             if !last.is_empty() {
@@ -77,8 +77,8 @@ pub(crate) async fn range_stream(
     Ok(())
 }
 
-/// Sends a chunk and returns a view for the next. A stalled client must not pin memory that the
-/// store has replaced, so after a timeout the view is dropped and a new one is taken later.
+/// Sends a chunk and returns a read view for the next chunk. If the client stalls, the view is
+/// dropped and reacquired later, so that it does not keep obsolete store memory allocated.
 async fn send(
     call: &Call,
     responses: &Responses<pb::RangeStreamResponse>,

@@ -20,7 +20,7 @@ use crate::store::{StepResult, TxnOutcome};
 pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
     let (txn, is_serializable) = flatten(&request, call.service().limits.txn_operations_max)?;
     if txn.steps.iter().any(has_many_rows) {
-        // Wait for response memory first: an applied transaction can no longer be rejected.
+        // Wait for memory for the response now: once applied, the transaction cannot be rejected.
         call.wait_for_capacity().await?;
     }
     let (txn, view, done) = if txn.is_read_only() {
@@ -33,7 +33,7 @@ pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnRe
     let response = || {
         let results = view.reader.results_within(&txn, done, RESPONSE_BYTES_MAX);
         let results = results.ok_or_else(|| {
-            // A write is already applied, so its error must not claim a rejection.
+            // A write has already been applied, so report an unknown outcome, not a rejection.
             if txn.is_read_only() { errors::RESPONSE_TOO_LARGE } else { errors::UNKNOWN_OUTCOME }
         })?;
         Results::new(results, done).respond(&request)
@@ -58,7 +58,7 @@ pub(crate) fn flatten(request: &pb::TxnRequest, operations_max: usize) -> Result
     flat.add(request, operations_max)?;
     let txn = Txn { steps: flat.steps };
     txn.check(operations_max).map_err(errors::of_txn)?;
-    // Only a serializable range allows the comparisons to see stale state.
+    // Comparisons may read stale data only if there are range reads, and all are serializable.
     let has_reads = txn.steps.iter().any(|step| matches!(step, Step::Select(_)));
     Ok((txn, has_reads && flat.is_serializable))
 }
@@ -98,7 +98,7 @@ impl<'a> Flattener<'a> {
         let step = match &operation.request {
             Some(Request::RequestRange(request)) => {
                 self.is_serializable &= request.serializable;
-                // A negative revision counts as compacted here; in a plain range it means latest.
+                // In a transaction, a negative revision fails as compacted (encoded as 0).
                 let revision = (request.revision != 0)
                     .then(|| u64::try_from(request.revision).unwrap_or_default());
                 Step::Select(txn::Select { revision, ..kv::store_query(request)? })
@@ -106,7 +106,7 @@ impl<'a> Flattener<'a> {
             Some(Request::RequestPut(request)) => kv::put_step(request)?,
             Some(Request::RequestDeleteRange(request)) => kv::delete_step(request)?,
             Some(Request::RequestTxn(request)) => {
-                // In etcd, a nested transaction always goes through the Raft log.
+                // A nested transaction is never served from stale local state, as in etcd.
                 self.is_serializable = false;
                 return self.add(request, max);
             }
@@ -142,7 +142,7 @@ fn compare(compare: &pb::Compare) -> Result<txn::Compare<'_>> {
     let is_id =
         target == CompareTarget::Lease && ![Relation::Greater, Relation::Less].contains(&relation);
     if number < 0 && !is_id {
-        // No key has a negative value here, so the result is constant. Permissions still apply.
+        // Stored revisions and versions are never negative, so the result is a constant.
         let relation = match relation {
             Relation::Greater | Relation::NotEqual => Relation::NotEqual,
             Relation::Less | Relation::Equal => Relation::Equal,
@@ -163,7 +163,7 @@ fn compare(compare: &pb::Compare) -> Result<txn::Compare<'_>> {
 /// The results of the executed steps, in order, from which the response is built.
 struct Results<'a> {
     left: std::vec::IntoIter<StepResult<'a>>,
-    /// The revision that the next step sees.
+    /// The store revision that the transaction's next operation sees.
     now: i64,
     /// The revision after the transaction.
     after: i64,
@@ -223,7 +223,7 @@ fn mismatch() -> Status {
     Status::internal("the transaction's results do not match its operations")
 }
 
-/// The size limit for the rows of all operations together. Each may request the entire store.
+/// The limit on the total size of a transaction's results: each operation could read every key.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 #[cfg(test)]

@@ -150,7 +150,7 @@ impl Stream {
         }
         let lagging = self.watches.iter().filter(|(_, watch)| watch.until < latest);
         let lagging: BTreeSet<i64> = lagging.map(|(id, _)| *id).collect();
-        // These watches are read below, and are queued again if they have more events.
+        // Remove lagging watches from the ready queue: reading them below requeues them if needed.
         self.ready.retain(|id| !lagging.contains(id));
         for id in lagging {
             self.responses.wait_for_capacity().await;
@@ -187,7 +187,7 @@ impl Stream {
     async fn read_batch(&mut self, id: i64, last: Option<Revision>) -> Result<bool> {
         let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
         let view = self.call.read_changes()?;
-        // Check after taking the view, so that no change made after a revocation is sent.
+        // Recheck permissions after taking the view, so that no event after a revocation is sent.
         self.call.recheck_auth()?;
         let next = watch.read(&view.reader, last.unwrap_or_else(|| view.reader.latest()));
         drop(view);
@@ -263,10 +263,10 @@ enum ReadResult {
     Events {
         /// The events to send; `None` if no response is due.
         events: Option<Vec<Event>>,
-        /// Whether the revision is incomplete. The rest must be read immediately, or many watches
-        /// could each buffer part of a large revision at once.
+        /// Whether the events end mid-revision. The rest of the revision must be read immediately,
+        /// or many watches could each buffer part of a large revision at once.
         fragment: bool,
-        /// Whether more changes are ready. If not, the notifier signals the next change.
+        /// Whether more changes can be read now. If not, the watch waits to be notified.
         more: bool,
     },
     /// The watch needs a compacted revision. Holds the oldest available revision.

@@ -30,7 +30,7 @@ pub(crate) struct Messages<B = Body> {
     pub(crate) inflated: usize,
     /// The bytes of the next message that have been received so far.
     unread: BytesMut,
-    /// The budget that `unread` is charged to. Only for streams: `PartialBody` covers unary calls.
+    /// The memory budget that `unread` counts against; `None` for unary calls (see `PartialBody`).
     budget: Option<Arc<ConnectionBudget>>,
     memory_charge: Option<MeterGuard>,
     bytes_max: usize,
@@ -40,8 +40,8 @@ pub(crate) struct Messages<B = Body> {
 pub(crate) struct Requests<Q>(Messages, PhantomData<fn() -> Q>);
 
 impl<Q: Message + Default> Requests<Q> {
-    /// Reads messages of at most `bytes_max` each. A message may remain incomplete indefinitely,
-    /// and is charged to the connection's budget in the meantime.
+    /// Reads messages of at most `bytes_max` each. A partially received message has no timeout, but
+    /// its bytes count against the connection's memory budget.
     pub(crate) fn of(
         request: Request<Body>,
         bytes_max: usize,
@@ -107,7 +107,7 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
 
     /// Strips the frame header from a message and decompresses it if necessary.
     fn unpack(&mut self, framed: Bytes) -> Result<Bytes> {
-        // The same HTTP frame may contain the start of the next message.
+        // Update the memory accounting: part of the next message may already be buffered.
         self.count()?;
         self.inflated = 0;
         let message = framed.slice(HEADER_BYTES..);
@@ -119,9 +119,9 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
         Ok(message)
     }
 
-    /// Charges the buffered part of the next message to the connection's budget.
+    /// Counts the buffered part of the next message against the connection's memory budget.
     fn count(&mut self) -> Result<()> {
-        // Release the previous charge first, so that no byte is counted twice.
+        // Release the bytes counted earlier first, so that none count twice against the budget.
         self.memory_charge = None;
         let budget = self.budget.as_ref().filter(|_| self.unread.len() > SHORT_BYTES);
         self.memory_charge = budget.map(|budget| budget.charge(self.unread.len())).transpose()?;
@@ -180,7 +180,7 @@ pub(crate) fn check_encoding(headers: &HeaderMap) -> Result<()> {
     })
 }
 
-/// Buffers up to this size are not accounted for: the stream limit already bounds their total.
+/// Buffers up to this size bypass the memory budget: the limit on open streams bounds their total.
 const SHORT_BYTES: usize = 1024;
 /// The HTTP header that specifies the message compression.
 const ENCODING: &str = "grpc-encoding";

@@ -22,15 +22,15 @@ use crate::pki::Identity;
 use crate::quic::{Meter, MeterGuard};
 use crate::server::{Account, Awaited, Caller, Service};
 
-/// The memory budget of a connection, also charged to its principal. A connection that uses little
-/// memory can proceed while others of the same principal have exhausted the principal's limit.
+/// The memory budget of a connection. Its usage also counts against the limit of its principal (the
+/// certificate name), but a connection that uses little memory may proceed beyond that limit.
 pub(crate) struct ConnectionBudget {
     service: Arc<Service>,
     client: Identity,
     account: Arc<Account>,
     /// Bytes of unary responses that the client has not read.
     pub(crate) replies: Arc<Meter>,
-    /// Bytes of unread stream messages. Separate, so that a large response does not block them.
+    /// Bytes of unread streaming responses. Counted apart, so that unary ones cannot block them.
     pub(crate) events: Arc<Meter>,
     /// Bytes of partially received requests.
     pub(crate) partial: Arc<Meter>,
@@ -65,17 +65,17 @@ impl ConnectionBudget {
         }
     }
 
-    /// Charges request bytes that no `PartialBody` accounts for.
+    /// Counts request bytes, such as a decompressed message, against the memory budget.
     ///
     /// # Errors
-    /// If the client's partial requests exceed its limit.
+    /// If the client's partially received requests exceed its memory limit.
     pub(crate) fn charge(&self, bytes: usize) -> Result<MeterGuard> {
         let memory_charge = self.partial.track(bytes);
         if self.is_over_limit() { Err(errors::TOO_MANY_REQUESTS.into()) } else { Ok(memory_charge) }
     }
 
-    /// Whether the principal's partial requests exceed its limit. Connections that use little get
-    /// twice the limit, but no more, so that many of them cannot exhaust the node's memory.
+    /// Whether the client's partially received requests, across all connections, use too much
+    /// memory. The limit is doubled if this connection is within its own budget.
     fn is_over_limit(&self) -> bool {
         let bytes = self.account.partial_frames.bytes();
         bytes > PARTIAL_BYTES_MAX && (bytes > 2 * PARTIAL_BYTES_MAX || self.partial.is_full())
@@ -91,7 +91,7 @@ impl ConnectionBudget {
 pub(crate) struct OpenRequest {
     budget: Arc<ConnectionBudget>,
     is_stream: bool,
-    /// The memory charge for the response, if its size was known in advance.
+    /// Counts the response against the memory budget, if its size was known in advance.
     memory_charge: Option<MeterGuard>,
 }
 
@@ -132,8 +132,8 @@ pub(crate) struct ResponseBody {
     open: Option<Arc<OpenRequest>>,
 }
 
-/// A chunk of a response body. It keeps its request counted as open until it has been sent, however
-/// long the client stalls.
+/// A chunk of a response body. Until the chunk has been sent, its request counts against the
+/// client's limit on open requests.
 pub(crate) struct Chunk {
     bytes: Bytes,
     /// The creation time of the chunk; `None` for the last chunk of a message.
@@ -161,7 +161,7 @@ impl ResponseBody {
         ResponseBody { body, rest: Bytes::new(), chunk_bytes_max: CHUNK_BYTES, open }
     }
 
-    /// Charges a stream message until it has been sent. A unary response is already charged.
+    /// Counts a streamed message against the memory budget until sent. Skips unary responses.
     fn counted(&self, message: Bytes) -> Bytes {
         match &self.open {
             Some(open) if open.memory_charge.is_none() => responses::counted(message, open.meter()),
@@ -226,8 +226,8 @@ impl Buf for Chunk {
     }
 }
 
-/// A request body that is still being received. Its bytes are charged to the principal, and it
-/// fails if the client takes too long to send it.
+/// A request body that is still being received. Its bytes count against the client's memory limit,
+/// and reading it fails if the client takes too long to send it.
 pub(crate) struct PartialBody {
     body: Body,
     budget: Arc<ConnectionBudget>,
@@ -304,8 +304,8 @@ impl Drop for PartialBody {
 
 /// The size of a response chunk, which bounds what a response keeps in the connection's buffers.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
-/// The hard limit on one principal's partial request bytes. New requests wait at the account's
-/// lower limit, so only many concurrent large requests reach the hard limit.
+/// The hard limit on the memory of one client's partially received requests. New requests already
+/// wait at a lower soft limit, so only many concurrent large requests reach this one.
 const PARTIAL_BYTES_MAX: usize = 64 << 20;
 /// How long a client may read nothing while other clients are waiting for response memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,8 +1,8 @@
 //! Encodes gRPC responses as an HTTP body, with the status in the trailers. [`unary`] builds a
 //! response with one message, and [`stream`] a response whose handler sends to [`Responses`].
 //!
-//! A large message is charged as unread from its creation until its last byte has been sent. A
-//! client that is not reading can hold one such message per request.
+//! A large message counts against the connection's memory budget until its last byte has been sent.
+//! A client that is not reading can hold one such message per request.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -73,7 +73,7 @@ struct UnaryBody {
 struct StreamBody<A> {
     work: Pin<Box<dyn Future<Output = Result<()>> + Send>>,
     responses: Outlet<A>,
-    /// The result of `work`, once it has completed.
+    /// The result of the streaming handler, once it has completed.
     ended: Option<Result<()>>,
     is_finished: bool,
 }
@@ -144,14 +144,14 @@ fn trailers(ended: Result<()>) -> Result<Frame<Bytes>> {
     Ok(Frame::trailers(trailers))
 }
 
-/// An encoded response message together with its memory charge.
+/// An encoded response message, which counts against the memory budget until it is dropped.
 struct Encoded {
     message: Bytes,
     _memory_charge: MeterGuard,
 }
 
-/// Charges the bytes to `unread` until they have been sent. Releasing the charge only with the next
-/// message would block other streams indefinitely when this one is idle.
+/// Counts a large message against the memory budget `unread` until it has been sent. Keeping it
+/// counted until the next message would let an idle stream block the other streams indefinitely.
 pub(crate) fn counted(message: Bytes, unread: &Arc<Meter>) -> Bytes {
     if message.len() <= SHORT_BYTES {
         return message;
@@ -175,10 +175,10 @@ pub(crate) struct Responses<A> {
     unread: Arc<Meter>,
 }
 
-/// The connection's half of a streaming response: the next message and, if large, its charge.
+/// The slot from which the HTTP body takes the next streamed message and its memory reservation.
 pub(crate) type Outlet<A> = Arc<Mutex<Option<(A, Option<MeterGuard>)>>>;
 
-/// Creates both halves of a streaming response whose messages are charged to `unread`.
+/// Creates the sender and receiver of a streaming response. `unread` is its memory budget.
 pub(crate) fn channel<A>(unread: Arc<Meter>) -> (Responses<A>, Outlet<A>) {
     let next = Outlet::default();
     (Responses { next: Arc::clone(&next), unread }, next)
@@ -196,7 +196,7 @@ impl<A: Message> Responses<A> {
     }
 
     /// Waits until the client has read enough from the connection's streams for a large message to
-    /// fit in the budget.
+    /// fit in the connection's memory budget.
     pub(crate) async fn wait_for_capacity(&self) {
         self.wait_until_consumed().await;
         self.unread.wait_for_capacity().await;
@@ -208,7 +208,7 @@ impl<A: Message> Responses<A> {
     }
 }
 
-/// Messages up to this size are not accounted for: the request limit already bounds their total.
+/// Messages up to this size bypass the memory budget: the limit on open requests bounds them.
 const SHORT_BYTES: usize = 1024;
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ pub(super) struct View {
     /// The time of the response, in Unix milliseconds.
     now_ms: u64,
     takes_writes: bool,
-    /// What currently happens to a write that adds data.
+    /// Whether the cluster currently accepts writes that add data.
     writes: WriteAvailability,
     /// The number of voters that can fail without blocking writes.
     failure_tolerance: usize,
@@ -36,7 +36,7 @@ pub(super) struct View {
     /// The findings in their original JSON format, kept for compatibility.
     health: Vec<Json>,
     nodes: Vec<Node>,
-    /// The members' samples of the last few seconds.
+    /// Each member's time series (such as write rate and lag) for the last few seconds.
     series: Vec<Series>,
     events: Vec<ClusterEvent>,
     clients: Vec<Client>,

@@ -142,7 +142,7 @@ fn as_json(value: &impl Serialize) -> Response<Body> {
 
 fn write(value: &impl Serialize) -> Bytes {
     let written = serde_json::to_vec(value);
-    written.expect("the response serializes to JSON").into()
+    written.expect("cannot serialize a status page response to JSON").into()
 }
 
 /// Converts a rejection to a text response, whose status code shows whether a retry may help.

@@ -21,7 +21,7 @@ pub(super) struct Series {
     /// The columns of [`LOCAL_METRICS`]; `None` for seconds that only other members reported.
     #[serde(flatten)]
     own: BTreeMap<&'static str, Vec<Option<u64>>>,
-    /// The timestamps of the values in `lag`, which count the member's unacknowledged entries.
+    /// The timestamps of the samples in `lag` (Raft entries that the member has not acknowledged).
     lag_at_ms: Vec<u64>,
     lag: Vec<u64>,
 }
@@ -93,8 +93,8 @@ impl Series {
         }
     }
 
-    /// Adds a second in which a follower saw this member as the leader, unless the member has
-    /// reported that second itself.
+    /// Inserts a sample that a follower reported about this member while it was the leader, unless
+    /// the series already has a sample for that second.
     fn fill(&mut self, at_ms: u64, entries: u64) {
         let index = self.at_ms.partition_point(|&known| known < at_ms);
         let around = &self.at_ms[index.saturating_sub(1)..self.at_ms.len().min(index + 1)];

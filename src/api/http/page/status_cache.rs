@@ -102,7 +102,7 @@ pub(super) fn follow(
     let overview = Arc::clone(overview);
     task::spawn(async move {
         let _permit = permit;
-        // Look the service up each time: a repair replaces it.
+        // Fetch the node's `Service` each time: it is replaced when the node repairs its data.
         while let Some(service) = overview.service().filter(|service| right.is_valid(service)) {
             let next = Instant::now() + STATUS_INTERVAL;
             let status = cache.status(&service).await;
@@ -119,7 +119,7 @@ pub(super) fn follow(
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a cached status is reused.
 const CACHE_TTL: Duration = Duration::from_millis(900);
-/// The span of samples sent with each status. Successive spans overlap, so that no sample is lost.
+/// How much history each status update includes. Updates overlap, so that no sample is lost.
 const RECENT: Duration = Duration::from_secs(5);
 const HISTORY: Duration = Duration::from_secs(600);
 /// The maximum number of event streams: half of the HTTP port's connection limit.

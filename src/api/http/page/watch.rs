@@ -75,7 +75,7 @@ async fn send_changes(
     node: Weak<Service>,
     grant: StreamGrant,
 ) -> Result<(), Disconnected> {
-    // A repair replaces the service, which ends the watch.
+    // The watch ends if the node restarts its `Service` to repair corrupt data.
     while let Some(service) = node.upgrade().filter(|service| grant.is_valid(service)) {
         let read = subscription.read(&service, |batch| {
             let changes: Vec<Change> = batch.changes.iter().map(change).collect();
