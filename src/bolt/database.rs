@@ -33,7 +33,7 @@ struct Page<'a> {
     header: Header,
 }
 
-/// A bucket's value in the root bucket, and the file offset of its entry.
+/// A bucket's serialized form, as stored in bbolt's root bucket, and its file offset.
 struct Bucket {
     offset: u64,
     value: Vec<u8>,
@@ -210,7 +210,7 @@ impl<'a> Page<'a> {
         let offset = self.offset + entry as u64;
         let [flags, distance, key, value] =
             [0, 4, 8, 12].map(|at| number(self.bytes, entry + at, 4));
-        // Each field has 32 bits, so the sums cannot overflow.
+        // The offset and lengths are 32-bit values, so their 64-bit sums cannot overflow.
         let start = entry as u64 + distance;
         if start + key + value > self.bytes.len() as u64 {
             return Err(Error::at(offset, "a row extends past the end of its page"));

@@ -58,7 +58,7 @@ fn a_large_bucket_is_read_back() {
 
 #[test]
 fn every_branch_has_two_children_at_least() {
-    // Four such keys fill a branch.
+    // Four 1000-byte keys fill a branch page.
     for count in 0..100_u8 {
         let rows = (0..count).map(|number| (vec![number; 1000], vec![0; 3000])).collect();
         let bytes = file(&Buckets::from([(b"a".to_vec(), rows)]));
@@ -96,7 +96,7 @@ proptest! {
         }
     }
 
-    /// The meta pages are left intact, or their checksum would stop the parser early.
+    /// Corrupts random bytes outside the meta pages, whose checksum would stop the parser early.
     #[test]
     fn any_pages_give_rows_or_an_error(
         changes in proptest::collection::vec((2 * PAGE_BYTES..60 * PAGE_BYTES, any::<u8>()), 1..40),

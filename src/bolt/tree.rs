@@ -38,7 +38,7 @@ struct Entry {
 }
 
 impl<W: Write> Pages<W> {
-    /// `out` must be positioned at the start of the file.
+    /// Creates a page writer. `out` must be positioned at the start of the file.
     pub(super) fn new(out: W) -> Pages<W> {
         Pages { out, next: 0 }
     }
@@ -75,9 +75,9 @@ impl Tree {
         value: &[u8],
         pages: &mut Pages<W>,
     ) -> io::Result<()> {
-        assert!((1..=KEY_BYTES_MAX).contains(&key.len()), "a key of {} bytes", key.len());
+        assert!((1..=KEY_BYTES_MAX).contains(&key.len()), "invalid bbolt key length {}", key.len());
         let last = self.levels[0].last_key();
-        assert!(last.is_none_or(|last| last < key), "{key:?} after {last:?}");
+        assert!(last.is_none_or(|last| last < key), "bbolt key {key:?} must sort after {last:?}");
         self.add(0, u64::from(flags), key, value, pages)
     }
 
@@ -134,7 +134,7 @@ impl Tree {
             }
             self.write(level, self.levels[level].entries.len(), pages)?;
         }
-        unreachable!("the top level ends up with a single entry")
+        unreachable!("the top level of the B+tree always ends up with a single entry, the root")
     }
 }
 

@@ -89,7 +89,7 @@ impl<W: Write> Writer<W> {
         self.pages.flush()?;
         let layout = Layout { root, pages: self.pages.next };
         let is_first = self.layout == Layout::default();
-        assert!(is_first || self.layout == layout, "{layout:?}, declared {:?}", self.layout);
+        assert!(is_first || self.layout == layout, "wrote {layout:?}, expected {:?}", self.layout);
         Ok(layout)
     }
 

@@ -69,7 +69,7 @@ impl Close for UnlinkedFile {
 }
 
 impl Close for MmapRaw {
-    /// A map does not expose the link count. Maps are few, so always close them in the background.
+    /// Always true: a memory map cannot tell whether its file was deleted, and maps are few.
     fn may_free(&self) -> bool {
         true
     }
@@ -85,7 +85,7 @@ impl<T: Close> Deref for Handle<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.0.as_ref().expect("open until dropped")
+        self.0.as_ref().expect("a Handle holds its file or map until it is dropped")
     }
 }
 
@@ -154,7 +154,7 @@ fn close_all() {
 pub(super) const LARGE_BYTES: u64 = 1 << 20;
 /// The close queue may hold at most 1/N of the free disk space and of the descriptor limit.
 const QUEUE_DIVISOR: u64 = 16;
-/// Bytes that are freed in one step.
+/// The number of bytes by which a deleted file is truncated at a time to free it incrementally.
 const STEP_BYTES: u64 = 16 << 20;
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -165,7 +165,7 @@ mod tests {
 
     use super::*;
 
-    /// Reports which thread closes it.
+    /// A fake handle that reports which thread closes it.
     struct Probe(bool, SyncSender<ThreadId>);
 
     impl Close for Probe {

@@ -4,8 +4,8 @@
 //! and out, and never borrowed. Truncating a mapped file kills the process with SIGBUS; the
 //! directory lock and mode 0600 keep other processes from doing so.
 //!
-//! A store that needs a new block on a full disk would also raise SIGBUS. Stores are therefore used
-//! only on file systems that overwrite in place, and only after prefaulting the pages succeeds.
+//! A write to mapped memory that needs a new block on a full disk would also raise SIGBUS. Maps are
+//! therefore written only on file systems that overwrite in place, after prefaulting the pages.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -54,7 +54,7 @@ impl OsMap {
         let end = offset.checked_add(bytes);
         assert!(
             end.is_some_and(|end| end <= self.memory.len()),
-            "{offset}+{bytes} is outside a map of {} bytes",
+            "{bytes} bytes at offset {offset} do not fit in a memory map of {} bytes",
             self.memory.len()
         );
     }
@@ -78,7 +78,7 @@ impl Map for OsMap {
     }
 
     fn write_at(&self, offset: usize, bytes: &[u8]) -> bool {
-        assert!(self.writable, "storing into a read-only map of {}", self.path.display());
+        assert!(self.writable, "cannot write to read-only map of {}", self.path.display());
         self.check(offset, bytes.len());
         assert!(offset.is_multiple_of(8) && bytes.len().is_multiple_of(8), "unaligned {offset}");
         let Some(file) = &self.in_place else { return false };

@@ -97,7 +97,7 @@ impl State {
     }
 
     fn content(&mut self, id: u64) -> &mut Content {
-        self.files.get_mut(&id).expect("files are never removed while the disk lives")
+        self.files.get_mut(&id).expect("MemDisk keeps the content of every file it created")
     }
 }
 
@@ -432,7 +432,7 @@ impl MemDisk {
         lock(&self.state)
     }
 
-    /// Simulates a power failure that loses all unsynced data and names, and releases all locks.
+    /// Simulates a power failure: loses unsynced data and directory changes, and releases locks.
     pub fn crash(&self) {
         self.crash_keeping(|_, _| false);
     }
@@ -459,7 +459,7 @@ impl MemDisk {
         state.locks.clear();
         (state.fail_sync_at, state.changes_left) = (None, None);
         for (path, id) in &state.names {
-            let content = state.files.get_mut(id).expect("names only point to files that exist");
+            let content = state.files.get_mut(id).expect("every path refers to an existing file");
             let Content { current: now, durable, dropped, dirty } = content;
             (*dropped, *dirty) = (None, 0..0);
             for (sector, fresh) in now.chunks(SECTOR_BYTES).enumerate() {
@@ -522,7 +522,7 @@ impl MemDisk {
     pub fn tamper(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
         let mut state = self.lock_state();
         let id = state.names[path];
-        let content = state.files.get_mut(&id).expect("names only point to files that exist");
+        let content = state.files.get_mut(&id).expect("every path refers to an existing file");
         change(&mut content.current);
         content.durable = content.current.clone();
     }
@@ -536,7 +536,7 @@ fn count_down(left: &mut Option<u64>) -> bool {
 }
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().expect("the lock is poisoned only by a broken test")
+    state.lock().expect("no test panicked while holding the MemDisk mutex")
 }
 
 fn fail(op: &'static str, path: &Path, kind: io::ErrorKind) -> Error {

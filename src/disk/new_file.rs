@@ -113,7 +113,7 @@ impl PacedWriter {
 impl Write for PacedWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.pending_bytes == STEP_BYTES {
-            // A length of 0 means the whole file.
+            // A length of 0 makes sync_file_range write back the whole file.
             write_back(&self.file, 0, 0)?;
             self.pending_bytes = 0;
         }

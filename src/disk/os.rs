@@ -123,7 +123,7 @@ impl<M: RealDisk> Disk for M {
     fn overwrite_in_place(&self, dir: &Path) {
         let Ok(dir) = fs::File::open(dir) else { return };
         if let Ok(flags) = rustix::fs::ioctl_getflags(&dir) {
-            // Other file systems reject the flag, and do not need it.
+            // File systems other than btrfs reject NOCOW and do not need it, so ignore errors.
             let _ = rustix::fs::ioctl_setflags(&dir, flags | IFlags::NOCOW);
         }
     }
@@ -203,7 +203,7 @@ impl File for OsFile {
     }
 
     fn disable_readahead(&self) {
-        // Ignore errors: this is only a hint.
+        // Ignore errors: disabling readahead is only a hint to the kernel.
         let _ = rustix::fs::fadvise(&*self.file, 0, None, Advice::Random);
     }
 
@@ -216,9 +216,9 @@ impl File for OsFile {
     }
 
     fn allocate(&self, bytes: u64, access: Access) -> Result<()> {
-        assert!(bytes > 0, "allocating zero bytes");
+        assert!(bytes > 0, "cannot allocate a file of zero bytes");
         match rustix::fs::fallocate(&*self.file, FallocateFlags::empty(), 0, bytes) {
-            // Without fallocate, the writes below detect a full disk.
+            // If fallocate is unsupported, writing the zeros below still detects a full disk.
             Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
             Err(e) => return self.done("allocate", Err(e.into())),
         }
@@ -249,7 +249,7 @@ impl File for OsFile {
         let is_aligned = |bytes: u64| bytes.is_multiple_of(BLOCK_BYTES as u64);
         assert!(
             is_aligned(offset) && is_aligned(blocks.len() as u64),
-            "unaligned write at {offset}"
+            "a durable write at offset {offset} is not block-aligned"
         );
         match self.direct.get() {
             Some(Some(direct)) if blocks.as_ptr().align_offset(BLOCK_BYTES) == 0 => {

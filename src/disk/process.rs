@@ -112,7 +112,7 @@ pub fn disk_bytes(path: &Path) -> Option<u64> {
     nearest(path, |path| space(path).ok()).map(|space| space.size_bytes)
 }
 
-/// The first result of `find` for `path` or one of its ancestors, nearest first.
+/// The first `Some` that `find` returns for `path` or one of its ancestors, nearest first.
 fn nearest<T>(path: &Path, find: impl Fn(&Path) -> Option<T>) -> Option<T> {
     std::path::absolute(path).ok()?.ancestors().find_map(find)
 }

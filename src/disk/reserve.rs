@@ -62,8 +62,8 @@ impl Reserve {
         self.state.lock().reserved.unwrap_or(0)
     }
 
-    /// Refills the reserve as far as possible. Returns false if it is incomplete or lent, in which
-    /// case the WAL must not grow. The file is first created only if `headroom` bytes stay free.
+    /// Grows the ballast file toward its target size. Returns false if the disk is full or a
+    /// snapshot has the space; the WAL must not grow then. Creating it needs `headroom` to spare.
     pub fn refill(&self, headroom: u64) -> bool {
         let mut state = self.state.lock();
         if state.is_lent {
@@ -93,8 +93,8 @@ impl Reserve {
         self.state.lock().is_lent
     }
 
-    /// Frees the reserve, except for what a node needs to start, until the returned guard is
-    /// dropped. `None` if it is already lent.
+    /// Frees the reserved disk space for a snapshot, except for what a node needs to start, until
+    /// the returned guard is dropped. `None` if the space is already lent to a snapshot.
     pub fn lend(self: &Arc<Self>) -> Option<ReserveLoan> {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_lent, true) {
@@ -133,7 +133,7 @@ impl Reserve {
     }
 }
 
-/// A guard that keeps the reserve's space available to the borrower until it is dropped.
+/// A guard that keeps the reserved disk space free for a snapshot until it is dropped.
 #[derive(Debug)]
 pub struct ReserveLoan(Arc<Reserve>);
 
@@ -149,7 +149,7 @@ const DISK_DIVISOR: u64 = 16;
 /// The reserve is refilled in this many steps, so that it also claims small amounts of free space.
 const STEPS: u64 = 8;
 const UNIT_BYTES: u64 = 4096;
-/// The part of the reserve that is never lent, so a killed node can create its first WAL segment.
+/// The reserved disk space never given to a snapshot, so a restart can create a WAL segment.
 const START_BYTES: u64 = 256 << 10;
 
 #[cfg(test)]

@@ -35,13 +35,13 @@ pub fn load_directory(disk: &Arc<dyn Disk>, data: &Path) -> Result<Option<Legacy
     let log = data.join("wal");
     let identity = wal::identity(&**disk, &log)?;
     let snapshot = newest(&Dir::new(Arc::clone(disk), data.join("snapshots")))?;
-    // Data directory IDs were introduced together with entry owners.
+    // Entries name their client principal in exactly the versions that have data directory IDs.
     let has_owners = identity.data != DataId(0);
     let (covered, mut store) = match snapshot {
         Some(LegacySnapshot { store, term, .. }) => (Some((store.applied_index(), term)), store),
         None if has_owners => return Ok(None),
         None => {
-            // Derive the seed from the cluster ID, so that all nodes build the same store.
+            // Derive the hash seed from the cluster ID, so that all nodes build the same store.
             let seed = identity.cluster.first_chunk().expect("a cluster ID has 16 bytes");
             let hash_seed = u64::from_le_bytes(*seed);
             (None, Store::new(Options::new(u64::MAX, hash_seed))?)
@@ -95,7 +95,7 @@ fn newest(snapshots: &Dir) -> Result<Option<LegacySnapshot>, Error> {
     Ok(None)
 }
 
-/// Decodes an entry's owner and command. If entries have no owners, each session gets a unique one.
+/// Decodes an entry's client principal and command. Without `has_owner`, invents one per session.
 fn entry(
     body: &[u8],
     index: Index,
@@ -114,7 +114,7 @@ fn entry(
     Ok((owner, command))
 }
 
-/// Decodes an old command: tags 0 to 3 are unchanged, and tag 4 was `Compact`.
+/// Decodes a command in the old encoding: enum tags 0 to 3 are as today, and tag 4 was `Compact`.
 fn command(body: &[u8]) -> Result<Command<'_>, Malformed> {
     match body.split_first() {
         Some((0..4, _)) => decode(body, "command"),

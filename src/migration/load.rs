@@ -40,7 +40,7 @@ pub fn is_snapshot(prefix: &[u8]) -> bool {
 /// Writes an imported store as a Quicraft snapshot in `to`, for a restore. The output is identical
 /// on every node. `cluster` is the ID of the source cluster, or 0 for an etcd snapshot.
 pub fn write(mut store: Store, cluster: [u8; 16], to: &Dir) -> Result<SnapshotInfo, store::Error> {
-    // A restore replaces the membership anyway.
+    // Leave the membership empty, because a restore replaces it.
     let membership = Vec::new();
     let meta = SnapshotMeta { cluster, index: store.applied_index(), term: Term(1), membership };
     store.compact_now()?;
@@ -59,7 +59,7 @@ pub fn load(
 ) -> Result<(Store, ImportSummary), Error> {
     let file = disk.open(path)?;
     let bytes = file.bytes()?;
-    // A bbolt database is a multiple of the page size, so any remainder is the digest.
+    // A bbolt file is a whole number of pages, so 32 extra bytes are etcd's appended SHA-256.
     let has_digest = bytes % SECTOR_BYTES == SHA256_OUTPUT_LEN as u64;
     let digest_bytes = if has_digest || !skip_hash_check { SHA256_OUTPUT_LEN as u64 } else { 0 };
     let content = bytes.saturating_sub(digest_bytes);
@@ -105,8 +105,8 @@ fn digest(file: &dyn File, content: u64) -> Result<(Digest, bool), Error> {
 /// The options for a store that can hold the data of a `bytes`-byte file.
 fn options(bytes: u64, digest: &Digest) -> Options {
     let seed = digest.as_ref().first_chunk().expect("a digest has 32 bytes");
-    // A small row takes up to four times its file size in memory. The digest seeds the hash because
-    // all nodes of the new cluster must build the same store, and clients cannot know it.
+    // A small row takes up to four times its file size in memory. The file's SHA-256 seeds the
+    // store's hash table: it is the same on all nodes of the new cluster, and unknown to clients.
     Options::new(bytes.saturating_mul(4) + SPARE_BYTES, u64::from_le_bytes(*seed))
 }
 

@@ -55,7 +55,7 @@ impl Snapshot {
         leases.sort_unstable_by_key(|lease| lease.id);
         let history = History { oldest: reader.oldest().min(newest), newest, reader };
         let mut snapshot = Snapshot { history, leases, users, layout: Layout::default() };
-        snapshot.layout = snapshot.database(io::sink()).expect("a sink never fails");
+        snapshot.layout = snapshot.database(io::sink()).expect("writing to io::sink never fails");
         snapshot
     }
 
@@ -281,5 +281,5 @@ impl History {
 const NAME_BYTES_MAX: usize = 32_768;
 /// The chunk size in which etcd streams snapshots.
 const CHUNK_BYTES: usize = 32 << 10;
-/// The number of versions sorted per scan of the store. They take 24 MiB.
+/// The most key versions sorted per scan of the store during an export. They take 24 MiB.
 const BASE_BATCH_MAX: usize = 1 << 20;

@@ -69,7 +69,7 @@ fn loaded_with(bytes: &[u8], skip_hash_check: bool) -> Result<(Store, ImportSumm
     load(&disk, path, skip_hash_check)
 }
 
-/// Key, value, revision, create revision, version, lease if it exists.
+/// A key, its value, and its mod revision, create revision, version and lease ID (0 for none).
 type Seen = (Vec<u8>, Vec<u8>, [u64; 4]);
 
 fn state(store: &Store, at: u64) -> Vec<Seen> {

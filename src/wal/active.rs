@@ -50,7 +50,7 @@ impl ActiveSegment {
             LogIo::Write => {
                 self.blocks.extend(&self.buffer);
                 let first = self.end / BLOCK_BYTES * BLOCK_BYTES;
-                // The padding is harmless: the file is already zeroed past `end`.
+                // Zero padding is harmless: the rest of the segment file is already all zeros.
                 self.file.write_durable(first as u64, self.blocks.padded())?;
                 self.blocks.keep_last(BUFFER_BYTES_RETAINED);
             }
@@ -76,7 +76,7 @@ impl ActiveSegment {
         let mut rest = &buffer[..];
         while let Some((header, after)) = rest.split_first_chunk() {
             let head =
-                self.codec.decode_header(offset as u64, header).expect("encoded for this offset");
+                self.codec.decode_header(offset as u64, header).expect("buffered records decode");
             let (body, next) = after.split_at(head.record_bytes() - header.len());
             let body = self.codec.unmask(body, head.body_bytes as usize);
             let location = EntryLocation { segment: self.seq, offset: offset as u32 };
@@ -88,5 +88,5 @@ impl ActiveSegment {
     }
 }
 
-/// The encoding buffer shrinks to this after a large batch.
+/// The capacity to which a segment's write buffers shrink after a large batch of records.
 pub(super) const BUFFER_BYTES_RETAINED: usize = 4 << 20;

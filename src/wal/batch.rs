@@ -27,7 +27,7 @@ pub struct Entry {
     pub index: Index,
     pub term: Term,
     pub kind: EntryKind,
-    /// The encoded command or membership, without the on-disk masking.
+    /// The encoded command or membership, without the XOR mask that the WAL applies on disk.
     pub body: Bytes,
 }
 
@@ -154,7 +154,7 @@ impl Batch {
     /// When the range is empty or not inside the batch.
     pub fn slice(&self, first: Index, last: Index) -> Batch {
         assert!(first >= self.first, "{first} is before the batch's first index {}", self.first);
-        assert!(first <= last, "an empty slice {first}..={last}");
+        assert!(first <= last, "cannot slice a batch to the empty range {first}..={last}");
         assert!(
             last <= self.last_index(),
             "{last} is after the batch's last index {}",
@@ -184,11 +184,11 @@ impl Batch {
 
     fn meta(&self, position: usize) -> EntryMeta {
         let (term, kind, body) =
-            split_header(&self.buffer[self.start(position)..]).expect("validated on construction");
+            split_header(&self.buffer[self.start(position)..]).expect("Batch entries are valid");
         EntryMeta {
             index: self.first.plus((position - self.range.start) as u64),
             term: Term(term),
-            kind: EntryKind::from_u8(kind).expect("validated on construction"),
+            kind: EntryKind::from_u8(kind).expect("a Batch has only valid entry kinds"),
             body_bytes: body as u32,
         }
     }
@@ -275,7 +275,7 @@ impl BatchBuilder {
     /// # Panics
     /// If no entry was added.
     pub fn finish(self) -> Batch {
-        assert!(!self.ends.is_empty(), "a batch without entries");
+        assert!(!self.ends.is_empty(), "cannot finish a batch that has no entries");
         let range = 0..self.ends.len();
         Batch { first: self.first, buffer: self.buffer.into(), ends: self.ends.into(), range }
     }

@@ -33,7 +33,7 @@
 
 use crate::raft::{HardState, Index, NodeId, Term};
 
-/// The alignment of records, and the length of a record header and of the XOR pad.
+/// The alignment of WAL records, and the length of a record header and of the XOR mask for bodies.
 pub(super) const BLOCK_BYTES: usize = 64;
 /// The unit that the device writes atomically.
 pub(super) const SECTOR_BYTES: usize = 512;
@@ -60,7 +60,7 @@ impl Kind {
     }
 }
 
-/// A record's header, without the checksums that only the codec needs.
+/// A WAL record's header, without its own checksum, which is computed when it is encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RecordHeader {
     pub(super) kind: Kind,
@@ -112,7 +112,7 @@ impl Codec {
         mut head: RecordHeader,
         body: &[u8],
     ) -> u32 {
-        assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "unaligned record at {offset}");
+        assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "unaligned record offset {offset}");
         let start = out.len();
         out.resize(start + record_bytes(body.len()), 0);
         let (header, masked) = out[start..].split_at_mut(BLOCK_BYTES);
@@ -160,19 +160,19 @@ impl Codec {
         })
     }
 
-    /// Whether the masked, padded body of the record at `offset` matches its header's checksum.
+    /// Whether the body of the record at `offset`, as stored on disk, has the checksum in `head`.
     pub(super) fn body_is_valid(&self, offset: u64, head: &RecordHeader, masked: &[u8]) -> bool {
         crc(self.seed(offset + BLOCK_BYTES as u64), &[masked]) == head.body_crc
     }
 
-    /// XORs a record body with the pad, which masks or unmasks it.
+    /// XORs a record body with the segment's 64-byte mask. Applying it twice restores the body.
     pub(super) fn mask(&self, body: &mut [u8]) {
         for chunk in body.chunks_mut(BLOCK_BYTES) {
             chunk.iter_mut().zip(&self.pad).for_each(|(byte, pad)| *byte ^= pad);
         }
     }
 
-    /// The first `bytes` of a masked body, unmasked.
+    /// Returns the first `bytes` bytes of an on-disk record body, with the XOR mask removed.
     pub(super) fn unmask(&self, masked: &[u8], bytes: usize) -> Vec<u8> {
         let mut body = masked[..bytes].to_vec();
         self.mask(&mut body);
@@ -184,10 +184,10 @@ impl Codec {
     }
 }
 
-/// Length of the body of a Hard record.
+/// The body length of a WAL record that stores the Raft hard state.
 pub(super) const HARD_BYTES: usize = 8;
 
-/// The body of a Hard record.
+/// Encodes the vote as the body of a hard state record: the node ID, or 0 for no vote.
 pub(super) fn encode_vote(hard: HardState) -> [u8; HARD_BYTES] {
     hard.voted_for.map_or(0, |node| node.0).to_le_bytes()
 }
@@ -208,12 +208,12 @@ pub(super) fn crc(seed: u32, parts: &[&[u8]]) -> u32 {
 
 /// Reads a little-endian `u32`. Callers pass constant offsets into fixed-size blocks.
 pub(super) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("the range has 4 bytes"))
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("the slice is 4 bytes long"))
 }
 
 /// Reads a little-endian `u64`. Callers pass constant offsets into fixed-size blocks.
 pub(super) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
-    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("the range has 8 bytes"))
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("the slice is 8 bytes long"))
 }
 
 /// The finaliser of SplitMix64: spreads every input bit over the output.

@@ -24,7 +24,7 @@ pub enum Item {
         seq: u32,
         /// How many times the WAL had been opened when the segment was created.
         incarnation: u64,
-        /// The ordinal of the segment's first record.
+        /// The sequence number of the segment's first record.
         first_ordinal: u64,
     },
     /// A record with valid checksums.
@@ -33,7 +33,7 @@ pub enum Item {
         offset: u64,
         /// The record's sequence number, which continues across segments.
         ordinal: u64,
-        /// The highest ordinal that was durable when this record was written.
+        /// The sequence number of the last record that was durable when this record was written.
         durable: u64,
         content: RecordContent,
     },
@@ -52,7 +52,7 @@ pub enum RecordContent {
     },
     /// Term, vote and commit hint.
     Hard(HardState),
-    /// Any other record: its display name, index and term.
+    /// A record other than an entry or the hard state: its display name, index and term.
     Other(&'static str, Index, Term),
 }
 

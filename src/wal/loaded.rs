@@ -147,14 +147,14 @@ impl UnreadSegment {
 }
 
 impl Segment {
-    /// The header and masked body of the record at `offset`, if both are valid.
+    /// The header and body (still XOR-masked) of the record at `offset`, if both are valid.
     pub(super) fn record(&self, offset: usize) -> Option<(RecordHeader, &[u8])> {
         let head = self.record_header(offset)?;
         let masked = self.body(offset, &head)?;
         Some((head, masked))
     }
 
-    /// The masked body of the record at `offset`, if it matches the checksum in `head`.
+    /// The body (still XOR-masked) of the record at `offset`, if it has the checksum in `head`.
     pub(super) fn body(&self, offset: usize, head: &RecordHeader) -> Option<&[u8]> {
         let masked = self.bytes.get(offset + BLOCK_BYTES..offset + head.record_bytes())?;
         self.codec.body_is_valid(offset as u64, head, masked).then_some(masked)
@@ -163,7 +163,7 @@ impl Segment {
     /// The header of the record at `offset`, whether its body is valid or not.
     pub(super) fn record_header(&self, offset: usize) -> Option<RecordHeader> {
         let header = self.bytes.get(offset..offset + BLOCK_BYTES)?;
-        self.codec.decode_header(offset as u64, header.try_into().expect("the range has 64 bytes"))
+        self.codec.decode_header(offset as u64, header.try_into().expect("the slice has 64 bytes"))
     }
 
     /// The offsets and headers of the records at or after `offset` with an ordinal above `ordinal`.
@@ -189,8 +189,8 @@ impl Segment {
             return false;
         }
         let is_zero = |range: std::ops::Range<usize>| self.bytes[range].iter().all(|b| *b == 0);
-        // A write through a memory map stores the first word last, so that word alone may be zero.
-        // If only the first word is non-zero, that is a bit flip in an unwritten header.
+        // A write through a memory map writes the header's first 8 bytes last, so only they may be
+        // zero. If only those 8 bytes are non-zero, an unwritten header has a bit flip.
         if is_zero(offset..offset + 8) || is_zero(offset + 8..offset + BLOCK_BYTES) {
             return true;
         }

@@ -1,4 +1,4 @@
-//! The node thread's half of the WAL: tracks entries, caches recent ones, and serves reads.
+//! The event loop's side of the WAL: tracks entries, caches recent ones, and serves reads.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,7 +8,7 @@ use super::{
 };
 use crate::raft::{HardState, Index, Term};
 
-/// The size limit for caching durable entries, which serves followers that are nearly caught up.
+/// The size limit of the cache of durable entries, from which nearly caught-up followers are fed.
 pub const MEMORY_BYTES: usize = 16 << 20;
 
 /// The Raft log. Appends are visible immediately, and durable once [`Persisted`] confirms them.
@@ -67,7 +67,7 @@ impl Log {
         assert_eq!(
             batch.first_index(),
             self.last_index().next(),
-            "entries must follow the last one"
+            "an appended batch must start right after the last log index"
         );
         batch.metas().for_each(|meta| self.terms.push(meta.term));
         self.resident_bytes += batch.byte_len();
@@ -168,7 +168,7 @@ impl Log {
 
     /// Handles a durability report from the writer. Reports must arrive in order.
     pub fn on_persisted(&mut self, report: Persisted) {
-        assert!(report.durable >= self.persisted, "reports out of order: {:?}", report.durable);
+        assert!(report.durable >= self.persisted, "durable ordinal fell to {:?}", report.durable);
         self.persisted = report.durable;
         self.segments.extend(report.opened.into_iter().map(|segment| (segment.seq, segment)));
         self.segments.retain(|seq, _| *seq >= report.first_segment);
@@ -184,7 +184,7 @@ impl Log {
             // this batch's first entry.
             self.locations.extend(located.1.into_iter().take(cached.batch.len()));
             let end = self.terms.base().0.plus(self.locations.len() as u64);
-            assert_eq!(end, cached.batch.last_index(), "locations must end at the batch's end");
+            assert_eq!(end, cached.batch.last_index(), "entry locations must end with the batch");
         }
         while self.resident_bytes > MEMORY_BYTES
             && self.resident.front().is_some_and(|front| front.is_persisted)
@@ -193,7 +193,7 @@ impl Log {
         }
     }
 
-    /// The highest ordinal that is durable.
+    /// The sequence number of the last WAL record that is durable.
     pub fn persisted(&self) -> Ordinal {
         self.persisted
     }
@@ -213,12 +213,12 @@ impl Log {
         self.base().0.next()
     }
 
-    /// The index of the last entry, or the base index if the log is empty.
+    /// The index of the last entry or, if the log is empty, the index that precedes the log.
     pub fn last_index(&self) -> Index {
         self.terms.last().0
     }
 
-    /// The term of an entry or of the base; `None` outside of the log.
+    /// The term at `index`. `None` unless `index` is in the log or directly precedes it.
     pub fn term(&self, index: Index) -> Option<Term> {
         self.terms.term(index)
     }
@@ -243,7 +243,7 @@ impl Log {
     /// # Panics
     /// When `first..=last` is empty or ends after the last index.
     pub fn read(&self, first: Index, last: Index, bytes_max: usize) -> Result<Vec<Batch>, Error> {
-        assert!(first <= last, "reading {first}..={last}");
+        assert!(first <= last, "cannot read the empty log range {first}..={last}");
         assert!(
             last <= self.last_index(),
             "cannot read up to {last}: the last index is {}",
@@ -313,7 +313,7 @@ impl Log {
             let segment = self
                 .segments
                 .get(&location.segment)
-                .expect("a segment outlives the locations in it");
+                .expect("the WAL segment of every entry in the log is still mapped");
             let read = segment.read_entry(location.offset, next, limit, &mut body)?;
             let Some((term, kind)) = read else { break };
             builder.push(term, kind, &body);

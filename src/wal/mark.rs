@@ -51,7 +51,7 @@ const HINT_MAGIC: &[u8; 8] = b"QCCOMMIT";
 const HINT_OFFSET: u64 = 2 * SLOT_BYTES as u64;
 pub(super) const HINT_BYTES: usize = 28;
 
-/// The content of one slot of the mark file.
+/// The content of the mark file, which records the WAL's durable extent, the term and the vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
     pub(super) identity: Identity,
@@ -65,7 +65,7 @@ pub(super) struct Mark {
 }
 
 impl Mark {
-    /// The mark of an empty WAL.
+    /// The mark file content for an empty WAL.
     pub(super) fn new(identity: Identity) -> Mark {
         Mark {
             identity,
@@ -79,7 +79,7 @@ impl Mark {
         }
     }
 
-    /// A substitute for a lost mark that requires all segments in the directory listing `names`.
+    /// Substitutes for a lost mark file: expects all segments in the directory listing `names`.
     pub(super) fn from_listing(identity: Identity, names: &[String]) -> Mark {
         let seqs: Vec<u32> = names.iter().filter_map(|name| parse_name(name)).collect();
         Mark {
@@ -94,7 +94,7 @@ impl Mark {
         self.incarnation == 0
     }
 
-    /// Rebuilds the lost mark of an otherwise intact WAL.
+    /// Rebuilds the content of a lost mark file from an otherwise intact WAL.
     pub(super) fn from_log(
         identity: Identity,
         hard: HardState,
@@ -109,7 +109,7 @@ impl Mark {
         }
     }
 
-    /// The file offset of the slot that this generation uses.
+    /// The file offset of this version of the mark. Successive versions alternate between 2 slots.
     fn slot_offset(&self) -> usize {
         (self.generation % 2) as usize * SLOT_BYTES
     }
@@ -168,7 +168,7 @@ impl Mark {
 /// The open mark file and its content.
 #[derive(Debug)]
 pub(super) struct MarkFile {
-    /// `None` after a write failed on a full disk, because the file must not be written again.
+    /// The file handle. `None` after a write failed on a full disk, when it must not be reused.
     file: Option<Arc<dyn File>>,
     mark: Mark,
     /// The commit hint: the index and term of the latest entry recorded as committed.
@@ -230,7 +230,7 @@ impl MarkFile {
     pub(super) fn save_commit_hint(&mut self, at: (Index, Term)) -> Result<(), Error> {
         (self.committed, self.is_hint_dirty) = (Some(at), true);
         match self.file.as_ref().map_or(Ok(()), |file| write_hint(&**file, at)) {
-            // The commit hint is rewritten at the next fsync.
+            // The disk is full. The next update of the mark file writes the commit hint again.
             Err(disk::Error::NoSpace { .. }) => Ok(()),
             written => Ok(written?),
         }
@@ -260,7 +260,7 @@ impl MarkFile {
                     None => replace_file(disk, dir, &mark, self.committed),
                 };
                 match synced {
-                    // The next update retries with a new file.
+                    // The disk is full. The next update retries with a new mark file.
                     Err(disk::Error::NoSpace { .. }) => {}
                     synced => (self.file, self.is_hint_dirty) = (Some(synced?), false),
                 }

@@ -153,8 +153,8 @@ impl Options {
     }
 }
 
-/// The sequence number of a [`Record`] in this process, starting at 1. It is unrelated to on-disk
-/// ordinals, which count each entry separately.
+/// The sequence number of a [`Record`] queued in this process, starting at 1. It is unrelated to
+/// the record numbers on disk, where each entry of a batch is a separate record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ordinal(pub u64);
 
@@ -197,12 +197,12 @@ pub enum Record {
     },
 }
 
-/// The two halves of an open WAL, and the recovered state.
+/// An open WAL: its in-memory log, its disk writer, and the recovered state.
 #[derive(Debug)]
 pub struct OpenedLog {
-    /// The half used by the node thread.
+    /// The in-memory side of the WAL, used by the node's event loop to append and read entries.
     pub log: Log,
-    /// The half used by the sync thread.
+    /// The disk side of the WAL, used by the thread that writes and fsyncs records.
     pub writer: Writer,
     /// The state from which Raft is initialized.
     pub recovered: RecoveredState,
@@ -218,7 +218,7 @@ pub struct RecoveredState {
     pub base: (Index, Term),
     /// The newest snapshot that was reported durable, if any.
     pub snapshot: Option<(Index, Term)>,
-    /// All entries after the base.
+    /// The metadata of all recovered log entries, in index order.
     pub entries: Vec<EntryMeta>,
     /// Recovery messages for the operator, such as a discarded torn tail or files moved aside.
     pub notes: Vec<String>,
@@ -234,7 +234,7 @@ pub enum Error {
         op: &'static str,
         /// The file that the operation failed on.
         path: PathBuf,
-        /// The exhausted resource.
+        /// The limit that was reached: disk capacity, quota or file size.
         full: disk::SpaceLimit,
     },
     /// Another process has the directory open.
@@ -369,8 +369,6 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-// Offsets within a segment must fit in 32 bits, even in a segment enlarged for the largest entry.
-
 /// A location in the WAL where the disk returned different bytes than were written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corruption {
@@ -393,14 +391,15 @@ impl fmt::Display for Corruption {
     }
 }
 
-/// The number of entries by which a healthy follower may briefly lag.
+/// The default number of entries recovered despite a snapshot, for followers that briefly lag.
 const ENTRIES_RETAINED: u64 = 4096;
 /// The default segment size.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
-/// The minimum segment size: enough for the header, the preamble and a few small entries.
+/// The minimum segment size: enough for the header, the initial state records and a few entries.
 pub const SEGMENT_BYTES_MIN: u64 = 16 << 10;
 /// The maximum configurable segment size. Recovery loads an entire segment into memory.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
+// Offsets within a segment must fit in 32 bits, even in a segment enlarged for the largest entry.
 const _: () =
     assert!(SEGMENT_BYTES_MAX < u32::MAX as u64 && (BODY_BYTES_MAX as u64) < SEGMENT_BYTES_MAX);
 const _: () = assert!(SEGMENT_BYTES_MIN <= SEGMENT_BYTES && SEGMENT_BYTES <= SEGMENT_BYTES_MAX);

@@ -62,7 +62,7 @@ pub(super) enum NextSegment {
 
 impl NextSegment {
     /// Starts preallocation, in the background if `on_thread`. `is_retry` means the last attempt
-    /// failed. The disk reserve is refilled first, or the WAL could fill the disk permanently.
+    /// failed. Refills the emergency disk reserve first, or a full disk could be unrecoverable.
     pub(super) fn start(
         spec: SegmentSpec,
         reserve: Arc<Reserve>,
@@ -118,7 +118,7 @@ impl NextSegment {
         }
     }
 
-    /// A preallocation error is not fatal: rotation retries and reports its own error.
+    /// Converts a preallocation result to a state. Errors are not fatal: segment rotation retries.
     fn from_outcome(outcome: Result<Option<BlankSegment>, Error>) -> NextSegment {
         match outcome {
             Ok(Some(blank)) => NextSegment::Ready(blank),
@@ -138,7 +138,7 @@ pub(super) struct Worker(Option<JoinHandle<Result<Option<BlankSegment>, Error>>>
 impl Drop for Worker {
     fn drop(&mut self) {
         if let Some(handle) = self.0.take() {
-            // The owner is being dropped, so a failure can no longer be reported.
+            // This runs during drop, so a preallocation failure can no longer be reported.
             let _ = handle.join();
         }
     }

@@ -101,7 +101,7 @@ pub fn open_above(
     Ok(OpenOutcome::Corrupt(Box::new(corrupt)))
 }
 
-/// Scans the segments that are not skipped, and checks the hard state against the mark.
+/// Scans the segments not in `skip`, and checks the recovered term and vote against the mark file.
 fn scan_segments(log_dir: &LogDir, mark: Mark, last_seq: u32, skip: Skip) -> Result<Scan, Error> {
     let LogDir { disk, dir, .. } = log_dir;
     let first_seq = skip.first_seq;
@@ -150,7 +150,7 @@ fn open_writer(
         hard: replay.hard,
         snapshot: replay.snapshot,
         last: replay.terms().last(),
-        crc: crc.expect("the last CRC of an intact WAL is known"),
+        crc: crc.expect("an intact WAL has a known CRC for its last record"),
     };
     let from = StartPoint {
         incarnation,
@@ -230,15 +230,15 @@ fn open_mark(log_dir: &LogDir, names: &[String]) -> Result<Option<MarkFile>, Err
     MarkFile::create(&**disk, dir, Mark::new(*identity)).map(Some)
 }
 
-/// Cleans up after an interrupted repair or purge. Repaired segments in the mark's range get their
-/// final names, and other repaired segments are deleted, as are all segments before that range.
+/// Cleans up after an interrupted repair or purge. Renames the repaired segments that the mark file
+/// lists, and deletes other repaired segments and all segments before the first one listed.
 fn finish_repair(log_dir: &LogDir, mark: &Mark, names: &[String]) -> Result<(), Error> {
     let LogDir { disk, dir, .. } = log_dir;
     let mut is_changed = false;
     for seq in names.iter().filter_map(|name| parse(name, REPAIR_SUFFIX)) {
         let path = segment::path(dir, seq, REPAIR_SUFFIX);
         if mark.is_inferred() {
-            // Without the mark it is unknown whether the repair was completed.
+            // The mark file was lost, so it is unknown whether the repair was completed.
             continue;
         }
         if (mark.first_seq..=mark.last_seq).contains(&seq) {
@@ -260,8 +260,8 @@ fn finish_repair(log_dir: &LogDir, mark: &Mark, names: &[String]) -> Result<(), 
     Ok(())
 }
 
-/// Finds the last segment. One segment past the mark's range may exist, without acknowledged
-/// records. Any other or invalid file past the range is moved aside, and a message is returned.
+/// Finds the last segment. One segment beyond those listed in the mark file may exist, without
+/// acknowledged records. Other unlisted files are moved aside, and a message is returned.
 fn last_segment(log_dir: &LogDir, mark: &Mark) -> Result<(u32, Option<String>), Error> {
     let LogDir { disk, dir, identity } = log_dir;
     let seqs: Vec<u32> = disk.list(dir)?.iter().filter_map(|name| parse_name(name)).collect();

@@ -36,7 +36,7 @@ pub struct CorruptLog {
     lock: Box<dyn Lock>,
 }
 
-/// The error for supplied entries that do not match a gap.
+/// The error for entries supplied for a WAL repair that do not match a range of missing entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the supplied entries are not the missing ones")]
 pub struct UnexpectedEntries;
@@ -53,8 +53,8 @@ impl CorruptLog {
         let Scan { mut replay, segments, corruptions, incarnation, ordinal, durable, .. } = scan;
         let known = mark.as_ref().map(|mark| *mark.mark());
         let hard = replay.hard;
-        // The mark has the latest term and vote: it is written whenever they change, before any
-        // message that depends on the change is sent.
+        // The mark file has the latest term and vote: it is written whenever they change, before
+        // any message that depends on the change is sent.
         if let Some(mark) = known.filter(|mark| mark.term >= hard.term) {
             let voted_for = if mark.term > hard.term {
                 mark.voted_for
@@ -92,7 +92,7 @@ impl CorruptLog {
         )
     }
 
-    /// Discards the entries and gaps up to `at`, which a valid snapshot covers.
+    /// Discards the entries up to `at`, intact or missing, because a valid snapshot covers them.
     pub fn discard_through(&mut self, at: (Index, Term)) {
         self.replay.discard_through(at);
     }
@@ -125,7 +125,7 @@ impl CorruptLog {
         Ok(Some(self.replay.last_index()))
     }
 
-    /// Accepts the leading entries of a gap. They must come from a log that has the gap's anchor.
+    /// Accepts a peer's copy of the first entries of a gap. The peer's log must have `Gap::anchor`.
     ///
     /// # Errors
     /// [`UnexpectedEntries`] if the batch does not match a gap.
@@ -150,8 +150,8 @@ impl CorruptLog {
         Ok(())
     }
 
-    /// Reads `first..=last` for a peer whose log also contains `anchor`: about `bytes_max` bytes,
-    /// but at least one entry. `None` if this log lacks the anchor or the entry `first`.
+    /// Reads about `bytes_max` bytes (at least one entry) of `first..=last` for a peer's repair.
+    /// `None` if this log lacks entry `first`, or `anchor`, the entry that proves the logs match.
     pub fn read(
         &self,
         anchor: (Index, Term),
@@ -192,7 +192,7 @@ impl CorruptLog {
     /// If entries are still missing, or if it is unknown which ones are lost.
     pub fn repair(mut self) -> Result<(), Error> {
         assert!(self.replay.gaps.is_empty() && self.is_repairable(), "{:?}", self.replay.gaps);
-        let mark = self.mark.take().expect("a WAL without a mark is not repairable");
+        let mark = self.mark.take().expect("a WAL repair requires the mark file");
         let last = self.replay.last_index();
         self.replay.hard.commit_index = self.replay.hard.commit_index.min(last);
         let mut writer = self.writer(mark)?;
@@ -286,7 +286,7 @@ impl CorruptLog {
         let Some(segment) = self.segments.get(&location.segment) else { return Err(self.error()) };
         let mut body = Vec::new();
         let read = segment.read_entry(location.offset, index, usize::MAX, &mut body)?;
-        let (term, kind) = read.expect("the read has no size limit");
+        let (term, kind) = read.expect("a read without a size limit returns the entry");
         builder.push(term, kind, &body);
         Ok(())
     }

@@ -19,18 +19,18 @@ pub(super) struct Replay {
     pub(super) hard: HardState,
     pub(super) snapshot: Option<(Index, Term)>,
     pub(super) base: (Index, Term),
-    /// The entries after the base.
+    /// The state (intact or lost) of each log entry after index `base`.
     pub(super) slots: VecDeque<Slot>,
     /// The ranges of missing entries, ascending and disjoint.
     pub(super) gaps: Vec<Gap>,
-    /// Segments with a lower sequence number were made obsolete by a reset.
+    /// Segments with a lower sequence number are obsolete, because a snapshot replaced the log.
     pub(super) obsolete_before: u32,
-    /// Whether records before the base were lost. Only a snapshot that covers the base can
-    /// compensate for that.
+    /// Whether WAL records were lost before `base`, the index at which the recovered log starts.
+    /// Only a snapshot that covers `base` can compensate for that.
     pub(super) has_lost_start: bool,
     /// Whether a `Position` record was seen. Until then the start of the log is unknown.
     has_position: bool,
-    /// The number of records lost since the last known log position.
+    /// The number of WAL records lost since the last record that gave a log index and term.
     lost_records: u64,
 }
 
@@ -69,11 +69,11 @@ impl Replay {
             None => false,
         };
         let hint = hint.filter(has_it).map_or(Index(0), |at| at.0);
-        // After a salvage, the log may end before an index that was committed.
+        // If an operator discarded a corrupt suffix, the log may end before a committed index.
         self.hard.commit_index.max(hint).min(self.last_index())
     }
 
-    /// Whether records were lost after the last known log position.
+    /// Whether WAL records were lost after the last record that gave a log index and term.
     pub(super) fn has_lost_end(&self) -> bool {
         self.lost_records > 0
     }
@@ -85,7 +85,7 @@ impl Replay {
     pub(super) fn entries(&self) -> impl Iterator<Item = (EntryMeta, EntryLocation)> + '_ {
         self.slots.iter().map(|slot| match slot {
             Slot::Intact(meta, location) => (*meta, *location),
-            Slot::Lost(_) => unreachable!("a log with gaps is never opened"),
+            Slot::Lost(_) => unreachable!("a log with lost entries is never opened"),
         })
     }
 
@@ -159,7 +159,7 @@ impl Replay {
     /// As [`Replay::apply`].
     pub(super) fn apply_header_only(&mut self, head: &RecordHeader) -> Result<(), &'static str> {
         if head.kind != Kind::Entry {
-            // The only other record with a body is the hard state, which the mark duplicates.
+            // Only hard state records also have a body, and the mark file has the term and vote.
             self.record_loss(1);
             return Ok(());
         }
@@ -193,7 +193,7 @@ impl Replay {
         });
     }
 
-    /// Drops everything from the first loss on.
+    /// Drops the first lost entry and all later ones, which leaves an intact prefix of the log.
     pub(super) fn salvage(&mut self) {
         if let Some(gap) = self.gaps.first() {
             self.slots.truncate((gap.first.0 - self.base.0.0 - 1) as usize);
@@ -235,7 +235,7 @@ impl Replay {
         }
         if self.has_position && index <= self.last_index() {
             self.truncate(at);
-            // The local log contains `at`, above all gaps, so the loss affected no earlier entry.
+            // The log contains entry `at` and no later gap, so the lost records changed nothing.
             let is_ours = self.last_position() == (index, Some(term));
             if is_ours && self.gaps.last().is_none_or(|gap| gap.anchor.0 <= index) {
                 self.lost_records = 0;
@@ -256,12 +256,12 @@ impl Replay {
         Ok(())
     }
 
-    /// After lost records, makes `index` the last index and records the resulting gap.
+    /// After WAL records were lost, resizes the log to end at `index`, and lists entries to fetch.
     fn fill_up_to(&mut self, index: Index) {
         let last = self.last_index();
         let missing = index.0.saturating_sub(last.0);
         if !self.has_position || missing > self.lost_records {
-            // Either the start of the log or a reset was lost.
+            // Either the start of the log was lost, or the record of a snapshot install.
             self.restart((index, Term(0)), true);
             return;
         }
@@ -271,12 +271,12 @@ impl Replay {
         self.slots.resize((index.0 - self.base.0.0) as usize, Slot::Lost(None));
         self.gaps.retain(|gap| gap.first < first);
         if first <= index {
-            // The caller sets the real anchor next.
+            // Term 0 is a placeholder: the caller sets the gap's anchor entry next.
             self.gaps.push(Gap { first, last: index, anchor: (index, Term(0)) });
         }
     }
 
-    /// Uses the last entry, `at`, as the anchor of the gap that precedes or includes it.
+    /// Makes the last entry, `at`, the one that a peer must have to fill the gap that ends there.
     fn anchor(&mut self, at: (Index, Term)) {
         let is_lost = matches!(self.slots.back(), Some(Slot::Lost(_)));
         match self.gaps.last_mut() {
@@ -293,7 +293,7 @@ impl Replay {
         self.lost_records = 0;
     }
 
-    /// Drops the entries after `at`. If `at` is before the base, it becomes the new base.
+    /// Drops the entries after `at`. If `at` precedes the log, the log restarts empty after `at`.
     fn truncate(&mut self, at: (Index, Term)) {
         if at.0 < self.base.0 {
             self.base = at;

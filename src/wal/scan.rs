@@ -48,7 +48,7 @@ pub(super) struct Scan {
     /// Ordinal and `body_crc` of the last record in `replay`; the CRC is not known after a loss.
     pub(super) ordinal: u64,
     pub(super) crc: Option<u32>,
-    /// The highest ordinal known to be durable, from a record, a segment header or the mark.
+    /// The last record number known to be durable, from a record, segment header or the mark file.
     pub(super) durable: u64,
     pub(super) incarnation: u64,
     pub(super) torn: Option<String>,
@@ -63,7 +63,7 @@ pub(super) struct Scan {
     buffer: Vec<u8>,
     /// The path of the last segment, and the offset at which its never-written end starts.
     pub(super) unused: Option<(PathBuf, u64)>,
-    /// The ordinal and CRC that precede the last segment, if it holds only its preamble.
+    /// The number and CRC of the record before the last segment, if that segment has no new data.
     empty_last: Option<(u64, Option<u32>)>,
 }
 
@@ -157,8 +157,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Drops the last segment if it holds only its preamble. The new segment reuses its sequence
-    /// number and replaces the file with an atomic rename.
+    /// Drops the last segment if it holds only the state records that start every segment. The new
+    /// segment reuses its sequence number and replaces the file with an atomic rename.
     pub(super) fn drop_empty_last(&mut self) {
         if let Some((ordinal, crc)) = self.empty_last.take()
             && let Some(last) = self.segment_infos.pop_back()
@@ -181,7 +181,7 @@ impl Scan {
                 let shared = segment.map()?;
                 self.segments.insert(seq, shared);
                 self.segment_infos.push_back(SegmentInfo { seq, index_max: Index(0) });
-                // A segment is renamed only after its initial and all earlier records are durable.
+                // Records written before this segment got its final name are known to be durable.
                 let header = &segment.header;
                 self.durable =
                     self.durable.max(header.first_ordinal - 1).max(header.initial_ordinal);
@@ -199,7 +199,7 @@ impl Scan {
     fn enter(&mut self, header: &SegmentHeader, path: &Path) {
         let before = header.first_ordinal - 1;
         if self.segment_infos.front().is_some_and(|first| first.seq == header.seq) {
-            // Segments before the first one found were purged, unless the mark still lists them.
+            // Earlier segments were purged, unless the mark file lists them: then they are lost.
             if header.seq == self.mark.first_seq {
                 (self.ordinal, self.crc) = (before, Some(header.prev_crc));
             } else {
@@ -254,8 +254,8 @@ impl Scan {
         }
         offset = self.take_tail(segment, offset);
         self.classify_end(segment, offset)?;
-        // Replace the segment only if the new preamble has at least as many records. Otherwise the
-        // ordinals would fall behind the mark.
+        // Replace an empty last segment only if its successor will start with at least as many
+        // records. Otherwise record numbers would fall below the durable one in the mark file.
         let is_intact = self.torn.is_none() && self.corruptions.len() == corruptions;
         let repeated = 2 + u64::from(self.replay.snapshot.is_some());
         let is_empty = self.tail.is_empty() && is_preamble && self.ordinal - start.0 <= repeated;
@@ -280,7 +280,7 @@ impl Scan {
         offset
     }
 
-    /// Replays the tail records at their original locations, for a WAL that is only being read.
+    /// Replays the trailing, possibly unsynced records in place, for a WAL that is only being read.
     pub(super) fn apply_tail(&mut self) {
         for TailRecord { head, location, body } in std::mem::take(&mut self.tail) {
             if let Err(reason) = self.replay.apply(&head, &body, location) {
@@ -317,7 +317,7 @@ impl Scan {
         };
         if let Err(reason) = applied {
             self.corruptions.push(Corruption::new(&segment.path, offset, reason));
-            // No known loss explains the inconsistency, so distrust the earlier entries too.
+            // The record contradicts earlier ones, so assume a lost truncation and distrust them.
             self.replay.record_loss(2);
         }
         self.durable = self.durable.max(head.durable);

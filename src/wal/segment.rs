@@ -34,7 +34,7 @@ pub(super) const PREAMBLE_BYTES: usize = 4 * BLOCK_BYTES;
 
 const MAGIC: &[u8; 8] = b"QCWALSEG";
 const VERSION: u16 = 2;
-/// The previous format version, which has no entry owners and no data directory ID.
+/// The previous format version, which lacks each entry's client principal and the directory ID.
 pub(super) const OLDER_VERSION: u16 = 1;
 const COPY_BYTES: usize = 2048;
 const CRC_OFFSET: usize = COPY_BYTES - 4;
@@ -55,7 +55,7 @@ pub(super) struct SegmentHeader {
     pub(super) first_ordinal: u64,
     pub(super) salt: u64,
     pub(super) bytes: u64,
-    /// The last ordinal that was durable when the segment was given its final name.
+    /// The number of the last durable WAL record when the segment file was given its final name.
     pub(super) initial_ordinal: u64,
 }
 

@@ -4,19 +4,19 @@ use std::collections::VecDeque;
 
 use crate::raft::{Index, Term};
 
-/// The terms of a contiguous range of entries, and of the base index that precedes it.
+/// The terms of a contiguous range of log entries, and of the index that precedes it (the base).
 ///
-/// Runs start after the base and are sorted by index.
+/// Terms are stored as runs of consecutive entries with the same term, sorted by index.
 #[derive(Clone, Debug)]
 pub(super) struct Terms {
     base: (Index, Term),
     last: Index,
-    /// First index and term of each run.
+    /// The first index and the term of each run of consecutive entries with the same term.
     runs: VecDeque<(Index, Term)>,
 }
 
 impl Terms {
-    /// An empty log after `base`.
+    /// Creates the term map of an empty log that starts after the index and term `base`.
     pub(super) fn new(base: (Index, Term)) -> Terms {
         Terms { base, last: base.0, runs: VecDeque::new() }
     }
@@ -26,12 +26,12 @@ impl Terms {
         self.base
     }
 
-    /// The index and term of the last entry, or the base if there are no entries.
+    /// The index and term of the last entry or, if the log is empty, those that precede the log.
     pub(super) fn last(&self) -> (Index, Term) {
         (self.last, self.runs.back().map_or(self.base.1, |run| run.1))
     }
 
-    /// The term at `index`. `None` before the base or after the last entry.
+    /// The term at `index`. `None` unless `index` is in the log or directly precedes it.
     pub(super) fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.0 {
             return Some(self.base.1);
@@ -58,7 +58,7 @@ impl Terms {
         }
     }
 
-    /// Moves the base forward to `index`, which is in the log.
+    /// Discards the terms of the entries before `index`. The log then starts after `index`.
     pub(super) fn discard_through(&mut self, index: Index) {
         let Some(term) = self.term(index) else { return };
         self.base = (index, term);

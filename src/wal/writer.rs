@@ -68,16 +68,16 @@ pub struct Writer {
     next_segment: NextSegment,
     /// All segments, oldest first; the last is the active one.
     segments: VecDeque<SegmentInfo>,
-    /// Segments with a lower sequence number were made obsolete by a reset.
+    /// Segments with a lower sequence number are obsolete, because a snapshot replaced the log.
     pub(super) obsolete_before: u32,
     /// The on-disk ordinal and `body_crc` of the last encoded record.
     last_ordinal: u64,
     last_crc: u32,
-    /// The last on-disk ordinal covered by an fsync.
+    /// The on-disk sequence number of the last record covered by an fsync.
     durable: u64,
     pub(super) hard: HardState,
     pub(super) snapshot: Option<(Index, Term)>,
-    /// The index and term of the last entry, or the log's base if there are no entries.
+    /// The index and term of the last entry or, if the log is empty, those that precede the log.
     pub(super) last: (Index, Term),
     opened: Vec<SegmentMap>,
     /// The ordinal of the last durable [`Record`].
@@ -87,13 +87,13 @@ pub struct Writer {
     backlog: VecDeque<(Ordinal, Record)>,
     /// The locations of the entries already encoded from the first batch in `backlog`.
     partial: Vec<EntryLocation>,
-    /// The disk space state and first segment in the last report.
+    /// The disk space state and oldest segment that were last reported to the `Log`.
     reported: (DiskSpace, u32),
     failure: Option<Error>,
     _lock: Box<dyn Lock>,
 }
 
-/// Carried-over records, in log order, with their new locations.
+/// Records rewritten to a new WAL segment, in log order, with their new locations.
 pub(super) type MovedRecords = Vec<(TailRecord, EntryLocation)>;
 
 /// WAL writer state for records that are not yet durable.
@@ -107,7 +107,7 @@ struct Unsynced {
     encoded: Ordinal,
     /// The on-disk entry locations of each batch not yet reported as durable.
     locations: Vec<(Ordinal, Vec<EntryLocation>)>,
-    /// A pending purge of entries below this index. It is deferred if the mark cannot be written.
+    /// The index below which to purge entries. The purge waits if the mark file cannot be written.
     purge_below: Option<Index>,
 }
 
@@ -122,7 +122,7 @@ pub(super) struct LogState {
 
 /// The existing WAL that a new writer continues.
 pub(super) struct StartPoint {
-    /// The incarnation of the previous writer.
+    /// How many times the WAL had been opened before this writer was created.
     pub(super) incarnation: u64,
     pub(super) next_seq: u32,
     pub(super) segments: VecDeque<SegmentInfo>,
@@ -255,7 +255,7 @@ impl Writer {
         while let Some((ordinal, record)) = self.backlog.pop_front() {
             assert!(
                 ordinal > self.unsynced.encoded,
-                "record {ordinal:?} after {:?}",
+                "WAL record {ordinal:?} is out of order: it follows {:?}",
                 self.unsynced.encoded
             );
             if !self.process(ordinal, &record)? {
@@ -358,13 +358,13 @@ impl Writer {
     fn write_entries(&mut self, batch: &Batch) -> Result<bool, Error> {
         self.partial.reserve(batch.len() - self.partial.len());
         for (entry, body) in batch.borrowed().skip(self.partial.len()) {
-            assert_eq!(entry.index, self.last.0.next(), "entries must follow the last one");
+            assert_eq!(entry.index, self.last.0.next(), "log indexes must be consecutive");
             let at = (entry.index, entry.term);
             let Some(location) = self.write(Kind::Entry, entry.kind as u8, at, body)? else {
                 return Ok(false);
             };
             self.last = at;
-            let extent = self.segments.back_mut().expect("the active segment is the last one");
+            let extent = self.segments.back_mut().expect("the WAL has an active segment");
             extent.index_max = extent.index_max.max(entry.index);
             self.partial.push(location);
         }
@@ -407,8 +407,8 @@ impl Writer {
         }
     }
 
-    /// Applies the snapshot marks, purges and resets in the backlog early. They free disk space, so
-    /// they must not wait behind records that need space.
+    /// Applies queued snapshot, purge and reset records ahead of their turn. They free disk space,
+    /// so they must not wait behind records that need space.
     fn apply_purges_early(&mut self) {
         for (_, record) in &self.backlog {
             match *record {
@@ -418,7 +418,7 @@ impl Writer {
                 Record::Purge { below } => {
                     self.unsynced.purge_below = self.unsynced.purge_below.max(Some(below));
                 }
-                // The snapshot behind a reset is already durable.
+                // A reset is queued only after the installed snapshot is durable.
                 Record::Reset { index, term } => {
                     self.snapshot = self.snapshot.max(Some((index, term)));
                     self.unsynced.purge_below = self.unsynced.purge_below.max(Some(index.next()));
@@ -481,7 +481,7 @@ impl Writer {
             (mark.first_seq, mark.last_seq) = (first, last);
             (mark.term, mark.voted_for) = (hard.term, hard.voted_for);
         };
-        // No segment can be deleted without a mark update, so the mark may use up the reserve.
+        // Deleting segments requires a mark file update, so it may use all reserved disk space.
         Ok(self.mark.update(disk, dir, change)?
             || self.reserve.spend(MARK_BYTES.min(self.reserve.reserved_bytes()), 0)
                 && self.mark.update(disk, dir, change)?)
@@ -512,7 +512,7 @@ impl Writer {
     /// disk is full. The segment gets its final name only once its preamble (hard state, snapshot
     /// mark and position) is durable.
     fn rotate(&mut self, bytes_min: usize) -> Result<bool, Error> {
-        // At most one segment may exist that the mark does not list.
+        // Recovery accepts at most one segment that the mark file does not list.
         let is_listed = self.mark.mark().last_seq == self.next_seq - 1;
         if !is_listed && !self.sync_mark()? {
             return Ok(false);
@@ -523,7 +523,7 @@ impl Writer {
             Some(blank) => self.activate(blank)?,
             None => None,
         };
-        // Do not take space that is lent to a snapshot, which will free more than it uses.
+        // Leave reserved disk space to a snapshot in progress, which will free more than it uses.
         if moved.is_none() && !self.reserve.is_lent() {
             moved =
                 self.create_segment(needed, self.options.segment_bytes, self.reserve.bytes() / 2)?;
@@ -563,7 +563,7 @@ impl Writer {
         };
         self.hard = hard;
         self.unsynced.synced.hard = hard;
-        // At most one segment may exist that the mark does not list.
+        // Recovery accepts at most one segment that the mark file does not list.
         let is_listed = self.mark.mark().last_seq + 2 >= self.next_seq;
         if !self.sync_mark()? && !is_listed {
             return Err(no_space);
@@ -572,7 +572,7 @@ impl Writer {
         Ok(moved)
     }
 
-    /// The segment size needed for the carried-over records plus a record of `bytes_min` bytes.
+    /// The segment size that fits the records awaiting a rewrite, plus one of `bytes_min` bytes.
     fn needed_bytes(&self, bytes_min: usize) -> u64 {
         let carried: usize =
             self.unsynced.carried.iter().map(|record| record.head.record_bytes()).sum();
@@ -580,15 +580,15 @@ impl Writer {
         needed.next_multiple_of(BLOCK_BYTES) as u64
     }
 
-    /// Creates and activates a segment of `usual` bytes. On a full disk it falls back to a smaller
-    /// one, and takes space from the reserve as long as `reserve_min` bytes remain there.
+    /// Creates and activates a segment of `preferred_bytes`. On a full disk it falls back to a
+    /// smaller one, and uses the emergency disk reserve as long as `reserve_min` bytes remain.
     fn create_segment(
         &mut self,
         needed: u64,
         preferred_bytes: u64,
         reserve_min: u64,
     ) -> Result<Option<MovedRecords>, Error> {
-        // Round up to whole blocks, or the reserve would free less than the file occupies.
+        // Round up to whole blocks, or shrinking the ballast file would free too little space.
         let part =
             (self.reserve.bytes() / SMALL_SEGMENT_DIVISOR).next_multiple_of(BLOCK_BYTES as u64);
         let short = needed.max(part).min(needed.max(preferred_bytes));
@@ -615,8 +615,8 @@ impl Writer {
         Ok(None)
     }
 
-    /// Makes `blank` the active segment and writes the carried-over records to it. Returns those
-    /// records with their new locations, or `None`, with nothing changed, if the disk is full.
+    /// Makes `blank` the active segment and writes the records awaiting a rewrite to it. Returns
+    /// them with their new locations, or `None`, with nothing changed, if the disk is full.
     fn activate(&mut self, blank: BlankSegment) -> Result<Option<MovedRecords>, Error> {
         let seq = self.next_seq;
         let salt = mix(self.options.salt_seed ^ mix(u64::from(seq)) ^ mix(!self.incarnation));
@@ -712,14 +712,14 @@ impl Writer {
         SegmentSpec { log_dir: self.log_dir.clone(), seq, bytes, io }
     }
 
-    /// Carries out a pending purge. A segment is deleted if a reset made it obsolete, or if all its
-    /// entries are below the purge index and covered by a durable snapshot. The mark is updated
-    /// first, so a crash leaves only files that the next recovery deletes.
+    /// Carries out a pending purge. A segment is deleted if a snapshot install made it obsolete, or
+    /// if all its entries are below the purge index and covered by a durable snapshot. The mark
+    /// file is updated first, so a crash leaves only files that the next recovery deletes.
     pub(super) fn purge(&mut self) -> Result<(), Error> {
         let Some(below) = self.unsynced.purge_below else { return Ok(()) };
         let covered = self.snapshot.map_or(Index(0), |snapshot| snapshot.0.next());
         let below = below.min(covered);
-        // A reset that is still waiting for disk space is not durable.
+        // Keep segments that a log reset made obsolete until the reset record is durable.
         let obsolete_before =
             if self.unsynced.carried.is_empty() { self.obsolete_before } else { 0 };
         let others = self.segments.len().saturating_sub(1);
@@ -746,9 +746,9 @@ impl Writer {
     }
 }
 
-/// Large enough that the next segment is ready before this one is full, also under load.
+/// The size of the first segment after startup: large enough to last until the next one is ready.
 const FIRST_SEGMENT_BYTES_MAX: u64 = 8 << 20;
-/// On a full disk, the size of a segment is the reserve's size divided by this.
+/// On a full disk, a new segment has the size of the emergency disk reserve divided by this.
 const SMALL_SEGMENT_DIVISOR: u64 = 8;
 /// An upper bound on the disk space for a mark file and its directory entry.
 const MARK_BYTES: u64 = 64 << 10;

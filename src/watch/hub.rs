@@ -24,7 +24,7 @@ pub struct Hub {
 #[derive(Debug)]
 struct State {
     ranges: Ranges,
-    /// The subscriptions, indexed by range ID.
+    /// The state of each watcher, indexed by the ID of its key range in `ranges`.
     subscriptions: Vec<Option<Subscription>>,
     /// The latest store revision reported to the hub.
     revision: Revision,
@@ -34,7 +34,7 @@ struct State {
 #[derive(Debug)]
 pub(super) struct Subscription {
     pub(super) kinds: ChangeKinds,
-    /// Receives `number` when the watcher has changes to read.
+    /// Notified with the watcher's ID, `number`, when the watcher has changes to read.
     pub(super) notifier: Arc<Notifier>,
     pub(super) number: u64,
     /// The earliest revision that may have unread changes for the watcher.
@@ -81,7 +81,7 @@ impl Hub {
         }
     }
 
-    /// Notifies all waiting watchers, so that their frontends poll them.
+    /// Notifies all waiting watchers, so that the API servers that own them poll them.
     pub fn wake_all(&self) {
         let mut state = self.state.lock();
         let known = state.revision;
@@ -94,7 +94,7 @@ impl Hub {
         let after = state.revision.next().0;
         let behind = (0..).zip(&state.subscriptions).filter_map(|(id, subscription)| {
             let next = subscription.as_ref()?.next;
-            // A waiting watcher is up to date, however old its last change is.
+            // A watcher that is waiting for changes has no lag, however old its `next` is.
             (next.0 < after && !state.ranges.is_waiting(id)).then(|| after - next.0)
         });
         behind.max().unwrap_or_default()
@@ -130,7 +130,7 @@ impl Hub {
         if state.ranges.is_waiting(id) { next.max(state.revision.next()) } else { next }
     }
 
-    /// The hub's current revision, if the watcher is waiting and does not start in the future.
+    /// The revision for a progress notification. `None` unless the watcher is caught up to it.
     pub(super) fn progress(&self, id: u32) -> Option<Revision> {
         let state = self.state.lock();
         let is_waiting =
@@ -179,17 +179,17 @@ impl State {
     }
 
     fn subscription(&self, id: u32) -> &Subscription {
-        self.subscriptions[id as usize].as_ref().expect("a live watcher has a subscription")
+        self.subscriptions[id as usize].as_ref().expect("a watcher is registered until dropped")
     }
 
     fn subscription_mut(&mut self, id: u32) -> &mut Subscription {
-        self.subscriptions[id as usize].as_mut().expect("a live watcher has a subscription")
+        self.subscriptions[id as usize].as_mut().expect("a watcher is registered until dropped")
     }
 }
 
 /// Notifies a frontend that some of its watchers have changes to read.
 ///
-/// The hub calls `notify` with a watcher's number. Async code awaits [`Notifier::notified`], and
+/// The hub calls `notify` with a watcher's ID. Async code awaits [`Notifier::notified`], and
 /// synchronous code polls [`Notifier::take`].
 ///
 /// No notification is lost. One notifier serves a single waiting task and any number of watchers,
@@ -201,18 +201,18 @@ pub struct Notifier {
 
 #[derive(Debug, Default)]
 struct NotifierState {
-    /// The numbers of the notified watchers.
+    /// The caller-assigned IDs of the watchers that have been notified.
     notified: Vec<u64>,
     waker: Option<Waker>,
 }
 
 impl Notifier {
-    /// Waits for a notification and returns the numbers of the notified watchers. Cancel safe.
+    /// Waits for a notification and returns the IDs of the notified watchers. Cancel safe.
     pub async fn notified(&self) -> Vec<u64> {
         poll_fn(|context| self.poll_notified(context)).await
     }
 
-    /// Takes the numbers of the watchers notified since the last call, without waiting. They may
+    /// Takes the IDs of the watchers notified since the last call, without waiting. They may
     /// include watchers that have since been dropped.
     pub fn take(&self) -> Vec<u64> {
         std::mem::take(&mut self.state.lock().notified)
@@ -244,6 +244,6 @@ impl Notifier {
 /// The most changes that one `advance` matches against watchers. Beyond that all watchers are woken
 /// to read for themselves, so a snapshot install or a large delete does not stall the node.
 const ADVANCE_CHANGES_MAX: usize = 1 << 16;
-/// The maximum number of watchers per change that keep waiting because their filter excludes it.
-/// The rest are notified and read under the watch rate limit, so they do not slow down writes.
+/// Per change, the most watchers left asleep because their filter or start revision excludes it.
+/// Any others are woken and read under the watch rate limit, so they do not slow down writes.
 const REWAIT_MAX: usize = 8;

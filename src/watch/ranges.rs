@@ -46,7 +46,7 @@ struct Node {
     is_waiting: bool,
     left: u32,
     right: u32,
-    /// The ID of the waiting range with the greatest end in this node's subtree.
+    /// The ID of the range with the greatest end in this subtree, among those awaiting a change.
     widest: u32,
 }
 
@@ -63,7 +63,7 @@ impl Keys {
             End::Before(end) => (Kind::Before, end),
             End::Open => (Kind::Open, &[][..]),
         };
-        let from_bytes = u16::try_from(keys.from.len()).expect("the length was checked");
+        let from_bytes = u16::try_from(keys.from.len()).expect("the key length limit fits in u16");
         Keys { bytes: [keys.from, end].concat().into(), from_bytes, to }
     }
 
@@ -99,7 +99,7 @@ impl Ranges {
         self.nodes.len() - self.free.len()
     }
 
-    /// Adds a range that is not yet waiting, and returns its ID. Freed IDs are reused.
+    /// Adds a key range, not yet marked as waiting for a change, and returns its reusable ID.
     pub(super) fn insert(&mut self, keys: Keys) -> u32 {
         let node =
             Node { keys: Some(keys), is_waiting: false, left: NONE, right: NONE, widest: NONE };
@@ -242,7 +242,7 @@ impl Ranges {
         at
     }
 
-    /// Recomputes a node's `widest` from the node itself and its children.
+    /// Recomputes `widest`, the waiting range with the greatest end in the subtree of node `at`.
     fn update(&mut self, at: u32) {
         let Node { left, right, is_waiting, .. } = *self.node(at);
         let below = [left, right].into_iter().filter(|&child| child != NONE);
@@ -271,7 +271,7 @@ impl Ranges {
     }
 
     fn keys(&self, id: u32) -> &Keys {
-        self.node(id).keys.as_ref().expect("the tree contains only live ranges")
+        self.node(id).keys.as_ref().expect("every node in the interval tree has a key range")
     }
 }
 

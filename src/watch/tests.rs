@@ -286,7 +286,7 @@ fn each_watcher_sees_each_change_to_its_keys_once_and_in_order() {
             if number % 5 == 0 && random.below(60) > 0 || client.is_waiting && random.below(9) > 0 {
                 continue;
             }
-            // A reader on another thread may still see the previous iteration's revision.
+            // A reader on another thread may still see the revision from before the last write.
             let at = if random.below(3) == 0 { before } else { world.store.revision() };
             let is_there = client.read(&world, at);
             compacted += usize::from(!is_there);

@@ -52,7 +52,7 @@ pub struct ChangeBatch<'a> {
     pub is_fragment: bool,
     /// Whether this batch completes a fragmented revision. If so, it must be sent even if empty.
     pub ends_fragments: bool,
-    /// Whether to read again. If not, the watcher is caught up and is notified of the next change.
+    /// Whether more changes may be ready. If not, the watcher is notified of the next change.
     pub more: bool,
 }
 
@@ -64,7 +64,7 @@ pub struct Compacted {
 }
 
 impl Watcher {
-    /// Registers a watch that `notifier` reports as `number`. Notifications start after a read.
+    /// Registers a watch. After its first read, changes are signaled to `notifier` as ID `number`.
     pub fn new(
         hub: &Arc<Hub>,
         spec: &WatchSpec<'_>,
@@ -146,7 +146,7 @@ impl Watcher {
             let is_reported =
                 keys.contains(change.key()) && self.kinds.has(change.value().is_some());
             let more = if is_reported { self.bytes(&change) } else { 0 };
-            // A response must fit in one frame, and its encoding is larger than this estimate.
+            // The batch must fit in one frame. `bytes` underestimates its size, so use half.
             let is_full = !changes.is_empty() && bytes + more > VALUE_BYTES_CEILING / 2;
             if steps == 0 || is_full || bytes >= FRAGMENT_BYTES || is_new && bytes >= BATCH_BYTES {
                 hit_limit = true;
@@ -219,17 +219,17 @@ impl<'a> Iterator for RevisionChanges<'a> {
     }
 }
 
-/// A batch of this size ends at the next revision boundary.
+/// Once a batch of watch events reaches this size, it ends at the next revision boundary.
 const BATCH_BYTES: usize = 64 << 10;
-/// A batch of this size ends even mid-revision. Transactions with small values stay below it.
+/// The size at which a batch of watch events ends even in the middle of a revision.
 const FRAGMENT_BYTES: usize = 1 << 20;
 /// The most changes that one read examines, which takes less than a millisecond.
 const STEPS_MAX: usize = 8192;
-/// The lag, in revisions, at which a watch tries searching key versions instead of the change log.
+/// The lag, in revisions, from which a watch looks up its keys instead of scanning all changes.
 const SEARCH_LAG_MIN: u64 = 256;
-/// The cost of one step of the key version search, in change log entries scanned.
+/// The cost of visiting one key version, measured in sequentially scanned changes.
 const STEP_COST: u64 = 8;
-/// The most keys and versions that the key version search visits.
+/// The most keys and versions that a lagging watch visits to find the revisions of its keys.
 const SEARCH_STEPS_MAX: u64 = 4096;
 /// The estimated encoding overhead of a change: its revisions and lengths.
 const CHANGE_OVERHEAD_BYTES: usize = 32;

@@ -48,7 +48,7 @@ fn an_overwrite_that_needs_space_waits_for_it() {
         rig.log.save_hard_state(hard(1, 2, 0));
         rig.sync();
         let acknowledged = rig.contents();
-        // Simulate another process taking all space, including the reserve and the next segment.
+        // Simulate another process using all disk space, even the space that the WAL preallocated.
         let reserve = rig.writer.reserve().lend();
         disk.set_capacity(Some(0));
         rig.append_blocked();

@@ -16,7 +16,7 @@ use super::*;
 use crate::disk::{Disk, MemDisk};
 use crate::raft::{DataId, EntryKind};
 
-/// A test fixture that drives both halves of a WAL from one thread.
+/// A test fixture that drives a WAL's `Log` and `Writer` from one thread.
 struct Rig {
     disk: Arc<dyn Disk>,
     dir: PathBuf,

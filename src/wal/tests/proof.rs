@@ -21,7 +21,7 @@ enum Touched {
     Perhaps,
 }
 
-/// A WAL of 200 acknowledged records, all covered by its mark file.
+/// The WAL under test: 200 acknowledged records, all recorded as durable in its mark file.
 struct Subject {
     disk: MemDisk,
     dir: PathBuf,
@@ -125,7 +125,7 @@ impl Subject {
     }
 }
 
-/// Flips one or all bits of each byte whose offset has the parity `half`.
+/// Flips one or all bits of each WAL byte at an even (`half` = 0) or odd (`half` = 1) offset.
 fn flips(half: usize) -> Table {
     let subject = subject(LogIo::Write, 42);
     let mut table = Table::default();
@@ -142,7 +142,7 @@ fn flips(half: usize) -> Table {
     table
 }
 
-/// Truncates each file to every length that has the parity `half`.
+/// Truncates each WAL file to every even (`half` = 0) or odd (`half` = 1) length.
 fn prefixes(half: usize) -> Table {
     let subject = subject(LogIo::Write, 42);
     let mut table = Table::default();
@@ -174,8 +174,8 @@ fn sectors() -> Table {
             for other in [(sector + 1) % count, (sector * 7 + 3) % count] {
                 let second = other * 512..other * 512 + 512;
                 let both = [touched, subject.touches(index, second.clone())];
-                // A swap may hit both copies of a header. A record moved past the end of the WAL
-                // looks like corruption.
+                // Swapping two sectors may corrupt both copies of a header, and a record moved past
+                // the end of the WAL looks like corruption.
                 let is_apart = sector * 512 >= subject.files[index].1
                     && second.start >= subject.files[index].1;
                 let touched = if both == [Touched::Nothing; 2] && is_apart {
