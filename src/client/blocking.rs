@@ -54,7 +54,7 @@ impl RuntimeThread {
         let (started, start) = mpsc::sync_channel(1);
         let (stop, stopped) = oneshot::channel::<()>();
         let run = move || {
-            // Cannot fail: the spawning thread is waiting on the receiver.
+            // The send cannot fail, because the spawning thread is waiting to receive.
             let _ = started.send(runtime.handle().clone());
             let _ = runtime.block_on(stopped);
         };

@@ -32,7 +32,7 @@ use crate::proto::{
 };
 
 const LEADER_POLL: Duration = Duration::from_millis(20);
-/// Points to the recovery guide, because no leader is ever elected if a majority of disks is lost.
+/// The "no leader" error text. It cites the recovery guide, because quorum may be lost for good.
 const LEADERLESS: &str = "no leader. If a majority cannot be restored, bootstrap a new cluster: \
      docs/recover.md#permanent-loss-of-quorum";
 /// How long to wait for a member to respond. Allows for a heavily loaded machine.
@@ -106,7 +106,7 @@ impl Client {
                 if self.inner.routes.on_hello(&hello) {
                     return Ok(self.members());
                 }
-                // The node was not the leader and redirected us, or there is no leader yet.
+                // The queried node is not the leader, or there is no leader yet.
                 sleep(LEADER_POLL).await;
             }
         };
@@ -241,7 +241,7 @@ impl Client {
         if started.elapsed() < limit / 4 {
             return reports;
         }
-        // A node timed out, which the earlier responses do not reflect yet, so query again.
+        // The reports were made before a slow node timed out, so query again for fresher ones.
         let again = self.survey(limit / 4, true).await;
         let newest = |first: NodeReport| {
             let id = first.status.member.id;
@@ -333,8 +333,8 @@ impl Client {
     }
 }
 
-/// Fetches a member's status and, optionally, its JSON health report. The flag in an error is true
-/// if nothing is listening on the member's port.
+/// Fetches a member's status and, optionally, its JSON health report. The `bool` returned with an
+/// error is true if nothing is listening on the member's port.
 async fn survey_member(
     routes: &Arc<Routes>,
     member: &MemberInfo,

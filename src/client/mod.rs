@@ -295,7 +295,7 @@ impl Client {
             let mut cleanup_tasks = std::mem::take(&mut *self.inner.cleanup_tasks.lock());
             let cleanup = async { while cleanup_tasks.join_next().await.is_some() {} };
             let _ = timeout(CLEANUP_TIMEOUT, cleanup).await;
-            // If this times out, the session expires after an idle hour.
+            // If closing the session times out, the cluster expires it after an idle hour.
             let _ = timeout(CLOSE_SESSION_TIMEOUT, self.close_session()).await;
             self.inner.routes.close().await;
         })
@@ -366,7 +366,7 @@ impl Client {
                 Ok(Err(error)) => failures.push(error),
                 Err(_) => {}
             }
-            // Keep waiting while an endpoint is not a known member: it may be in another cluster.
+            // Keep waiting for endpoints that are not known members, to detect a second cluster.
             if self.inner.routes.has_all_endpoints() {
                 return Ok(());
             }

@@ -177,7 +177,7 @@ fn free_name(host_name: Option<&str>, is_taken: impl Fn(&str) -> bool) -> String
     host_name.filter(fits).map_or_else(
         || {
             let mut numbered = (1_u64..).map(|number| format!("n{number}"));
-            numbered.find(|name| !is_taken(name)).expect("the sequence is infinite")
+            numbered.find(|name| !is_taken(name)).expect("some name nN is always free")
         },
         str::to_owned,
     )

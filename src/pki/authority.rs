@@ -33,7 +33,7 @@ const BACKDATE: Duration = Duration::from_secs(3600);
 const AUTHORITY_USAGES: [KeyUsagePurpose; 3] =
     [KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign, KeyUsagePurpose::DigitalSignature];
 pub(super) const HINT: &str = "create the cluster's CA with `quicraft cert init`";
-/// Node and client names contain no dots, so their files cannot collide with these.
+/// The intermediate CA's certificate file. No node or client file collides: names have no dots.
 pub(super) const SIGNER_CERTIFICATE: &str = "signer.ca.crt";
 pub(super) const SIGNER_KEY: &str = "signer.ca.key";
 
@@ -371,7 +371,7 @@ pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
     Ok((issuer.pem(), key_pem))
 }
 
-/// Encodes the issue time plus random bytes. Not derived from the key, which a renewal may reuse.
+/// Builds a serial number from the issue time and random bytes, so it is unique even for a renewal.
 fn serial_number(issued_at: SystemTime, renews: bool) -> Result<SerialNumber, Error> {
     let time = issued_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).to_be_bytes();
@@ -509,7 +509,7 @@ pub(super) fn back_up(path: &Path, mode: u32) -> Result<(), Error> {
     if fs::exists(path).unwrap_or(true) {
         let mut old = path.as_os_str().to_owned();
         old.push(".old");
-        replace_file(Path::new(&old), mode, &read(path, "it was just removed")?)?;
+        replace_file(Path::new(&old), mode, &read(path, "the file was deleted while in use")?)?;
     }
     Ok(())
 }

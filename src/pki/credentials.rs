@@ -193,7 +193,7 @@ impl Credentials {
 
     pub(super) fn public_key(&self) -> Vec<u8> {
         let own = X509Certificate::from_der(&self.key.cert[0]);
-        own.expect("it was parsed when loaded").1.public_key().raw.to_vec()
+        own.expect("the certificate was validated on load").1.public_key().raw.to_vec()
     }
 }
 
@@ -365,14 +365,14 @@ pub(crate) fn replace(
     authorities: &[u8],
     certificate: &[u8],
 ) -> Result<(), Error> {
-    let key = read(&dir.join(format!("{name}.key")), "it was just removed")?;
+    let key = read(&dir.join(format!("{name}.key")), "the file was deleted while in use")?;
     Credentials::from_pem(authorities, certificate, key)?;
     for (file, content) in
         [("ca.crt".to_owned(), authorities), (format!("{name}.crt"), certificate)]
     {
         let path = dir.join(file);
-        if read(&path, "it was just removed")? != content {
-            // Several clients in one process may share the directory.
+        if read(&path, "the file was deleted while in use")? != content {
+            // Use a unique temporary name, as clients in one process may share the directory.
             let number = WRITTEN.fetch_add(1, Ordering::Relaxed);
             let new = path.with_extension(format!("crt.{}-{number}", std::process::id()));
             let written = File::create(&new).and_then(|mut file| {

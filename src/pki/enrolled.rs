@@ -52,7 +52,7 @@ impl NewKey {
             .mode(0o700)
             .create(dir)
             .map_err(Error::io("create", dir))?;
-        let hint = "it was just removed";
+        let hint = "the file was deleted while in use";
         let key = match path.symlink_metadata() {
             Ok(_) => {
                 check_private(&path, hint)?;
@@ -117,9 +117,9 @@ impl Enrolled {
         }
         let own = |end: &str| dir.join(format!("{}.{end}", self.name));
         if own("key").symlink_metadata().is_ok()
-            && read(&own("key"), "it was just removed")? != key.pem.as_bytes()
+            && read(&own("key"), "the file was deleted while in use")? != key.pem.as_bytes()
         {
-            let old = read_certificates(&own("crt"), "its key exists")
+            let old = read_certificates(&own("crt"), "only the certificate's key file exists")
                 .ok()
                 .and_then(|old| Certificate::parse(&old[0]).ok());
             let is_same = |old: &Certificate| old.subject == credentials.certificate().subject;

@@ -17,7 +17,7 @@ pub(super) const REVOCATION_LISTS: &str = "crl.pem";
 pub(super) fn parse_lists(
     path: &Path,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, Error> {
-    let pem = read(path, "it was just removed")?;
+    let pem = read(path, "the file was deleted while in use")?;
     let bad = || Error::Pem { path: path.to_owned(), what: "revocation list" };
     let found = CertificateRevocationListDer::pem_slice_iter(&pem);
     let found: Vec<_> = found.collect::<Result<_, _>>().map_err(|_| bad())?;

@@ -24,7 +24,7 @@ pub enum JoinKind {
     Client,
 }
 
-/// A join token: a secret, and a pin of the cluster's intermediate CA.
+/// A join token: a secret, and a truncated digest of the cluster's intermediate CA certificate.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinToken {
     /// Whether the token admits a node or a client.
@@ -61,7 +61,7 @@ impl JoinToken {
 }
 
 fn pin_of(certificate: &[u8]) -> [u8; PART_BYTES] {
-    *token_digest(certificate).first_chunk().expect("a digest is longer than a pin")
+    *token_digest(certificate).first_chunk().expect("SHA-256 yields at least 16 bytes")
 }
 
 impl fmt::Display for JoinToken {
@@ -95,7 +95,7 @@ impl FromStr for JoinToken {
     }
 }
 
-/// The length in bytes of both the secret and the pin.
+/// The length in bytes of each half of a join token: the secret and the CA certificate digest.
 const PART_BYTES: usize = 16;
 
 #[cfg(test)]

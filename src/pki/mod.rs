@@ -234,7 +234,7 @@ pub enum Error {
         path: PathBuf,
         /// The CA certificate file.
         authority: PathBuf,
-        /// Warnings about ignored CA certificates, each starting with a separator.
+        /// Warnings about ignored CA certificates, formatted to be appended to the message.
         left_out: String,
     },
     /// Certificate generation or the system's random number generator failed.

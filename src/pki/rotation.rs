@@ -136,7 +136,7 @@ pub(crate) fn use_signer(
     let signer = Authority::load_signer_from(dir, next, next_key)?;
     let old = Credentials::load(dir, name)?;
     let hosts = &old.certificate().hosts;
-    // A revocation can extend into the future, so never move the issue time backward.
+    // Revocation goes by issue time, so an earlier time could make the new certificate revoked.
     let issued_at = SystemTime::now().max(old.certificate().issued_at());
     let terms = IssueParams { issued_at, lifetime, renews: old.certificate().is_auto_renewed() };
     let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
@@ -202,7 +202,7 @@ pub(crate) fn promote_next(dir: &Path) -> Result<(), Error> {
         fs::rename(&own, &old).map_err(Error::io("rename", &own))?;
     }
     fs::rename(&key, &own).map_err(Error::io("rename", &key))?;
-    // The certificate is already in `ca.crt`.
+    // The new CA's certificate is already in `ca.crt`, so its separate file can be removed.
     fs::remove_file(&certificate).map_err(Error::io("remove", &certificate))?;
     sync_dir(dir)
 }

@@ -32,7 +32,7 @@ const RATE_BYTES: u64 = 128 << 20;
 
 /// A loss rate of up to 1/`LOSS_DIVISOR` of the bytes is not treated as congestion.
 const LOSS_DIVISOR: u64 = 50;
-/// Smaller losses are ignored, because the window never shrinks below `FLOOR_BYTES` anyway.
+/// The smallest loss that counts as congestion. Less is harmless with a window of `FLOOR_BYTES`.
 const LOSS_BYTES_MIN: u64 = FLOOR_BYTES / 4;
 
 const _: () = assert!(FLOOR_BYTES <= CEILING_BYTES_MIN && CEILING_BYTES_MIN <= CEILING_BYTES_MAX);
@@ -117,7 +117,7 @@ impl Controller for BoundedCubic {
     ) {
         self.losses.on_ack(now, bytes, rtt.get());
         self.ceiling = ceiling(rtt.min());
-        // Do not grow past the ceiling: the excess is unusable, and a loss would cut it sharply.
+        // Stop Cubic's window from growing past the ceiling, where the excess could not be used.
         let is_limited = app_limited || self.inner.window() >= self.ceiling;
         self.inner.on_ack(now, sent, bytes, is_limited, rtt);
     }
@@ -186,7 +186,7 @@ impl Controller for BoundedCubic {
 
 /// The maximum bytes in flight for a given minimum RTT.
 fn ceiling(round_trip: Duration) -> u64 {
-    // Longer RTTs cannot occur, because the idle timeout is 3 s.
+    // Capping the RTT at 10 s prevents overflow, and loses nothing: the idle timeout is 3 s.
     let micros = u64::try_from(round_trip.min(Duration::from_secs(10)).as_micros()).unwrap_or(0);
     (RATE_BYTES * micros / 1_000_000).clamp(CEILING_BYTES_MIN, CEILING_BYTES_MAX)
 }

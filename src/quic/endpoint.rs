@@ -206,7 +206,7 @@ async fn dial_as(
 /// port is closed, or there is no route. QUIC ignores such ICMP errors because they can be forged,
 /// but here a forged one fails only a single dial.
 pub async fn unreachable(addr: SocketAddr) -> Error {
-    // The probe is more reliable from a socket of the address's canonical family.
+    // Convert an IPv4-mapped address to IPv4, because the probe is more reliable that way.
     let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
     let unspecified = match addr.ip() {
         IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -215,7 +215,7 @@ pub async fn unreachable(addr: SocketAddr) -> Error {
     let probe = async || -> io::Result<()> {
         let socket = tokio::net::UdpSocket::bind((unspecified, 0)).await?;
         socket.connect(addr).await?;
-        // No QUIC packet is this short, so an endpoint ignores it.
+        // Send one byte, which is too short for a QUIC packet, so a listening node ignores it.
         socket.send(&[0]).await?;
         socket.recv(&mut [0; 1]).await.map(|_| ())
     };

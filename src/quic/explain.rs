@@ -147,10 +147,10 @@ fn reason_suffix(reason: &[u8]) -> String {
     }
 }
 
-/// Converts the way a stream was stopped to the result for its writer.
+/// Converts the result of quinn's `SendStream::stopped` to the result of writing the stream.
 ///
 /// # Errors
-/// Unless the peer has received all data.
+/// If the stream ended before the peer received all data.
 pub(super) fn stop_outcome(end: Result<Option<VarInt>, StoppedError>) -> Result<(), Error> {
     match end {
         Ok(None) => Ok(()),
@@ -164,7 +164,7 @@ pub(super) fn write_error(error: WriteError) -> Error {
     match error {
         WriteError::ConnectionLost(lost) => Error::Lost(explain(&lost)),
         WriteError::Stopped(code) => Error::StreamEnded { code: code.into_inner() },
-        // Neither can occur, because we own the stream and do not use 0-RTT.
+        // Neither error can occur: nothing else closes the stream, and 0-RTT is disabled.
         WriteError::ClosedStream | WriteError::ZeroRttRejected => Error::Truncated,
     }
 }

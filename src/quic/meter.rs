@@ -1,19 +1,19 @@
-//! Memory accounting with backpressure for the bytes held in queues and readers.
+//! Memory accounting with backpressure for the bytes buffered in send queues and frame readers.
 //!
-//! A holder adds the bytes that it buffers to a [`Meter`], and removes them when it passes them on.
-//! Meters form a hierarchy: a principal's meter is a child of the node's.
+//! A task adds the bytes that it buffers to a [`Meter`], and removes them when it passes them on.
+//! Meters form a hierarchy: the meter of each principal is a child of the node's meter.
 //!
-//! Adding never fails, and costs one atomic addition per level. Instead, a holder calls
+//! Adding never fails, and costs one atomic addition per level. For backpressure, a task calls
 //! [`Meter::wait_for_capacity`] while a meter is full. A parent's limit applies only to children
 //! above 1/16 of their own limit, so a few heavy users do not block the many light ones. Once the
-//! root reaches eight times its limit, it is overloaded and all holders wait.
+//! root meter reaches eight times its limit, it is overloaded and all tasks wait.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// A byte counter with a limit, optionally nested in a parent meter.
+/// A memory budget: counts buffered bytes against a limit, optionally within a parent budget.
 #[derive(Debug)]
 pub struct Meter {
     bytes: AtomicUsize,
@@ -21,12 +21,12 @@ pub struct Meter {
     parent: Option<Arc<Meter>>,
     /// Notified when capacity is freed.
     capacity_freed: Notify,
-    /// The number of waiting holders. A holder increments it before its final check of `bytes`, and
-    /// `remove` reads it after subtracting, so no wakeup is lost.
+    /// The number of tasks waiting for capacity. A task increments it before its final check of
+    /// `bytes`, and `remove` reads it after subtracting, so no wakeup is lost.
     waiting: AtomicUsize,
     /// The bytes removed since waiters were last notified.
     freed: AtomicUsize,
-    /// The permit that lets one holder proceed although the meter is full.
+    /// The single permit that lets one connection keep reading although the memory limit is hit.
     overdraft: Arc<Semaphore>,
     /// Notified when bytes are added while the meter is overloaded.
     overload: Notify,
@@ -61,12 +61,12 @@ impl Meter {
         self.bytes_max
     }
 
-    /// The bytes currently held.
+    /// The number of buffered bytes currently counted against the limit.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::SeqCst)
     }
 
-    /// Adds `bytes` to the count.
+    /// Counts `bytes` of buffered data against the limits of this meter and its ancestors.
     pub fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         match &self.parent {
@@ -76,18 +76,18 @@ impl Meter {
         }
     }
 
-    /// Adds `bytes` until the returned guard is dropped.
+    /// Counts `bytes` against this meter's limit until the returned guard is dropped.
     pub fn track(self: &Arc<Meter>, bytes: usize) -> MeterGuard {
         self.add(bytes);
         MeterGuard { meter: Arc::clone(self), bytes }
     }
 
-    /// Subtracts `bytes`, and wakes waiting holders once enough has been freed.
+    /// Stops counting `bytes`, and wakes the tasks waiting for capacity once enough is freed.
     pub fn remove(&self, bytes: usize) {
         let before = self.bytes.fetch_sub(bytes, Ordering::SeqCst);
         debug_assert!(before >= bytes, "removing {bytes} bytes from a meter that holds {before}");
         if self.waiting.load(Ordering::SeqCst) > 0 {
-            // Batch the wakeups, because each one makes every waiting holder recheck.
+            // Batch the wakeups, because each one makes every waiting task recheck the limit.
             let freed = self.freed.fetch_add(bytes, Ordering::Relaxed) + bytes;
             if freed >= self.bytes_max / STEPS {
                 self.notify();
@@ -98,13 +98,13 @@ impl Meter {
         }
     }
 
-    /// Wakes waiting holders so that they recheck.
+    /// Wakes the tasks that are waiting for capacity, so that they recheck the limit.
     pub fn notify(&self) {
         self.freed.store(0, Ordering::Relaxed);
         self.capacity_freed.notify_waiters();
     }
 
-    /// The bytes that can still be added before a holder must wait.
+    /// The number of bytes that can still be buffered before this meter is full.
     pub fn available_bytes(&self) -> usize {
         let buffered = self.bytes();
         let own = self.bytes_max.saturating_sub(buffered);
@@ -112,12 +112,12 @@ impl Meter {
         self.parent.as_ref().map_or(own, |parent| own.min(parent.available_bytes().max(allowance)))
     }
 
-    /// Whether a holder must wait before it adds bytes.
+    /// Whether a memory limit has been reached, so that callers must wait before buffering more.
     pub fn is_full(&self) -> bool {
         self.full().is_some()
     }
 
-    /// Whether the root meter is so far over its limit that even light users must wait.
+    /// Whether the root meter is so far over its limit that all callers must wait to buffer more.
     pub fn is_overloaded(&self) -> bool {
         let root = self.root();
         root.bytes() >= root.bytes_max.saturating_mul(OVERLOAD_FACTOR)
@@ -136,7 +136,7 @@ impl Meter {
         self.parent.as_ref().map_or(self, |parent| parent.root())
     }
 
-    /// Returns the meter that blocks this holder: this meter or one of its ancestors.
+    /// Returns the meter, this one or an ancestor, whose limit currently prevents buffering more.
     fn full(&self) -> Option<&Meter> {
         if self.is_overloaded() {
             return Some(self.root());
@@ -161,8 +161,8 @@ impl Meter {
         }
     }
 
-    /// Acquires the permit to proceed although the meter is full. One holder at a time has it, in
-    /// FIFO order. Without it, holders of partial frames would deadlock.
+    /// Acquires the single permit to keep reading although the meter is full, in FIFO order.
+    /// Without it, partial frames could fill the meter so that none could ever complete.
     pub async fn acquire_overdraft(&self) -> OwnedSemaphorePermit {
         let overdraft = Arc::clone(&self.full().unwrap_or(self).overdraft);
         overdraft.acquire_owned().await.expect("the semaphore is never closed")
@@ -199,7 +199,7 @@ impl Drop for WaiterGuard<'_> {
 
 /// A root meter is overloaded at this multiple of its limit.
 const OVERLOAD_FACTOR: usize = 8;
-/// Waiters are woken each time 1/`STEPS` of the limit has been freed.
+/// Tasks waiting for capacity are woken each time 1/`STEPS` of a meter's limit has been freed.
 const STEPS: usize = 16;
 
 #[cfg(test)]

@@ -24,10 +24,10 @@ use crate::proto::limits::LARGE_BYTES;
 pub struct PartialFrames {
     meter: Arc<Meter>,
     bytes: AtomicUsize,
-    /// Whether the connection holds the overdraft permit. Lets most readers skip the lock.
+    /// Whether the connection holds the permit to exceed the memory limit. Readable without a lock.
     has_overdraft: AtomicBool,
     overdraft: Mutex<Option<Overdraft>>,
-    /// Whether the connection has closed, which its readers can discover only by reading.
+    /// Whether the connection has closed. Its readers then ignore the limit, and read the error.
     has_ended: AtomicBool,
     /// Notified when waiting readers of this connection must recheck whether they may read.
     changed: Notify,
@@ -36,7 +36,7 @@ pub struct PartialFrames {
 #[derive(Debug)]
 struct Overdraft {
     _permit: OwnedSemaphorePermit,
-    /// The bytes that the connection held when it acquired the permit.
+    /// The connection's buffered bytes when it acquired the permit to exceed the memory limit.
     bytes: usize,
 }
 
@@ -59,8 +59,8 @@ impl PartialFrames {
         self.changed.notify_waiters();
     }
 
-    /// Whether a reader that holds `own_bytes` of a frame may keep reading. With the overdraft
-    /// permit, the connection's other streams may hold up to the meter's limit.
+    /// Whether a stream reader that has buffered `own_bytes` of a frame may keep reading. With the
+    /// permit to exceed the memory limit, the other streams may together buffer up to that limit.
     pub(super) fn may_read(&self, own_bytes: usize) -> bool {
         if !self.meter.is_full() || self.has_ended.load(Ordering::SeqCst) {
             return true;
@@ -71,8 +71,8 @@ impl PartialFrames {
             || self.has_overdraft.load(Ordering::SeqCst) && others < self.meter.bytes_max()
     }
 
-    /// Waits until a reader that holds `own_bytes` may keep reading. Only readers in the middle of
-    /// a frame request the overdraft permit, because other readers may have nothing to read.
+    /// Waits until a stream reader that has buffered `own_bytes` may keep reading. Only a reader in
+    /// mid-frame requests the permit to exceed the memory limit, as others may have no data coming.
     pub(super) async fn wait_for_capacity(&self, own_bytes: usize) {
         loop {
             let mut changed = pin!(self.changed.notified());
@@ -98,7 +98,7 @@ impl PartialFrames {
         self.changed.notify_waiters();
     }
 
-    /// Records that a reader now holds `now` bytes instead of `before`.
+    /// Records that a stream reader's partial frame has changed from `before` to `now` bytes.
     pub(super) fn count(&self, before: usize, now: usize) {
         if now > before {
             self.bytes.fetch_add(now - before, Ordering::SeqCst);
@@ -110,7 +110,7 @@ impl PartialFrames {
         }
     }
 
-    /// Releases the overdraft permit if possible. Called when a frame completes or a stream ends.
+    /// Releases the permit to exceed the memory limit, once the excess bytes have been freed.
     pub(super) fn settle(&self) {
         if !self.has_overdraft.load(Ordering::SeqCst) {
             return;
@@ -135,7 +135,7 @@ mod tests {
 
     const KIB: usize = 1 << 10;
 
-    /// Two connections whose partial frames together fill their principal's meter.
+    /// Two connections whose partial frames together reach their shared memory limit.
     fn full() -> [Arc<PartialFrames>; 2] {
         let meter = Meter::new(1000 * KIB);
         let both = [(); 2].map(|()| PartialFrames::new(Arc::clone(&meter)));
@@ -177,7 +177,7 @@ mod tests {
     async fn readers_of_a_closed_connection_are_unblocked() {
         let [first, _second] = full();
         assert!(can_read(&first, 500 * KIB).await);
-        // Two streams are deadlocked, each waiting for the other.
+        // Two streams each buffer as much as the memory limit, so each blocks the other.
         first.count(0, 1000 * KIB);
         first.count(500 * KIB, 1000 * KIB);
         assert!(!can_read(&first, 1000 * KIB).await);

@@ -28,7 +28,7 @@ use crate::lock::Mutex;
 pub(super) struct RateLimit {
     socket: Arc<dyn AsyncUdpSocket>,
     ids: HashedConnectionIdGenerator,
-    /// One budget for each [`IdOrigin`].
+    /// Separate Initial packet budgets for new connections and for handshakes in progress.
     budgets: Mutex<[Budget; 2]>,
     /// The number of dropped datagrams.
     dropped: Arc<AtomicU64>,
@@ -102,9 +102,9 @@ impl RateLimit {
 /// Which side chose the destination connection ID of an Initial packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum IdOrigin {
-    /// The peer: the packet requests a new connection.
+    /// The peer chose the ID: the packet requests a new connection.
     Peer,
-    /// This node: the packet continues a handshake, or replays an earlier ID.
+    /// This node chose the ID: the packet continues a handshake, or is a replay.
     Local,
 }
 
@@ -203,7 +203,7 @@ mod tests {
             "the budget is not exhausted"
         );
         assert_eq!(together, all);
-        // The interval does not end within the test.
+        // Start the rate-limit interval in the future, so that the budgets are not refilled.
         let since = Instant::now() + Duration::from_secs(3600);
         *rate_limit.budgets.lock() = [1, 2].map(|left| Budget { left, since });
         let left = rate_limit.filter(&mut together, 1200);

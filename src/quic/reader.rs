@@ -37,7 +37,7 @@ pub struct FrameReader {
 #[derive(Debug)]
 struct PartialFrame {
     connection: Arc<PartialFrames>,
-    /// The bytes currently counted in `connection`.
+    /// The bytes of this partial frame that are counted against the connection's memory limit.
     counted: usize,
     progress: Arc<Progress>,
     /// The time spent so far waiting for the rest of the current partial frame.
@@ -136,7 +136,7 @@ impl FrameReader {
                 };
             };
             for chunk in &mut self.chunks[..count] {
-                // Take the chunk, because leaving it here would pin its receive buffer.
+                // Move the chunk out of the array, so that its receive buffer can be freed.
                 self.decoder.push(&std::mem::take(chunk));
             }
             while let Some(frame) = self.decoder.next_frame()? {
@@ -155,7 +155,7 @@ impl FrameReader {
         let FrameReader { stream, decoder, chunks, partial } = self;
         let mut read = pin!(stream.read_chunks(chunks));
         loop {
-            // Time spent waiting between frames is not the sender's delay.
+            // Time only the waits in the middle of a frame; between frames the sender is idle.
             let since = (partial.is_some() && decoder.partial_bytes() > 0).then(Instant::now);
             let polled = poll_fn(|context| {
                 let buffered = decoder.partial_bytes();
@@ -193,7 +193,7 @@ impl FrameReader {
 impl PartialFrame {
     /// Records newly completed frames, and the buffered bytes of the next frame.
     fn count(&mut self, complete: usize, partial_bytes: usize) {
-        // Small amounts are not worth counting, and the stream limit bounds their total.
+        // Skip accounting for small partial frames: the cap on streams bounds their total size.
         let buffered = if partial_bytes < COUNTED_BYTES_MIN { 0 } else { partial_bytes };
         self.connection.count(self.counted, buffered);
         self.counted = buffered;
@@ -217,7 +217,7 @@ fn read_error(error: ReadError) -> Error {
     match error {
         ReadError::ConnectionLost(lost) => Error::Lost(explain(&lost)),
         ReadError::Reset(code) => Error::StreamEnded { code: code.into_inner() },
-        // None of these can occur with ordered reads and without 0-RTT.
+        // None of these errors can occur, because reads are ordered and 0-RTT is disabled.
         ReadError::ClosedStream | ReadError::IllegalOrderedRead | ReadError::ZeroRttRejected => {
             Error::Truncated
         }

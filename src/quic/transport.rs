@@ -21,7 +21,7 @@ const MTU_BYTES_MIN: u16 = 1200;
 const MTU_BYTES_MAX: u16 = 6500;
 /// The kernel buffer size of an endpoint's socket. With the default of 212 kB, Cubic loses packets.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
-/// The receive window of a client stream, which bounds what a slowly read scan costs a node.
+/// The receive window of a client stream, which bounds the data buffered for a slowly read scan.
 const CLIENT_STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// The receive window of a peer stream, sized for high-latency paths. `congestion` limits the bytes
 /// in flight according to the RTT.
@@ -135,7 +135,7 @@ pub fn bind(addr: SocketAddr, is_server: bool) -> Result<UdpSocket, Error> {
         if addr.is_ipv6() {
             socket.set_only_v6(false)?;
         }
-        // The kernel silently caps this at net.core.rmem_max, which the check below detects.
+        // The kernel silently caps the size at net.core.rmem_max, so read it back below.
         socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
         socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
         let granted = socket.recv_buffer_size()?;

@@ -43,7 +43,7 @@ pub async fn chain_invalidated(
     let Ok(certificate) = tls::certificate(chain) else { return std::future::pending().await };
     let end = certificate.not_after + tls::LAST_SECOND;
     let mut verified = keyring.current();
-    // The handshake may have used earlier credentials.
+    // Check once now, because the trusted CAs may have changed since the handshake.
     let mut reason = tls::revalidate(chain, &verified);
     loop {
         if let Some(reason) = reason {

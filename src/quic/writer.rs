@@ -65,7 +65,7 @@ struct Shared {
     aborted: Notify,
     /// Notified when the queue drops below a waiter's threshold or is closed.
     capacity_freed: Notify,
-    /// Counts the queued bytes.
+    /// The memory budget against which the queued bytes are counted, if any.
     meter: Option<Arc<Meter>>,
 }
 
@@ -74,10 +74,10 @@ struct Queue {
     chunks: VecDeque<Bytes>,
     /// The buffer to which new frames are appended. It is sent after all `chunks`.
     tail: Vec<u8>,
-    /// The size of the previous tail, used as the initial capacity of the next.
+    /// The size of the previous `tail` buffer, used as the initial capacity of the next one.
     tail_bytes_hint: usize,
     queued_bytes: usize,
-    /// Waiters are woken when fewer than this many bytes are queued.
+    /// Tasks waiting for queue space are woken when fewer than this many bytes are queued.
     wake_below: usize,
     /// The total number of bytes that QUIC has accepted.
     accepted_bytes: u64,
@@ -224,7 +224,7 @@ impl FrameWriter {
         push(&mut queue);
         let must_wake = was_empty && !queue.is_empty();
         if let Some(meter) = &shared.meter {
-            // Add under the lock, so that the driver never removes bytes that were not yet counted.
+            // Count the bytes under the lock, so that they are never subtracted before being added.
             meter.add(queue.queued_bytes - before);
         }
         drop(queue);
@@ -252,8 +252,8 @@ impl WriterDriver {
         let mut batch = VecDeque::new();
         let mut stopped = Box::pin(guard.stream.stopped());
         loop {
-            // Check before taking: nothing is pushed after the queue is closed, so an empty queue
-            // then means that everything has been written.
+            // Read the closed flag before draining the queue: nothing is pushed after closing, so
+            // an empty queue then means that everything has been written.
             let is_closed = self.shared.is_closed();
             if let Some(code) = self.shared.abort_code() {
                 guard.code = code;
@@ -386,7 +386,7 @@ impl Queue {
         }
     }
 
-    /// Splits the tail into chunks and appends them to the queue.
+    /// Moves the `tail` buffer, to which frames are appended, into the queue's list of chunks.
     fn seal(&mut self) {
         if self.tail.is_empty() {
             return;

@@ -31,7 +31,7 @@ impl Keyring {
     /// Completes once the current credentials differ from `seen`.
     pub async fn changed(&self, seen: &Arc<Credentials>) {
         let mut watched = self.0.subscribe();
-        // The sender lives as long as self.
+        // Cannot fail, because `self` owns the channel's sender.
         let _ = watched.wait_for(|now| !Arc::ptr_eq(now, seen)).await;
     }
 }
@@ -81,8 +81,8 @@ pub fn revalidate(
     reason.or_else(|| (!is_trusted).then_some(CertificateInvalid::Untrusted { name }))
 }
 
-/// Like [`revalidate`], for a chain that was valid under `verified`. Skips the signature checks if
-/// the CAs are unchanged, because one revocation makes all connections revalidate at once.
+/// Like [`revalidate`], for a chain that was valid under the earlier credentials `verified`. Skips
+/// signature checks if the CAs are unchanged, as a revocation revalidates all connections at once.
 pub fn revalidate_since(
     chain: &[CertificateDer<'_>],
     credentials: &Credentials,
@@ -121,5 +121,5 @@ pub fn time_left(certificate: &Certificate) -> Duration {
     end.duration_since(SystemTime::now()).unwrap_or_default()
 }
 
-/// A certificate is valid through its last second, and handshakes accept it until then.
+/// Added to `not_after` to get the real expiry: a certificate is valid through its last second.
 pub const LAST_SECOND: Duration = Duration::from_secs(1);

@@ -254,7 +254,7 @@ impl ClientCertVerifier for ClientVerifier {
         match verdict {
             Ok(()) => Ok(ClientCertVerified::assertion()),
             Err(rejection) => {
-                // Only holders of a certificate from our CA get this far.
+                // The chain was verified against our CA, so the name in it is safe to log.
                 let whose = Certificate::parse(end_entity).map(|found| found.subject.to_string());
                 let whose = whose.unwrap_or_else(|_| "an unknown peer".to_owned());
                 let port = self.kind;
@@ -361,7 +361,7 @@ impl ServerCertVerifier for ServerVerifier {
 fn chain_rejection(error: rustls::Error) -> Rejection {
     use CertificateError as E;
     match error {
-        // A different CA with the same name has a different key, so the signature check fails.
+        // A bad signature also means another CA: one with our CA's name but a different key.
         rustls::Error::InvalidCertificate(E::UnknownIssuer | E::BadSignature) => {
             Rejection::ForeignAuthority
         }

@@ -73,7 +73,7 @@ struct PendingRequests {
     close_reason: Option<String>,
     next_id: u64,
     replies: IdMap<oneshot::Sender<Frame>>,
-    /// The number of pending requests on dedicated streams.
+    /// The number of pending requests that have their own QUIC stream (large requests and scans).
     dedicated: usize,
     received_at: Instant,
     progress_at: Instant,
@@ -89,8 +89,8 @@ pub(in crate::client) struct IdleTimes {
 }
 
 impl Link {
-    /// Wraps a connection that has completed the `Hello` exchange. The caller must run
-    /// [`Link::read`] and drive the writer.
+    /// Wraps a QUIC connection that has completed the `Hello` exchange. The caller must run
+    /// [`Link::read`] and the task that writes the send queue to the stream.
     pub(in crate::client) fn new(
         address: String,
         node_name: String,
@@ -156,7 +156,7 @@ impl Link {
         self.exchange(kind, encode, false, is_sent).await
     }
 
-    /// Sends a status request that bypasses the in-flight limit. Used by the watchdog.
+    /// Sends a status request as a liveness check, bypassing the limit on pending requests.
     pub(in crate::client) async fn ping(&self) -> Result<Frame, ConnectionLost> {
         self.exchange(FrameKind::Status, &|_| (), true, &mut false).await
     }
@@ -173,7 +173,7 @@ impl Link {
         self.push(kind, id, encode).await?;
         *is_sent = true;
         let result = reply.await;
-        // Whoever completed or aborted the request has already removed it from the map.
+        // The request was removed from the pending map when it was completed or aborted.
         guard.is_done = true;
         result.map_err(|_| self.lost())
     }
@@ -204,11 +204,11 @@ impl Link {
         send.write_all(&header).await.map_err(|error| lost(&error))?;
         for part in body.chunks(LARGE_BYTES) {
             send.write_all(part).await.map_err(|error| lost(&error))?;
-            // A completed write shows that the node is alive, because of flow control. This matters
-            // because a node with too many partial requests does not read the watchdog's pings.
+            // Under flow control, a completed write shows that the node is alive. Pings cannot show
+            // that here, because a node with too many partial requests stops reading them.
             self.pending.lock().received_at = Instant::now();
         }
-        // Before this point, a reset leaves the node with a partial request, which it discards.
+        // The node may now execute the request. Until here, it had only a part, which it discards.
         *is_sent = true;
         send.finish().map_err(|error| lost(&error))?;
         guard.is_complete = true;
@@ -297,7 +297,7 @@ impl Link {
             drop(pending);
             return Err(self.lost());
         }
-        // Pings have even IDs, so that their replies count as liveness but not as progress.
+        // Pings get even IDs, so that their replies can be told from replies to callers' requests.
         let id = pending.next_id * 2 + u64::from(!ping);
         pending.next_id += 1;
         if !ping {
@@ -314,8 +314,8 @@ impl Link {
         PendingGuard(self)
     }
 
-    /// On the first pending request, wakes the watchdog and resets the idle timers, since no reply
-    /// was expected before.
+    /// If no other request is pending, wakes the watchdog (the failure detector) and resets the
+    /// idle timers, because the node was not expected to send anything until now.
     fn on_request(&self, pending: &mut PendingRequests) {
         if pending.replies.is_empty() && pending.dedicated == 0 {
             pending.received_at = Instant::now();
@@ -408,11 +408,11 @@ impl Drop for ResetOnDrop {
 pub(in crate::client) struct DedicatedStream<'a> {
     guard: PendingGuard<'a>,
     reader: FrameReader,
-    /// A large request's share of the connection's byte budget.
+    /// This request's reservation against the connection's size limit for pending large requests.
     _permit: Option<SemaphorePermit<'a>>,
 }
 
-/// Counts a request as pending until dropped.
+/// Counts a request on a dedicated stream as pending on its connection, until dropped.
 struct PendingGuard<'a>(&'a Link);
 
 impl DedicatedStream<'_> {

@@ -200,7 +200,7 @@ impl fmt::Display for DialError {
 
 /// The redial delay after a failure, which keeps waiting requests from causing a dial storm.
 const DOWN_BACKOFF: Duration = Duration::from_millis(50);
-/// The redial delay after a timeout. Each dial costs a timeout, and other nodes forward writes.
+/// The redial delay after a timeout. It is long because each attempt may cost another timeout.
 const TIMEOUT_BACKOFF: Duration = Duration::from_secs(1);
 /// The redial delay for an incompatible node: long enough to check all other nodes meanwhile.
 const MISMATCH_BACKOFF: Duration = Duration::from_secs(5);

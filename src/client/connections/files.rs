@@ -15,9 +15,9 @@ use crate::quic::Keyring;
 pub(in crate::client) struct Files {
     pub(in crate::client) certs: PathBuf,
     pub(in crate::client) name: String,
-    /// The file metadata at the time of the last load.
+    /// The metadata of the certificate files when they were last loaded, to detect changes.
     seen: Mutex<Stamp>,
-    /// Held by the connection that is renewing the certificate.
+    /// A lock held by the connection that is renewing the certificate, so that only one does.
     pub(in crate::client) renewing: WaitingMutex<()>,
 }
 

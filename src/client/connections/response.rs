@@ -51,7 +51,7 @@ pub(in crate::client) enum Response {
     Status(Box<Status>),
     /// The request was rejected.
     Refused(Refusal),
-    /// The result is too large for the shared stream: repeat the request on a dedicated stream.
+    /// The result is too large for the stream that requests share: resend it on its own stream.
     Large,
     /// An administrative request succeeded. Holds the ID of the affected member.
     Managed(u64),
@@ -162,7 +162,7 @@ pub(in crate::client) struct Replies {
     pub(in crate::client) arrived: IntoIter<Frame>,
     /// The ID of the responding node.
     pub(in crate::client) node_id: u64,
-    /// For a watch, keeps the task running that pings the node to detect its failure.
+    /// For a watch, a guard that keeps the node being pinged, so that its failure is detected.
     pub(in crate::client) _guard: Option<Arc<TaskGuard>>,
 }
 

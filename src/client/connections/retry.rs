@@ -65,7 +65,7 @@ pub(in crate::client) struct Request<'a> {
     pub(in crate::client) to: Target,
     /// A lower estimate of the encoded size.
     pub(in crate::client) bytes: usize,
-    /// Appends the encoded body. Called for each attempt, because `acked_below` can change.
+    /// Encodes the request body. Called per attempt, as the lowest pending sequence number changes.
     pub(in crate::client) encode: &'a (dyn Fn(&mut Vec<u8>) + Send + Sync),
 }
 
@@ -157,7 +157,7 @@ async fn send(
         let frame = link.call(kind, request.encode, is_sent).await?;
         match Response::from_frame(&frame)? {
             Response::Large => {
-                // A transaction has been applied, even if fetching its results is now rejected.
+                // If this is a transaction, it was applied, even if the refetch below is rejected.
                 attempts.unresolved = true;
                 is_found = true;
             }
@@ -187,9 +187,9 @@ async fn send(
     Ok(NodeResponse { first, rest, node_id })
 }
 
-/// Rewrites a request for refetching a large result from the same node. A read becomes local,
-/// because the node has already applied everything that the result must include. A transaction
-/// keeps its sequence number, so the node only returns its results.
+/// Rewrites a request so that it refetches a large result from the same node. A read skips the
+/// quorum check, because that node is already up to date. A transaction is resent unchanged: the
+/// node recognizes it as a duplicate and returns its results without executing it again.
 fn as_local(kind: FrameKind, body: Vec<u8>) -> Result<Vec<u8>, Malformed> {
     let consistency = Consistency::Local;
     let mut local = Vec::new();
@@ -244,7 +244,7 @@ async fn on_refusal(
             attempts.unresolved = true;
             pause(routes, to, attempts).await;
         }
-        other => return Err(Error::from_refusal(other).expect("all other rejections are final")),
+        other => return Err(Error::from_refusal(other).expect("other rejections are permanent")),
     }
     Ok(())
 }
@@ -262,7 +262,7 @@ async fn pause(routes: &Routes, to: Target, attempts: &mut Attempts) {
     let known = *leader.borrow_and_update();
     match routes.leader_search.try_acquire() {
         Ok(_searching) => {
-            // This is the only task searching, so short delays are cheap and find the leader soon.
+            // Only this task is searching for the leader, so it can retry often at little cost.
             sleep(wait.min(BACKOFF_MIN * 4)).await;
         }
         Err(_) => {

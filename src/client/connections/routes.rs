@@ -39,11 +39,11 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(in crate::client) struct Routes {
     transport: Transport,
-    /// Whether requests go only to the endpoints, whichever node is the leader.
+    /// Whether requests go only to the user's configured endpoints, instead of to the leader.
     pub(in crate::client) is_pinned: bool,
     /// The last known leader. Tasks that wait for a leader subscribe to it.
     pub(in crate::client) leader: watch::Sender<Option<u64>>,
-    /// Held by the one request that is searching for the leader.
+    /// A single permit, held by the one request that is searching for the leader.
     pub(in crate::client) leader_search: Semaphore,
     state: Mutex<State>,
 }
@@ -71,7 +71,7 @@ impl Routes {
             let linked = timeout(DIAL_TIMEOUT, self.link_to_member(&member)).await;
             return linked.unwrap_or_else(|_| Err(DialError::silent(&member.client_address)));
         }
-        // A pinned client uses only its endpoints, whichever node is the leader.
+        // A pinned client uses only its configured endpoints, whichever node is the leader.
         let needs_leader = to == Target::Leader && !self.is_pinned;
         let leader = self.leader.borrow().filter(|_| needs_leader);
         if let Some(link) = self.known_link(leader) {
@@ -94,7 +94,7 @@ impl Routes {
     }
 
     /// Returns any open connection to the leader, whose advertised address may be unreachable from
-    /// here. For a pinned client, returns the most recently used connection.
+    /// here. A client pinned to its endpoints gets its most recently used connection instead.
     fn known_link(&self, leader: Option<u64>) -> Option<Arc<Link>> {
         let mut state = self.state.lock();
         if self.is_pinned {
@@ -154,7 +154,7 @@ impl Routes {
         result.unwrap_or_else(|| Err(DialError::unreachable(address, "the dial was canceled")))
     }
 
-    /// Runs as a separate task, so that one caller's cancellation does not affect other callers.
+    /// Dials a node. Runs as its own task, so that canceling one caller does not affect the others.
     async fn dial(
         self: Arc<Self>,
         address: String,
@@ -232,7 +232,7 @@ impl Routes {
         self.leader.send_if_modified(|known| known.take_if(|known| *known == leader).is_some());
     }
 
-    /// Merges a node's view of the cluster. Returns true if it is the leader and is up to date.
+    /// Merges a node's view of the cluster. Returns true if that node is an up-to-date leader.
     pub(in crate::client) fn on_hello(&self, hello: &HelloReply) -> bool {
         let learnt = self.state.lock().learn("", hello);
         let Ok(foreign_links) = learnt else { return false };
@@ -332,7 +332,7 @@ impl Routes {
         Ok(choices.swap_remove(state.next % choices.len()))
     }
 
-    /// Sends subsequent requests that have no leader hint to the next node.
+    /// Switches to the next candidate node for requests that are sent while no leader is known.
     pub(in crate::client) fn rotate(&self) {
         let mut state = self.state.lock();
         state.next = state.next.wrapping_add(1);
@@ -371,8 +371,8 @@ struct State {
     endpoints: Vec<String>,
     members: BTreeMap<u64, MemberInfo>,
     slots: HashMap<String, Slot>,
-    /// The cached connection to the leader, or a pinned client's current connection. This is the
-    /// fast path for almost every request.
+    /// The cached connection to the leader (or, for a client pinned to its endpoints, to the
+    /// current endpoint). This is the fast path for almost every request.
     leader_link: Option<Arc<Link>>,
     value_bytes_max: Option<u64>,
     applied_index: u64,
@@ -447,8 +447,8 @@ impl State {
         self.open_links().next().is_some() && self.endpoints.iter().all(has)
     }
 
-    /// Whether the node's cluster covers every address that this client knows. If so, it is the
-    /// cluster that the user intended, or has replaced it.
+    /// Whether every address that this client knows belongs to the cluster of the node that sent
+    /// `hello`. If so, that cluster is the one that the user intended, or its replacement.
     fn covers_known_addresses(&self, address: &str, hello: &HelloReply) -> bool {
         let TailWith(fingerprint) = &hello.tail;
         let has = |known: &String| {

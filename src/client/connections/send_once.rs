@@ -1,4 +1,4 @@
-//! Single requests on a given connection.
+//! Sends a single request on a given connection, without retries or failover.
 
 use serde::Serialize;
 

@@ -117,7 +117,7 @@ impl Transport {
                 encode(&Hello::OWN, body);
             });
         });
-        hello.expect("the queue is new, empty and open");
+        hello.expect("a new send queue is open and has space for the Hello");
         let mut reader = reader(receive);
         task::spawn(drive(driver, send));
         let mut frames = Vec::new();

@@ -113,7 +113,7 @@ impl Lease {
             }
             tokio::select! {
                 () = sleep_until(now.until) => {}
-                // The sender lives as long as `self`.
+                // Cannot fail, because `self` owns the channel's sender.
                 _ = state.changed() => {}
             }
         }
@@ -173,7 +173,7 @@ impl LeaseState {
         self.phase == Phase::Held && Instant::now() < self.until
     }
 
-    /// Advances to `phase`. Returns whether the phase changed.
+    /// Moves the lease to `phase`, unless it is in a later one. Returns whether it changed.
     fn advance_to(&mut self, phase: Phase) -> bool {
         let is_new = self.phase < phase;
         self.phase = self.phase.max(phase);
@@ -196,7 +196,7 @@ async fn keep_alive(
         let renewed = client.leases().keep_alive(id).await;
         state.send_if_modified(|state| {
             match &renewed {
-                // A caller may have seen the lease as lost while the response was in flight.
+                // Extend only a live lease: a caller may already have seen it as lost.
                 Ok(ttl) if state.is_alive() => {
                     state.until = sent + *ttl;
                     true
@@ -213,7 +213,7 @@ async fn keep_alive(
     state.send_if_modified(|state| state.advance_to(Phase::Lost));
 }
 
-/// Keep-alives per TTL, so that two in a row may fail.
+/// The number of keep-alives sent per TTL, chosen so that two in a row may fail.
 const RENEWALS: u32 = 3;
 /// The delay before retrying a failed keep-alive or revocation.
 const RETRY: Duration = Duration::from_millis(50);

@@ -174,9 +174,9 @@ pub struct Leadership {
 pub struct Observer {
     client: Client,
     name: Vec<u8>,
-    /// The leader found by the last check.
+    /// The election's leader when the observer last read it.
     last: Option<Row>,
-    /// The revision of the last check.
+    /// The revision at which the observer last read the election's leader.
     seen: Option<Revision>,
 }
 

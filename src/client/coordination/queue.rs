@@ -54,7 +54,7 @@ impl QueueEntry {
                         Ok(()) => return Ok(entry),
                         Err(error) => {
                             has_waited = true;
-                            // Remove the old entry first, or the new entry would wait behind it.
+                            // Leave the wait queue first, or the new entry waits behind the old.
                             entry.lease.revoke_with_retry().await;
                             error
                         }
@@ -203,7 +203,7 @@ fn is_entry(queue: &Queue, row: &Row) -> bool {
     queue.is_waiter_key(&row.key, row.lease, row.version)
 }
 
-/// Reads the oldest key in a queue's range, which is not necessarily a queue entry.
+/// A read of the oldest key in a wait queue's key range, which may be an unrelated key.
 fn first(queue: &Queue) -> Read {
     all_keys(queue).get().sort(Sort::CreateRevision).limit(1)
 }
@@ -223,7 +223,7 @@ pub(in crate::client) fn wait_for_change<'a>(
     Box::pin(async move {
         let short_timeout = client.with_timeout(client.timeout().min(WATCH_START_TIMEOUT));
         match short_timeout.watch(keys.clone()).since(after + 1).start().await {
-            // Treat an error like a change: the caller rechecks.
+            // Ignore watch errors, because the caller rereads the keys in any case.
             Ok(mut changes) => drop(changes.next().await),
             Err(_) => sleep(POLL).await,
         }

@@ -229,7 +229,7 @@ impl Error {
         }
     }
 
-    /// Maps an outcome that applied nothing to an error. Returns `None` for other outcomes.
+    /// Converts the outcome of a write that was not applied to an error; `None` for other outcomes.
     pub(in crate::client) fn from_outcome(outcome: Outcome, key_bytes: usize) -> Option<Error> {
         Some(match outcome {
             Outcome::TooLarge { limit } => Error::TooLarge { limit },

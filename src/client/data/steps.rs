@@ -67,7 +67,7 @@ pub struct Delete {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Read {
     pub(crate) keys: Keys,
-    /// The read options. Their key range is ignored in favor of `keys`.
+    /// The read options, such as limit and sort order. The key range comes from `keys` instead.
     pub(crate) select: Select<'static>,
 }
 
@@ -213,7 +213,7 @@ pub(in crate::client) fn ceil_secs(ttl: Duration) -> u64 {
 
 /// Requests a dedicated lease for one key.
 pub(in crate::client) fn dedicated_lease(ttl: Duration) -> NewLease {
-    // The ID is assigned each time the transaction is submitted.
+    // The lease ID is a placeholder, replaced each time the transaction is submitted.
     NewLease::Own { id: LeaseId::NONE, ttl_s: ceil_secs(ttl) }
 }
 
@@ -357,14 +357,14 @@ impl Txn {
     /// Nests a flat result list to match the structure of this transaction.
     pub(in crate::client) fn nest(&self, flat: Transacted) -> Transacted {
         let Transacted { revision, succeeded, results } = flat;
-        // If the results do not match the steps, they cannot be attributed and are dropped.
+        // Results that do not match this transaction's steps are discarded.
         let results = results.and_then(|results| self.take_results(&mut results.into_iter()));
         let results = results.map(|(_, results)| results);
-        // The node's `succeeded` refers to the first step, which may be a nested transaction.
+        // Without conditions, the node's `succeeded` may describe a nested transaction: ignore it.
         Transacted { revision, succeeded: succeeded || !self.is_conditional(), results }
     }
 
-    /// Takes the results of this transaction from the front of the list.
+    /// Consumes this transaction's results from the front of `flat`, the node's flat result list.
     fn take_results(&self, flat: &mut IntoIter<StepResult>) -> Option<(bool, Vec<StepResult>)> {
         let succeeded = if self.is_conditional() {
             match flat.next()? {

@@ -6,10 +6,10 @@ use std::task::{Context, Poll};
 
 use crate::client::Error;
 
-/// A read in progress. It owns its source, so no data is lost if the caller stops polling.
+/// A pending read from a scan or watch. It owns the source `S`, so canceling a call loses no data.
 pub(in crate::client) struct PendingRead<S, T>(Pin<Box<dyn Future<Output = Read<S, T>> + Send>>);
 
-/// The output of a read: the source, handed back, and the result.
+/// The output of a finished read: its scan or watch source, for reuse, and its result.
 type Read<S, T> = (S, Result<T, Error>);
 
 impl<S, T> PendingRead<S, T> {

@@ -163,7 +163,7 @@ impl ScanStream {
     pub async fn next(&mut self) -> Result<Option<Row>, Error> {
         let was_canceled = std::mem::take(&mut self.was_canceled);
         match poll_fn(|context| self.poll_row(context)).await {
-            // The timeout belongs to the canceled call, so this call gets a fresh one.
+            // This timeout began in an earlier, canceled call, so retry with a fresh timeout.
             Err(Error::Timeout { .. }) if was_canceled => {
                 poll_fn(|context| self.poll_row(context)).await
             }
@@ -222,7 +222,7 @@ impl Stream for ScanStream {
 
 /// The first valid key after `key`; `None` if there is none.
 pub(in crate::client) fn key_after(key: &[u8]) -> Option<Vec<u8>> {
-    // A key of maximum length cannot be extended, so its successor is the end of its prefix.
+    // A key of maximum length cannot be extended, so use the first key without that prefix.
     if key.len() < KEY_BYTES_MAX { Some([key, &[0]].concat()) } else { prefix_end(key) }
 }
 
@@ -326,7 +326,7 @@ impl Source {
                 self.rows.extend(rows);
             }
             Response::ScanEnd(end) => {
-                // The node's count covers only the rows sent on this stream.
+                // The node's row count omits rows received before the scan was resumed.
                 let counted = self.request.mode == ScanMode::Count;
                 let rows = if counted { end.rows } else { self.received };
                 self.end = Some(ScanEnd { rows, ..end });

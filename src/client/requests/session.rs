@@ -48,8 +48,8 @@ impl Session {
     }
 }
 
-/// The sequence number of one write. Dropping it retires the number: the write has completed or was
-/// canceled, and is never sent again.
+/// The session sequence number of one write. Dropping it marks the number as no longer pending: the
+/// write has completed or was canceled, and is never sent again.
 #[derive(Debug)]
 pub(in crate::client) struct Seq {
     pub(in crate::client) session: Arc<Session>,
@@ -95,11 +95,11 @@ impl Window {
         Some(self.retired + self.done.len() as u64)
     }
 
-    /// Marks a number as completed. Returns true if the window advanced.
+    /// Marks a sequence number as completed. Returns true if the lowest pending number advanced.
     fn retire(&mut self, number: u64) -> bool {
-        assert!(number > self.retired, "{number} was already retired (lowest: {})", self.lowest());
+        assert!(number > self.retired, "sequence {number} done twice (lowest: {})", self.lowest());
         let at = (number - self.lowest()) as usize;
-        assert!(at < self.done.len(), "{number} was never allocated");
+        assert!(at < self.done.len(), "sequence number {number} was never allocated");
         self.done[at] = true;
         let before = self.retired;
         while self.done.front() == Some(&true) {

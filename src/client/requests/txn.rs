@@ -59,7 +59,7 @@ impl Client {
         Ok(self.transact_at(txn, Target::Leader).await?.0)
     }
 
-    /// Commits a transaction. Also returns the IDs of its per-key TTL leases, in step order.
+    /// Commits a transaction. Also returns the IDs of the leases created for its puts with a TTL.
     pub(in crate::client) fn transact_at<'a>(
         &'a self,
         txn: &'a Txn,
@@ -217,7 +217,7 @@ impl Transaction<'_> {
     }
 }
 
-/// The per-key TTL leases that the puts of a transaction request.
+/// The leases to create for those puts of a transaction that have a TTL, one per key.
 fn own_leases<'t>(wire: &'t mut txn::Txn<'_>) -> impl Iterator<Item = &'t mut NewLease> {
     wire.steps.iter_mut().filter_map(|step| match step {
         Step::Put { lease: lease @ NewLease::Own { .. }, .. } => Some(lease),

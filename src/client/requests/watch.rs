@@ -211,7 +211,7 @@ impl WatchStream {
         Revisions(self)
     }
 
-    /// Reads until `take` returns an item.
+    /// Reads changes from the cluster until the `take` callback can extract an item from them.
     fn poll_taking<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -238,7 +238,7 @@ impl WatchStream {
         (is_complete || is_long()).then(|| self.buffered.drain(..count).collect())
     }
 
-    /// Waits for more changes or for progress.
+    /// Polls for the watch's next batch of changes, or for a progress notification.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Error>> {
         let (source, read) = ready!(self.reading.poll(context));
         self.next = source.next();

@@ -150,9 +150,9 @@ impl Client {
         write: &PendingWrite<'_>,
         attempts: &mut Attempts,
     ) -> Result<Option<Response>, Error> {
-        // A random ID suffices, because the cluster retains few IDs per principal. `id` and
-        // `since_index` must not change across retries: with a later index, the cluster could apply
-        // the write a second time after it has discarded the ID.
+        // The cluster deduplicates this write by `id`, which can be random as it keeps few IDs per
+        // principal. Retries must reuse `id` and `since_index`: with a later log index, the cluster
+        // could apply the write a second time after it has discarded the ID.
         let id = random_u64();
         let since_index = self.inner.routes.applied_index();
         let op = write.op;
@@ -274,8 +274,8 @@ impl Client {
     }
 }
 
-/// Converts the final response to the write's result. Sets `unresolved` if an earlier attempt may
-/// nevertheless have been applied.
+/// Converts the cluster's final response to the write's result. Sets `unresolved` if the write
+/// failed but an earlier attempt may have been applied.
 fn conclude<T>(
     op: &Op<'_>,
     done: Response,
@@ -283,8 +283,8 @@ fn conclude<T>(
     unresolved: &mut bool,
 ) -> Result<T, Error> {
     if let Response::Outcome(outcome) = done {
-        // Sequence numbers are never reused, so only an earlier attempt of this write can have been
-        // applied.
+        // With these outcomes, the cluster rejected this attempt and cannot determine whether an
+        // earlier attempt of the same write was applied.
         let is_lost = matches!(
             outcome,
             Outcome::SequenceStale | Outcome::SessionUnknown | Outcome::SessionFull

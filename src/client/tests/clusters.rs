@@ -22,7 +22,7 @@ async fn endpoints_of_two_clusters_are_an_error_and_get_no_write() {
     assert!(cluster.with(|shared| shared.writes.is_empty()));
 }
 
-/// The other nodes list the standalone node's address, so theirs is the intended cluster.
+/// One endpoint is a one-node cluster, but the other cluster lists its address and so is chosen.
 #[tokio::test]
 async fn a_standalone_member_gets_no_write_even_if_it_responds_first() {
     let cluster = Cluster::start(3);

@@ -28,7 +28,7 @@ use crate::client::{Client, Options};
 /// A timeout that no operation reaches, even on a heavily loaded machine.
 pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A node's reaction to the next write or get.
+/// What a fake node does with the next write or get request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Act {
     /// Serves the request normally.

@@ -136,7 +136,7 @@ async fn a_timeout_says_whether_the_write_may_have_happened() {
     assert!(matches!(error, Error::Timeout { may_have_happened: false, .. }), "{error:?}");
     cluster.with(|shared| (shared.leader, shared.acts) = (0, Default::default()));
     times_out(&client, false).await;
-    // The timed-out sequence number is retired, which the next write reports.
+    // The next write must report the timed-out write's sequence number as no longer pending.
     cluster.with(|shared| shared.leader = 1);
     client.put("a", "2").await.unwrap();
     let last = cluster.with(|shared| *shared.writes.last().unwrap());

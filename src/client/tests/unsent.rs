@@ -7,8 +7,8 @@ use tokio::task::JoinSet;
 use super::fake::Cluster;
 use crate::client::Error;
 
-/// Writes `count` values of `bytes` bytes to a stalled node. Returns how many were reported as
-/// definitely not applied, after verifying that once the node has resumed.
+/// Writes `count` values of `bytes` bytes to a stalled node. Returns how many writes were reported
+/// as definitely not applied, after resuming the node and checking that their keys are absent.
 async fn count_unapplied(count: usize, bytes: usize) -> usize {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
@@ -21,7 +21,7 @@ async fn count_unapplied(count: usize, bytes: usize) -> usize {
         let short_timeout = short_timeout.clone();
         let key = format!("key {key}");
         writes.spawn(async move {
-            // The node may still read one batch, if it was already waiting for it.
+            // A write may succeed, because the node can finish a read begun before it stalled.
             let error = short_timeout.put(&key, vec![7; bytes]).await.err()?;
             assert!(matches!(error, Error::Timeout { .. }), "{error:?}");
             (!error.may_have_happened()).then_some(key.into_bytes())

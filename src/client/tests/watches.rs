@@ -99,7 +99,7 @@ async fn a_compacted_watch_reports_it_once_and_resumes_at_the_oldest_revision() 
     assert_eq!(item.unwrap().unwrap().key, changes[6].1);
     assert_eq!(next(&mut stream).await, changes[7]);
 
-    // Compaction also overtakes a running watch in the middle of a revision.
+    // The history is compacted while a running watch has received only part of a revision.
     cluster.with(|shared| (shared.history.oldest, shared.history.cuts) = (2, [2].into()));
     let mut stream = client.watch(prefix("")).since(2).start().await.unwrap();
     for change in &changes[..4] {

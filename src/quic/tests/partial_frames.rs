@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::proto::frame::{FrameKind, encode_frame};
 
-/// Large enough for the frames of one connection, and much larger than its window.
+/// The memory limit: enough for one connection's frames, and far above its flow-control window.
 const LIMIT_BYTES: usize = 256 << 10;
 const STREAMS: usize = 4;
 const BODY_BYTES: usize = 60_000;
@@ -48,7 +48,7 @@ async fn read(pair: Arc<Pair>, partial_frames: Arc<PartialFrames>, meter: Arc<Me
     let mut reader = FrameReader::limited(receive, 2 * BODY_BYTES, partial_frames);
     let mut frames = Vec::new();
     while reader.read_batch(&mut frames).await.unwrap() {
-        // The bound covers the limit, one overdraft, and each connection's small allowance.
+        // Allow for the permitted overshoot, and for small frames, which are always read.
         assert!(meter.bytes() <= 6 * LIMIT_BYTES, "{} bytes", meter.bytes());
     }
     assert_eq!(frames.len(), FRAMES);

@@ -57,7 +57,7 @@ async fn ten_thousand_frames_arrive_in_order() {
                 tokio::task::yield_now().await;
             }
         }
-        // Dropping the last handle here closes the stream.
+        // Dropping the last `FrameWriter` here closes the stream.
     });
     let frames = read_all(pair.reader().await).await.unwrap();
     assert_eq!(frames.len(), 10_000);

@@ -26,7 +26,7 @@ use crate::task::Boxed;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A node that sends nothing for this long, not even a ping reply, is considered dead.
 const SILENCE_MAX: Duration = Duration::from_millis(750);
-/// The maximum silence counted per check. A longer interval means that this process was paused.
+/// The most that one check adds to a node's silence. Longer gaps mean that this process was paused.
 const SILENCE_STEP_MAX: Duration = Duration::from_millis(300);
 /// How often a node is pinged while the connection has watches.
 const PING_INTERVAL: Duration = Duration::from_millis(500);
@@ -116,8 +116,8 @@ async fn check(routes: &Arc<Routes>, link: &Arc<Link>) {
     }
 }
 
-/// Returns the status of the other node that claims leadership with the highest term. Always `None`
-/// for a pinned client.
+/// Queries nodes other than `node_id`, and returns the status of the one that claims leadership
+/// with the highest term. Always `None` for a client that is pinned to its endpoints.
 async fn other_leader(routes: &Arc<Routes>, node_id: u64) -> Option<Status> {
     if routes.is_pinned {
         return None;
@@ -157,7 +157,7 @@ mod tests {
         assert_eq!(silence, ms(100));
         silence = silence_after(silence, ms(9000), ms(8900));
         assert_eq!(silence, ms(400));
-        // Frames that arrived during the pause are read now.
+        // A frame from the node, read after this process resumes, resets the silence.
         assert_eq!(silence_after(silence, ms(20), ms(100)), ms(20));
         while silence < SILENCE_MAX {
             silence = silence_after(silence, ms(9999), ms(200));

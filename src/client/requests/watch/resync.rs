@@ -26,7 +26,7 @@ pub(super) struct Gap {
 }
 
 impl Gap {
-    /// Returns the last revision of the gap, and the gap's net effect as a list of changes.
+    /// Returns the last missed revision, and the net effect of the missed changes on the keys.
     pub(super) async fn read(
         &self,
         watch: &Watch,
@@ -76,13 +76,13 @@ fn range_of(watch: &Watch) -> ScanRequest {
     ScanRequest { from: keys.from.to_vec(), to, consistency, node, ..ScanRequest::default() }
 }
 
-/// The keys that the caller may believe to exist. A single watched key is included from the start,
-/// until its deletion is reported.
+/// The keys that the watch has reported as existing, kept to detect deletes that it missed. A watch
+/// on a single key includes that key from the start, until its deletion is reported.
 #[derive(Debug)]
 pub(super) struct KnownKeys {
     keys: BTreeSet<Box<[u8]>>,
     bytes: usize,
-    /// Whether the memory limit was exceeded. From then on, deletes within a gap go unreported.
+    /// Whether the memory limit for tracked keys was exceeded, so missed deletes go unreported.
     is_full: bool,
 }
 
@@ -118,7 +118,7 @@ impl KnownKeys {
         }
     }
 
-    /// Returns the known keys that the given scan does not find.
+    /// Returns the keys that the watch has reported as existing but that the scan does not find.
     async fn missing(&self, watch: &Watch, left: ScanRequest) -> Result<Vec<Vec<u8>>, Error> {
         let mut missing = Vec::new();
         if self.keys.is_empty() {

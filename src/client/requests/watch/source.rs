@@ -28,13 +28,13 @@ pub(super) struct Source {
     to_skip: usize,
     /// The reply stream from the current node.
     replies: Option<Replies>,
-    /// The initial values, as changes, for the next read to return.
+    /// The keys' values when the watch started, as changes that the next read returns.
     initial: Option<Vec<Change>>,
-    /// An error for a read to return after the initial values.
+    /// An error that is deferred until the keys' initial values have been returned.
     failed: Option<Error>,
     /// Compacted revisions whose net effect has yet to be reported.
     gap: Option<Gap>,
-    /// The keys reported to the caller. `None` unless the watch fills gaps.
+    /// The keys reported so far, to detect missed deletes. `None` unless `fill_gaps` is set.
     known_keys: Option<KnownKeys>,
     backoff: Backoff,
     /// Whether a warning about the current outage has been logged.
@@ -109,11 +109,11 @@ impl Source {
         read.instrument(span).await
     }
 
-    /// Reads the net effect of a gap, retrying while the cluster is unavailable.
+    /// Reads the net effect of missed revisions, retrying while the cluster is unavailable.
     async fn fill(&mut self, mut gap: Gap) -> Result<Vec<Change>, Error> {
         loop {
             match self.try_fill(gap).await {
-                // Compaction has advanced again. Use the current revision, which is kept longest.
+                // The revision to read was compacted too, so read at the current revision instead.
                 Err(Error::Compacted { .. }) => gap.to = None,
                 Err(error) if error.is_retryable() => {
                     self.warn_unavailable(&error);
@@ -124,7 +124,7 @@ impl Source {
         }
     }
 
-    /// Makes one attempt to read the net effect of a gap, and moves the watch past the gap.
+    /// Tries once to read the net effect of missed revisions, and advances the watch past them.
     async fn try_fill(&mut self, gap: Gap) -> Result<Vec<Change>, Error> {
         let known_keys = self.known_keys.get_or_insert_with(|| KnownKeys::new(&self.watch.keys));
         let (at, changes) = gap.read(&self.watch, known_keys).await?;
@@ -143,7 +143,7 @@ impl Source {
             Ok(None) => self.disconnect("the node ended the watch"),
             Err(Failure::Lost(lost)) => self.disconnect(&lost.reason),
             Err(Failure::Malformed(what)) => {
-                // The message is lost. The next call requests its changes again.
+                // Drop the stream, so that the next call requests the undecodable changes again.
                 let node_id = replies.node_id;
                 self.replies = None;
                 return Err(Error::Protocol { node_id, what: what.to_string() });
@@ -201,8 +201,8 @@ impl Source {
         Ok(())
     }
 
-    /// Skips to the oldest retained revision after a compaction. If the watch fills gaps, records
-    /// the gap so that its net effect is reported first.
+    /// Skips to the oldest retained revision after a compaction. If `fill_gaps` is set, records the
+    /// skipped revisions so that their net effect is reported first.
     fn skip_to(&mut self, oldest: Revision) -> Error {
         (self.received, self.replies) = (0, None);
         let oldest = self.next.max(oldest);

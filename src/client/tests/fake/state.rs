@@ -22,7 +22,7 @@ pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) sessions: Vec<SessionId>,
     pub(in crate::client::tests) revision: u64,
     pub(in crate::client::tests) leader: u64,
-    /// The reactions to the next requests, per node.
+    /// The scripted behavior of each fake node for its next requests, by node ID.
     pub(in crate::client::tests) acts: BTreeMap<u64, VecDeque<Act>>,
     /// Nodes that respond only to `Hello`.
     pub(in crate::client::tests) mute: Vec<u64>,
@@ -31,7 +31,7 @@ pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) buffered: Vec<(u64, Vec<u8>)>,
     /// How long large writes take.
     pub(in crate::client::tests) large_takes: Duration,
-    /// Whether streams other than the first are left unread. Their resets are still counted.
+    /// Whether nodes leave all but a connection's first stream unread. Resets are still counted.
     pub(in crate::client::tests) unread: bool,
     /// Whether reading is paused on all streams.
     pub(in crate::client::tests) is_stopped: bool,
@@ -39,7 +39,7 @@ pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) resets: usize,
     /// A wrong client address that node 1 reports.
     pub(in crate::client::tests) address: Option<String>,
-    /// A node that does not know the last member yet.
+    /// The ID of a node whose member list lacks the last member.
     pub(in crate::client::tests) behind: Option<u64>,
     /// Members that were removed.
     pub(in crate::client::tests) gone: Vec<u64>,

@@ -29,8 +29,8 @@ impl History {
         self.changes.last().map_or(1, |change| change.0)
     }
 
-    /// Returns the changes of the next message after `sent` changes, and whether its last revision
-    /// continues in the following message.
+    /// Returns the changes for a watch's next message, given that `sent` changes were already sent,
+    /// and whether the message's last revision continues in the following message.
     fn message(&self, sent: usize) -> Option<(&[(u64, String)], bool)> {
         let rest = &self.changes[sent..];
         let message = &rest[..rest.len().min(MESSAGE_CHANGES)];
