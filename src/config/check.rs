@@ -112,8 +112,8 @@ pub(super) fn check_list(config: &Config) -> Result<(), Error> {
     refuse(n > MEMBERS_MAX, last, || format!("{n} members; the maximum is {MEMBERS_MAX}"))?;
     let mut seen = BTreeMap::new();
     for (member, origin) in settings.members.iter().zip(&config.member_origins) {
-        // The labels keep IDs, names and addresses distinct in `seen`. Client and peer addresses
-        // share a label, because an address can serve only one purpose.
+        // The prefixes keep an ID from colliding with a name or address in `seen`. Client and peer
+        // addresses share a prefix, because one address cannot be used for both.
         for fact in [
             format!("id {}", member.id),
             format!("name {}", member.name),

@@ -150,12 +150,12 @@ impl<T: Copy + PartialEq + Sync> ValueFormat for Choice<T> {
 
     fn show(&self, value: &T) -> String {
         let found = self.0.iter().find(|(_, it)| it == value);
-        found.expect("every value has a keyword").0.to_owned()
+        found.expect("every `Choice` value has a keyword").0.to_owned()
     }
 
     fn allowed(&self) -> String {
         let words: Vec<_> = self.0.iter().map(|(word, _)| format!("\"{word}\"")).collect();
-        let (last, others) = words.split_last().expect("a choice is not empty");
+        let (last, others) = words.split_last().expect("`Choice` has a keyword");
         format!("{} or {last}", others.join(", "))
     }
 }

@@ -46,7 +46,7 @@ impl Key {
     pub fn about(&self) -> String {
         let entry = SAMPLE.split_once(&format!("\n{} = ", self.name));
         let comment = entry.and_then(|(before, _)| before.rsplit_once("\n\n# "));
-        comment.expect("the sample has all keys").1.replace("\n# ", " ")
+        comment.expect("node.toml documents every key").1.replace("\n# ", " ")
     }
 
     pub(super) fn find(name: &str) -> Option<&'static Key> {

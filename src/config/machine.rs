@@ -98,15 +98,15 @@ impl Machine {
         1 << share.ilog2()
     }
 
-    /// The default number of etcd API threads. Half of the CPUs are left for the node itself, which
-    /// these threads keep busy.
+    /// The default number of etcd API threads: half of the CPUs. The other half is left for the
+    /// node's event loop and background threads, which process the resulting requests.
     pub(super) fn api_threads(&self) -> usize {
         (self.cpus / 2).clamp(1, API_THREADS_MAX)
     }
 
-    /// Address space to reserve per store arena. Without a limit this is the maximum store size,
-    /// because reserving is free. A node can then hold everything that a peer with a larger
-    /// `store_max` has accepted.
+    /// Address space to reserve per arena (a shard's memory region). Without an address space limit
+    /// this is the largest possible store size, because reserving is free. The node can then hold
+    /// everything that a peer with a larger `store_max` has accepted.
     pub(super) fn arena_bytes(&self, store_bytes: u64) -> u64 {
         let share = self.address_space.map_or(u64::MAX, |all| all.bytes / ADDRESS_DIVISOR);
         share.max(store_bytes).saturating_mul(2).min(super::keys::STORE_BYTES_CEILING)
@@ -203,15 +203,15 @@ const SHARD_BYTES: u64 = 128 << 20;
 const OVERHEAD_BYTES: u64 = 64 << 20;
 /// The default store size if the amount of memory is unknown.
 const STORE_BYTES_DEFAULT: u64 = 8 << 30;
-/// A segment is at most 1/N of memory, because startup holds two segments in memory.
+/// Limits a WAL segment to 1/N of memory, because startup holds two segments in memory.
 const SEGMENT_MEMORY_DIVISOR: u64 = 16;
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
-/// A segment is at most 1/N of the disk: a node has two partly filled segments, plus a reserve.
+/// Limits a WAL segment to 1/N of the disk, which holds two partly filled segments and a reserve.
 const SEGMENT_DISK_DIVISOR: u64 = 64;
 /// Upper bound for the default number of etcd API threads. More would overload the node.
 const API_THREADS_MAX: usize = 8;
-/// The store is at most 1/N of the address space. Up to three arenas are mapped at a time, each
-/// reserving twice the store size, and the WAL and threads also need address space.
+/// Limits the store to 1/N of the address space. Up to three arenas (store memory regions) of twice
+/// the store size are mapped at a time, and the WAL and threads also need address space.
 const ADDRESS_DIVISOR: u64 = 16;
 
 #[cfg(test)]

@@ -187,7 +187,7 @@ impl Config {
     }
 
     fn replace_members(&mut self, path: &Path) -> Result<(), Error> {
-        // Comments may be in any encoding.
+        // Decode lossily, because comments in the file may not be UTF-8.
         let text = String::from_utf8_lossy(&read_bytes(path)?).into_owned();
         let members = conf::parse(path, &text)?.into_iter();
         let origin = |line| Origin::File { path: path.to_owned(), line };
@@ -216,7 +216,7 @@ impl Config {
         settings.store_address_bytes = machine.arena_bytes(settings.store_bytes_max);
         settings.store_shard_bytes = machine.shard_bytes(settings.store_bytes_max);
         settings.store_split_bytes_max = machine.split_bytes(settings.store_bytes_max);
-        // Another node may have more memory, and therefore a larger store.
+        // With `auto`, accept larger snapshots: a peer with more memory may have a larger store.
         settings.snapshot_store_bytes_max =
             self.store_max.unwrap_or(settings.store_bytes_max.max(SNAPSHOT_STORE_BYTES));
         if let (None, Some(memory)) = (self.store_max, machine.memory) {

@@ -53,7 +53,7 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     }
     let quorum_size = quorum.size();
     let takes_writes = quorum.accepts_writes();
-    // Unresponsive voters may be healthy, with only the observer's side being partitioned.
+    // Unresponsive voters may still have a quorum, if it is the observer that is partitioned.
     let silent =
         missing.iter().filter(|voter| voter.report.is_err() && !facts.is_closed(voter)).count();
     let may_have_quorum = !takes_writes && silent >= quorum_size;

@@ -46,7 +46,7 @@ impl Unreachable {
         Unreachable { is_closed: false, why: format!("{address}: timed out") }
     }
 
-    /// Keeps an earlier closed-port reason if the current reason is less definite.
+    /// Keeps the earlier reason if it was a closed port (node down) and the current one is not.
     pub fn remember(&mut self, earlier: &Unreachable) {
         if earlier.is_closed && !self.is_closed {
             self.clone_from(earlier);

@@ -21,7 +21,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
             rejected(&name, &report.status.doors),
         ];
         found.extend(of_one.into_iter().flatten());
-        // Prefer the CA on a tie: a certificate cannot outlive its CA, so renewal would not help.
+        // If both expire on the same day, report the CA: renewing the certificate would not help.
         let by_end = |one: &&CertificateStatus| (one.days_left, one.name != AUTHORITY);
         let soonest = report.status.certificates.iter().min_by_key(by_end);
         found.extend(soonest.and_then(|soonest| certificate(&name, soonest, quorum)));

@@ -139,7 +139,7 @@ fn a_member_that_peers_reach_is_not_down() {
     facts.members[0].report = Err(Unreachable::closed("10.0.0.1:7001"));
     let evaluation = evaluate(&facts);
     assert_eq!((evaluation.accepts_writes, evaluation.can_elect), (false, true));
-    // If they keep following it, its client address must be wrong.
+    // If members keep following a leader whose port is closed, its client address must be wrong.
     assert!(facts.has_contradiction() && !healthy(3).dies(3).has_contradiction());
     facts.trust_members();
     let evaluation = evaluate(&facts);

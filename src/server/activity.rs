@@ -56,7 +56,7 @@ impl Phase {
 /// The node's lifecycle phase and liveness, readable from any thread.
 pub struct Activity {
     phase: watch::Sender<Phase>,
-    /// Start time of the last turn, in [`clock_ms`] time.
+    /// Start time of the last event-loop iteration, in [`clock_ms`] time.
     last_turn_ms: AtomicU64,
     /// The last index applied during [`Phase::Replaying`].
     replayed: AtomicU64,
@@ -69,14 +69,14 @@ pub struct Activity {
 struct State {
     /// Start time of the current phase, in [`clock_ms`] time.
     since_ms: u64,
-    /// The applied index before the replay, and the last index to replay.
+    /// The applied index before the WAL replay, and the last log index to replay.
     replay: (u64, u64),
     disk: Arc<IoCounters>,
     /// The disk operation count at the last poll, and the time at which it last changed.
     seen: (u64, u64),
 }
 
-/// The progress of a recovery.
+/// How far the node has got in loading or replaying its data at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecoveryProgress {
     /// Percentage completed, from 0 to 100.
@@ -91,7 +91,7 @@ impl RecoveryProgress {
         let percent = u128::from(done) * 100 / u128::from(total.max(1));
         let left = took.as_millis() * u128::from(total - done) / u128::from(done.max(1));
         let left = Duration::from_millis(u64::try_from(left).unwrap_or(u64::MAX));
-        // An estimate from the first moments would be unreliable.
+        // A time estimate made just after recovery starts would be unreliable.
         let is_known = took >= ESTIMATE_AFTER && done > 0;
         RecoveryProgress { percent: percent as u8, left: is_known.then_some(left) }
     }
@@ -134,7 +134,7 @@ impl Default for Activity {
     }
 }
 
-/// Methods for observers.
+/// Methods for reading the node's phase and progress from any thread.
 impl Activity {
     pub fn phase(&self) -> Phase {
         *self.phase.borrow()
@@ -164,8 +164,8 @@ impl Activity {
         }
     }
 
-    /// Time since the node's thread last made progress, normally by running a turn. While it loads,
-    /// repairs or saves data, a disk operation also counts, from the first call that observes it.
+    /// Time since the node's thread last ran an event-loop iteration or, while the node loads,
+    /// repairs or saves data, since a call to this method last saw a new disk operation.
     pub fn stall_time(&self) -> Duration {
         let now = clock_ms();
         let last_turn = self.last_turn_ms.load(Ordering::Relaxed);
@@ -184,9 +184,8 @@ impl Activity {
     }
 }
 
-/// Methods for the node's thread.
+/// Methods with which the node's thread records its phase and progress.
 impl Activity {
-    /// Switches to a new phase.
     pub fn enter(&self, phase: Phase) {
         let now = clock_ms();
         {
@@ -219,7 +218,7 @@ impl Activity {
         self.replayed.store(applied.0, Ordering::Relaxed);
     }
 
-    /// Records the start of a turn, in [`clock_ms`] time.
+    /// Records the start of an event-loop iteration, in [`clock_ms`] time.
     pub(super) fn turn(&self, clock_ms: u64) {
         self.last_turn_ms.store(clock_ms, Ordering::Relaxed);
     }
@@ -235,9 +234,9 @@ pub(super) fn wall_clock_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
 }
 
-/// A turn normally takes milliseconds, but can take seconds with a busy CPU and a slow disk.
+/// Liveness timeout for an event-loop iteration, which can take seconds on an overloaded machine.
 const TURN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Must exceed the longest single disk operation, which is allocating a WAL segment.
+/// Liveness timeout while loading data. Exceeds the slowest disk operation (segment allocation).
 const READING_TIMEOUT: Duration = Duration::from_secs(60);
 const ESTIMATE_AFTER: Duration = Duration::from_secs(1);
 

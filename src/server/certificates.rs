@@ -19,7 +19,7 @@ use crate::proto::users::Revocations;
 use crate::quic::{self, Keyring, PortKind};
 use crate::task::{self, Boxed};
 
-/// Watches the certificate files. The [`Stamp`] is their state when the keyring was loaded.
+/// Watches the certificate files for changes. `seen` is their state when `keyring` was loaded.
 pub(super) fn watch(
     settings: &Settings,
     keyring: Keyring,
@@ -207,7 +207,7 @@ pub(super) fn load(settings: &Settings) -> Result<(Keyring, Stamp), Error> {
     Ok((Keyring::new(load_credentials(settings)?), seen))
 }
 
-/// Each poll costs four system calls. Files are reloaded once two polls see the same change.
+/// Interval between polls of the certificate files. A change seen by two polls triggers a reload.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ impl Joined {
     pub(super) fn write(&self, disk: &dyn Disk, data: &Path) -> Result<(), Error> {
         let path = data.join(FILE);
         let new = path.with_extension("new");
-        let text = toml::to_string(self).expect("numbers and strings serialize to TOML");
+        let text = toml::to_string(self).expect("joined.toml has only TOML-compatible fields");
         let text = format!("# Created by `quicraft node --join`; keep it with the data.\n{text}");
         disk.create_dir(data)?;
         let file = disk.create(&new)?;
@@ -85,7 +85,7 @@ impl Joined {
 }
 
 const FILE: &str = "joined.toml";
-/// Large enough for the names and addresses of all members.
+/// Maximum size of `joined.toml`, large enough for the names and addresses of all members.
 const BYTES_MAX: usize = 1 << 20;
 
 mod hex {

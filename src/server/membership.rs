@@ -103,14 +103,14 @@ impl Membership {
         let mut admission = self.admission.subscribe();
         let IdentityKind::Node { name } = who else { return std::future::pending().await };
         if admission.borrow_and_update().is_fenced(name) {
-            // Allow time for one request, so that the node learns why it is rejected.
+            // Allow time for one request, so that the removed node learns why it is rejected.
             return tokio::time::sleep(FENCED_GRACE).await;
         }
-        // The sender lives as long as self.
+        // Cannot fail, because `self` owns the channel's sender.
         let _ = admission.wait_for(|admission| admission.is_fenced(name)).await;
     }
 
-    /// The fingerprint of this node's cluster; empty until the node's member ID is bound to it.
+    /// The digests that identify this cluster; empty until it has registered this data directory.
     pub fn fingerprint(&self) -> ClusterFingerprint {
         let admission = self.admission.borrow().clone();
         if admission.is_bound() {
@@ -152,9 +152,9 @@ pub fn check_joining(
     check_contact(addresses)
 }
 
-/// The fingerprint that distinguishes this cluster from others with the same CA. It contains only
-/// digests, because data directory IDs are disclosed only to other nodes, and it has no bindings
-/// until the cluster is bootstrapped.
+/// The fingerprint that distinguishes this cluster from others with the same CA: digests of its
+/// bootstrap record and of each member's data directory ID (none before bootstrap). Digests are
+/// used because the IDs themselves are disclosed only to other nodes.
 pub(crate) fn fingerprint_of(admission: &Admission) -> ClusterFingerprint {
     let members = &admission.committed().membership;
     let bootstrap = admission.bootstrap().map_or(0, |bootstrap| short_digest(bootstrap).max(1));
@@ -162,17 +162,17 @@ pub(crate) fn fingerprint_of(admission: &Admission) -> ClusterFingerprint {
     ClusterFingerprint { bootstrap, bindings }
 }
 
-/// A member's ID, and the digest of its binding to a data directory.
+/// Returns a member's ID, and a digest of that ID together with its data directory ID.
 pub(crate) fn binding(id: &NodeId, data: &DataId) -> (u64, u64) {
     (id.0, short_digest(&(id, data)))
 }
 
-/// Hashes the encoding used in the Raft log, which is stable across versions.
+/// A 64-bit digest of the value's Raft log encoding, which is stable across versions.
 fn short_digest(value: &impl Serialize) -> u64 {
     let mut bytes = Vec::new();
     proto::encode(value, &mut bytes);
     let digest = digest(&SHA256, &bytes);
-    u64::from_le_bytes(*digest.as_ref().first_chunk().expect("the digest has at least 8 bytes"))
+    u64::from_le_bytes(*digest.as_ref().first_chunk().expect("SHA-256 digest is 32 bytes"))
 }
 
 /// How long a new connection from a removed node stays open.

@@ -113,7 +113,7 @@ pub struct Settings {
     pub store_bytes_max: u64,
     /// Maximum size of a store that is received from another node as a snapshot.
     pub snapshot_store_bytes_max: u64,
-    /// Virtual address space reserved for each store arena.
+    /// Virtual address space reserved for each arena (the memory region of one store shard).
     pub store_address_bytes: u64,
     /// Size above which a store shard may be split.
     pub store_shard_bytes: u64,

@@ -102,7 +102,7 @@ pub(super) fn open_options(
         store: store::Options {
             arena_bytes: settings.store_address_bytes,
             hash_seed: u64::from_le_bytes(
-                *secret.first_chunk().expect("the secret has at least 8 bytes"),
+                *secret.first_chunk().expect("derived secret is at least 8 bytes"),
             ),
             shard_bytes: settings.store_shard_bytes,
             split_bytes_max: settings.store_split_bytes_max,

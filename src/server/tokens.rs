@@ -65,7 +65,7 @@ impl Tokens {
     }
 }
 
-/// A fixed prefix lets secret scanners recognize leaked tokens.
+/// The prefix of every UI token, which lets secret scanners recognize leaked tokens.
 const PREFIX: &str = "qct_";
 /// Lifetime of a UI token.
 pub(crate) const TTL: Duration = Duration::from_secs(3600);

@@ -94,7 +94,7 @@ impl RequestBatch {
         self.add_authorized(caller.authorize(accesses), request, 0);
     }
 
-    /// Adds a client-encoded command. If `anywhere` is set, a follower forwards it to the leader.
+    /// Adds a client's encoded write. If `anywhere` is set, a follower forwards it to the leader.
     pub fn add_write(
         &mut self,
         caller: &Caller,

@@ -33,7 +33,7 @@ impl Service {
         let presented = presented.filter(|_| !caller.identity.is_node()).ok_or_else(|| {
             invalid("the certificate was issued manually: renew it with `quicraft cert renew`")
         })?;
-        // Read the clock first, so that a concurrent revocation also covers the new certificate.
+        // Take the issue time first, so that a concurrent revocation covers the new certificate.
         let issued_at = SystemTime::now().max(presented.issued_at());
         self.catch_up(&self.registrar(), Instant::now() + TIMEOUT).await?;
         let revoked = self.revoked_before(&caller.identity.who);
@@ -49,17 +49,17 @@ impl Service {
         Ok([new.authorities, new.certificate])
     }
 
-    /// The revocation cutoff: this owner's certificates issued before it are invalid.
+    /// The revocation cutoff for `who`: its certificates issued before this time are invalid.
     fn revoked_before(&self, who: &IdentityKind) -> Option<SystemTime> {
         revoked_before(&*self.users()?, who)
     }
 
-    /// Whether the owner has a newer revocation than `known`. Always false during a repair.
+    /// Whether the revocation cutoff for `who` differs from `known`. False during a WAL repair.
     fn has_revoked_since(&self, known: Option<SystemTime>, who: &IdentityKind) -> bool {
         self.users().is_some_and(|users| revoked_before(&users, who) != known)
     }
 
-    /// Grants the caller a streaming response until the deadline or its next revocation.
+    /// Authorizes a streaming response until the deadline, or until the caller is revoked.
     pub fn stream_grant(&self, caller: &Caller, until: Instant) -> StreamGrant {
         let who = caller.identity.who.clone();
         StreamGrant { until, revoked: self.revoked_before(&who), who }
@@ -87,10 +87,10 @@ impl Service {
         // No certificate outlives its CA, so the revocation can expire with the CA.
         let ends = credentials.authorities().iter().map(|authority| authority.not_after);
         let until_ms = ends.max().map_or(u64::MAX, milliseconds);
-        // The owner can renew its certificate until the first revocation is committed. The second
-        // revocation covers such a certificate.
+        // Revoke twice: the owner can still renew its certificate until the first revocation is
+        // committed, and the second revocation covers a certificate renewed in that interval.
         for _ in 0..2 {
-            // An earlier revocation may have been stamped by a node whose clock is ahead.
+            // Exceed any earlier cutoff, which a node with a fast clock may have set.
             let known = self.users().and_then(|users| {
                 users.enrollment.revocations.get(&owner).map(|known| known.before_ms + 1)
             });
@@ -152,7 +152,7 @@ impl Service {
     }
 }
 
-/// Authorization for a streaming response, valid until a deadline or the owner's next revocation.
+/// Authorization for a streaming response, valid until a deadline or until the client is revoked.
 pub struct StreamGrant {
     until: Instant,
     who: IdentityKind,
@@ -166,7 +166,7 @@ impl StreamGrant {
     }
 }
 
-/// The revocation cutoff: this owner's certificates issued before it are invalid.
+/// The revocation cutoff for `who`: its certificates issued before this time are invalid.
 pub(super) fn revoked_before(users: &Users, who: &IdentityKind) -> Option<SystemTime> {
     let (is_node, name) = match who {
         IdentityKind::Node { name } => (true, name),

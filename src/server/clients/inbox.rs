@@ -1,4 +1,4 @@
-//! Queues input for the node's next turn. The lock is held only briefly, never across an await.
+//! Queues input for the node's event loop. The lock is held only briefly, never across an await.
 //!
 //! Each kind of input is bounded. At the limit, peers get backpressure and clients get `Busy`.
 //! After [`Inbox::close`], no request is left waiting for a response.
@@ -21,7 +21,7 @@ pub(crate) struct Inbox {
     queued: Mutex<Option<Queued>>,
     /// Notified when there is new input.
     pub(crate) notifier: Notify,
-    /// Notified when a turn has drained the input.
+    /// Notified when the event loop has drained the queued input.
     drained: Notify,
     /// Number of requests rejected because the queue was full.
     busy: AtomicU64,
@@ -30,15 +30,15 @@ pub(crate) struct Inbox {
 #[derive(Default)]
 struct Queued {
     input: Input,
-    /// Requests held back from the next turn, to batch them with others that are about to arrive.
+    /// Requests withheld from the event loop, to be batched with others that are about to arrive.
     gathered: Vec<Request>,
     gathered_bytes: usize,
-    /// Arrival time of the first gathered request.
+    /// Arrival time of the oldest request in `gathered`.
     gathered_ns: u64,
 }
 
 impl Queued {
-    /// Moves the gathered requests into the next turn's input.
+    /// Moves the requests that were withheld for batching into the event loop's input.
     fn admit(&mut self) {
         let Input { requests, request_bytes, arrived_ns, .. } = &mut self.input;
         if requests.is_empty() || self.gathered_ns < *arrived_ns {
@@ -68,10 +68,10 @@ impl Default for Inbox {
 }
 
 impl Inbox {
-    /// Moves all queued input into `input`, which must be empty except for its ticks and transfer
-    /// flag. A tick also flushes the gathered requests.
+    /// Moves all queued input into `input`, which may hold only ticks and the leadership transfer
+    /// flag. If it holds a tick, the requests withheld for batching are moved too.
     pub(crate) fn take(&self, input: &mut Input) {
-        // Clear both fields before the swap, or the next turn would receive them again.
+        // Take these fields before the swap, or the event loop would receive them twice.
         let ticks = std::mem::take(&mut input.ticks);
         let transfer = std::mem::take(&mut input.transfer);
         if let Some(queued) = &mut *self.queued.lock() {
@@ -85,8 +85,8 @@ impl Inbox {
         self.drained.notify_waiters();
     }
 
-    /// Rejects all queued and future requests, after the last turn. A task left waiting would keep
-    /// the node's ports open and prevent a restart.
+    /// Rejects all queued and future requests once the event loop has stopped. A task left waiting
+    /// would keep the node's ports open and prevent a restart.
     pub(crate) fn close(&self) {
         let rest = self.queued.lock().take();
         self.drained.notify_waiters();
@@ -156,7 +156,7 @@ impl Inbox {
         is_first.unwrap_or(false)
     }
 
-    /// Wakes the event loop for the gathered requests, if any.
+    /// Passes any requests that were withheld for batching to the event loop, and wakes it.
     pub(crate) fn flush(&self) {
         if let Some(queued) = &mut *self.queued.lock()
             && !queued.gathered.is_empty()
@@ -221,7 +221,7 @@ mod tests {
         let mut input = Input { ticks: 1, transfer: true, ..Input::default() };
         inbox.take(&mut input);
         assert!(input.ticks == 1 && input.transfer);
-        // Simulate the turn consuming its input.
+        // Simulate the event loop consuming its input.
         (input.ticks, input.transfer) = (0, false);
         for turn in 0..3 {
             inbox.take(&mut input);

@@ -91,7 +91,7 @@ impl Service {
         let key = token_digest(&request.public_key);
         let registrar = self.registrar();
         loop {
-            // Another node may have issued the token.
+            // Catch up with the leader first, because another node may have issued the token.
             self.catch_up(&registrar, until).await.map_err(|_| LEADERLESS)?;
             let users = self.users().ok_or(LEADERLESS)?;
             let invitations = &users.enrollment.invitations;

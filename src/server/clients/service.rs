@@ -93,15 +93,15 @@ pub(crate) struct UiAccess {
     pub(crate) tokens: Arc<Tokens>,
 }
 
-/// The members and the leader, as of one applied index.
+/// The cluster's members and leader, as of one applied log index.
 pub struct ClusterView {
     pub members: Vec<MemberInfo>,
     pub leader: Option<u64>,
     pub applied_index: u64,
 }
 
-/// Flushes the gathered requests on drop, so that they are sent even if the call is cancelled. If
-/// the call stalls, the next tick flushes them.
+/// On drop, passes the requests withheld for batching to the event loop, so that they run even if
+/// the call that started the batch is cancelled. If that call stalls, the next tick does so.
 struct FlushGuard<'a>(&'a Inbox);
 
 impl Drop for FlushGuard<'_> {
@@ -116,7 +116,7 @@ impl Service {
         Caller::new(identity, &self.limits.accounts)
     }
 
-    /// Submits the requests for the node's next turn, or rejects them if the queue is full.
+    /// Queues the requests for the node's event loop, or rejects them if the queue is full.
     pub fn submit(&self, batch: &mut RequestBatch) {
         self.inbox.request(&mut batch.requests, std::mem::take(&mut batch.bytes));
     }
@@ -134,8 +134,8 @@ impl Service {
         .await
     }
 
-    /// Submits the request that `add` builds, and waits for the response. Concurrent calls are
-    /// batched into one turn, because a turn costs more than a request.
+    /// Submits the request that `add` builds, and waits for the response. Concurrent calls share
+    /// one event-loop iteration, because an iteration costs more than a request.
     async fn request_with(&self, add: impl FnOnce(&mut RequestBatch, Responder)) -> Response {
         let mut batch = RequestBatch::default();
         let (responder, response) = Responder::oneshot();
@@ -189,17 +189,17 @@ impl Service {
     ) -> Result<ReadView, Refusal> {
         match self.read_now() {
             Ok(view) if view.at >= revision => Ok(view),
-            // This node lags behind the leader.
+            // This node has not applied `revision` yet, so wait for a linearizable read.
             Ok(_) | Err(_) => self.read(caller, &[], Consistency::Linearizable).await,
         }
     }
 
-    /// Waits until this node has published all writes that were acknowledged before the call.
+    /// Waits until local reads on this node see all writes acknowledged before the call.
     ///
     /// # Errors
     /// The last refusal, if the deadline passes.
     pub async fn catch_up(&self, caller: &Caller, until: Instant) -> Result<(), Refusal> {
-        // A turn responds before it publishes its state, so a second read waits for that publish.
+        // Read twice: the event loop responds before it publishes its state for local reads.
         for _ in 0..2 {
             retry_until(until, || self.read(caller, &[], Consistency::Linearizable)).await?;
         }
@@ -222,7 +222,7 @@ impl Service {
         self.was_read.store(true, Ordering::Relaxed);
         let view = self.published().view.clone();
         let ReadView { reader, users, .. } = view.ok_or(Refusal::NotLeader { leader: None })?;
-        // Use the latest revision: a write can be acknowledged before its turn publishes.
+        // Use the store's latest revision: the published one may lack an acknowledged write.
         Ok(ReadView { at: reader.latest(), reader, users })
     }
 
@@ -286,7 +286,7 @@ impl Service {
         Status { doors: self.listener_stats(), certificates, watches, ..status }
     }
 
-    /// Locks the published state. A panic cannot leave it partially updated.
+    /// Locks the state that the event loop publishes. A panic cannot leave it partially updated.
     pub(crate) fn published(&self) -> MutexGuard<'_, Published> {
         self.published.lock()
     }
@@ -358,9 +358,9 @@ impl Service {
         }
     }
 
-    /// Starts a watch that signals the notifier with `number`. Watches may share a notifier. The
-    /// first read reveals whether the start revision has been compacted. A watch that starts at the
-    /// next revision sees every write acknowledged after it started.
+    /// Starts a watch that reports new events by signaling `notifier` (which watches may share)
+    /// with `number`. A compacted start revision is detected on the first read. A watch that starts
+    /// at the next revision sees every write acknowledged after it started.
     ///
     /// # Errors
     /// If the range is invalid, access is denied, the quota is exhausted, or there is no leader.
@@ -450,7 +450,7 @@ impl Service {
         }
     }
 
-    /// Statistics from the last turn that are not part of the status.
+    /// Node statistics from the last event-loop iteration that are not part of the status.
     pub fn stats(&self) -> Stats {
         self.published().stats
     }
@@ -482,7 +482,7 @@ impl Service {
     }
 }
 
-/// The node's state after the last turn.
+/// The node's state as of the last event-loop iteration, published for other tasks to read.
 #[derive(Default)]
 pub(crate) struct Published {
     pub(crate) status: Status,
@@ -495,7 +495,7 @@ pub(crate) struct Published {
 }
 
 impl Published {
-    /// The state before the first turn, or during a WAL repair.
+    /// The state to publish before the event loop first runs, or during a WAL repair.
     pub(crate) fn of(opening: &Opening) -> Published {
         match opening {
             Opening::Ready(opened) => Published {
@@ -528,10 +528,10 @@ pub struct Position {
     pub leader: Option<u64>,
 }
 
-/// Number of yields before a batch is flushed: one for calls that are already runnable, and one for
-/// calls whose requests arrive in the meantime.
+/// How often a call yields before it flushes its request batch, so that other calls can join the
+/// batch: once for calls that are already runnable, and once for those that arrive meanwhile.
 const YIELDS: usize = 2;
-/// Maximum number of sessions that one write tries.
+/// Maximum number of sessions that one write tries if its session keeps expiring.
 const SESSIONS_TRIED: usize = 3;
 
 #[cfg(test)]
@@ -562,7 +562,7 @@ mod tests {
             _ = &mut second => panic!("unexpected response"),
             () = ready(()) => {}
         }
-        // The first call is never polled again.
+        // Simulate a stalled call: `first`, which must flush the batch, is never polled again.
         let mut input = Input::default();
         service.take_input(&mut input);
         assert_eq!(input.requests.len(), 0, "the batch is still open");

@@ -28,7 +28,7 @@ pub(crate) struct SharedSession {
     sequences: Mutex<SequenceWindow>,
     /// Orders the writes that are waiting for a sequence number.
     queue: Queue<()>,
-    /// Notified when the sequence window is no longer full.
+    /// Notified when completed writes make a new sequence number available.
     moved: Notify,
 }
 
@@ -39,7 +39,7 @@ struct SequenceWindow {
     open: BTreeSet<u64>,
 }
 
-/// A write's sequence number, which occupies the window until dropped.
+/// A write's sequence number, which counts as in flight in its session until dropped.
 pub(crate) struct SequenceGuard<'a> {
     shared: &'a SharedSession,
     pub(crate) seq: u64,
@@ -65,7 +65,7 @@ impl SessionPool {
 }
 
 impl SharedSession {
-    /// Allocates the next sequence number, waiting while the window is full.
+    /// Allocates the next sequence number, waiting while it is too far above the lowest in flight.
     pub(crate) async fn next_sequence(&self) -> SequenceGuard<'_> {
         let _first = self.queue.lock().await;
         loop {
@@ -84,7 +84,7 @@ impl SharedSession {
         numbers.last += 1;
         let seq = numbers.last;
         numbers.open.insert(seq);
-        let acked_below = *numbers.open.first().expect("one was just added");
+        let acked_below = *numbers.open.first().expect("`seq` was just inserted into `open`");
         Some(SequenceGuard { shared: self, seq, acked_below })
     }
 }

@@ -113,7 +113,7 @@ impl Throttle {
     /// Waits until `bytes` more may be sent.
     pub async fn spend(&mut self, bytes: usize) {
         if let Some(nanos) = (bytes as u64 * 1_000_000_000).checked_div(self.rate) {
-            // The rate is a limit, not a target, so only a little unused time is carried over.
+            // Carry over at most `LATE_MAX` of idle time, to limit the burst after a pause.
             let now = Instant::now();
             let start = self.next.max(now.checked_sub(LATE_MAX).unwrap_or(now));
             self.next = start + Duration::from_nanos(nanos);
@@ -124,9 +124,9 @@ impl Throttle {
     }
 }
 
-/// Bytes read per handoff to a blocking thread.
+/// Bytes of the snapshot file read ahead in each call to a blocking thread.
 const AHEAD_BYTES: usize = 16 * SNAPSHOT_CHUNK_BYTES;
-/// Maximum unused rate-limit time that carries over, to absorb timer and file read delays.
+/// Maximum delay (from timers or file reads) that a transfer may make up by sending faster.
 const LATE_MAX: Duration = Duration::from_millis(20);
 
 /// Runs file I/O on a blocking thread, off the event loop.

@@ -46,7 +46,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     }
     loop {
         let until = Instant::now() + TIMEOUT;
-        // This node may lag behind the log, so it catches up before it writes.
+        // The local state may be stale, so catch up and check again before writing.
         if service.outdated_url().is_some()
             && service.catch_up(&caller, until).await.is_ok()
             && let Some(op) = service.outdated_url()
@@ -89,7 +89,7 @@ impl Service {
     fn url_key(&self, member: u64) -> u64 {
         let admission = self.membership.admission.borrow();
         let origin = admission.bootstrap().map_or([0; 16], |bootstrap| bootstrap.origin);
-        u64::from_le_bytes(*origin.first_chunk().expect("the origin has at least 8 bytes"))
+        u64::from_le_bytes(*origin.first_chunk().expect("cluster origin ID is 16 bytes"))
             .wrapping_add(member)
     }
 }
@@ -98,5 +98,5 @@ impl Service {
 const WRITER: &str = "etcd-urls";
 /// How often a node checks whether the replicated URLs are outdated.
 const INTERVAL: Duration = Duration::from_millis(200);
-/// Timeout for one attempt.
+/// Timeout for one attempt to catch up with the leader and update a replicated URL.
 const TIMEOUT: Duration = Duration::from_secs(10);

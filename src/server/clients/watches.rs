@@ -28,7 +28,7 @@ pub struct ActiveWatch {
 }
 
 impl Watches {
-    /// Creates the watch state. `seed` is passed to [`Hub::new`].
+    /// Creates the state shared by all watches. `seed` is passed to [`Hub::new`].
     pub(crate) fn new(seed: u64) -> Watches {
         let hub = Arc::new(Hub::new(seed));
         Watches { hub, pacer: Pacer::new(), is_leaderless: AtomicBool::new(false) }

@@ -55,7 +55,7 @@ type Key = (String, Vec<String>);
 
 struct State {
     since: Instant,
-    /// Number of consecutive evaluations that disagree with the logged state.
+    /// Consecutive health evaluations in which the finding's presence differed from the logs.
     differ: u32,
     logged: Option<Instant>,
 }
@@ -137,7 +137,7 @@ impl Line {
     }
 }
 
-/// Whether a finding continues a logged one, for example after a second voter has gone down.
+/// Whether `finding` is the same problem as a logged finding, even if more voters are now down.
 fn continues(finding: &Finding, (name, members): &Key) -> bool {
     let is_down = |name: &str| ["voter_down", "majority_down"].contains(&name);
     let is_same = finding.name == *name || is_down(&finding.name) && is_down(name);
@@ -146,7 +146,7 @@ fn continues(finding: &Finding, (name, members): &Key) -> bool {
 }
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Consecutive evaluations required. A finding that appears only once may be just an election.
+/// Evaluations in a row needed to log or resolve a finding. One alone may reflect an election.
 const CONSECUTIVE: u32 = 2;
 /// Interval at which a persistent finding is logged again.
 const REPEAT_AFTER: Duration = Duration::from_secs(86_400);

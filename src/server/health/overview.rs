@@ -23,7 +23,7 @@ use crate::task;
 pub struct Overview {
     activity: Arc<Activity>,
     service: Mutex<Option<Arc<Service>>>,
-    /// The UI tokens, shared by the successive services of this node.
+    /// The UI tokens, kept here so that they survive in-process restarts of the node.
     pub(crate) tokens: Arc<Tokens>,
     /// How the process was started, for restart hints in health findings.
     pub(crate) start: Start,
@@ -131,5 +131,5 @@ impl Service {
     }
 }
 
-/// Memory charged for a queued probe request.
+/// Bytes that a health probe's read counts against the request queue's size limit.
 const PROBE_BYTES: usize = 128;

@@ -1,8 +1,8 @@
 //! Runs the node's event loop on the runtime's thread.
 //!
-//! Each turn drains the inbox, steps Raft, appends to the WAL, wakes the sync thread, queues peer
-//! messages, yields so that they are sent, and then applies entries and responds. The only timer is
-//! the tick. A turn takes all pending input, so batches grow with load.
+//! Each iteration (a "turn") drains the inbox, steps Raft, appends to the WAL, wakes the fsync
+//! thread, queues peer messages, yields so that they are sent, then applies entries and responds.
+//! The only timer is the tick. A turn takes all pending input, so batches grow with load.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -29,7 +29,7 @@ use crate::task;
 
 pub(crate) struct Driver {
     pub(crate) node: Node,
-    /// Scratch buffer for the next status, swapped with the published one after each turn.
+    /// Scratch buffer in which the next node status is built, then swapped with the published one.
     pub(crate) status: Status,
     pub(crate) threads: Threads,
     pub(crate) service: Arc<Service>,
@@ -37,7 +37,7 @@ pub(crate) struct Driver {
     /// Forwards client writes when another node is the leader.
     pub(crate) forwarder: Forwarder,
     pub(crate) leader: Option<NodeId>,
-    /// The membership version that peer links and admission currently reflect.
+    /// The membership version last applied to the peer links and to connection admission.
     pub(crate) members: Option<MembersVersion>,
     pub(crate) leaderless: Leaderless,
     pub(crate) notices: Notices,
@@ -49,7 +49,7 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Runs turns until `shutdown`, then transfers leadership and stops cleanly.
+    /// Runs the event loop until `shutdown`, then transfers leadership and stops cleanly.
     ///
     /// # Errors
     /// A fatal error, such as a WAL failure, after which no write can be acknowledged.
@@ -76,12 +76,12 @@ impl Driver {
                     input.transfer = true;
                 }
             }
-            // Let runnable reader tasks go first, so that this turn batches all of their input.
+            // Yield to the network reader tasks, so that this iteration batches their input.
             for _ in 0..YIELDS_BEFORE {
                 tokio::task::yield_now().await;
             }
             if let Err(error) = self.turn(&mut input, &mut output).await {
-                // The threads must exit before the data directory can be reopened.
+                // Background threads must exit before the data directory can be reopened.
                 self.threads.stop(false);
                 return Err(error);
             }
@@ -115,7 +115,7 @@ impl Driver {
         self.node.is_transferring() || calls.is_some_and(|calls| calls.has_open())
     }
 
-    /// Collects all input that arrived since the last turn.
+    /// Collects all input that arrived since the last event-loop iteration.
     fn gather(&mut self, input: &mut Input) -> Result<(), Error> {
         self.service.inbox.take(input);
         input.was_read |= self.service.was_read.swap(false, Ordering::Relaxed);
@@ -170,7 +170,7 @@ impl Driver {
             &self.service.monitoring.slow_syncs,
         );
         if sends {
-            // Let the peer tasks send first, so that replication never waits for apply.
+            // Let the peer tasks send first, so that applying entries never delays replication.
             for _ in 0..YIELDS {
                 tokio::task::yield_now().await;
             }
@@ -208,7 +208,7 @@ impl Driver {
         }
     }
 
-    /// Reports a slow fsync to the leader, ahead of the acknowledgement that it delayed.
+    /// Reports a slow WAL fsync to the leader, before the append response that the fsync delayed.
     fn send_sync_time(&mut self, now_ns: u64) {
         let core = self.node.core();
         let slow = self.syncs.turn(core.last_index(), core.durable_index(), now_ns);
@@ -237,7 +237,7 @@ impl Driver {
         }
     }
 
-    /// Publishes the state after this turn, and then wakes the watches.
+    /// Publishes the node's status and read view for other tasks, and then wakes the watches.
     fn publish(&mut self) {
         self.node.refresh(&mut self.status);
         let view = self.node.read_view();
@@ -266,7 +266,7 @@ impl Driver {
         }
     }
 
-    /// Propagates the current leader and membership to peer links and admission.
+    /// Passes the current leader and membership to the peer links and to connection admission.
     fn follow_members(&mut self) {
         let leader = self.node.leader().map(|leader| (leader, self.node.term()));
         *self.service.membership.leader.lock() = leader;
@@ -403,7 +403,7 @@ const LEADERLESS_WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the missing initial members of a new cluster are logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
-/// Number of yields to other tasks before a turn.
+/// Number of yields to other tasks before each event-loop iteration, so that input accumulates.
 const YIELDS_BEFORE: usize = 2;
 /// Number of yields to other tasks between sending messages and applying entries.
 const YIELDS: usize = 4;

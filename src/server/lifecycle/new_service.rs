@@ -19,7 +19,7 @@ use crate::server::{
 };
 use crate::store::snapshot;
 
-/// The state of a node before its first turn.
+/// The state of a node after its data is loaded and before its event loop starts.
 pub(crate) struct InitialState {
     pub(crate) admission: Admission,
     pub(crate) published: Published,

@@ -18,25 +18,25 @@ pub(crate) struct Notices {
     started: Instant,
     /// The last log index at startup; `None` once it has been applied.
     recovering: Option<Index>,
-    /// The number of dropped log lines reported so far, and the time of the last attempt.
+    /// The number of dropped log lines reported so far, and when a report was last attempted.
     lost_lines: (u64, Instant),
     /// The configured name and members; `None` once they have been compared with the cluster.
     configured: Option<(String, Vec<Member>)>,
 }
 
 impl Notices {
-    /// Takes the time at which recovery started, and the last log index that it found.
+    /// `started` is when recovery began, and `last` is the last log index found on disk.
     pub(crate) fn new(settings: &Settings, started: Instant, last: Index) -> Notices {
         Notices {
             started,
-            // The first entry only lists the initial members, so it is not worth reporting.
+            // Do not log a recovery of only the first entry, which lists the initial members.
             recovering: Some(last).filter(|last| *last > Index(1)),
             lost_lines: (0, started),
             configured: Some((settings.name.clone(), settings.members.clone())),
         }
     }
 
-    /// Logs any messages that are due. Called after each turn.
+    /// Logs any operator messages that are due. Called after each event-loop iteration.
     pub(crate) fn log_due(&mut self, node: &Node) {
         if self.recovering.is_some_and(|last| node.applied().0 >= last) {
             self.recovering = None;
@@ -124,7 +124,7 @@ fn differences(
 /// How often dropped log lines are reported. While standard error is blocked, each attempt evicts
 /// an older line from the diagnostics buffer.
 const LOST_LINES_INTERVAL: Duration = Duration::from_secs(60);
-/// Delay that gives the other nodes time to advertise their addresses.
+/// Delay before comparing configured and actual members, so that peers can advertise addresses.
 const COMPARE_AFTER: Duration = Duration::from_secs(2);
 
 #[cfg(test)]

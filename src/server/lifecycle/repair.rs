@@ -29,7 +29,7 @@ use crate::wal::Batch;
 enum RepairData {
     /// The requested entries, or `None` if the peer does not have them.
     Entries(FetchEntries, Option<Batch>),
-    /// An encoded message containing keys.
+    /// An encoded chunk of the key-value data requested to repair a snapshot.
     Keys(Bytes),
 }
 
@@ -91,7 +91,7 @@ pub(crate) async fn run(
         }
         match outcome {
             RepairStatus::Repairable => return finish(repair),
-            // The pending response may still contain the missing data.
+            // Do not give up yet: a peer's pending response may contain the missing data.
             RepairStatus::Lost(_) if pending.is_some() => {}
             RepairStatus::Lost(why) => {
                 if logged.insert(why.clone()) {
@@ -117,8 +117,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Whether fetching may start. Keys are considered lost once one peer lacks them and the rest do
-/// not respond, so all peers first get time to connect.
+/// Whether fetching from peers may start. A snapshot repair first gives all peers time to connect,
+/// because it gives up once one peer lacks the keys and the other peers do not respond.
 fn may_fetch(repair: &Repair, links: &Links, started: Instant) -> bool {
     let are_connected = || repair.others().all(|(id, _)| links.connection(id).is_some());
     !repair.is_snapshot_repair() || started.elapsed() >= CONNECT_GRACE || are_connected()
@@ -140,7 +140,7 @@ fn take(repair: &mut Repair, from: NodeId, received: RepairData) -> bool {
     }
 }
 
-/// Writes the repaired data. The next run opens it and reports the corruption.
+/// Writes the repaired WAL or snapshot to disk, and requests a restart to load it.
 fn finish(repair: Box<Repair>) -> Result<RunOutcome, Error> {
     let what = if repair.is_snapshot_repair() { "snapshot" } else { "WAL" };
     repair.finish()?;
@@ -205,7 +205,7 @@ fn report(repair: &Repair, outcome: &RepairStatus) {
 /// Serves queued fetch requests from the entries known to be intact, and rejects all other
 /// requests. Raft messages are dropped.
 fn serve_fetches(repair: &Repair, inbox: &Inbox) {
-    // Simulate a tick, so that gathered requests are drained too.
+    // Simulate a tick, so that requests withheld for batching are drained too.
     let mut input = Input { ticks: 1, ..Input::default() };
     inbox.take(&mut input);
     for Request { responder, body } in input.requests {

@@ -71,7 +71,7 @@ pub async fn run(
             let receiver = Receiver::new(snapshot_dir.clone(), cluster, store_options, limit);
             (Admission::of(&opened.node), opened.node.core().promise_ms(), Some(receiver))
         }
-        // A repairing node does not respond to leaders, so it makes no lease promise.
+        // A repairing node does not respond to leaders, so it grants no leader lease.
         Opening::Repair(repair) => (repair.admission(), 0, None),
     };
     let published = Published::of(&opening);
@@ -114,7 +114,7 @@ pub async fn run(
     };
     drop(background);
     service.inbox.close();
-    // The read view pins the old store, whose memory the next run needs.
+    // Drop the read view: it pins the old store, whose memory is needed after a restart.
     service.published().view = None;
     ports.close().await;
     overview.set_service(None);
@@ -153,7 +153,7 @@ fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<RunOutcome, E
     }
 }
 
-/// Shortens the persisted lease promise once any longer promise from a previous run has expired.
+/// Lowers the leader lease duration stored on disk, once longer leases from the last run expire.
 async fn shorten_promise(promise: Promise) {
     let Some(rest) = promise.shorten_after() else { return };
     sleep(rest).await;

@@ -44,7 +44,7 @@ pub struct Accounts {
     by_principal: Mutex<BTreeMap<String, Weak<Account>>>,
 }
 
-/// The resource usage of one principal.
+/// The resource usage of one principal (a client or node identity), across all its connections.
 pub struct Account {
     /// Bytes of responses that QUIC has not yet accepted for sending.
     pub replies: Arc<Meter>,
@@ -157,14 +157,14 @@ impl Account {
         REQUESTS_MAX.saturating_sub(own).min(NODE_REQUESTS_MAX.saturating_sub(all))
     }
 
-    /// Charges newly received requests to this account.
+    /// Counts newly received requests against the principal's and the node's pending limits.
     pub fn charge_requests(&self, requests: usize) {
         for usage in self.usage() {
             usage.requests.fetch_add(requests, Ordering::Relaxed);
         }
     }
 
-    /// Releases requests that have received their responses.
+    /// Subtracts completed requests from the principal's and the node's pending counts.
     pub fn release_requests(&self, requests: usize) {
         for usage in self.usage() {
             usage.requests.fetch_sub(requests, Ordering::Relaxed);
@@ -196,7 +196,7 @@ impl Drop for ConnectionGuard {
 /// The quota held by one watch, released on drop.
 pub(crate) struct WatchPermit {
     account: Arc<Account>,
-    /// Quota units held. A watch with long keys takes several.
+    /// How many watches this one counts as in the quota. A watch with long keys counts as several.
     units: usize,
 }
 
@@ -204,7 +204,7 @@ impl WatchPermit {
     /// Acquires quota for a watch, or returns `None` if the principal or the node is at its limit.
     pub(crate) fn acquire(account: &Arc<Account>, key_bytes: usize) -> Option<WatchPermit> {
         let units = 1 + key_bytes / WATCH_BYTES;
-        // Increment before checking, so that two concurrent callers cannot both take the last unit.
+        // Increment before checking, so that concurrent callers cannot together exceed the limit.
         let permit = WatchPermit { account: Arc::clone(account), units };
         let usage = account.usage();
         let [own, all] = usage.map(|usage| usage.watches.fetch_add(units, Ordering::Relaxed));
@@ -220,21 +220,21 @@ impl Drop for WatchPermit {
     }
 }
 
-/// A connection's flow-control window in each direction. QUIC may buffer this much regardless of
-/// other limits. The bytes are released on drop.
+/// Memory reserved for a connection's flow-control window in each direction, which QUIC may fill
+/// regardless of other limits. The reservation is released on drop.
 pub struct WindowReservation {
     account: Arc<Account>,
     extra: usize,
 }
 
 impl WindowReservation {
-    /// Starts with the minimum window size.
+    /// Creates a reservation for the minimum flow-control window.
     pub fn new(account: Arc<Account>) -> WindowReservation {
         WindowReservation { account, extra: 0 }
     }
 
-    /// Grows the window by a fraction of the free budget, leaving some for later connections.
-    /// Returns whether the window grew.
+    /// Grows the flow-control window by a fraction of the unreserved window memory, leaving some
+    /// for later connections. Returns whether the window grew.
     pub fn grow(&mut self) -> bool {
         let windows = self.account.usage().map(|usage| &usage.window_bytes);
         let [own, all] = windows.map(|bytes| bytes.load(Ordering::Relaxed));
@@ -255,7 +255,7 @@ impl WindowReservation {
     }
 
     pub fn bytes(&self) -> u32 {
-        u32::try_from(CONNECTION_WINDOW_BYTES_MIN + self.extra).expect("at most 2 MiB")
+        u32::try_from(CONNECTION_WINDOW_BYTES_MIN + self.extra).expect("window is at most 2 MiB")
     }
 }
 
@@ -274,10 +274,10 @@ const REPLY_BYTES_MAX: usize = 16 << 20;
 const CLIENTS_MAX: usize = 32;
 /// Maximum number of accounts searched to find a client name for a log message.
 const NAMES_MAX: usize = 1024;
-/// Maximum unread response bytes per node: 25% of the total memory allowed under flooding.
+/// Maximum unread response bytes per node: 25% of the memory that a request flood may consume.
 const NODE_REPLY_BYTES_MAX: usize = 64 << 20;
-/// Maximum bytes of partial requests per principal. One connection at a time may buffer as much
-/// again plus one request, so that every request can eventually complete.
+/// Maximum buffered bytes of partially received requests per principal. One connection at a time
+/// may exceed it by the same amount plus one request, so that every request can complete.
 const PARTIAL_BYTES_MAX: usize = 16 << 20;
 /// Maximum bytes of partial requests per node.
 const NODE_PARTIAL_BYTES_MAX: usize = 32 << 20;
@@ -293,21 +293,21 @@ const NODE_REQUESTS_MAX: usize = 262_144;
 const WATCHES_MAX: usize = 16_384;
 /// Maximum watches per node.
 const NODE_WATCHES_MAX: usize = 65_536;
-/// A watch takes one extra quota unit per this many bytes of keys.
+/// A watch counts as one more watch in the quota for each this many bytes of its range bounds.
 const WATCH_BYTES: usize = 1 << 10;
-/// Maximum connection window, granted while all other connections have the minimum.
+/// Maximum flow-control window of one QUIC connection.
 const CONNECTION_WINDOW_BYTES_MAX: usize = 2 << 20;
-/// Minimum connection window, enough for a few large datagrams. It also applies before the remote
-/// side has authenticated.
+/// Minimum flow-control window of one QUIC connection, enough for a few large datagrams. It also
+/// applies before the remote side has authenticated.
 const CONNECTION_WINDOW_BYTES_MIN: usize = crate::quic::CLIENT_WINDOW_BYTES_MIN as usize;
-/// Total window bytes above the minimum per principal, enough for 256 kB on each of 16 connections.
-/// With less, QUIC would send a window update every few batches. QUIC may buffer 2.5 times this
-/// amount when data arrives out of order.
+/// Per-principal limit on flow-control window bytes above each connection's minimum: 256 kB on each
+/// of 16 connections. With less, QUIC would send a window update every few batches. QUIC may buffer
+/// 2.5 times this amount when data arrives out of order.
 const WINDOW_BYTES_MAX: usize = 16 << 20;
-/// Total window bytes above the minimum per node.
+/// Node-wide limit on flow-control window bytes above each connection's minimum.
 const NODE_WINDOW_BYTES_MAX: usize = 32 << 20;
 
-// At most one value and one request are in flight beyond the limits.
+// The memory limits above can be exceeded by one value and one request, so bound the value size.
 const _: () = assert!(VALUE_BYTES_CEILING <= 64 << 20);
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub struct Gate {
     connections_max: usize,
     per_principal_max: usize,
     state: Mutex<State>,
-    /// Handshakes that were dropped at the socket, before reaching the gate.
+    /// Number of handshakes dropped at the socket, before admission control.
     dropped: Arc<AtomicU64>,
 }
 
@@ -120,7 +120,7 @@ impl Gate {
         }
     }
 
-    /// The counter for handshakes dropped before they reach the gate.
+    /// The counter for handshakes dropped at the socket, before admission control.
     pub(crate) fn dropped(&self) -> &Arc<AtomicU64> {
         &self.dropped
     }

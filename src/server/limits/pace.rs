@@ -77,11 +77,11 @@ impl CpuSample {
     }
 }
 
-/// Tracks the CPU time used while permits are held. Overlapping permits are charged once.
+/// The CPU time used to build watch responses. Concurrent responses are not counted twice.
 #[derive(Debug)]
 struct CpuBudget {
     active: usize,
-    /// The point up to which usage has been charged to `paid`.
+    /// The CPU sample up to which usage has been accounted for in `next_allowed`.
     counted: CpuSample,
     /// The earliest time at which the usage so far is within the allowed CPU share.
     next_allowed: Instant,
@@ -92,7 +92,7 @@ impl CpuBudget {
         CpuBudget { active: 0, counted: now, next_allowed: now.at }
     }
 
-    /// Starts charging for a permit.
+    /// Starts counting CPU time for one watch response.
     ///
     /// # Errors
     /// If the budget is exhausted, returns the time to wait until.
@@ -150,7 +150,7 @@ mod tests {
         while now.at < start.at + 1000 * MS {
             match share.start(now) {
                 Ok(()) => {
-                    // An overlapping permit costs nothing extra.
+                    // A permit held at the same time as another one uses no additional CPU budget.
                     share.start(now).unwrap();
                     now.work();
                     share.end(now);

@@ -73,7 +73,7 @@ impl Gates {
 
 /// Maximum client connections; more are refused. Each uses about 30 kB before its first request.
 pub(super) const CLIENTS_MAX: usize = 4096;
-/// Maximum connections per principal: 1/8 of the total, so that none can exhaust the port.
+/// Maximum connections per principal: 1/8 of the port's limit, so that no client can exhaust it.
 const CLIENTS_PER_PRINCIPAL_MAX: usize = 512;
 /// Maximum peer connections. Allows for both directions to every member, duplicates after a
 /// reconnect, and unknown peers that are about to be rejected.

@@ -72,7 +72,7 @@ impl JoinListener {
             drop(runtime);
             let _ = end.send(());
         });
-        is_open.await.expect("the listener thread sends its result")?;
+        is_open.await.expect("join listener thread exited without a result")?;
         Ok(JoinListener { nonce, stop, closed })
     }
 
@@ -113,7 +113,7 @@ pub fn has_free_ports(settings: &Settings) -> bool {
     addresses.all(|address| quic::bind(address, true).is_ok())
 }
 
-/// Lets a member dial a node that has not joined yet.
+/// Connects to a joining node to verify its addresses before it becomes a member.
 pub struct DialBack {
     /// The endpoint shared by all peer connections.
     endpoint: Option<Endpoint>,
@@ -205,12 +205,12 @@ fn format_nonce(nonce: u64) -> String {
     format!("{nonce:016x}")
 }
 
-/// Maximum concurrent dial-backs. Membership changes one member at a time.
+/// Maximum concurrent address checks of joining nodes. Members are added one at a time.
 const DIALS_MAX: usize = 4;
 /// Timeout for checking one address.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for the nonce. A joining node closes immediately; a running one does not.
+/// How long to wait for a dialed node to close the connection with its nonce, as joining nodes do.
 const NONCE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Enough attempts to outlast closing connections, which hold a port for up to 3 seconds.
+/// Attempts to bind a port, enough to outlast closing connections, which hold it for up to 3 s.
 const PORT_TRIES: usize = 100;
 const PORT_RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -46,7 +46,7 @@ pub fn init(settings: &Settings) -> Result<(), Error> {
 /// The options for an initial member's data directory.
 fn bootstrap_options(settings: &Settings) -> Result<node::OpenOptions, Error> {
     let credentials = load_credentials(settings)?;
-    // An initial member with an ID assigned by a join would be valid in neither cluster.
+    // Refuse to bootstrap in a directory that has joined, or begun to join, another cluster.
     if Joined::read(&OsDisk, &settings.data)?.is_some() {
         return Err(if node::holds_data(&OsDisk, &settings.data)? {
             node::Error::NotEmpty(settings.data.clone()).into()
@@ -98,7 +98,7 @@ pub fn local_member(settings: &Settings) -> Result<Option<(u64, Vec<String>)>, E
 /// # Errors
 /// See [`prepare_join`].
 pub fn is_foreign(settings: &Settings, theirs: &ClusterFingerprint) -> Result<bool, Error> {
-    // The old WAL remains until the replacement member's WAL has been created.
+    // While this member is being replaced, the WAL is still the old member's, so ignore it.
     let is_replaced = Joined::read(&OsDisk, &settings.data)?.is_some_and(|joined| joined.replaces);
     if is_replaced || !node::holds_data(&OsDisk, &settings.data)? {
         return Ok(false);
@@ -107,7 +107,7 @@ pub fn is_foreign(settings: &Settings, theirs: &ClusterFingerprint) -> Result<bo
     let (id, own) = binding(&options.raft.id, &node::data_id(&options)?);
     match theirs.bindings.get(&id) {
         Some(bound) => Ok(*bound != own),
-        // An initial member of another cluster, or a member that was removed from this one.
+        // The cluster does not know this member ID: it was removed, or is another cluster's.
         None => {
             let admission = node::admission_of(options)?;
             Ok(admission.is_some_and(|admission| fingerprint_of(&admission).conflicts_with(theirs)))
@@ -215,7 +215,7 @@ pub(crate) fn request_replacement(
 ) -> Result<Replacement, Error> {
     let joined = Joined::read(&OsDisk, &settings.data)?.unwrap_or_default();
     let endpoints = known_endpoints(settings, joined, others);
-    // The ID is new on each start. At worst, a replacement that never ran is replaced again.
+    // The data directory ID is new on each start. At worst, an unused member is replaced again.
     let data = generate_data_id()?.0;
     let pending = join(join_request(settings, data, true)?, endpoints);
     Ok(Box::pin(async move {

@@ -68,7 +68,7 @@ impl Recorder {
         let leads = status.role == RoleName::Leader;
         let led_by = status.leader;
         let committed = std::mem::replace(&mut records.committed, status.commit_index);
-        // The first sample has no baseline.
+        // The first sample has no previous commit index to subtract.
         let entries = if committed > 0 { status.commit_index.saturating_sub(committed) } else { 0 };
         let lag =
             |peer: &PeerStatus| (peer.id, status.last_log_index.saturating_sub(peer.match_index));
@@ -101,7 +101,7 @@ impl RecordedStatus {
     ) -> RecordedStatus {
         let silent: BTreeSet<u64> =
             status.peers.iter().filter(|peer| !peer.alive).map(|peer| peer.id).collect();
-        // Require two samples, because a new leader has not heard from every member yet.
+        // Mark a member as lost only after two samples: a new leader may not have heard from it.
         let lost = before.map_or_else(BTreeSet::new, |before| &before.silent & &silent);
         let has_leader = status.leader.is_some();
         let has_known = |before: &RecordedStatus| before.has_leader || before.has_lost_leader;
@@ -197,14 +197,14 @@ impl Sampler {
 fn times(counts: Counts, took_ms: u64) -> Times {
     let count: u64 = counts.iter().sum();
     Times {
-        // Round up, so that a single event is visible.
+        // Round the per-second rate up, so that a single event is not shown as 0.
         count: count.saturating_mul(1000).div_ceil(took_ms),
         p50_us: quantile(&counts, count.div_ceil(2)),
         p99_us: quantile(&counts, (count * 99).div_ceil(100)),
     }
 }
 
-/// The latency in microseconds at this rank, interpolated within its bucket; 0 for rank 0.
+/// The `rank`-th lowest latency in microseconds, interpolated within its bucket; 0 for rank 0.
 fn quantile(counts: &Counts, mut rank: u64) -> u64 {
     let mut below_us = 0;
     for (bucket, &count) in counts.iter().enumerate() {

@@ -34,7 +34,7 @@ pub(super) struct SlowLog {
 }
 
 impl SlowLog {
-    /// Takes the slow-request threshold; 0 disables the log.
+    /// Creates the slow-request log with the threshold `limit_ns`; 0 disables it.
     pub(super) fn new(limit_ns: u64, metrics: &Arc<Metrics>) -> SlowLog {
         SlowLog { limit_ns, metrics: Arc::clone(metrics), lines: LineLimiter::default() }
     }
@@ -94,7 +94,7 @@ impl StageTimes {
     fn of(stages: &Stages, own: NodeId) -> StageTimes {
         let queue_ns = stages.proposed_ns.saturating_sub(stages.arrived_ns);
         let majority_ns = stages.committed_ns.saturating_sub(stages.appended_ns);
-        // Cap the fsync time, because one fsync may cover the entries of several turns.
+        // Cap the fsync time at the quorum wait, as one fsync may also cover earlier requests.
         let disk_ns = stages.decisive.map_or(0, |it| it.disk_ns.min(majority_ns));
         let is_here = stages.decisive.is_some_and(|it| it.by == own);
         let network_ns = if is_here { 0 } else { majority_ns - disk_ns };

@@ -7,20 +7,20 @@ use std::collections::VecDeque;
 
 use crate::raft::NodeId;
 
-/// When one turn's requests reached each stage, in monotonic nanoseconds; 0 if not yet reached.
+/// When a batch of requests reached each stage, in monotonic nanoseconds; 0 if not yet reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Stages {
-    /// For writes, the batch's last log index. For reads, the number of the following read round.
+    /// The batch's last log index (writes), or the number of the next read-index round (reads).
     pub(super) last: u64,
     /// Number of requests in the batch.
     pub(super) requests: u64,
     /// When the first request arrived at the node.
     pub(super) arrived_ns: u64,
-    /// Start of the turn that proposed the writes, or that started the read round.
+    /// Start of the event-loop iteration that proposed the writes or began the read-index round.
     pub(super) proposed_ns: u64,
     /// When the entries were passed to the WAL thread and to the peers.
     pub(super) appended_ns: u64,
-    /// When a quorum had persisted the writes, or confirmed the read round.
+    /// When a quorum had persisted the writes, or confirmed leadership for the reads.
     pub(super) committed_ns: u64,
     /// The member whose acknowledgement completed the quorum.
     pub(super) decisive: Option<Confirmation>,
@@ -50,7 +50,7 @@ impl Stages {
 pub(super) struct InFlight(VecDeque<Stages>);
 
 impl InFlight {
-    /// Adds a turn's batch. Beyond `TURNS_MAX` batches, it is merged into the previous one.
+    /// Adds a request batch, or merges it into the newest one if `TURNS_MAX` are already tracked.
     pub(super) fn push(&mut self, stages: Stages) {
         let is_full = self.0.len() >= TURNS_MAX;
         match self.0.back_mut() {
@@ -66,7 +66,7 @@ impl InFlight {
         self.0.is_empty()
     }
 
-    /// The batches that end at or before `last`.
+    /// The request batches whose last log index or read-index round is at most `last`.
     pub(super) fn up_to(&mut self, last: u64) -> impl Iterator<Item = &mut Stages> {
         self.0.iter_mut().take_while(move |stages| stages.last <= last)
     }

@@ -18,7 +18,7 @@ use crate::raft::{Index, NodeId};
 /// Measures the fsync latency of the local WAL.
 #[derive(Default)]
 pub(crate) struct LogSyncs {
-    /// The last index and start time of each turn whose entries are not yet durable.
+    /// The last log index and append time of each batch of entries that is not yet durable.
     open: VecDeque<(Index, u64)>,
     durable: Index,
     /// When the last fsync completed.
@@ -39,8 +39,8 @@ struct MemberSyncs {
 }
 
 impl LogSyncs {
-    /// Records the last and durable indexes for the turn that started at `now_ns`. Returns the
-    /// duration of the completed fsync if it was slow.
+    /// Records the log's last and durable indexes for the event-loop iteration that started at
+    /// `now_ns`. If a slow fsync has completed, returns its duration and index range.
     pub(crate) fn turn(&mut self, last: Index, durable: Index, now_ns: u64) -> Option<SyncTime> {
         // A new leader may have truncated the log.
         while self.open.pop_back_if(|(end, _)| *end > last).is_some() {}
@@ -99,9 +99,9 @@ fn nanos(time: &SyncTime) -> u64 {
     time.took_us.saturating_mul(1000)
 }
 
-/// Shorter fsyncs cannot make a request slow, and are not reported.
+/// Minimum fsync duration that is reported. Shorter fsyncs cannot make a request slow.
 const REPORT_US_MIN: u64 = 1000;
-/// Maximum number of tracked turns that await an fsync. Later turns are merged into the last.
+/// Maximum tracked entry batches that await an fsync. Further ones are merged into the newest.
 const OPEN_MAX: usize = 1024;
 /// Maximum fsyncs remembered per member, which covers at least one second.
 const REPORTS_MAX: usize = 1024;
@@ -112,7 +112,7 @@ mod tests {
 
     const MS: u64 = 1_000_000;
 
-    /// The fsyncs reported for a sequence of turns, each given as `(last, durable, ms)`.
+    /// The slow fsyncs reported for event-loop iterations given as `(last, durable, ms)`.
     fn reported(turns: &[(u64, u64, u64)]) -> Vec<(u64, u64, u64)> {
         let mut syncs = LogSyncs::default();
         let reported = turns.iter().filter_map(|&(last, durable, at)| {

@@ -1,6 +1,6 @@
 //! Measures event-loop iterations, and request latency from arrival to response.
 //!
-//! A turn reads the clock only a few times, regardless of how many requests it handles.
+//! An iteration reads the clock only a few times, regardless of how many requests it handles.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,17 +24,17 @@ pub(crate) struct Timing {
     reads: InFlight,
     /// The highest log index that each voter has acknowledged to this leader.
     confirmed: BTreeMap<NodeId, Index>,
-    /// When the current turn started applying entries; 0 if it has none to apply.
+    /// When the current event-loop iteration started applying entries; 0 if it has none to apply.
     applying_ns: u64,
-    /// The scheduled time of the tick that the next turn handles.
+    /// The scheduled time of the Raft tick that the next event-loop iteration handles.
     tick: Option<Instant>,
-    /// The last log index as of the previous turn.
+    /// The last log index as of the previous event-loop iteration.
     last: u64,
     slow: SlowLog,
 }
 
 impl Timing {
-    /// Takes the slow-request threshold; 0 disables the slow-request log.
+    /// Creates the tracker. `slow_ns` is the slow-request threshold; 0 disables that log.
     pub(crate) fn new(metrics: &Arc<Metrics>, slow_ns: u64) -> Timing {
         let (writes, reads, confirmed) = Default::default();
         let slow = SlowLog::new(slow_ns, metrics);
@@ -42,7 +42,7 @@ impl Timing {
         Timing { metrics, writes, reads, confirmed, applying_ns: 0, tick: None, last: 0, slow }
     }
 
-    /// Records the scheduled time of the tick that the next turn handles.
+    /// Records the scheduled time of the Raft tick that the next event-loop iteration handles.
     pub(crate) fn ticked(&mut self, due: Instant) {
         self.tick = Some(due);
     }
@@ -56,8 +56,8 @@ impl Timing {
         }
     }
 
-    /// Records that a turn has processed its input. `arrived_ns` is the arrival time of its first
-    /// request, or 0 if there was none.
+    /// Records that an event-loop iteration has processed its input. `arrived_ns` is the arrival
+    /// time of its first request, or 0 if there was none.
     pub(crate) fn stepped(
         &mut self,
         node: &Node,
@@ -87,7 +87,7 @@ impl Timing {
             self.writes.push(Stages { last, requests: writes, appended_ns, ..started });
         }
         let rounds = node.open_rounds();
-        // Without a leader, reads are rejected immediately and start no round.
+        // Without a leader, reads are rejected immediately and start no read-index round.
         if reads > 0 && !rounds.is_empty() {
             let last = rounds.end;
             self.reads.push(Stages { last, requests: reads, appended_ns: started_ns, ..started });
@@ -108,13 +108,13 @@ impl Timing {
         }
     }
 
-    /// Records that the turn starts applying committed entries, if there are any.
+    /// Records that the event loop starts applying committed entries, if there are any.
     pub(crate) fn applying(&mut self, node: &Node) {
         let has_entries = node.core().hard_state().commit_index > node.applied().0;
         self.applying_ns = if has_entries { clock_ns() } else { 0 };
     }
 
-    /// Records that the turn has applied entries and responded to the completed requests.
+    /// Records that the event loop has applied entries and responded to the completed requests.
     pub(crate) fn applied(&mut self, node: &Node, started_ns: u64) {
         let now_ns = clock_ns();
         let turns = &self.metrics.turns;
@@ -158,9 +158,9 @@ fn confirmed(node: &Node) -> BTreeMap<NodeId, Index> {
     all.filter(|&(id, _)| core.membership().is_voter(id)).collect()
 }
 
-/// The acknowledgement that completed the quorum for an entry, among those received in the turn
-/// that committed it. The local one takes precedence, because the others may have been queued here
-/// during the previous turn. Otherwise, the one with the slowest fsync is chosen.
+/// Picks the acknowledgement that completed an entry's quorum, among those handled in the
+/// event-loop iteration that committed it. This node's own takes precedence, because those of peers
+/// may have arrived earlier and been queued. Otherwise, the one with the slowest fsync is chosen.
 fn decisive(
     entry: Index,
     own: NodeId,

@@ -222,5 +222,5 @@ impl TrafficTotals {
     }
 }
 
-/// Maximum incoming connections per member: its link, a replacement, and abandoned attempts.
+/// Maximum incoming connections per member: one in use, a replacement, and abandoned attempts.
 const ACCEPTED_MAX: usize = 8;

@@ -54,7 +54,7 @@ impl Trends {
             seconds.waiting.push_back((now_ms, status.last_log_index));
         }
         seconds.waiting.retain(|&(_, end)| end > status.commit_index);
-        // The last index at the start of the window. Until the window is full, no follower lags.
+        // Followers lag if they lack the entry that was last `LAG_THRESHOLD_S` samples ago.
         let due = match seconds.ends.len() {
             LAG_THRESHOLD_S => seconds.ends.pop_front(),
             _ => None,
@@ -112,7 +112,7 @@ impl Lagging {
 
 /// The delay at which a follower counts as lagging. Equal to the clients' request timeout.
 const LAG_THRESHOLD_S: usize = 5;
-/// Maximum number of samples with uncommitted entries. The oldest are kept.
+/// Maximum per-second samples kept to time uncommitted entries. Newer ones are dropped when full.
 const SECONDS_MAX: usize = 64;
 /// Number of seconds over which a follower's catch-up rate is measured.
 const LAGS_MAX: usize = 10;

@@ -43,7 +43,7 @@ impl TransferFailures {
 
     /// Records the cause, and returns whether it is new and should be logged.
     fn is_new(&self, with: (NodeId, Direction), text: &str, now: Instant) -> bool {
-        // Ignore digits, because each snapshot has a different size.
+        // Compare error messages without digits, because each snapshot has a different size.
         let cause = text.replace(|letter: char| letter.is_ascii_digit(), "");
         let last = self.0.lock().insert(with, (cause.clone(), now));
         last.is_none_or(|(known, at)| known != cause || now - at >= CAUSE_TTL)

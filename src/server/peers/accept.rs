@@ -266,7 +266,7 @@ impl PeerListener {
                 }
                 if frame.kind == FrameKind::SyncTime {
                     let value = proto::decode(&frame.body, "fsync duration")?;
-                    // The duration refers to the `Appended` message that follows.
+                    // Accept an fsync time only from a peer that may send append responses.
                     if self.is_allowed(PeerMessage::Appended, peer) {
                         self.service.monitoring.slow_syncs.record(from, value);
                     }
@@ -310,7 +310,7 @@ async fn read_hello(
     }
     let theirs = Versions::at_start_of(&first.body)?;
     VERSIONS.common(theirs).ok_or(quic::Error::OtherVersions(theirs))?;
-    // Check the read result only now: another version may use different framing after its hello.
+    // Report a read error only after the version check: other versions may frame data differently.
     read?;
     let hello: PeerHello = proto::decode(&first.body, "peer hello")?;
     if hello.peer_address.len().max(hello.client_address.len()) > CONTACT_BYTES_MAX {

@@ -36,7 +36,7 @@ pub(crate) struct LinkContext {
     pub(crate) data: DataId,
     /// The addresses that this node advertises to its peers.
     pub(crate) advertised: Member,
-    /// Duration of this node's lease promises to leaders.
+    /// How long this node refuses to vote after hearing from a leader, to uphold its leader lease.
     pub(crate) promise_ms: u64,
     pub(crate) service: Arc<Service>,
 }
@@ -262,10 +262,10 @@ async fn open(
     let opened = timeout(OPEN_TIMEOUT, connection.open_uni()).await;
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let stream = opened.map_err(|_| quic::Error::TimedOut { addr })?.map_err(lost)?;
-    // Fails only for a closed stream, which the first write reports.
+    // Ignore the error: it means that the stream is closed, which the first write reports.
     let _ = stream.set_priority(priority);
     let (writer, driver) = FrameWriter::new(bytes_max);
-    // The driver fails only when the connection closes, which the dialler also observes.
+    // The writer task fails only when the connection closes, which the dialler detects itself.
     task::spawn(driver.drive(stream));
     Ok(writer)
 }
@@ -307,7 +307,7 @@ impl SilenceDetector {
     /// How long the connection has been silent, if an acknowledgement is outstanding.
     fn poll(&mut self, connection: &Connection) -> Option<Duration> {
         let stats = connection.stats();
-        // ACK frames are not acknowledged, and neither are MTU probes that exceed the path MTU.
+        // Count only frames that elicit an ACK: not ACK frames, nor MTU probes, which may be lost.
         let sent = stats.frame_tx.stream + stats.frame_tx.ping;
         let sent = sent.saturating_sub(stats.path.sent_plpmtud_probes);
         self.on_counts(sent, stats.udp_rx.datagrams, Instant::now())
@@ -324,8 +324,8 @@ impl SilenceDetector {
     }
 }
 
-/// Runs staggered, overlapping attempts, returns the first result, and cancels the rest. New
-/// handshakes start at shorter intervals than one handshake's backed-off retransmissions.
+/// Starts overlapping connection attempts at fixed intervals, returns the first result, and cancels
+/// the rest. This retries sooner than the backed-off retransmissions of a single handshake.
 fn hedged<'a, T: Send + 'a, F: Future<Output = T> + Send + 'a>(
     attempt: impl Fn() -> F + Copy + Send + 'a,
     hedges: usize,
@@ -363,11 +363,11 @@ const APPEND_PRIORITY: i32 = 10;
 const CONTROL_BYTES_MAX: usize = 1 << 20;
 /// Queue limit of the append stream: the Raft replication window plus one maximum-size entry.
 const APPEND_BYTES_MAX: usize = FRAME_BYTES_MAX + (16 << 20);
-/// Silence after which a connection is unresponsive. Exceeds round trips and most process pauses.
+/// A connection is unresponsive after this long without an ACK. Exceeds most RTTs and pauses.
 const SILENCE: Duration = Duration::from_millis(400);
 /// Interval between polls of a connection's counters. A poll only takes a lock.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Delay between the starts of hedged attempts.
+/// Delay between the starts of overlapping attempts to connect to a peer.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ async fn query_on(connection: &Connection, common: &LinkContext) -> Option<Membe
     members.membership.is_sane().then_some(members)
 }
 
-/// Stops this node if the membership shows it as removed or superseded, else queues the result.
+/// Queues a peer's membership response, or stops this node if it was removed or replaced.
 fn apply(service: &Service, name: &str, members: MembershipAt) {
     let admission = service.membership.admission.borrow().clone();
     let own = admission.own();

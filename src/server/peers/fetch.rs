@@ -44,7 +44,7 @@ fn decode(response: &Frame, want: FetchEntries) -> Result<Option<Batch>, Malform
     }
 }
 
-/// Serves a request for log entries, which the next turn reads from the log.
+/// Serves a peer's request for log entries, which the event loop reads from the Raft log.
 pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Service) {
     let Some(want) = decode_request(frame, from, service) else { return };
     let Some(response) = service.fetch(want).await else { return };
@@ -96,7 +96,7 @@ pub(crate) async fn receive_keys(
     streams::deprioritize(&send);
     let mut throttle = service.snapshots.throttle();
     while let Some(page) = next.recv().await {
-        // Time out a stalled peer, because the reader pins memory that compactions have released.
+        // Time out a stalled peer: the store reader pins memory that compaction would free.
         if !matches!(timeout(KEYS_TIMEOUT, send.write_all(&page)).await, Ok(Ok(()))) {
             return;
         }
@@ -113,7 +113,7 @@ fn decode_request<T: DeserializeOwned>(frame: &Frame, from: &str, service: &Serv
     proto::decode(&frame.body, "fetch request").inspect_err(refuse).ok()
 }
 
-/// Timeout for one message of keys: the time a full one takes at the minimum snapshot rate.
+/// Timeout for one chunk of fetched keys: the time a full chunk takes at the minimum transfer rate.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(FETCH_BYTES_MAX as u64 / RATE_MIN);
 /// Timeout for a response with log entries.
 const TIMEOUT: Duration = Duration::from_secs(5);

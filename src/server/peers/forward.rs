@@ -40,7 +40,7 @@ impl Forwarder {
         self.stream.take_if(|stream| Some(stream.to) != leader);
     }
 
-    /// Sends the requests that a turn has queued for forwarding.
+    /// Sends the leader the requests that the event loop has queued for forwarding.
     pub(crate) fn send(&mut self, links: &Links, forwards: &mut Vec<Forward>) {
         self.stream.take_if(|stream| stream.writer.is_closed());
         for forward in forwards.drain(..) {
@@ -87,7 +87,7 @@ impl ForwardStream {
             Forwarded::Lease(request) => (FrameKind::ForwardLease, encoded(&request)),
             Forwarded::Manage(manage) => (FrameKind::ForwardManage, encoded(&manage)),
         };
-        // Hold the lock across the push, so that a response or stream failure finds the responder.
+        // Hold the lock while queuing the frame, so that an early response finds its responder.
         let mut open = self.open.0.lock();
         if open.len() >= PENDING_MAX {
             return responder.refuse(Refusal::BUSY);
@@ -115,7 +115,7 @@ impl Drop for ForwardStream {
 }
 
 impl Pending {
-    /// The outcome of the pending writes is unknown. A dropped responder replies `Unknown`.
+    /// Fails all pending requests with `Unknown` (outcome unknown) by dropping their responders.
     fn abandon(&self) {
         let abandoned = std::mem::take(&mut *self.0.lock());
         drop(abandoned);
@@ -136,7 +136,7 @@ impl Pending {
 /// Sends requests and reads responses until the stream ends.
 async fn run(connection: Connection, driver: WriterDriver, open: Arc<Pending>) {
     let result = exchange(connection, driver, &open).await;
-    // The writer's driver has been dropped, so no further requests can be queued.
+    // The stream writer is gone, so no request can be added after the pending ones are failed.
     open.abandon();
     if let Err(error) = result {
         tracing::debug!("forwarding stream to the leader failed: {error}");

@@ -28,7 +28,7 @@ use crate::quic::{FrameWriter, PushError};
 use crate::raft::NodeId;
 use crate::server::{Account, Caller, RequestBatch, Service};
 
-/// Handles forwarded requests until the stream ends or `may` no longer authorizes the peer.
+/// Handles forwarded requests until the stream ends or `is_allowed` no longer authorizes the peer.
 pub(crate) async fn receive(
     first: Frame,
     mut frames: Frames,
@@ -54,7 +54,7 @@ pub(crate) async fn receive(
     inbound.submit(&mut batch);
     let mut is_read = true;
     let mut is_written = true;
-    // Writes stay charged to the account until they complete, even if their stream has closed.
+    // Pending writes count against the follower's quota until done, even if the stream closes.
     while is_read || inbound.open > 0 {
         let has_capacity =
             writer.available_bytes(RESPONSE_BYTES_MAX) > 0 && !account.replies.is_full();

@@ -200,7 +200,7 @@ impl Receiver {
         let dir = self.dir.clone();
         task::spawn(async move {
             tokio::time::sleep(UNFINISHED_TTL).await;
-            // After an in-process restart, the directory belongs to a new receiver.
+            // After an in-process restart, a new receiver owns the files, so do not remove them.
             let Some(unfinished) = unfinished.upgrade() else { return };
             let Ok(mut unfinished) = unfinished.try_lock() else { return };
             if unfinished.as_ref().is_none_or(|(_, since)| since.elapsed() >= UNFINISHED_TTL) {
@@ -240,7 +240,7 @@ async fn remove_unused(dir: snapshot::Dir) {
 fn has_memory(bytes: u64, service: &Service) -> bool {
     let own = service.published().status.store_bytes;
     let max = service.limits.store_bytes_max;
-    // Restarting to release a small store would not help.
+    // A store of at most 1/8 of the limit is too small to be worth a restart to free its memory.
     own <= max / 8 || own.saturating_add(bytes) <= max
 }
 
@@ -258,7 +258,7 @@ pub(crate) fn file_bytes_max(store_bytes_max: u64) -> u64 {
     store_bytes_max.saturating_add(store_bytes_max / 4).saturating_add(256 << 20)
 }
 
-/// Waits for chunks until the deadline. They are batched to share one blocking-thread handoff.
+/// Waits until the deadline for snapshot chunks, which are batched into one blocking write call.
 async fn next_chunks(frames: &mut Frames, deadline: Instant) -> Result<Vec<Frame>, Error> {
     let mut chunks = Vec::new();
     while chunks.is_empty() {

@@ -158,7 +158,7 @@ impl Drop for Link {
 }
 
 impl Link {
-    /// Whether the link targets this data directory. A link with an unknown target matches any.
+    /// Whether this link's peer has the data directory ID `data`. True if its ID is not yet known.
     fn targets(&self, data: Option<DataId>) -> bool {
         self.data.is_none() || self.data == data
     }
@@ -168,8 +168,8 @@ impl Link {
     }
 }
 
-/// Queues a message with its entries. A single large batch, typical for newly proposed entries, is
-/// shared instead of copied.
+/// Queues a Raft message with its log entries. A single large batch of entries, typical for new
+/// proposals, is queued by reference instead of being copied.
 fn queue(stream: &FrameWriter, message: &Message, batches: &[Batch]) -> Result<(), PushError> {
     if let [batch] = batches
         && batch.byte_len() >= SHARE_BYTES_MIN
@@ -191,5 +191,5 @@ fn queue(stream: &FrameWriter, message: &Message, batches: &[Batch]) -> Result<(
 }
 
 const FLUSH_ROUNDS: usize = 50;
-/// Smaller batches are copied after their message, which is cheaper than queuing two chunks.
+/// Minimum size of an entry batch that is queued by reference. Copying a smaller one is cheaper.
 const SHARE_BYTES_MIN: usize = 4 << 10;

@@ -33,7 +33,7 @@ impl Service {
         for member in members {
             if member.id == own {
                 let service = Arc::clone(self);
-                // A hung disk may block this report, but must not block responses to probes.
+                // Use a blocking thread, so that a hung disk cannot delay health probes.
                 let report = task::spawn_blocking(move || service.report(query));
                 queries.spawn(async move {
                     let why = "it is shutting down".to_owned();

@@ -220,7 +220,7 @@ async fn send_chunks(
         });
         stream.write_all(&buffer).await?;
     }
-    // Fails only if the receiver aborted, which the missing response also reveals.
+    // Ignore the error: it means that the receiver aborted, which awaiting its response detects.
     let _ = stream.finish();
     Ok(())
 }

@@ -48,7 +48,7 @@ pub(super) async fn request_stream(
 
 /// Gives a bulk transfer's stream the lowest priority, so that it does not delay other traffic.
 pub(super) fn deprioritize(stream: &SendStream) {
-    // Fails only for a closed stream, which the first write reports.
+    // Ignore the error: it means that the stream is closed, which the first write reports.
     let _ = stream.set_priority(-10);
 }
 

@@ -33,7 +33,7 @@ pub struct SlowClients {
 }
 
 impl SlowClients {
-    /// Takes the slow-request threshold; 0 disables the log.
+    /// Creates the slow-client log with the given slow-request threshold; 0 disables it.
     pub(in crate::server) fn new(
         limit: Duration,
         metrics: &Arc<Metrics>,

@@ -28,7 +28,7 @@ pub(crate) struct SustainedCauses {
     /// The slow-request threshold; 0 disables the log.
     limit_ns: u64,
     second: u64,
-    /// Start time of the last turn.
+    /// Start time of the last event-loop iteration.
     last_turn_ns: u64,
     /// The longest event-loop delay in the current second, and in the previous one.
     late_ns: (u64, u64),
@@ -49,7 +49,7 @@ enum Measure {
 }
 
 impl SustainedCauses {
-    /// Takes the slow-request threshold; 0 disables the log.
+    /// Creates the detector with the slow-request threshold `limit_ns`; 0 disables it.
     pub(crate) fn new(limit_ns: u64, now_ns: u64) -> SustainedCauses {
         let (late_ns, synced, packets, windows) = Default::default();
         let second = now_ns / SECOND_NS;
@@ -64,7 +64,7 @@ impl SustainedCauses {
         }
     }
 
-    /// Updates the measurements after a turn that started at `now_ns`.
+    /// Updates the measurements after the event-loop iteration that started at `now_ns`.
     pub(crate) fn update(
         &mut self,
         now_ns: u64,
@@ -73,7 +73,7 @@ impl SustainedCauses {
         traffic: &Traffic,
         syncs: &SlowSyncs,
     ) {
-        // Even an idle node runs a turn on every tick, so any longer gap is a delay.
+        // The event loop runs on every tick even when idle, so any longer gap is a delay.
         let late_ns = now_ns.saturating_sub(self.last_turn_ns + TICK_NS);
         self.late_ns.0 = self.late_ns.0.max(late_ns);
         self.last_turn_ns = now_ns;
@@ -94,7 +94,7 @@ impl SustainedCauses {
         let leads = node.role() == RoleKind::Leader;
         self.windows.retain(|measure, window| {
             let is_watched = measured.contains_key(measure);
-            // If the start was logged, also log that monitoring has stopped.
+            // If this measurement was logged as slow, log that it is no longer monitored.
             if !is_watched && window.since.is_some() {
                 tracing::info!("no longer monitoring {measure}: {}", measure.end(leads));
             }
@@ -209,8 +209,8 @@ impl SyncHistogram {
         SyncHistogram { counts: log.sync.counts(), sum: log.sync.sum() }
     }
 
-    /// A lower bound on the longest fsync since `before`: the greater of its bucket's lower bound
-    /// and the mean.
+    /// A lower bound on the longest fsync since the reading `before`: the lower edge of the highest
+    /// histogram bucket that grew, or the mean fsync time if that is greater.
     fn worst_since(&self, before: &SyncHistogram) -> u64 {
         let new = |bucket: usize| self.counts[bucket].saturating_sub(before.counts[bucket]);
         let Some(longest) = (0..=BUCKETS).rev().find(|&bucket| new(bucket) > 0) else { return 0 };
@@ -221,20 +221,20 @@ impl SyncHistogram {
     }
 }
 
-/// A sliding window over one measurement.
+/// The last few seconds of one latency or packet loss measurement, to detect sustained slowness.
 #[derive(Debug, Default)]
 struct SlidingWindow {
     /// Number of seconds observed so far.
     second: u64,
     /// The worst value in each recent second, newest first.
     worst: VecDeque<u64>,
-    /// The first slow second of the current episode, if its start was logged.
+    /// The second at which the measurement became slow; `None` unless it is logged as slow.
     since: Option<u64>,
-    /// The most recent slow second.
+    /// The most recent second in which the measurement exceeded its threshold.
     last_slow: u64,
 }
 
-/// A state change to log.
+/// The start or end of a period of sustained slowness, which is logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Transition {
     /// A slow episode started. `worst` is the highest value in the window.
@@ -270,7 +270,7 @@ impl SlidingWindow {
 
 /// Length of the sliding window, in seconds.
 const SECONDS: usize = 10;
-/// Number of slow seconds in the window that starts an episode.
+/// Seconds in the sliding window that must exceed the threshold before slowness is logged.
 const SLOW_SECONDS: usize = 5;
 const SECOND_NS: u64 = 1_000_000_000;
 /// The packet loss threshold. A healthy network loses less than 1%.
@@ -283,8 +283,8 @@ const TICK_NS: u64 = TICK.as_nanos() as u64;
 mod tests {
     use super::*;
 
-    /// Returns the state changes, with their seconds, for one latency digit per second. The
-    /// threshold is 5.
+    /// Feeds one latency digit per second to a sliding window with threshold 5, and returns each
+    /// start or end of slowness with the second at which it occurred.
     fn changes(seconds: &str) -> Vec<(usize, Transition)> {
         let mut window = SlidingWindow::default();
         let times = seconds.bytes().map(|digit| u64::from(digit - b'0'));

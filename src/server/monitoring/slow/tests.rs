@@ -30,7 +30,7 @@ fn the_longest_stage_is_the_cause() {
         ([1, 2, 400, 402], 2, 500, Cause::Disk),
         ([1, 2, 400, 402], 2, 3, Cause::Network),
         ([1, 2, 400, 402], 1, 398, Cause::Disk),
-        // The local fsync finished quickly, but the next turn started late.
+        // The local fsync finished quickly, but the next event-loop iteration started late.
         ([1, 2, 400, 402], 1, 3, Cause::Cpu),
     ] {
         assert_eq!(cause(stages, by, disk_ms), expected, "{stages:?}, {by}: {disk_ms} ms");

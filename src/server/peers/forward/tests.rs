@@ -45,7 +45,7 @@ impl Leader {
         Leader { service, connection, _endpoints: [endpoint, port], _certs: certs }
     }
 
-    /// Waits for the requests that the next turn would receive.
+    /// Waits for the requests that the leader's event loop would receive next.
     async fn turn(&self) -> Vec<Request> {
         let notified = self.service.inbox.notifier.notified();
         timeout(TIMEOUT, notified).await.expect("a request arrives");
@@ -232,7 +232,7 @@ async fn unread_responses_are_bounded_and_block_no_other_stream() {
         while account.replies.bytes() < 1 << 20 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        // The leader stops reading, so usage stops growing once it has responded.
+        // The leader stops reading requests, so its unsent responses should stop growing.
         tokio::time::sleep(Duration::from_millis(500)).await;
     };
     tokio::select! {
