@@ -30,8 +30,8 @@ pub enum PeerRejection {
     /// The member ID was permanently removed.
     #[error("it was removed from the cluster")]
     Removed,
-    /// The name belongs to a removed member. An entry that this node has not seen yet may have
-    /// added it again, so the peer need not shut down.
+    /// The peer's name belongs to a removed member. The peer need not shut down, because a log
+    /// entry that this node has not seen yet may have added the name again.
     #[error("a node with this name was removed from the cluster and has not been added again")]
     Fenced,
     /// The connection is meant for another node, or for a former data directory of this node.
@@ -183,7 +183,7 @@ impl Admission {
         }
     }
 
-    /// Checks a message that bypasses the Raft core. `is_leader`: the sender is the current leader.
+    /// Whether a peer may send this non-Raft message. `is_leader`: the peer is the current leader.
     pub fn is_allowed(&self, kind: PeerMessage, hello: &PeerHello, is_leader: bool) -> bool {
         kind.is_allowed(self.roster().peer_state(hello.from, hello.data), is_leader)
     }

@@ -1,5 +1,5 @@
-//! Committed entries: applies them to the store at the end of a turn, persists the commit index
-//! lazily, and sends it to idle followers.
+//! Applies committed entries to the store at the end of each event-loop iteration, persists the
+//! commit index lazily, and sends the commit index to idle followers.
 //!
 //! A node that restarts without a quorum applies only the entries that it knows to be committed, so
 //! the WAL must record the commit index soon even if nothing else is written. This never causes an
@@ -108,8 +108,8 @@ impl Node {
         output.has_more_work = self.store.applied_index() < commit_index;
     }
 
-    /// Updates log time after applying the clock entry at `index`. A leader skips its own entries,
-    /// because it recorded their time when it proposed them.
+    /// Updates log time (the replicated clock) after applying the clock entry at `index`. A leader
+    /// skips its own entries, because it recorded their time when it proposed them.
     fn on_clock(&mut self, index: Index) {
         let is_own_term = self.raft.term_at(index) == Some(self.raft.hard_state().term);
         if self.raft.role() != RoleKind::Leader || !is_own_term {
@@ -125,7 +125,7 @@ impl Node {
         }
     }
 
-    /// Persists and broadcasts the commit index if due. `has_ticked`: a tick passed in this turn.
+    /// Persists and broadcasts the commit index if due. `has_ticked`: a timer tick just elapsed.
     pub(super) fn publish_commit_index(&mut self, has_ticked: bool, output: &mut Output) {
         let committed = self.raft.hard_state().commit_index;
         self.commit_marks.is_due |= has_ticked;
@@ -133,7 +133,7 @@ impl Node {
             self.commit_marks.is_due = false;
             self.save_commit_hint();
         }
-        // While entries are in flight, their messages carry the commit index.
+        // Broadcast only when idle: `AppendEntries` messages already carry the commit index.
         let is_quiet = has_ticked && committed == self.raft.last_index();
         let is_leader = self.raft.role() == RoleKind::Leader;
         if is_leader && is_quiet && committed > self.commit_marks.followers {
@@ -177,7 +177,7 @@ pub(super) fn decode_for_store<'a>(
 
 /// The number of entries whose keys are prefetched into the CPU cache together.
 const PREFETCH_ENTRIES: usize = 64;
-/// Maximum number of entries applied per turn.
+/// Maximum number of entries applied per event-loop iteration.
 const APPLY_ENTRIES_MAX: u64 = 8192;
-/// Approximate maximum number of bytes applied per turn.
+/// Approximate maximum number of bytes applied per event-loop iteration.
 const APPLY_BYTES: usize = 8 << 20;

@@ -15,8 +15,8 @@ use crate::wal::DiskSpace;
 
 /// The state of snapshots and memory compactions.
 ///
-/// `round`, `compactions` and `checkpoint` are independent: installing a received snapshot ends the
-/// round but not its jobs, and the checkpoint at shutdown may start during a compaction.
+/// `round`, `compactions` and `checkpoint` are independent: installing a snapshot cancels the
+/// compaction round but not running jobs, and the shutdown checkpoint may overlap a compaction.
 #[derive(Default)]
 pub(super) struct Snapshots {
     pub(super) newest: Option<SnapshotAt>,
@@ -39,26 +39,26 @@ pub(super) struct Snapshots {
 /// A series of shard compactions, optionally followed by a snapshot.
 #[derive(Clone, Copy, Debug)]
 struct CompactionRound {
-    /// Whether heavy writes triggered the round, so that another is likely to follow.
+    /// Whether heavy writes triggered this compaction round, so that another is likely to follow.
     is_for_growth: bool,
     needs_file: bool,
-    /// The maximum number of further compactions in this round.
+    /// The maximum number of shards that this compaction round may still compact.
     left: usize,
-    /// The store's compaction count at the start of the round.
+    /// The number of compactions that the store had completed when this round started.
     compactions: u64,
 }
 
-/// The baseline for the next round, which is reset whenever a round starts.
+/// The state at the start of the last compaction round, used to decide when the next one is due.
 #[derive(Default)]
 struct LastRound {
     age_ticks: u32,
-    /// The store size at the start of the round, minus what the round has freed.
+    /// The store size at the start of the compaction round, minus the bytes freed since.
     store_bytes: u64,
-    /// The oldest readable revision at the start of the round.
+    /// The oldest readable revision at the start of the compaction round.
     oldest: Revision,
-    /// The accumulator that decides which writes are throttled; see [`Node::should_throttle`].
+    /// A running sum that spreads write throttling evenly; see [`Node::should_throttle`].
     throttle: u64,
-    /// Whether a compaction failed, so that another round is due after a delay.
+    /// Whether a memory compaction failed, so that it must be retried after a delay.
     has_failed: bool,
 }
 
@@ -73,7 +73,7 @@ impl LastRound {
 struct Compactions {
     /// Whether a shard is being compacted or is catching up with later writes.
     is_running: bool,
-    /// Results that the store has yet to adopt. `None` is a compaction that failed.
+    /// Compacted shards that have yet to replace the originals; `None` for a failed compaction.
     finished: Vec<Option<CompactedShards>>,
     /// Ticks for which the next compaction waits for the previous one's memory to be freed.
     freeing_ticks: u32,
@@ -101,7 +101,7 @@ struct Backoff {
 struct SnapshotRequests {
     /// The waiting snapshot requests, each with the minimum index that the snapshot must cover.
     waiting: Vec<(Responder, Index)>,
-    /// Whether a checkpoint failed in this turn, so that unsatisfied requests are rejected.
+    /// Whether a checkpoint just failed, so that the snapshot requests still waiting are rejected.
     has_failed: bool,
 }
 
@@ -120,7 +120,7 @@ impl Snapshots {
         self.checkpoint != CheckpointState::Idle
     }
 
-    /// Whether a round or one of its jobs is in progress.
+    /// Whether a compaction round, a shard compaction or a checkpoint is in progress.
     fn is_running(&self) -> bool {
         self.round.is_some() || self.compactions.is_running || self.is_writing()
     }
@@ -173,8 +173,8 @@ impl Snapshots {
 }
 
 impl Node {
-    /// Starts a round if the log or the store has grown enough or the node is idle, and advances
-    /// the round in progress. Also releases memory that no reader uses.
+    /// Starts or advances a compaction round (shard compactions, then a snapshot if needed). One
+    /// starts when the log or store has grown or the node is idle. Also releases unused memory.
     pub(super) fn maybe_checkpoint(&mut self, output: &mut Output) {
         output.unused_arenas.append(&mut self.store.take_unused());
         if !self.snapshots.is_running() {
@@ -195,7 +195,7 @@ impl Node {
         }
     }
 
-    /// Plans a new round, if one is due.
+    /// Plans a round of shard compactions and an optional snapshot, if either is due.
     fn due_round(&self) -> Option<CompactionRound> {
         let is_long = self.snapshots.log_bytes >= self.snapshot_interval();
         let is_wanted = !self.snapshots.requests.waiting.is_empty();
@@ -214,12 +214,12 @@ impl Node {
         (needs_file || should_compact).then_some(round)
     }
 
-    /// Whether a compaction would free something.
+    /// Whether the store is full, or has enough dead data to make a memory compaction worthwhile.
     fn may_compact(&self) -> bool {
         self.is_store_full() || self.store.is_worth_compacting()
     }
 
-    /// The next compaction of the round, if there is one.
+    /// The job that compacts the next shard in the current compaction round, if any is left.
     fn next_compaction(&mut self) -> Option<CompactionJob> {
         let is_full = self.is_store_full();
         let is_aggressive = self.is_nearly_full();
@@ -257,7 +257,7 @@ impl Node {
         self.store.applied_index() > self.snapshots.newest_index() || self.snapshots.is_corrupt
     }
 
-    /// Whether the log after the newest snapshot is long compared with the store.
+    /// Whether so much log follows the newest snapshot that a new one would speed up a restart.
     fn would_start_faster(&self) -> bool {
         self.snapshots.log_bytes >= QUIET_LOG_BYTES.max(self.store.bytes() / 4)
     }
@@ -281,12 +281,11 @@ impl Node {
         })
     }
 
-    /// Whether a write of this size must wait for the round in progress, whose compactions free
-    /// memory only after catching up with all writes since they started. Once the store has grown
-    /// by more than an allowance, an increasing and evenly spread share of writes is throttled,
-    /// reaching 100% at twice the allowance. Writes thus slow down to the speed of the round
-    /// instead of stopping. This check precedes the full-store limit, since the round will free
-    /// memory.
+    /// Whether to throttle a write of this size so that the running memory compaction can finish. A
+    /// compaction frees memory only after it has caught up with all writes since it started. Once
+    /// the store has grown by more than an allowance, an increasing share of writes is throttled,
+    /// reaching 100% at twice the allowance, so writes slow down gradually instead of stopping.
+    /// This check precedes the full-store check, since the compaction will free memory.
     pub(super) fn should_throttle(&mut self, own_bytes: u64) -> bool {
         let start_bytes = self.snapshots.last_round.store_bytes;
         let free = self.arena_bytes_max().saturating_sub(start_bytes);
@@ -327,15 +326,15 @@ impl Node {
         }
     }
 
-    /// Adopts the compacted shards that have arrived. Runs after the turn's writes are applied,
-    /// because readers of the old shards must see those writes once they are acknowledged.
+    /// Swaps finished compacted shards into the store. Runs after this iteration's writes are
+    /// applied, because readers of the old shards must see those writes once they are acknowledged.
     pub(super) fn take_compacted(&mut self, output: &mut Output) {
         for compacted in std::mem::take(&mut self.snapshots.compactions.finished) {
             self.on_compacted(compacted, output);
         }
     }
 
-    /// Adopts a compacted shard if that frees enough memory.
+    /// Replaces a shard with its compacted copy if that frees enough memory.
     fn on_compacted(&mut self, compacted: Option<CompactedShards>, output: &mut Output) {
         self.snapshots.compactions.is_running = false;
         let Some(mut compacted) = compacted else {
@@ -399,8 +398,8 @@ impl Node {
         }
     }
 
-    /// The index after which the log is retained, up to a limit, because lagging followers catch up
-    /// faster from entries. Includes a follower that is unresponsive while it loads a snapshot.
+    /// The index after which the log is kept, up to a size limit, so that lagging followers need no
+    /// snapshot. Counts live followers, and a follower that is still loading a snapshot.
     fn retain_log_after(&self) -> Index {
         let is_long =
             self.raft.log_bytes() > self.snapshot_interval().saturating_mul(LAGGING_LOG_MAX);
@@ -437,9 +436,9 @@ impl Node {
         }
     }
 
-    /// Whether a memory compaction is due. Except for leftovers of the last round, nothing can be
-    /// freed until more history is compacted. Then a compaction is due if the store is full, or has
-    /// much dead data and has grown by the amount to copy or by half its free space.
+    /// Whether a memory compaction is due: the store is nearly full, or has much dead data. Unless
+    /// the last compaction left dead values behind, the oldest readable revision must also have
+    /// advanced since then, because otherwise there is nothing new to free.
     fn should_compact(&self) -> bool {
         if self.store.oldest() <= self.snapshots.last_round.oldest {
             return self.has_leftover_values() && self.may_compact_aggressively();
@@ -458,7 +457,7 @@ impl Node {
     }
 
     /// Whether to reclaim memory although the store is not growing: 25% of it is dead, and half of
-    /// the revisions since the last round have been compacted.
+    /// the revisions since the last memory compaction have been dropped from the history.
     fn has_compacted_history(&self) -> bool {
         let oldest = self.store.oldest().0;
         let newest = self.store.revision().0;
@@ -477,12 +476,12 @@ impl Node {
                 && self.store.reclaimable_bytes() > max / RECLAIM_DIVISOR
     }
 
-    /// Whether the store is so full that a compaction must free as much as possible.
+    /// Whether the store is over 75% full, so that a compaction must free as much as possible.
     fn is_nearly_full(&self) -> bool {
         self.store.bytes() > self.arena_bytes_max() / 4 * 3
     }
 
-    /// Whether the store is full, and enough time has passed to allow another low-yield compaction.
+    /// Whether the store is full and the pause between compactions that free little has elapsed.
     fn may_compact_aggressively(&self) -> bool {
         let pause_ticks = self.store.copied_bytes(true) / BYTES_PER_TICK;
         self.is_store_full() && u64::from(self.snapshots.last_round.age_ticks) >= pause_ticks
@@ -502,8 +501,8 @@ impl Node {
             && self.store.leftover_bytes() > self.arena_bytes_max() / LEFTOVER_DIVISOR
     }
 
-    /// The size limit for the store's arenas: the store limit minus the sessions, which are stored
-    /// outside the arenas.
+    /// The size limit for the store's arenas (the shards' memory regions): the store limit minus
+    /// the sessions, cached write outcomes and leases, which are stored outside the arenas.
     pub(super) fn arena_bytes_max(&self) -> u64 {
         self.settings.store_bytes_max.saturating_sub(self.store.metadata_bytes())
     }
@@ -513,8 +512,8 @@ impl Node {
 const COMPACT_BYTES_MIN: u64 = 64 << 20;
 /// Ticks without a new entry or a read after which the node is idle: 3 seconds.
 const QUIET_TICKS: u32 = 300;
-/// How long the next compaction waits for readers to release the arena that the previous one
-/// replaced. Starting earlier would hold the memory of two extra shards.
+/// How long the next compaction waits for readers to release the shard memory that the previous
+/// compaction replaced. Starting earlier would hold the memory of two extra shards.
 const FREEING_TICKS: u32 = 10;
 /// Ticks until a failed compaction is retried: 30 seconds.
 const COMPACTION_RETRY_TICKS: u32 = 3000;
@@ -523,7 +522,7 @@ const SNAPSHOT_LOAD_TICKS: u32 = 30_000;
 /// The backoff after a failed checkpoint, which doubles from one second to about a minute.
 const RETRY_TICKS: u32 = 100;
 const RETRY_DOUBLINGS: u32 = 6;
-/// A restart replays this much log quickly, so an idle node takes no snapshot for less.
+/// An idle node takes no snapshot for less log than this, which a restart replays quickly.
 const QUIET_LOG_BYTES: u64 = 16 << 20;
 /// The largest store for which shutdown waits for a final checkpoint.
 const LAST_BYTES_MAX: u64 = 512 << 20;
@@ -537,7 +536,7 @@ const RECLAIM_BYTES_MIN: u64 = 4 << 20;
 const RECLAIM_TICKS: u32 = 3000;
 /// A full store is compacted if that frees at least 1/4096 of it: 1 MiB of 4 GiB.
 const RECLAIM_DIVISOR: u64 = 4096;
-/// Dead values left by a compaction justify another if they exceed 1/256 of the store limit.
+/// A full store is compacted again if dead values still exceed 1/256 of its size limit.
 const LEFTOVER_DIVISOR: u64 = 256;
-/// Low-yield compactions are separated by one second for each 64 MiB that they copy.
+/// Limits how often a full store is compacted: a one-second pause for each 64 MiB to copy.
 const BYTES_PER_TICK: u64 = (64 << 20) / 100;

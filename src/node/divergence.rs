@@ -96,7 +96,7 @@ impl StateComparison {
     }
 }
 
-/// The number of indexes for which hashes are kept. Slower nodes are compared at later entries.
+/// The number of log indexes whose state hashes are kept for comparison with peers.
 const ENTRIES_MAX: usize = 256;
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ pub enum Error {
          empty directory, and issue new certificates from it"
     )]
     SameCluster,
-    /// Skipping that many revisions would exceed the maximum revision.
+    /// Advancing a restored snapshot by `--skip-revisions` would exceed the maximum revision.
     #[error(
         "the snapshot ends at revision {index}, and skipping {skipped} more would exceed the \
          maximum of {INDEX_MAX}. Use a smaller --skip-revisions"

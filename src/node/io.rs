@@ -16,12 +16,12 @@ use crate::raft::{
 use crate::store::{CatchUp, Checkpoint, CompactedShards, Compaction, Store, UnusedArena};
 use crate::wal::{Batch, Ordinal, Persisted, Record};
 
-/// Everything that arrived since the last turn.
+/// The input of one event-loop iteration: everything that arrived since the previous one.
 #[derive(Default)]
 pub struct Input {
-    /// Ticks since the last turn.
+    /// Timer ticks since the previous event-loop iteration.
     pub ticks: u32,
-    /// The wall clock in Unix milliseconds, for the leader's clock entries.
+    /// The wall clock in Unix milliseconds, from which the leader advances the replicated clock.
     pub now_ms: u64,
     /// A monotonic clock in milliseconds that keeps running during suspend. It is read after all
     /// other input has arrived.
@@ -33,7 +33,7 @@ pub struct Input {
     pub request_bytes: usize,
     /// When the first of `requests` arrived, by the clock of [`run`](super::run).
     pub arrived_ns: u64,
-    /// Writes that the sync thread has completed.
+    /// WAL writes that have become durable.
     pub persisted: Vec<Persisted>,
     pub state_hashes: Vec<(NodeId, StateHash)>,
     /// Peers that announced their addresses.
@@ -46,7 +46,7 @@ pub struct Input {
     pub reported: Vec<MembershipAt>,
     /// Peers whose connection broke.
     pub unreachable: Vec<NodeId>,
-    /// Compacted or caught-up shards for the store to adopt; `None` for a compaction that failed.
+    /// Compacted shards that are ready to replace the originals; `None` for a failed compaction.
     pub compacted: Vec<Option<CompactedShards>>,
     /// Checkpoints that are durable now; `None` if one failed.
     pub checkpoints: Vec<Option<SnapshotAt>>,
@@ -161,7 +161,7 @@ pub enum Forwarded {
     Manage(Manage),
 }
 
-/// The work that a turn produces for the driver.
+/// The I/O and background work that one event-loop iteration asks its caller to perform.
 #[derive(Default)]
 pub struct Output {
     /// WAL records for the sync thread, in order.
@@ -216,6 +216,6 @@ pub struct CheckpointJob {
     pub at: SnapshotAt,
     /// The membership at that position.
     pub membership: Membership,
-    /// Whether heavy writes triggered the checkpoint, which then runs even if disk space seems low.
+    /// Whether heavy writes triggered the checkpoint. If so, the free disk space check is skipped.
     pub is_for_growth: bool,
 }

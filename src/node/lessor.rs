@@ -27,9 +27,9 @@ pub(super) struct Lessor {
     /// The monotonic time, in milliseconds.
     now_ms: u64,
     leases: BTreeMap<LeaseId, Timer>,
-    /// The leases ordered by the time of their next check. Each appears once, unless its expiry has
-    /// been proposed. A renewal does not update this set: the lease is rescheduled when it is
-    /// checked.
+    /// The leases ordered by when they are next checked for expiry or a TTL checkpoint. Each
+    /// appears once, unless its expiry has been proposed. A renewal does not update this set: the
+    /// lease is rescheduled when it is checked.
     checks: BTreeSet<(u64, LeaseId)>,
 }
 
@@ -45,7 +45,7 @@ struct Timer {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// A new leader would give the lease its full TTL.
+    /// No remaining TTL is recorded in the log, so a new leader would restart the full TTL.
     Fresh,
     /// The remaining TTL is checkpointed in the log, or has been proposed.
     Checkpointed,
@@ -58,14 +58,14 @@ enum State {
 pub(super) enum Renewal {
     /// The lease was reset to its full TTL.
     Done { ttl_s: u64 },
-    /// The renewal must go through the log, to clear a TTL checkpoint.
+    /// The renewal needs a log entry, to clear the remaining TTL recorded in the log.
     Logged,
     /// The lease does not exist or has expired.
     Unknown,
 }
 
 impl Lessor {
-    /// Sets the monotonic time at the start of a turn.
+    /// Sets the monotonic time at the start of an event-loop iteration.
     pub(super) fn set_now(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
     }
@@ -80,7 +80,7 @@ impl Lessor {
             return;
         }
         if !std::mem::replace(&mut self.is_leader, true) {
-            // Build in bulk, which is faster: a new leader must not stall its heartbeats.
+            // Build all lease timers in bulk, which is faster and does not delay heartbeats.
             let all = store.leases_after(LeaseId::NONE);
             self.leases = all.map(|(id, lease)| (id, Timer::new(lease, self.now_ms))).collect();
             self.checks = self.leases.iter().map(|(&id, timer)| (timer.check_ms, id)).collect();
@@ -148,8 +148,8 @@ impl Lessor {
         self.checks.first().is_some_and(|&(at_ms, _)| at_ms <= self.now_ms)
     }
 
-    /// The commands that are due, each of which must be passed to [`Lessor::proposed`]. IDs in
-    /// `granted` have a pending grant and are deferred, because a command would hit the new lease.
+    /// The due expiry and TTL checkpoint commands; pass each to [`Lessor::proposed`]. IDs in
+    /// `granted` are being granted again and are deferred, so that the new lease is not affected.
     pub(super) fn due(
         &mut self,
         store: &Store,
@@ -281,7 +281,7 @@ impl Node {
     }
 }
 
-/// One page of a lease's keys, also limited in bytes because the reply shares a stream.
+/// One page of a lease's keys, limited in bytes too so that it does not delay other replies.
 fn page_of_keys(lease: &Lease, after: &[u8]) -> LeaseReply {
     let mut keys = lease.keys.after(after).peekable();
     let mut bytes = 0;

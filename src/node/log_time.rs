@@ -15,13 +15,13 @@ use crate::proto::command::{Command, Revision};
 use crate::raft::RoleKind;
 use crate::wal::DiskSpace;
 
-/// Log time, extrapolated from the last clock entry with the local monotonic clock.
+/// Log time (the replicated clock), extrapolated from the last clock entry by the monotonic clock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LogTime {
     /// The time in the last clock entry that this node applied or proposed; 0 before the cluster's
     /// first one.
     entry_ms: u64,
-    /// The monotonic time when `entry_ms` was set, or of the first turn after a restart.
+    /// The monotonic time when `entry_ms` was set, or when the event loop first ran after startup.
     known_at_ms: Option<u64>,
     /// The current monotonic time.
     now_ms: u64,
@@ -33,7 +33,7 @@ impl LogTime {
         LogTime { entry_ms, known_at_ms: None, now_ms: 0 }
     }
 
-    /// Sets the monotonic time at the start of a turn.
+    /// Sets the monotonic time at the start of an event-loop iteration.
     pub(super) fn set_now(&mut self, now_ms: u64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.known_at_ms.get_or_insert(self.now_ms);
@@ -55,7 +55,7 @@ impl LogTime {
         if self.entry_ms == 0 { 0 } else { self.entry_ms.saturating_add(self.elapsed()) }
     }
 
-    /// The time in the next clock entry, if one is due.
+    /// The timestamp for the next `Clock` log entry, if one is due.
     fn next(&self, wall_ms: u64) -> Option<u64> {
         if self.entry_ms == 0 {
             return Some(wall_ms.max(1));
@@ -77,8 +77,8 @@ impl Node {
         is_overdue && self.raft.role() == RoleKind::Leader
     }
 
-    /// Whether elapsed time has made an expiry due that needs a log entry. An idle cluster writes
-    /// such entries rarely, and none once nothing is left to expire.
+    /// Whether the leader must propose an entry so that old history or cached write outcomes can
+    /// expire. An idle cluster writes such entries rarely, and none once nothing is left to expire.
     pub(super) fn is_maintenance_due(&self) -> bool {
         let elapsed = self.log_time.elapsed();
         let is_leader = self.raft.role() == RoleKind::Leader;
@@ -120,11 +120,11 @@ impl Node {
     }
 }
 
-/// The resolution of log time. Only the expiry of idle sessions and of history depends on it.
+/// The interval between `Clock` entries. It affects only when sessions and history expire.
 const CLOCK_EVERY_MS: u64 = 1000;
-/// The resolution of log time on an idle cluster, where each entry would wake the disks.
+/// The interval between `Clock` entries on an idle cluster, where each would wake the disks.
 const IDLE_CLOCK_EVERY_MS: u64 = 60_000;
-/// The delay after the last write until one more clock entry timestamps its revision.
+/// How long after the last write a final `Clock` entry is logged to timestamp that write.
 const LAST_CLOCK_AFTER_MS: u64 = 5000;
 /// Log time converges on the wall clock by 1/8 of the elapsed time, so a one-hour difference takes
 /// eight hours to correct.

@@ -65,7 +65,7 @@ pub(super) struct WaitingChange {
     goal: TargetState,
 }
 
-/// The intended state of a member.
+/// The state that a member must reach for a membership change to be complete.
 #[derive(Clone, Copy, Debug)]
 enum TargetState {
     Member,
@@ -241,7 +241,7 @@ impl Node {
         let members = self.raft.membership().members().into_iter();
         let contacts = members.filter_map(|id| Some((id, self.contact(id)?.clone()))).collect();
         let effects = self.step(Event::ChangeMembers { change, contacts }, None, output);
-        match effects.change.expect("a change has a result in the same step") {
+        match effects.change.expect("a ChangeMembers event yields a result immediately") {
             Ok(id) => self.changes.push(WaitingChange { responder, id, goal }),
             Err(refused) => {
                 let refusal = match refused {
@@ -412,8 +412,8 @@ impl Node {
         }
     }
 
-    /// Whether the transferee directly follows this node in ID order. Without this check the
-    /// fastest voter would be chosen every time, and leadership would never rotate.
+    /// Whether the transferee is the next voter after this node in ID order. Always choosing the
+    /// fastest voter instead would keep leadership from rotating through all nodes.
     fn is_next(&self, transferee: NodeId) -> bool {
         let own = self.raft.id();
         let voters = &self.raft.membership().voters;
@@ -423,9 +423,9 @@ impl Node {
 
 /// The suggested retry delay while another membership change is in progress.
 const CHANGE_RETRY_MS: u32 = 50;
-/// Enough time for leadership to rotate through all nodes with full disks.
+/// The minimum delay between a node's full-disk leadership transfers; enough to try all nodes.
 const ROUND_MS: u64 = 60_000;
-/// Long enough that three nodes with full disks do not trigger the `LeaderFlapping` alert.
+/// The delay before transferring again if leadership came back. Avoids the `LeaderFlapping` alert.
 const PAUSE_MS: u64 = 15 * 60_000;
 /// The time within which a new leader hears from all live voters.
 const RESPONSE_TIMEOUT_MS: u64 = 1000;

@@ -78,7 +78,7 @@ pub struct Node {
     raft: Raft,
     log: Log,
     store: Store,
-    /// The core's writes that are not yet durable, each with its ordinal in the WAL.
+    /// Raft writes that are not yet durable, each with the sequence number of its WAL record.
     writes: VecDeque<(WriteId, Ordinal)>,
     /// The leader's proposals that are not yet applied, by index.
     proposals: VecDeque<Proposal>,
@@ -99,7 +99,7 @@ pub struct Node {
     comparison: StateComparison,
     log_time: LogTime,
     lessor: Lessor,
-    /// Keep-alives that must be proposed to the log in the next turn.
+    /// Lease keep-alives that must be proposed to the log in the next event-loop iteration.
     renewals: Vec<(Responder, LeaseId)>,
     disk_space: DiskSpace,
     outcomes: Outcomes,
@@ -108,7 +108,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// The first half of a turn: consumes the input, and produces WAL writes and messages.
+    /// The first half of an event-loop iteration: turns input into WAL writes and messages.
     pub fn step_in(&mut self, input: &mut Input, output: &mut Output) {
         self.raft.set_now(input.clock_ms);
         self.log_time.set_now(input.clock_ms);
@@ -116,7 +116,7 @@ impl Node {
         for persisted in input.persisted.drain(..) {
             self.on_persisted(persisted, output);
         }
-        // Install snapshots before handling messages, because the leader probes right after one.
+        // Install snapshots first: the leader's next `AppendEntries` assumes they are installed.
         for received in input.snapshots_received.drain(..) {
             self.on_snapshot_received(received, output);
         }
@@ -173,7 +173,7 @@ impl Node {
         output.log_work.extend(self.log.take_pending());
     }
 
-    /// The second half of a turn: applies committed entries and responds to completed requests.
+    /// The second half of an event-loop iteration: applies committed entries and sends responses.
     pub fn step_out(&mut self, output: &mut Output) {
         self.apply_committed(output);
         self.take_compacted(output);
@@ -232,8 +232,8 @@ impl Node {
                 self.append(builder.finish())
             }
             Write::Proposed { first, .. } => {
-                let batch = batch.take().expect("a proposal comes with its entries");
-                assert_eq!(batch.first_index(), first, "entries are encoded for their index");
+                let batch = batch.take().expect("a Propose event has an entry batch");
+                assert_eq!(batch.first_index(), first, "the batch starts at the wrong log index");
                 self.append(batch)
             }
             Write::Received { first, .. } => {
@@ -373,13 +373,13 @@ impl Node {
             let is_open = applied < first.index && last.index <= self.raft.last_index();
             assert!(
                 is_open,
-                "proposals {} to {} are pending at {applied}",
+                "pending proposals {} to {} must be in the log, after applied index {applied}",
                 first.index, last.index
             );
         } else {
-            assert!(self.growth.is_none(), "capacity is reserved without pending proposals");
+            assert!(self.growth.is_none(), "store capacity is reserved, but no write is pending");
         }
         let read = self.reads.first_ready();
-        assert!(read.is_none_or(|index| index > applied), "a read waits for an applied index");
+        assert!(read.is_none_or(|index| index > applied), "a ready read was not served");
     }
 }

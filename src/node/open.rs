@@ -68,7 +68,7 @@ pub struct Opened {
     pub writer: Writer,
     /// Human-readable messages about the recovery.
     pub notes: Vec<String>,
-    /// The on-disk record of the node's lease promise.
+    /// The file that records how long this node may have promised not to vote (for lease reads).
     pub promise: Promise,
 }
 
@@ -109,8 +109,8 @@ pub(super) fn check_format(options: &OpenOptions, data: DataId) -> Result<(), Er
     }
 }
 
-/// Opens a directory whose newest snapshot claims to cover `covered`. If that snapshot turns out to
-/// be corrupt, the whole WAL is read.
+/// Opens a data directory, assuming that its newest snapshot covers the log up to `covered`. If
+/// that snapshot turns out to be corrupt, starts over and reads the whole WAL.
 fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
     match open_log(&options, options.identity, covered)? {
         wal::OpenOutcome::Corrupt(corrupt) => repair::start(*corrupt, options, Vec::new()),
@@ -218,8 +218,8 @@ fn ready(
         entries.clear();
         base = (at.index, at.term);
     }
-    // Set corrupt snapshots aside only now that a valid one is loaded. They must neither displace a
-    // valid one among the retained files nor be sent to peers.
+    // Quarantine corrupt snapshots only now that a valid one is loaded. Left in place, they could
+    // count as one of the retained snapshots or be sent to peers.
     snapshots.quarantine(&found.corrupt)?;
     let mut hard_state = recovered.hard_state;
     hard_state.commit_index = hard_state.commit_index.max(covered);
@@ -233,7 +233,7 @@ fn ready(
             EntryKind::Noop => Payload::Noop,
             EntryKind::Command => Payload::Command,
             EntryKind::Membership => {
-                memberships.remove(&meta.index).expect("all memberships were read")
+                memberships.remove(&meta.index).expect("every membership entry was decoded")
             }
         },
     });
@@ -294,8 +294,8 @@ fn assemble(
     }
 }
 
-/// Checks that no entry is newer than the persisted term. Only a snapshot may become durable before
-/// its term does.
+/// Checks that no log entry has a higher term than the persisted current term. The snapshot is
+/// exempt, because it may become durable before the term is persisted.
 fn check_terms(dir: &Path, term: Term, entries: &[wal::EntryMeta]) -> Result<(), Error> {
     match entries.last() {
         Some(last) if last.term > term => {

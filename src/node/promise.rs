@@ -1,4 +1,4 @@
-//! Persists the longest lease promise that a node may have made, for its next start.
+//! Persists how long this node may have promised not to vote, which lease reads rely on.
 //!
 //! A promise (see `raft::lease`) remains binding across a restart and a change of settings, so the
 //! file `promise` in the data directory stores its duration in milliseconds, as text.
@@ -14,20 +14,20 @@ use super::Error;
 use crate::disk::{self, Disk};
 use crate::wal;
 
-/// The lease promise file of a data directory.
+/// The file that records how long this node may have promised not to vote (for lease reads).
 #[derive(Debug)]
 pub struct Promise {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// The longest promise that an earlier run may have made.
+    /// The longest time for which this node may have promised not to vote before it restarted.
     given_ms: u64,
-    /// The promise that this run makes.
+    /// How long the current process promises not to vote after each heartbeat.
     own_ms: u64,
 }
 
 impl Promise {
-    /// Reads the file, and updates it if this run's `own_ms` is longer. Older versions wrote no
-    /// file, so a missing one is treated as `usual_ms`.
+    /// Reads the stored lease promise duration, and raises it to `own_ms` if that is longer. Older
+    /// versions wrote no file, so a missing file is treated as containing `usual_ms`.
     ///
     /// # Errors
     /// I/O errors. After [`wal::Error::NoSpace`] the file is unchanged.
@@ -45,7 +45,7 @@ impl Promise {
         Ok(promise)
     }
 
-    /// The longest promise that an earlier run may have made, in milliseconds.
+    /// The longest time (ms) for which this node may have promised not to vote before restarting.
     pub(super) fn given_ms(&self) -> u64 {
         self.given_ms
     }
@@ -55,7 +55,7 @@ impl Promise {
         (self.given_ms > self.own_ms).then(|| Duration::from_millis(self.given_ms))
     }
 
-    /// Records this run's shorter duration, once the promises of earlier runs have expired.
+    /// Stores the current, shorter promise duration. Call once pre-restart promises have expired.
     ///
     /// # Errors
     /// I/O errors. The next start then assumes the longer duration.

@@ -12,7 +12,7 @@ use crate::proto::lease::LeaseRequest;
 use crate::raft::{Event, Index, ReadId};
 use crate::store::Users;
 
-/// A read that waits for its index.
+/// A linearizable read that waits for its read index to be confirmed and applied.
 #[derive(Debug)]
 pub(super) struct WaitingRead {
     pub(super) responder: Responder,
@@ -36,12 +36,12 @@ pub(super) struct Reads {
     next_id: ReadId,
     /// Reads that wait for a round of heartbeats.
     rounds: BTreeMap<ReadId, Vec<WaitingRead>>,
-    /// Reads that wait until the store reaches their index, by their round.
+    /// Confirmed reads that wait for their read index to be applied, by ReadIndex round.
     ready: Vec<(ReadId, Index, Vec<WaitingRead>)>,
 }
 
 impl Reads {
-    /// Creates an empty set of reads whose first round gets `next_id`.
+    /// Creates an empty set of pending reads. The first ReadIndex round gets the ID `next_id`.
     pub(super) fn new(next_id: ReadId) -> Reads {
         Reads { next_id, rounds: BTreeMap::new(), ready: Vec::new() }
     }
@@ -52,12 +52,12 @@ impl Reads {
         }
     }
 
-    /// The lowest index that a read waits for.
+    /// The lowest confirmed read index that is still waiting to be applied.
     pub(super) fn first_ready(&self) -> Option<Index> {
         self.ready.iter().map(|&(_, index, _)| index).min()
     }
 
-    /// The oldest round with pending reads, or the next round if there are none.
+    /// The oldest ReadIndex round with pending reads, or the next round if there are none.
     fn first_open(&self) -> ReadId {
         let waiting = self.rounds.keys().next().copied();
         let ready = self.ready.iter().map(|&(id, _, _)| id);
@@ -66,7 +66,7 @@ impl Reads {
 }
 
 impl Node {
-    /// Starts one read round for all reads of a turn.
+    /// Starts one ReadIndex round for all reads that arrived in this event-loop iteration.
     pub(super) fn start_reads(&mut self, reads: Vec<WaitingRead>, output: &mut super::Output) {
         if reads.is_empty() {
             return;
@@ -84,12 +84,12 @@ impl Node {
         }
     }
 
-    /// The round IDs from the oldest round with pending reads up to the next round.
+    /// The IDs of the ReadIndex rounds from the oldest one with pending reads to the newest.
     pub fn open_rounds(&self) -> Range<u64> {
         self.reads.first_open().0..self.reads.next_id.0
     }
 
-    /// The ID of the oldest round that a quorum has not confirmed yet.
+    /// The ID of the oldest ReadIndex round that a quorum has not confirmed yet.
     pub fn first_waiting_round(&self) -> u64 {
         self.reads.rounds.keys().next().unwrap_or(&self.reads.next_id).0
     }

@@ -1,4 +1,4 @@
-//! Client requests within a turn: all writes form one proposal, and all reads one read round.
+//! Batches client requests: per event-loop iteration, one proposal and one ReadIndex round.
 //!
 //! A write that is invalid, or that might not fit into the store, is rejected before it is logged.
 //! Applying a committed entry cannot fail, so the store must have capacity for the worst case of
@@ -85,7 +85,7 @@ impl RequiredCapacity {
 }
 
 impl Node {
-    /// Batches the requests of a turn into one proposal and one read round.
+    /// Batches the newly arrived requests: writes into one proposal, reads into one ReadIndex.
     pub(super) fn take_requests(&mut self, input: &mut Input, output: &mut Output) {
         input.request_bytes = 0;
         let mut writes = Vec::new();
@@ -96,7 +96,7 @@ impl Node {
                 RequestBody::WriteAnywhere { command, client, .. }
                     if self.remote_leader().is_some() =>
                 {
-                    let to = self.remote_leader().expect("checked by the guard");
+                    let to = self.remote_leader().expect("the match guard found a remote leader");
                     let what = Forwarded::Write(command);
                     output.forwards.push(Forward { to, responder, client, what });
                 }
@@ -147,7 +147,7 @@ impl Node {
         self.start_reads(reads, output);
     }
 
-    /// Turns keep-alives for leases with a TTL checkpoint into `RenewLease` commands.
+    /// Turns the keep-alives that need a log entry into `RenewLease` commands.
     fn take_renewals(&mut self) -> Vec<PendingWrite> {
         let renewals = std::mem::take(&mut self.renewals).into_iter();
         let writes = renewals.map(|(responder, id)| {
@@ -196,7 +196,7 @@ impl Node {
             let body = [&owner.to_bytes()[..], command];
             builder.push_parts(term, EntryKind::Command, &body);
             let bytes = Principal::BYTES + command.len();
-            sizes.push(u32::try_from(bytes).expect("frames are shorter than 4 GiB"));
+            sizes.push(u32::try_from(bytes).expect("a command is shorter than 4 GiB"));
         };
         for command in &own {
             let mut encoded = Vec::new();
@@ -205,7 +205,7 @@ impl Node {
         }
         writes.iter().for_each(|write| push(write.owner, &write.command));
         let effects = self.step(Event::Propose(sizes), Some(builder.finish()), output);
-        match effects.proposal.expect("a proposal has a result in the same step") {
+        match effects.proposal.expect("a Propose event yields a result immediately") {
             Ok(first) => {
                 for command in &own {
                     match *command {
@@ -304,7 +304,7 @@ impl Node {
             }
             let mut scan = rows.scan(Range::of(keys), self.store.revision());
             let mut found = 0;
-            // Tombstones count as visits too.
+            // Deleted keys that the scan passes also count toward the limit on visited keys.
             while left > 0 && matches!(scan.next_within(&mut left), Ok(Some(_))) {
                 found += 1;
             }
@@ -314,7 +314,7 @@ impl Node {
                 Ok(found)
             }
         };
-        // Sum over both branches of each step, as if both ran.
+        // Reserve capacity for both branches of every `If`, since either may run.
         txn.steps.iter().try_fold(RequiredCapacity::of_removing(0), |need, step| {
             Ok(need.and(match step {
                 Step::Put { key, value, lease, .. } => {
@@ -433,13 +433,13 @@ fn invalid(reason: &str) -> Refusal {
 /// Maximum bytes waiting for this node's own fsync, above which clients get `Busy`. Followers can
 /// commit without the leader's disk, so the limit on uncommitted bytes does not cover these.
 const UNSYNCED_BYTES_MAX: usize = 64 << 20;
-/// How often, on average, a transaction's comparisons and deletes may visit each key in the store.
-/// Hundreds of visits per key would stall every node.
+/// How many times, on average, a transaction's comparisons and deletes may scan each key in the
+/// store. Without a limit, many overlapping ranges could stall every node.
 const VISITS_MAX: u64 = 4;
-/// The number of key visits that a transaction is allowed regardless of the store's size.
+/// The number of keys that a transaction may always scan, however small the store is.
 const VISITS_MIN: u64 = 1 << 20;
-/// The memory that a write needs in addition to its key and value: skip list node, tower, version
-/// and index entry.
+/// The memory that a write needs in addition to its key and value: the skiplist node and its links,
+/// the version record and the index entry.
 const WRITE_OVERHEAD_BYTES: u64 = 256;
 /// The memory that a deletion needs: a version without a value, and its change log entry.
 const TOMBSTONE_BYTES: u64 = 48;

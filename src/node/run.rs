@@ -211,7 +211,7 @@ fn run_sync(
         let is_commit_record =
             |(_, record): &(Ordinal, Record)| matches!(record, Record::Committed { .. });
         let is_commit_only = has_work && work.iter().all(is_commit_record);
-        // Time idle calls too, because they write `wal.mark` and can hang on the disk.
+        // Time the call even without work: `idle` writes `wal.mark` and can hang on the disk.
         counts.started_ns.set(started_ns);
         let result = if has_work { writer.write_and_sync(work).map(Some) } else { writer.idle() };
         counts.started_ns.set(0);
@@ -301,7 +301,7 @@ impl Checkpointer {
     /// before the file is durable.
     fn checkpoint(&mut self, job: CheckpointJob, queue: &WorkQueue<Job>) {
         let started_ns = clock_ns();
-        // Files kept from an interrupted transfer may no longer be needed.
+        // Remove files left by an interrupted snapshot transfer if they are no longer needed.
         if let Err(error) = self.dir.remove_unused() {
             tracing::warn!(%error, "an unused snapshot file could not be removed");
         }
@@ -310,7 +310,7 @@ impl Checkpointer {
             let why = format!("not enough disk space for a snapshot of {needed} bytes");
             tracing::error!("{why}");
             self.metrics.checkpoints.end(clock_ns(), Some((why, needed)));
-            // Drop first: the node may start the next checkpoint as soon as this is reported.
+            // Release the checkpoint before reporting, since the node may then start the next one.
             drop(job);
             return self.report(|reports| reports.checkpoints.push(None));
         }

@@ -1,5 +1,5 @@
 //! The node's status and statistics, built from counters that its components already keep, and
-//! published after each turn.
+//! published after each event-loop iteration.
 
 use super::{Node, Settings};
 use crate::proto::client::{PeerStatus, RoleName, Status};

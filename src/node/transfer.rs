@@ -59,12 +59,12 @@ impl Transfer {
         self.incoming.bytes()
     }
 
-    /// The offset of the next byte that is needed. The next chunk may also start there.
+    /// The offset of the next byte that this node lacks. The sender may skip ahead to it.
     pub fn wanted(&self) -> u64 {
         self.incoming.wanted()
     }
 
-    /// The byte ranges that need not be sent, once they are known.
+    /// The byte ranges of the snapshot that this node already has; `None` until they are known.
     pub fn skippable(&self) -> Option<&[Range<u64>]> {
         self.incoming.skippable()
     }
@@ -87,7 +87,7 @@ impl Transfer {
     /// # Errors
     /// [`store::Error::Disk`], after which the transfer cannot continue.
     pub fn add(&mut self, offset: u64, chunk: &[u8]) -> Result<(), store::Error> {
-        assert!(self.is_next(offset, chunk.len()), "{} bytes at {offset}", chunk.len());
+        assert!(self.is_next(offset, chunk.len()), "bad chunk: {} bytes at {offset}", chunk.len());
         if offset > self.offset() {
             self.incoming.skip_to(offset)?;
         }

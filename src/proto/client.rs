@@ -271,7 +271,7 @@ pub struct HelloReply {
     pub members: Vec<MemberInfo>,
     /// The maximum value size in bytes.
     pub value_bytes_max: u64,
-    /// The node's applied index, which clients need for sessionless writes.
+    /// The node's applied index, which a client sends as `since_index` in a sessionless write.
     pub applied_index: u64,
     /// The identity of the node's cluster, followed by fields that later versions add.
     pub tail: TailWith<ClusterFingerprint>,
@@ -376,7 +376,7 @@ pub enum Reply<'a> {
     },
     /// The next changes for a [`Watch`], in order. Empty for a progress notification.
     Changes {
-        /// All changes up to this revision are reported, apart from the rest of a `fragment`.
+        /// All changes up to this revision are reported, except those deferred by `fragment`.
         until: u64,
         /// Whether the next message has more changes from the same revision as the last one here.
         fragment: bool,

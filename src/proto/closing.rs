@@ -30,7 +30,7 @@ pub enum Closing {
     CertificateInvalid = 11,
     /// The node does not support the feature level of the cluster.
     TooOld = 12,
-    /// The node is waiting to join a cluster and serves no requests yet. The close reason is the
-    /// nonce that identifies it in a dial-back check.
+    /// The node is waiting to join a cluster and serves no requests yet. The close reason is a
+    /// nonce, by which a member that tests the node's addresses recognizes it.
     Joining = 13,
 }

@@ -141,8 +141,8 @@ pub enum Command<'a> {
     WriteOnce {
         /// A random ID that is unique among the owner's sessionless writes.
         id: u64,
-        /// A log index that some node had applied before the write was first sent. The store uses
-        /// it to detect that it may already have discarded the write's outcome.
+        /// A log index that some node had applied before the write was first sent. If outcomes that
+        /// recent were already discarded, the write may be a duplicate and is rejected.
         since_index: u64,
         /// The operation to apply.
         #[serde(borrow)]
@@ -278,7 +278,7 @@ pub enum Outcome {
     },
     /// A session was opened.
     SessionOpened(SessionId),
-    /// The result of clock entries and closed sessions.
+    /// The command succeeded and has no result, as for `Clock` and `CloseSession`.
     Done,
     /// The session expired, was evicted, or belongs to another client; or a sessionless write is
     /// older than the retained outcomes. This attempt applied nothing.
@@ -305,7 +305,7 @@ pub enum Outcome {
     },
     /// The transaction is invalid; nothing was applied.
     TxnInvalid,
-    /// A key whose old value or lease was to be kept does not exist; nothing was applied.
+    /// A put was to keep a key's value or lease, but the key does not exist; nothing was applied.
     KeyMissing,
     /// The lease was created or renewed.
     LeaseGranted {
@@ -332,7 +332,7 @@ pub enum Outcome {
     },
 }
 
-const _: () = assert!(size_of::<Outcome>() == 16, "one outcome is retained per write");
+const _: () = assert!(size_of::<Outcome>() == 16, "keep Outcome small: one is cached per write");
 
 #[cfg(test)]
 mod tests {

@@ -160,7 +160,7 @@ pub fn encode_header(kind: FrameKind, request_id: u64, body_bytes: usize) -> [u8
 pub struct FrameDecoder {
     frame_bytes_max: usize,
     buffer: BytesMut,
-    /// The buffer's high-water mark, which estimates the size of its allocation.
+    /// The largest size that the buffer has reached, as an estimate of its allocation.
     pinned_bytes: usize,
 }
 

@@ -56,9 +56,9 @@ pub enum Inspect {
     Certificates(CertificateRequest),
 }
 
-/// The name of the dial-back finding for a joining node's peer address.
+/// The name of the check that a joining node is reachable at its peer address.
 pub const PEER_ADDRESS: &str = "peer_address";
-/// The name of the dial-back finding for a joining node's client address.
+/// The name of the check that a joining node is reachable at its client address.
 pub const CLIENT_ADDRESS: &str = "client_address";
 
 /// The result of a check.

@@ -11,7 +11,7 @@
 use super::command::{Command, Level, Op};
 use super::users::UsersOp;
 
-/// The first level at which large values are stored in extents, in memory and in snapshots.
+/// The first feature level at which large values are stored separately from their keys.
 pub const EXTENTS: Level = Level(4);
 /// The first level at which consecutive snapshots share the files that hold large values.
 pub const VALUE_FILES: Level = Level(5);

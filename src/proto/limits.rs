@@ -33,8 +33,8 @@ pub const SESSIONS_PER_PRINCIPAL_MAX: usize = SESSIONS_MAX / 4;
 ///
 /// [`Outcome::SessionFull`]: super::command::Outcome::SessionFull
 pub const OUTCOMES_MAX: usize = 1 << 20;
-/// Maximum number of unacknowledged outcomes per principal, above which its writes get
-/// `SessionFull`. Enough for 1,024 clients with 256 writes in flight each.
+/// Maximum number of write outcomes kept for a principal until it acknowledges them. Further writes
+/// get `SessionFull`. Enough for 1,024 clients with 256 writes in flight each.
 pub const OUTCOMES_PER_PRINCIPAL_MAX: usize = OUTCOMES_MAX / 4;
 /// Maximum number of retained outcomes of sessionless writes (12 MiB). Above it, principals that
 /// have used their share get [`Outcome::SessionFull`].
@@ -44,10 +44,10 @@ pub const ONCE_MAX: usize = 65_536;
 /// The per-principal share of [`ONCE_MAX`], which allows a sustained 270 sessionless writes per
 /// second. A client that writes more often opens a session.
 pub const ONCE_PER_PRINCIPAL_MAX: usize = ONCE_MAX / 4;
-/// How long the outcome of a sessionless write is retained, in log time: 10 × the default client
-/// timeout.
+/// How long the outcome of a sessionless write is kept to deduplicate retries, by the replicated
+/// clock: 10 × the default client timeout.
 pub const ONCE_RETENTION_MS: u64 = 60_000;
-/// A session expires after being idle for this long, in log time.
+/// A session expires after being idle for this long, by the cluster's replicated clock.
 pub const SESSION_IDLE_MS_MAX: u64 = 3_600_000;
 /// Default maximum number of steps per transaction branch, and of comparisons per step.
 pub const TXN_OPERATIONS_MAX_DEFAULT: usize = 128;
@@ -83,7 +83,7 @@ pub const URLS_MAX: usize = 1024;
 pub const URL_BYTES_MAX: usize = CONTACT_BYTES_MAX + 8;
 /// Maximum number of etcd auth tokens. New tokens evict old ones.
 pub const TOKENS_MAX: usize = 65_536;
-/// Maximum number of owners with revoked certificates (2 MiB).
+/// Maximum number of clients and nodes with revoked certificates (2 MiB).
 pub const REVOCATIONS_MAX: usize = 16_384;
 /// Maximum number of join tokens.
 pub const INVITATIONS_MAX: usize = 1024;

@@ -51,7 +51,7 @@ pub struct PeerHello {
     pub client_address: String,
     /// The highest feature level that the sender supports.
     pub level: Level,
-    /// The sender's lease promise, followed by fields that later versions add.
+    /// How long the sender promises not to vote, followed by fields that later versions add.
     pub tail: TailWith<LeasePromise>,
 }
 
@@ -62,7 +62,7 @@ impl PeerHello {
     }
 }
 
-/// The lease promise that a node makes with each heartbeat response; see [`crate::raft`].
+/// A node's promise not to vote for a time after each heartbeat response; see [`crate::raft`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeasePromise {
     /// How long the node refuses to vote for other nodes; `None` if it makes no promise.
@@ -104,7 +104,7 @@ pub struct SnapshotSkip {
     pub ranges: Vec<(u64, u64)>,
 }
 
-/// The number of ranges that fit into a frame's overhead. Further ranges are sent needlessly.
+/// Maximum byte ranges in one `SnapshotSkip` frame. Data in further ranges is sent, not skipped.
 pub const SKIP_RANGES_MAX: usize = 3000;
 
 /// The stream error code with which a receiver that has no disk space for a snapshot stops the
@@ -140,8 +140,8 @@ pub struct SnapshotDone {
     pub corrupt: bool,
 }
 
-/// Requests entries that a corrupt WAL has lost. Any log that contains the anchor has identical
-/// entries before it (Log Matching, Raft 5.3).
+/// Requests entries that a corrupt WAL has lost. `anchor` is an intact later entry: any log that
+/// contains it has identical entries before it (Log Matching, Raft 5.3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchEntries {
     /// The first missing index.
@@ -162,7 +162,7 @@ pub enum Fetched<'a> {
         #[serde(borrow, with = "serde_bytes")]
         entries: &'a [u8],
     },
-    /// The responder's log lacks the anchor, or has compacted these entries.
+    /// The responder's log lacks the request's `anchor` entry, or has compacted these entries.
     Unavailable,
 }
 
@@ -188,7 +188,7 @@ impl FetchKeys {
     }
 }
 
-/// One message of the response to [`FetchKeys`]. A node behind the snapshot does not respond.
+/// One message of the response to [`FetchKeys`]. A node that lags behind the snapshot sends none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FetchedKeys<'a> {
     /// The only message if the responder's history does not reach back to the snapshot.

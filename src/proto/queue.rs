@@ -57,7 +57,7 @@ fn hexadecimal(lease: LeaseId) -> String {
     format!("{sign}{:x}", number.unsigned_abs())
 }
 
-/// Generated lease IDs are random 63-bit numbers, which almost never have fewer hex digits.
+/// A key suffix needs this many hex digits to count as a lease ID. Random IDs rarely have fewer.
 const GENERATED_DIGITS_MIN: usize = 9;
 
 #[cfg(test)]

@@ -174,7 +174,7 @@ pub struct Sample {
     pub at_ms: u64,
     /// Whether the node was the leader.
     pub leads: bool,
-    /// The leader at that time, for use when that leader can no longer report.
+    /// The ID of the leader during this second, in case that leader cannot report it itself.
     pub led_by: Option<u64>,
     /// The number of entries that the node saw committed.
     pub entries: u64,

@@ -322,7 +322,7 @@ impl<'a> Writes<'a> {
         Ok(())
     }
 
-    /// Merges the shorter list into the longer one, so that deeply nested keys move few times.
+    /// Merges two write sets, smaller into larger, so that deep nesting does not recopy many keys.
     fn join(&mut self, mut other: Writes<'a>) {
         if self.puts.len() < other.puts.len() {
             std::mem::swap(&mut self.puts, &mut other.puts);

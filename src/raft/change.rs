@@ -86,7 +86,7 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return Err(ChangeRefused::NotReady) };
         let next_round = leader.reads.round + 1;
         let Some(peer) = leader.peers.get_mut(&member) else { return Ok(()) };
-        // Discard an old response: the member may have stopped since then.
+        // Start a new probe if the last one was answered long ago: the member may have stopped.
         let is_open = |probe: &LivenessProbe| probe.age_ticks < timeout || peer.round < probe.round;
         let Some(LivenessProbe { round, age_ticks }) = peer.probe.filter(is_open) else {
             peer.probe = Some(LivenessProbe { round: next_round, age_ticks: 0 });
@@ -97,8 +97,8 @@ impl Raft {
         if !has_responded && age_ticks < timeout {
             return Err(ChangeRefused::ProbingMember(member));
         }
-        // A member that receives no heartbeats may still send other messages. Messages that it sent
-        // just before stopping may arrive after the probe.
+        // Require silence too, since a running member may miss heartbeats but still send. Half the
+        // timeout is enough: its last messages may have arrived after the probe started.
         if !has_responded && peer.silent_ticks >= timeout / 2 {
             return Ok(());
         }
@@ -170,8 +170,8 @@ impl Raft {
             leader.peers.entry(id).or_insert_with(|| Progress::new(next));
         }
         leader.transfer.take_if(|transfer| !leader.peers.contains_key(&transfer.to));
-        // With fewer voters, a read round may already have a quorum. A sole voter receives no
-        // response that would trigger this check.
+        // Recheck pending reads: with fewer voters their heartbeat round may already have a quorum,
+        // and a sole voter receives no response that would trigger the check.
         self.maybe_finish_round();
     }
 
@@ -190,7 +190,7 @@ impl Raft {
 
     /// Steps down as leader after removal from the voters, and transfers leadership (thesis 4.2.2).
     fn leave(&mut self) {
-        // Send this first: the transferee ignores this node once it learns of the removal.
+        // Send `TimeoutNow` before the heartbeats that announce the removal, or it is ignored.
         if let Some(transferee) = self.best_transferee() {
             self.send(transferee, Body::TimeoutNow);
         }
@@ -204,7 +204,7 @@ impl Raft {
         let candidates: Vec<NodeId> =
             learners.filter(|(_, learner)| !learner.manual).map(|(&id, _)| id).collect();
         for id in candidates {
-            // A rejection is either transient or reported by `member promote`.
+            // Ignore a rejected promotion: it is transient, or `member promote` will report it.
             if self.start_change(&Change::Promote(id), BTreeMap::new()).is_ok() {
                 return;
             }

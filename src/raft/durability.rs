@@ -15,7 +15,7 @@ pub(super) struct Durability {
     last_hard: WriteId,
     durable_write: WriteId,
     durable_index: Index,
-    /// Appends that are not yet durable, each with its last index that is still in the log.
+    /// Log appends that are not yet durable, each with its last index (lowered by truncation).
     pending: VecDeque<(WriteId, Index)>,
     /// Ticks without a completed write while writes are pending.
     stalled_ticks: u32,
@@ -80,7 +80,7 @@ impl Durability {
         self.next()
     }
 
-    /// Records that a snapshot replaced the log. Its entries are durable once this write is.
+    /// Records that a snapshot replaced the log. `index` is durable once the returned write is.
     pub(super) fn on_reset(&mut self, index: Index) -> WriteId {
         self.cap(Index(0));
         self.on_append(index)
@@ -110,7 +110,7 @@ impl Durability {
             (self.durable_write, self.stalled_ticks) = (id, 0);
         }
         while self.pending.front().is_some_and(|&(write, _)| write <= id) {
-            let (_, last) = self.pending.pop_front().expect("the queue is not empty");
+            let (_, last) = self.pending.pop_front().expect("pending appends are not empty");
             self.durable_index = self.durable_index.max(last);
         }
         self.durable_index > before
@@ -120,7 +120,7 @@ impl Durability {
     pub(super) fn defer(&mut self, message: Message) {
         assert!(
             self.deferred.len() < DEFERRED_MAX,
-            "{} messages are waiting for one fsync",
+            "too many messages ({}) are waiting for the term and vote to be persisted",
             self.deferred.len()
         );
         self.deferred.push_back((self.last_hard, message));

@@ -30,8 +30,8 @@ impl Raft {
     }
 
     pub(super) fn maybe_campaign(&mut self) {
-        // A voter that is being removed may be needed until its removal is committed, because it
-        // may have the most up-to-date log (thesis 4.2.2).
+        // A voter that is being removed may still campaign until its removal is committed, because
+        // it may have the most up-to-date log (thesis 4.2.2).
         let committed = &self.log.membership_at(self.hard.commit_index).membership;
         let own = self.config.id;
         let may_campaign = self.log.membership().is_voter(own) || committed.is_voter(own);
@@ -92,7 +92,7 @@ impl Raft {
 
     pub(super) fn on_request_vote(&mut self, message: &Message) {
         let Body::RequestVote { pre, last_log_index, last_log_term, .. } = message.body else {
-            unreachable!("dispatched by kind");
+            unreachable!("on_request_vote is called only for RequestVote messages");
         };
         let up_to_date = self.log.is_up_to_date(last_log_index, last_log_term);
         if pre {
@@ -117,8 +117,8 @@ impl Raft {
         self.send(message.from, Body::VoteReply { pre, granted });
     }
 
-    /// Whether to ignore a vote request, including its term, because a leader is alive. A lease
-    /// promise also applies to later terms, which this node may already have adopted.
+    /// Whether to ignore a vote request without adopting its term, because this node recently heard
+    /// from a leader or has promised not to vote (a promise that outlasts term changes).
     pub(super) fn ignores_vote_request(&self, message: &Message) -> bool {
         let is_later = message.term > self.hard.term;
         matches!(message.body, Body::RequestVote { pre: false, transfer: false, .. })
@@ -174,9 +174,9 @@ impl Raft {
     }
 
     /// Appends the first entry of a term, normally a no-op (thesis 6.4). During bootstrap it is a
-    /// membership entry that binds each initial member to the data directory that voted. That
-    /// election is unanimous, so no two such entries share a term. A node without the entry needs
-    /// another unanimous vote to become leader, which the members that have the entry deny.
+    /// membership entry that records each initial member's data directory ID, as sent with its
+    /// vote. Bootstrap elections must be unanimous, so a node that lacks this entry cannot become
+    /// leader and overwrite it: the members that have the entry would deny their votes.
     fn append_first_entry(&mut self) -> Index {
         let term = self.hard.term;
         let membership = self.log.membership();

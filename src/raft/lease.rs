@@ -30,14 +30,14 @@ impl Raft {
         self.config.promise_ms()
     }
 
-    /// Starts or extends the lease promise when responding to a heartbeat.
+    /// Starts or extends this node's promise not to vote, when it responds to a heartbeat.
     pub(super) fn promise(&mut self) {
         if self.config.has_leases {
             self.promise_ticks = self.promise_ticks.max(self.config.election_ticks);
         }
     }
 
-    /// Whether a lease promise currently forbids this node to vote or campaign.
+    /// Whether this node's promise to the leader currently forbids it to vote or campaign.
     pub(super) fn has_promised(&self) -> bool {
         self.promise_ticks > 0
     }
@@ -67,7 +67,7 @@ impl Raft {
         }
     }
 
-    /// Records a peer's lease promise, which starts when the peer received heartbeat `round`.
+    /// Records a peer's promise not to vote, which starts when it received heartbeat `round`.
     pub(super) fn on_promised(&mut self, from: NodeId, round: u64, promise_ms: u64) {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(sent_ms) = leader.lease.sent_ms(round) else { return };
@@ -77,8 +77,8 @@ impl Raft {
         }
     }
 
-    /// Whether the leader lease is valid. It is computed from the current voters, whose promises
-    /// may expire earlier than those of former voters.
+    /// Whether the leader lease is valid: a quorum of the current voters has promised not to vote.
+    /// It is recomputed on each call, because a membership change can shorten the lease.
     pub(super) fn has_lease(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         if !self.config.has_leases || leader.lease.is_void {
@@ -86,7 +86,7 @@ impl Raft {
         }
         let own = self.config.id;
         let expires_ms = self.log.membership().quorum_value(|voter| match voter == own {
-            // A leader never votes for another node.
+            // The leader counts toward its own lease indefinitely: it votes for no other node.
             true => u64::MAX,
             false => leader.peers.get(&voter).map_or(0, |peer| peer.promised_until_ms),
         });
@@ -97,15 +97,15 @@ impl Raft {
 impl super::Config {
     /// See [`Raft::promise_ms`].
     pub fn promise_ms(&self) -> u64 {
-        // Subtract two ticks: the first after a heartbeat may be overdue, and the second may follow
-        // it immediately.
+        // The promise is counted in ticks, so advertise two fewer: after a heartbeat, an overdue
+        // tick and the next regular one can both fire almost immediately.
         let ticks = if self.has_leases { self.election_ticks.saturating_sub(2) } else { 0 };
         u64::from(ticks) * TICK_MS
     }
 }
 
 impl LeaderLease {
-    /// Invalidates the lease for the rest of this term.
+    /// Invalidates the leader lease for the rest of this term.
     pub(super) fn void(&mut self) {
         self.is_void = true;
     }
@@ -128,6 +128,6 @@ impl LeaderLease {
 
 /// The length of a tick in milliseconds. After a late tick, the caller skips the missed ones.
 pub const TICK_MS: u64 = 10;
-/// Number of heartbeat send times to remember, at most one per millisecond. Leases are of no use if
-/// responses take longer than that.
+/// The number of heartbeat send times to remember, at most one per millisecond. A response to an
+/// older heartbeat does not extend the leader lease.
 const ROUNDS_MAX: usize = 1024;

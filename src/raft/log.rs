@@ -11,12 +11,12 @@ use super::{EntryKind, EntryMeta, Index, Membership, MembershipAt, Payload, Term
 pub(super) struct Log {
     base: Index,
     base_term: Term,
-    /// First index of each term's run, above `base`. The terms strictly increase.
+    /// The first index and the term of each run of same-term entries after `base`, in order.
     runs: VecDeque<(Index, Term)>,
     entries: VecDeque<EntryShape>,
     /// The sum of all lengths in `entries`.
     bytes: u64,
-    /// The membership in effect at the base, followed by all later ones.
+    /// The membership in effect just before the first log entry, followed by all later ones.
     memberships: Vec<MembershipAt>,
     /// How often the effective membership has changed.
     membership_changes: u64,
@@ -31,7 +31,7 @@ struct EntryShape {
 impl Log {
     /// Creates a log that starts after a snapshot, or at index and term 0.
     pub(super) fn new(base: Index, base_term: Term, membership: MembershipAt) -> Log {
-        assert!(membership.index <= base, "the base membership is set at {}", membership.index);
+        assert!(membership.index <= base, "membership index {} is past the base", membership.index);
         Log {
             base,
             base_term,
@@ -87,7 +87,7 @@ impl Log {
         &self.memberships[after.saturating_sub(1)]
     }
 
-    /// The term of an entry; `None` below the base and above the end.
+    /// The term of an entry; `None` if `index` is below the compaction point or past the end.
     pub(super) fn term_at(&self, index: Index) -> Option<Term> {
         if index == self.base {
             return Some(self.base_term);
@@ -107,7 +107,7 @@ impl Log {
     pub(super) fn append(&mut self, meta: EntryMeta) -> Index {
         let index = self.last_index().next();
         let last_term = self.last_term();
-        assert!(meta.term >= last_term, "term {} after {last_term} at {index}", meta.term);
+        assert!(meta.term >= last_term, "entry {index}: term {} is below {last_term}", meta.term);
         if meta.term > last_term || self.runs.is_empty() {
             self.runs.push_back((index, meta.term));
         }
@@ -122,7 +122,7 @@ impl Log {
 
     /// Removes all entries from index `from` onward.
     pub(super) fn truncate(&mut self, from: Index) {
-        assert!(from > self.base, "truncation at {from} reaches below the base {}", self.base);
+        assert!(from > self.base, "cannot truncate at {from}: compacted up to {}", self.base);
         let gone = self.entries.drain((from.0 - self.base.0 - 1) as usize..);
         self.bytes -= gone.map(|entry| u64::from(entry.bytes)).sum::<u64>();
         while self.runs.back().is_some_and(|&(first, _)| first >= from) {
@@ -162,7 +162,7 @@ impl Log {
         bytes_max: u64,
         entries_max: usize,
     ) -> (Vec<EntryMeta>, u64) {
-        assert!(prev >= self.base && prev <= self.last_index(), "{prev} is not in the log");
+        assert!(prev >= self.base && prev <= self.last_index(), "index {prev} is not in the log");
         let start = (prev.0 - self.base.0) as usize;
         let mut run = self.runs.partition_point(|&(first, _)| first <= prev.next());
         let mut metas = Vec::new();

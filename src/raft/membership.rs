@@ -25,8 +25,8 @@ pub struct Membership {
     /// The members' addresses. Those of the initial members exist only in the configuration until a
     /// membership change records them here.
     pub contacts: BTreeMap<NodeId, Contact>,
-    /// The data directory bound to each member. Initial members are unbound until the first leader,
-    /// elected unanimously, records them. A learner added by an operator is unbound until it joins.
+    /// The ID of each member's data directory. The first leader records those of the initial
+    /// members. A learner added by an operator has none until it joins.
     pub data: BTreeMap<NodeId, DataId>,
     /// The configuration with which the cluster was bootstrapped.
     pub bootstrap: Bootstrap,
@@ -75,7 +75,7 @@ pub struct Learner {
     pub manual: bool,
 }
 
-/// A member's name and addresses. The core replicates them on behalf of the caller.
+/// A member's name and addresses. Raft replicates them with the membership, for the transport.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contact {
     /// The member's name, as in its certificate.
@@ -91,8 +91,8 @@ pub enum Change {
     /// Adds a learner.
     Add {
         contact: Contact,
-        /// The learner's data directory, or zero if an operator adds the node before it starts. A
-        /// request with the same ID comes from the same node, with all its acknowledged entries.
+        /// The ID of the learner's data directory, or zero if an operator adds the node before it
+        /// starts. A repeated request with the same ID is from the same node, with its data intact.
         data: DataId,
         /// Whether the learner is promoted only on request.
         manual: bool,
@@ -131,7 +131,7 @@ impl Membership {
         self.voters.iter().any(|id| !self.data.contains_key(id))
     }
 
-    /// This membership, bound to the data directories that voted for its first leader.
+    /// A copy of this membership that records `data` as the members' data directory IDs.
     pub(super) fn with_bindings(&self, data: BTreeMap<NodeId, DataId>) -> Membership {
         Membership { data, ..self.clone() }
     }
@@ -191,8 +191,8 @@ impl Membership {
         next
     }
 
-    /// Drops the contact and data directory of every former member, and fences its name unless a
-    /// current member uses it.
+    /// Drops the addresses and data directory ID of every former member, and bars its name from
+    /// rejoining unless a current member uses that name.
     fn prune_removed(&mut self) {
         let members = self.members();
         let known = self.contacts.keys().chain(self.data.keys()).copied().collect::<BTreeSet<_>>();

@@ -82,8 +82,8 @@ pub enum Body {
         /// The commit index, confirmed after the request arrived.
         index: Index,
     },
-    /// A [`Body::HeartbeatReply`] with the sender's lease promise. Never sent on the wire: see
-    /// [`Message::with_promise`].
+    /// A [`Body::HeartbeatReply`] with the sender's promise not to vote, for lease reads. Built by
+    /// the receiver and never sent on the wire: see [`Message::with_promise`].
     #[serde(skip)]
     Promised {
         /// The round of the heartbeat.
@@ -94,7 +94,7 @@ pub enum Body {
 }
 
 impl Message {
-    /// Attaches the sender's lease promise to a received heartbeat response. The duration is
+    /// Adds the sender's promise not to vote to a received heartbeat response. The duration is
     /// constant for a process, so it is sent once per connection, in the handshake.
     pub fn with_promise(mut self, promise_ms: u64) -> Message {
         if let Body::HeartbeatReply { round } = self.body
@@ -182,8 +182,8 @@ pub enum Event {
     BroadcastCommit,
     /// Transfers leadership to this voter, or to the most up-to-date one.
     Transfer(Option<NodeId>),
-    /// Another node reports this membership as committed. That node was queried at a name and
-    /// address supplied by the operator. The membership is trusted until the local log catches up.
+    /// A committed membership, reported by a node whose name and address the operator configured.
+    /// It is trusted until the local log catches up.
     MembershipReported(MembershipAt),
     ChangeMembers {
         change: Change,

@@ -91,7 +91,7 @@ pub struct Restored {
     pub hard_state: HardState,
     /// The index and term of the entry that precedes the first log entry.
     pub base: (Index, Term),
-    /// The membership in effect at the base.
+    /// The membership in effect just before the first log entry.
     pub membership: MembershipAt,
     /// The longest lease promise that this node may have made before the restart; see
     /// [`Config::promise_ms`].
@@ -110,7 +110,7 @@ pub struct Raft {
     durability: Durability,
     /// The monotonic time last passed to [`Raft::set_now`].
     now_ms: u64,
-    /// Ticks until this node's lease promise expires.
+    /// Ticks until this node's promise not to vote (for lease reads) expires.
     promise_ticks: u32,
     effects: Effects,
     election_elapsed: u32,
@@ -149,8 +149,8 @@ impl Raft {
         }
         let mut hard = restored.hard_state;
         hard.commit_index = hard.commit_index.clamp(base, log.last_index());
-        // A snapshot may become durable before its term does. No vote is lost by adopting that
-        // term, because voting would have persisted it.
+        // The snapshot's term may exceed the persisted term after a crash, so adopt it. This node
+        // cannot have voted in that term, because voting would have persisted the term.
         let is_behind = hard.term < log.last_term();
         if is_behind {
             (hard.term, hard.voted_for) = (log.last_term(), None);
@@ -178,7 +178,7 @@ impl Raft {
         let members = raft.log.membership();
         raft.promise_ticks = raft.restored_promise_ticks(restored.promised_ms, members);
         if members.voters == BTreeSet::from([raft.config.id]) && !members.is_joint() {
-            // No other node can become leader, so there is no reason to wait.
+            // A sole voter campaigns immediately, since no other node can become leader.
             raft.election_timeout = 1;
         }
         raft.check_invariants();
@@ -366,9 +366,9 @@ impl Raft {
     /// Asserts the invariants that hold between events.
     fn check_invariants(&self) {
         let last = self.log.last_index();
-        assert!(self.hard.commit_index <= last, "{} > {last}", self.hard.commit_index);
-        assert!(self.log.base() <= self.hard.commit_index, "the base is committed");
-        assert!(self.durability.index() <= last, "{} > {last}", self.durability.index());
+        assert!(self.hard.commit_index <= last, "commit {} > last {last}", self.hard.commit_index);
+        assert!(self.log.base() <= self.hard.commit_index, "an uncommitted entry was compacted");
+        assert!(self.durability.index() <= last, "durable {} > {last}", self.durability.index());
         assert!(self.log.last_term() <= self.hard.term, "an entry is newer than the current term");
         match &self.role {
             Role::Follower(follower) => {
@@ -377,15 +377,15 @@ impl Raft {
             }
             Role::Candidate(candidate) => {
                 let own_vote = self.hard.voted_for == Some(self.config.id);
-                assert!(candidate.pre || own_vote, "a candidate votes for itself");
+                assert!(candidate.pre || own_vote, "a candidate did not vote for itself");
             }
             Role::Leader(leader) => {
                 let own_term = self.log.term_at(leader.noop_index) == Some(self.hard.term)
                     || leader.noop_index < self.log.base();
-                assert!(own_term, "a leader's term starts with its own entry");
+                assert!(own_term, "the leader's first entry is not from its current term");
                 assert!(
                     !leader.peers.contains_key(&self.config.id),
-                    "a leader is not its own peer"
+                    "the leader is listed among its own peers"
                 );
             }
         }

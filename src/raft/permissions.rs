@@ -119,8 +119,8 @@ impl PeerMessage {
         use PeerMessage::*;
         let is_permitted = match state {
             PeerState::Voter | PeerState::Learner | PeerState::Leaving => true,
-            // All initial members voted for this leader. It may need to send a snapshot to one that
-            // has been offline since then.
+            // Accept a leader whose data directory this node has not recorded yet. This node voted
+            // for it at bootstrap, and may need a snapshot after being offline since then.
             PeerState::InitialMember if is_leader => true,
             PeerState::InitialMember => matches!(
                 self,

@@ -15,7 +15,7 @@ pub(super) struct Progress {
     in_flight_bytes: u64,
     /// The latest heartbeat round that the follower responded to.
     pub(super) round: u64,
-    /// When the follower's lease promise expires, by the leader's clock.
+    /// When the follower's promise not to vote (for lease reads) expires, by the leader's clock.
     pub(super) promised_until_ms: u64,
     /// Ticks without progress while messages are in flight.
     stalled_ticks: u32,
@@ -90,7 +90,7 @@ impl Progress {
     /// Records an acknowledgment up to `index`. Returns whether the match index advanced.
     pub(super) fn on_match(&mut self, index: Index) -> bool {
         while self.in_flight.front().is_some_and(|&(last, _)| last <= index) {
-            let (_, bytes) = self.in_flight.pop_front().expect("the queue is not empty");
+            let (_, bytes) = self.in_flight.pop_front().expect("in_flight is not empty");
             self.in_flight_bytes -= bytes;
         }
         if index <= self.match_index && !matches!(self.state, State::Probe { .. }) {
@@ -105,9 +105,9 @@ impl Progress {
         self.match_index = self.match_index.max(index);
         self.next_index = self.next_index.max(self.match_index.next());
         let snapshot_acked = self.state == State::Snapshot && is_newer;
-        // A late response to an earlier message must not complete the probe. Otherwise each such
-        // response would resend the whole window, and with reordering the responses to those
-        // messages would do so again.
+        // Leave the `Probe` state only on a response to the probe itself. If late responses to
+        // earlier messages counted, each would resend all unacknowledged entries, and under
+        // reordering the responses to those would do so again.
         let is_response = matches!(self.state, State::Probe { .. }) && is_match;
         if is_response || snapshot_acked {
             self.become_replicate(is_match);

@@ -45,7 +45,7 @@ impl Raft {
         self.maybe_start_round();
     }
 
-    /// Confirms all waiting reads immediately, provided that an entry of this term is committed.
+    /// Confirms all waiting reads under the leader lease, if an entry of this term is committed.
     fn read_by_lease(&mut self) {
         let index = self.hard.commit_index;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -65,8 +65,8 @@ impl Raft {
         }
     }
 
-    /// Starts a round for all waiting reads, if none is in flight and an entry of this term is
-    /// committed.
+    /// Starts a heartbeat round to confirm leadership for all waiting reads, if no such round is in
+    /// flight and an entry of this term is committed.
     pub(super) fn maybe_start_round(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
         let has_committed = self.hard.commit_index >= leader.noop_index;

@@ -129,7 +129,7 @@ impl Raft {
         }
         self.hard.commit_index = quorum_index;
         while leader.uncommitted.front().is_some_and(|&(last, _)| last <= quorum_index) {
-            let (_, bytes) = leader.uncommitted.pop_front().expect("the queue is not empty");
+            let (_, bytes) = leader.uncommitted.pop_front().expect("uncommitted is not empty");
             leader.uncommitted_bytes -= bytes;
         }
         self.maybe_start_round();
@@ -217,7 +217,7 @@ impl Raft {
         let mut heard: BTreeSet<NodeId> =
             leader.peers.iter().filter(|(_, peer)| peer.round > since).map(|(&id, _)| id).collect();
         heard.insert(self.config.id);
-        // Only responses to rounds that start from now on count toward the next window.
+        // Only responses to heartbeats sent from now on count toward the next quorum check.
         leader.window_round = leader.reads.round;
         if !self.log.membership().has_quorum(&heard) {
             self.become_follower(self.hard.term, None);
@@ -245,7 +245,7 @@ impl Raft {
         let Body::AppendEntries { prev_log_index, prev_log_term, commit_index, entries } =
             message.body
         else {
-            unreachable!("dispatched by kind");
+            unreachable!("this handler is called only for AppendEntries messages");
         };
         let last_sent = prev_log_index.plus(entries.len() as u64);
         // Entries covered by a snapshot are committed, so they match the leader's.
@@ -336,9 +336,9 @@ impl Raft {
     }
 
     pub(super) fn on_heartbeat(&mut self, from: NodeId, commit_index: Index, round: u64) {
-        // A heartbeat's commit index covers only entries that this node has acknowledged in this
-        // term, possibly before a restart, so they count as verified. Otherwise an idle leader
-        // would never verify them again.
+        // The leader caps a heartbeat's commit index at what this node has acknowledged, so the log
+        // matches the leader's up to that index. Record that, because after this node restarts an
+        // idle leader sends no `AppendEntries` that would establish it.
         let has_it = commit_index <= self.durability.index();
         if let Role::Follower(follower) = &mut self.role {
             if has_it {

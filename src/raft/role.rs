@@ -21,7 +21,7 @@ pub(super) struct Follower {
     pub(super) verified_index: Index,
     /// The last index acknowledged to this leader.
     pub(super) acked_index: Index,
-    /// Whether the leader probed with entries that the log already had, and awaits a response.
+    /// Whether an `AppendEntries` needs a response even though the match index has not advanced.
     pub(super) owes_response: bool,
     /// Reads waiting for a read index from the leader, with their age in ticks.
     pub(super) reads: BTreeMap<ReadId, u32>,
@@ -84,8 +84,8 @@ impl Role {
 pub(super) struct LeaderLease {
     /// The first heartbeat round sent in each millisecond, with that time, in ascending order.
     pub(super) rounds: VecDeque<(u64, u64)>,
-    /// Set once a leadership transfer has started. From then on the transferee may campaign at any
-    /// time, even if the transfer is aborted.
+    /// Whether the lease is invalid because a leadership transfer has started in this term. The
+    /// transferee may then campaign at any time, even if the transfer is aborted.
     pub(super) is_void: bool,
 }
 

@@ -12,7 +12,7 @@ impl Raft {
     /// # Panics
     /// If an uncommitted entry would be removed.
     pub(super) fn on_compact(&mut self, index: Index) {
-        assert!(index <= self.hard.commit_index, "{index} is not committed");
+        assert!(index <= self.hard.commit_index, "cannot compact up to uncommitted index {index}");
         self.log.compact(index);
         self.durability.on_snapshot(index);
         self.maybe_commit();

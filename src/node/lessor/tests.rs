@@ -206,8 +206,8 @@ fn a_rejected_command_is_retried() {
     }
 }
 
-/// The first lease was revoked and its ID granted again. Both entries are in the log but not yet
-/// applied.
+/// A lease is revoked and its ID granted again. While both entries are in the log but not yet
+/// applied, the old lease's timer must not expire the new lease.
 #[test]
 fn an_expiry_does_not_hit_a_new_lease_with_the_same_id() {
     let mut cluster = Cluster::new();

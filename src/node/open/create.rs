@@ -88,8 +88,8 @@ pub fn restore(
 /// As [`init`].
 pub fn init_learner(options: &OpenOptions) -> Result<(), Error> {
     let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
-    // No election is held in term 1, the term of the bootstrap membership, so starting in it cannot
-    // lose a vote.
+    // Start in term 1, the term of the bootstrap entry. No election is held in that term, so this
+    // node cannot have voted in it before.
     let term = Term(1);
     log.save_hard_state(HardState { term, voted_for: None, commit_index: Index(0) });
     writer.write_and_sync(log.take_pending())?;
@@ -107,8 +107,8 @@ fn create_directory(options: &OpenOptions) -> Result<wal::OpenedLog, Error> {
     Ok(opened)
 }
 
-/// The origin of a restored cluster. Nodes that were restored from different snapshots, or skipped
-/// a different number of revisions, belong to different clusters.
+/// A value that identifies what a cluster was restored from. Nodes that were restored from
+/// different snapshots, or skipped a different number of revisions, belong to different clusters.
 fn origin(digest: [u8; 16], skipped: u64) -> [u8; 16] {
     let digest = u128::from_le_bytes(digest).wrapping_add(u128::from(skipped));
     // Zero is reserved for clusters that started empty.

@@ -239,10 +239,10 @@ impl Repair {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.shards().0)
     }
 
-    /// Whether every peer has been tried and a majority lacks the missing entries. Unresponsive
-    /// peers may be gone permanently, and a majority that runs without this node has every
-    /// committed entry. For a snapshot shard, one negative response is enough, since all nodes
-    /// compact their history at about the same time.
+    /// Whether to give up the repair: every peer has been tried, and a majority lacks the missing
+    /// entries. Silent peers are not awaited, because they may be gone permanently. For a corrupt
+    /// snapshot shard, one peer that lacks the data is enough, since all nodes compact their
+    /// history at about the same time.
     fn is_unrecoverable(&self) -> bool {
         let others = self.others().count();
         let members = self.others().count() + 1;
@@ -329,7 +329,7 @@ impl Repair {
         let Some(snapshot) = &mut self.snapshot else { return false };
         let is_taken = snapshot.supply(fetched).is_ok();
         if !is_taken {
-            // An unresponsive peer may only have been lagging, so try the other peers once more.
+            // On the first failure, retry all peers: one that was silent may have caught up.
             if self.lacking.is_empty() {
                 self.tried.clear();
             }
@@ -368,7 +368,7 @@ impl Repair {
             );
             return open_with(self.options, vec![note]);
         }
-        let log = self.log.expect("a repair has a snapshot or a WAL");
+        let log = self.log.expect("either the snapshot or the WAL is being repaired");
         let mut notes: Vec<String> = log.corruptions().iter().map(ToString::to_string).collect();
         notes.push(format!(
             "the WAL was repaired: {} entries were fetched from other nodes; the corrupt files \

@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use crate::node::CompactionJob;
 use crate::store::{CompactedShards, UnusedArena};
 
-/// A retired arena that is kept for the next compaction.
+/// The memory of a replaced shard, kept for reuse by the next memory compaction.
 #[derive(Default)]
 pub(super) struct SpareMemory {
     memory: Option<UnusedArena>,
     /// When the last shard was compacted, and its size.
     last: Option<(Instant, u64)>,
-    /// Whether another compaction is expected soon: the current one was triggered by growth,
-    /// shortly after the previous one.
+    /// Whether another compaction is expected soon, because the current one was triggered by store
+    /// growth and started shortly after the previous one.
     is_wanted: bool,
 }
 
