@@ -83,8 +83,8 @@ fn level_text(level: &Option<Level>) -> String {
 }
 
 impl Error {
-    /// Whether the file is known to be corrupt or missing. Other errors say nothing about whether
-    /// its contents are intact.
+    /// Whether this error proves that the snapshot file is corrupt or missing. After any other
+    /// error, the file may still be intact.
     pub fn is_lost(&self) -> bool {
         match self {
             Error::Corrupt { .. } => true,

@@ -98,9 +98,9 @@ pub struct Store {
     revision: Revision,
     state_hash: u64,
     options: Options,
-    /// The number of finished memory compactions, whether adopted or declined.
+    /// The number of finished memory compactions, including those whose copy was discarded.
     compactions: u64,
-    /// Arenas that the store no longer uses, but that readers may still reference.
+    /// The memory regions of replaced shards, which readers may still reference.
     retired: Vec<Arc<Arena>>,
 }
 
@@ -134,7 +134,7 @@ impl Store {
     /// If `index` is not above [`Store::applied_index`], or the arena is exhausted (see
     /// [`Store::capacity`]).
     pub fn apply(&mut self, index: Index, owner: Principal, command: &Command<'_>) -> Outcome {
-        assert!(index > self.applied, "applying {index} at {}", self.applied);
+        assert!(index > self.applied, "entry {index} is not after applied index {}", self.applied);
         let mut writing = WriteContext {
             space: &mut self.space,
             leases: &mut self.leases,
@@ -217,7 +217,7 @@ impl Store {
     /// # Panics
     /// If `index` is not above [`Store::applied_index`].
     pub fn advance(&mut self, index: Index) {
-        assert!(index > self.applied, "advancing to {index} at {}", self.applied);
+        assert!(index > self.applied, "entry {index} is not after applied index {}", self.applied);
         self.state_hash = keys::hash::mix(self.state_hash, index.0);
         self.applied = index;
     }
@@ -274,8 +274,8 @@ impl Store {
         self.history.at_time(time_ms)
     }
 
-    /// The earliest time (Unix milliseconds) recorded by a `Clock` command whose revision is still
-    /// readable.
+    /// The time (Unix milliseconds) from which history is available: that of the earliest recorded
+    /// `Clock` command whose revision has not been compacted.
     pub fn history_start_ms(&self) -> Option<u64> {
         self.history.start_ms()
     }
@@ -285,7 +285,7 @@ impl Store {
         self.history.needs_mark(self.revision, now_ms)
     }
 
-    /// Estimates the bytes that the current revision does not need, excluding those that a memory
+    /// Estimates the memory held by old versions and deleted keys, excluding what a memory
     /// compaction would not free.
     pub fn dead_bytes(&self) -> u64 {
         self.space.sum(Tree::dead_bytes)
@@ -307,7 +307,7 @@ impl Store {
         })
     }
 
-    /// The dead bytes in extents that the last memory compactions left for later ones.
+    /// The bytes of obsolete long values that the last memory compactions left for later ones.
     pub fn leftover_bytes(&self) -> u64 {
         self.space.sum(|tree| tree.values().leftover_bytes())
     }
@@ -354,7 +354,7 @@ impl Store {
     fn sessions_reloaded(&self) -> (usize, u64) {
         let bytes = self.sessions.encode();
         let sessions =
-            Sessions::decode(&bytes, self.applied.0).expect("freshly encoded sessions decode");
+            Sessions::decode(&bytes, self.applied.0).expect("encoded sessions are decodable");
         (sessions.len(), sessions.bytes())
     }
 

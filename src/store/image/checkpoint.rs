@@ -37,10 +37,10 @@ pub struct Checkpoint {
     revision: Revision,
     state_hash: u64,
     counts: SizeCounts,
-    /// The oldest revision whose data is completely in the store.
+    /// The oldest revision for which the store still has every key version in memory.
     retained_from: Revision,
     chunk_bytes: u32,
-    /// Set after corruption was found in a snapshot, so that all reused shared files are verified.
+    /// Whether to verify all files reused from earlier snapshots. Set after corruption is found.
     pub verify_all: bool,
 }
 

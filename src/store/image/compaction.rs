@@ -38,14 +38,14 @@ pub struct Compaction {
     /// The oldest revision to keep. `newest` is the newest revision to copy.
     oldest: Revision,
     newest: Revision,
-    /// The number of changes made in the selected shards up to `newest`.
+    /// The number of puts and deletes in the shards being compacted, up to revision `newest`.
     changes: u64,
     counts: SizeCounts,
     /// The memory used by the selected shards.
     bytes: u64,
     /// The target size of the new shards, if the compaction is a split.
     split_bytes: Option<u64>,
-    /// The shard's size when an attempt to split it last failed.
+    /// The shard's size at its last failed split. The next attempt waits until the size doubles.
     unsplit_bytes: u64,
     /// The address space to reserve for each new arena.
     arena_bytes: u64,
@@ -61,8 +61,8 @@ pub struct CompactedShards {
     shards: Arc<Shards>,
     range: Range<usize>,
     oldest: Revision,
-    /// The newest revision in the copy. `changes` is the number of changes made in the old shards
-    /// up to that revision.
+    /// The newest revision in the compacted copy. `changes` counts the puts and deletes in the old
+    /// shards up to that revision, and is used to compute how far the copy is behind.
     newest: Revision,
     changes: u64,
     /// The memory used by the old shards.
@@ -77,7 +77,7 @@ pub struct CompactedShards {
 /// A background job that replays recent changes into compacted shards.
 pub struct CatchUp {
     compacted: CompactedShards,
-    /// The last revision to replay, and the old shards' change count at that revision.
+    /// The last revision to replay, and the old shards' number of puts and deletes up to it.
     until: (Revision, u64),
 }
 
@@ -85,7 +85,7 @@ pub struct CatchUp {
 pub enum Adoption {
     /// The store has switched to the compacted shards.
     Adopted,
-    /// The shards are too far behind, and must be offered again after [`CatchUp::run`].
+    /// The compacted shards lack too many recent writes. Retry after [`CatchUp::run`].
     Behind(Box<CatchUp>),
     /// The store keeps its shards, because the copy frees too little, the shards have been replaced
     /// in the meantime, or the copy cannot keep up with the writes.
@@ -93,8 +93,8 @@ pub enum Adoption {
 }
 
 impl Compaction {
-    /// Offers an unused arena for the copy, which is used if its capacity matches. Faulting in
-    /// fresh memory accounts for much of a compaction's cost.
+    /// Provides an unused arena (memory region) for the compacted shard, if its capacity matches.
+    /// Reuse avoids page faults on fresh memory, which are much of a compaction's cost.
     pub fn reuse(&mut self, spare: UnusedArena) {
         self.spare = Some(spare);
     }
@@ -167,7 +167,7 @@ impl CompactedShards {
         is_resharding || self.force && freed > 0 || freed >= least
     }
 
-    /// Replays the changes made to the old shards since the copy, up to the revision in `until`.
+    /// Replays into the compacted shards the writes made since the copy, up to revision `until.0`.
     fn add(&mut self, until: (Revision, u64)) {
         let old = &self.shards.all()[self.range.clone()];
         let mut changes = Changes::between(old, self.newest.next().0, until.0.0, 0);
@@ -196,7 +196,7 @@ impl CompactedShards {
 }
 
 impl CatchUp {
-    /// Replays the missing changes. Can run on any thread.
+    /// Replays the writes that the compacted shards are missing. Can run on any thread.
     pub fn run(mut self) -> CompactedShards {
         self.compacted.add(self.until);
         self.compacted.rounds += 1;
@@ -204,7 +204,7 @@ impl CatchUp {
     }
 }
 
-/// A retired arena without readers. Dropping it is slow, because the kernel frees each page.
+/// A replaced shard's memory, now without readers. Dropping it is slow: the kernel frees each page.
 pub struct UnusedArena {
     arena: Arc<Arena>,
 }
@@ -363,9 +363,9 @@ impl Store {
         }
     }
 
-    /// Plans the most useful compaction, if any. Except for splits and merges, it skips shards
-    /// compacted after compaction number `compactions`. If `is_full`, any gain is worthwhile. An
-    /// `aggressive` compaction, for a nearly full store, copies more to free more.
+    /// Plans the most useful memory compaction, if any. Shards whose last compaction has a sequence
+    /// number above `compactions` are only split or merged. If `is_full`, any gain is worthwhile.
+    /// An `aggressive` compaction, for a nearly full store, copies more to free more.
     pub fn next_compaction(
         &self,
         is_full: bool,
@@ -385,7 +385,7 @@ impl Store {
             tree.compaction <= compactions && (is_full || is_worth_compacting(tree))
         });
         let (number, tree) = worth.max_by_key(|(_, tree)| tree.compactable_bytes())?;
-        // Split despite the memory limit, since a plain compaction needs almost as much memory.
+        // Split even above `split_bytes_max`: compacting without a split needs almost as much.
         if self.should_split(tree) && tree.values().bytes() <= tree.bytes() / 4 {
             return Some(self.plan_split(number));
         }
@@ -393,7 +393,7 @@ impl Store {
         Some(Compaction { aggressive, ..compaction })
     }
 
-    /// Whether any retired arenas still occupy memory.
+    /// Whether the memory of any replaced shard or discarded compacted copy is yet to be freed.
     pub fn has_retired(&self) -> bool {
         !self.retired.is_empty()
     }
@@ -405,7 +405,7 @@ impl Store {
     }
 }
 
-/// The address space to reserve for a shard of size `bytes`. A sole shard gets the whole limit.
+/// The address space to reserve for a shard of size `bytes`. A store's only shard gets `all` of it.
 pub(crate) fn shard_address_bytes(all: u64, bytes: u64, is_only: bool) -> u64 {
     if is_only { all } else { (all / SHARD_DIVISOR).max(bytes.saturating_mul(4)).min(all) }
 }
@@ -426,19 +426,19 @@ const SHARD_DIVISOR: u64 = 8;
 const CHANGES_PER_GROUP: usize = 64;
 /// The minimum number of dead bytes for which a memory compaction is worthwhile.
 pub(super) const DEAD_BYTES_MIN: u64 = 64 << 10;
-/// A copy is adopted if it frees 1/64 of the shard. This is below the threshold for starting a
-/// compaction, because the work is already done and dead long values may be left for the next one.
+/// A compacted copy replaces its shard if it frees 1/64 of the shard. Starting a compaction needs
+/// more, but here the work is already done, and unneeded long values may be left for the next one.
 const FREED_DIVISOR: u64 = 64;
-/// The number of changes that may be replayed on the writer thread: less than a millisecond's work.
+/// A compacted shard may lag by this many writes, which the writer thread replays in under 1 ms.
 const ADOPT_CHANGES_MIN: u64 = 1024;
-/// The writer thread's replay limit doubles with each catch-up round, up to this many times. Under
-/// peak load the backlog never shrinks, and a compaction that never finished would exhaust memory.
+/// How often `ADOPT_CHANGES_MIN` may double, once per round of background replay. Under peak load
+/// the backlog of writes never shrinks, and a compaction that never finished would exhaust memory.
 const ADOPT_DOUBLINGS_MAX: u32 = 7;
-/// The maximum number of catch-up rounds. Needing more means that writes outpace the replay.
+/// The rounds of replaying new writes into a compacted copy before the compaction is abandoned.
 const ROUNDS_MAX: u32 = 16;
 /// A split produces shards of 1/3 of the maximum shard size.
 const SPLIT_FACTOR: u64 = 3;
 /// The maximum number of shards, limited by the number of sections in a snapshot.
 const SHARDS_MAX: usize = 48;
-/// A shard is worth compacting if 1/16 of it is dead.
+/// A shard is worth compacting if obsolete key versions occupy at least 1/16 of its memory.
 const DEAD_DIVISOR: u64 = 16;

@@ -74,7 +74,7 @@ impl Image {
         }
         let mut writer = self.writer(&file)?;
         let mut files = Vec::new();
-        // Write the keys first: until they are read, the store must save each word it overwrites.
+        // Write the keys first: until then, each write to the store must save the old bytes.
         if is_chunked {
             let mut chunks = ChunkLayout { chunk_bytes: self.chunk_bytes, arenas: Vec::new() };
             for shard in &self.frozen.shards {
@@ -89,8 +89,8 @@ impl Image {
         self.write_main(file, Some((writer, files)), on_progress)
     }
 
-    /// Creates the writer for the shared files. It pins the files that this snapshot reuses, so
-    /// that they are not removed to free space on a full disk.
+    /// Creates the writer for the key and value files that snapshots share. It pins the files that
+    /// this snapshot reuses, so that they are not removed to free space on a full disk.
     fn writer(&self, main: &NewFile) -> Result<Writer, Error> {
         let extents = self.frozen.extents().filter_map(|(extent, len)| {
             Some(FileId { bytes: len as u32, hash: extent.cached_hash(len)? })
@@ -104,8 +104,8 @@ impl Image {
         Writer::new(group, set, "checkpoint.values", verify, &known)
     }
 
-    /// Writes the main snapshot file and the long values. If the snapshot has shared files,
-    /// `shared` lists those written so far, and the extents are added to them.
+    /// Writes the main snapshot file and the long values. If the snapshot uses separate data files,
+    /// `shared` has their writer and the key files written so far; the value files are appended.
     fn write_main(
         self,
         file: NewFile,
@@ -167,7 +167,7 @@ fn in_blocks<'a>(
     if block.is_empty() { Ok(()) } else { add(&block) }
 }
 
-/// The tag and contents of a section that contains neither arenas nor long values.
+/// The tag and contents of a snapshot section that holds metadata rather than keys or values.
 pub(crate) type SectionData = (Tag, Vec<u8>);
 
 /// Encodes the replicated state other than the keys as sections. The feature level comes first, so
@@ -212,7 +212,7 @@ pub(crate) struct ShardStats {
     pub(crate) keys: u64,
     pub(crate) live_bytes: u64,
     pub(crate) dead_bytes: u64,
-    /// The number of extents that belong to the shard.
+    /// The number of extents (memory regions for long values) that belong to the shard.
     pub(crate) extents: u32,
     pub(crate) fragmented_bytes: u64,
 }
@@ -226,7 +226,7 @@ impl ShardStats {
 /// The section with the shard statistics, if the snapshot needs one.
 fn stats_section(image: &FrozenKeys) -> Option<SectionData> {
     if let [only] = &image.shards[..] {
-        // Omit the section if there are too few dead bytes for a compaction.
+        // Omit the section if a memory compaction would free too little to be worthwhile.
         let has_dead = only.dead_bytes >= DEAD_BYTES_MIN;
         return has_dead.then(|| (Tag::DEAD, encode(&only.dead_bytes)));
     }
@@ -246,15 +246,15 @@ fn shards_section(image: &FrozenKeys) -> SectionData {
     (Tag::SHARDS, encode(&stats.collect::<Vec<_>>()))
 }
 
-/// The `EXTE` section, which holds the extent lengths; `None` if there are no extents.
+/// The `EXTE` section: the length of each extent (region of long values); `None` if there are none.
 fn extents_section(image: &FrozenKeys) -> Option<SectionData> {
     let lengths: Vec<usize> = image.values().map(<[u8]>::len).collect();
     let bytes = (!lengths.is_empty()).then(|| encode(&(lengths, image.fragmented_bytes())));
     bytes.map(|bytes| (Tag::EXTENTS, bytes))
 }
 
-/// Builds the section table. The list of shared files comes after the arenas, because hashing the
-/// extents is slow; its length is known before the hashes are.
+/// Builds the snapshot's section table. The list of data files is placed after the keys, because it
+/// contains the files' hashes, which are slow to compute; its length is known in advance.
 fn sections(
     small: &[SectionData],
     arenas: &[FrozenShard],

@@ -33,7 +33,7 @@ pub(crate) struct ShardBuilder {
     pub(crate) split_bytes: u64,
     pub(crate) hash_seed: u64,
     pub(crate) uses_extents: bool,
-    /// A recycled arena to use before reserving a new one.
+    /// The memory of a replaced shard, to be reused for the first new shard.
     pub(crate) spare: Option<ArenaWriter>,
     pub(crate) arena_bytes: u64,
 }
@@ -112,7 +112,7 @@ pub(crate) fn copy(
     Ok(())
 }
 
-/// For each extent, the number of bytes that are visible at one of the `readable` revisions.
+/// For each extent (region of long values), the value bytes visible at a `readable` revision.
 fn readable_bytes(
     arena: &Arena,
     readable: &RangeInclusive<u64>,
@@ -170,8 +170,8 @@ fn walk(
     }
 }
 
-/// Looks up the IDs of the copied changes, which are given in key order, and sorts the changes into
-/// their original order.
+/// Restores the sub-revision of each copied key version from the old shard's change log, and sorts
+/// `copied` from key order into the order in which the writes were applied.
 fn find_change_ids(arena: &Arena, copied: &mut [CopiedChange], new: &[NewShard]) {
     copied.sort_by_key(|copied| copied.id.revision);
     let marks = change_log::marks(arena);
@@ -204,10 +204,10 @@ struct VersionCollector<'a> {
     kept: Vec<Version<'a>>,
 }
 
-/// The record that a walker reads next, which is being prefetched.
+/// The next record to read while collecting a key's versions. It has already been prefetched.
 #[derive(Default)]
 enum Next<'a> {
-    /// The newest version of this node's key.
+    /// The newest version of this skiplist node's key.
     Newest(Node<'a>),
     /// An older version that may be readable.
     Version(Version<'a>),
@@ -235,7 +235,7 @@ impl<'a> VersionCollector<'a> {
         // tombstone at that revision must be kept, because a reader may request it as a change.
         let is_redundant = version.revision() < *readable.start() && version.is_tombstone();
         if !is_redundant {
-            // Do not prefetch long values, since most are shared rather than copied.
+            // Do not prefetch long values: the compacted shard references most of them in place.
             if version.value_at().is_none() {
                 version.prefetch_value();
             }
@@ -266,7 +266,7 @@ impl<'a> VersionCollector<'a> {
 /// compactions reclaim.
 #[derive(Default)]
 pub(crate) struct Sharing {
-    /// For each old extent, its number in the compacted arena if it is shared.
+    /// For each old extent (region of long values), its number in the new shard if it is kept.
     numbers: Vec<Option<u32>>,
 }
 
@@ -280,7 +280,7 @@ struct ExtentUsage<'a> {
 }
 
 impl ExtentUsage<'_> {
-    /// The utilization in per mille. Short extents count as empty, so that they do not accumulate.
+    /// The per mille of the extent still in use. Small extents report 0, so that they are merged.
     fn share(&self) -> u64 {
         if self.bytes < SHORT_BYTES { 0 } else { self.readable * 1000 / self.bytes }
     }
@@ -318,7 +318,7 @@ impl Sharing {
         Sharing { numbers }
     }
 
-    /// A version's value for the compacted arena: a location in a shared extent, or bytes to copy.
+    /// The value to give a copied version: a reference into a retained extent, or bytes to copy.
     pub(crate) fn content<'a>(&self, version: Version<'a>) -> Content<'a> {
         let shared = version.value_at().and_then(|at| {
             let extent = self.numbers.get(at.extent as usize).copied().flatten()?;
@@ -331,19 +331,19 @@ impl Sharing {
     }
 }
 
-/// The maximum that a compaction copies out of extents that total `bytes` bytes.
+/// How many bytes of long values a memory compaction may copy, out of a total of `bytes`.
 pub(crate) fn copied_bytes(bytes: u64, aggressive: bool) -> u64 {
     let share = if aggressive { 2 } else { COPIED_DIVISOR };
     (bytes / share).max(COPIED_BYTES_MIN).min(bytes)
 }
 
-/// The number of interleaved walks: about as many cache misses as a CPU core can have outstanding.
+/// The number of keys processed together: about as many cache misses as a CPU core can overlap.
 const WALKERS: usize = 16;
 /// The number of versions visited between checks of the cancel flag.
 const STEPS_PER_CHECK: usize = 4096;
-/// A regular compaction copies at most 1/8 of the bytes in extents.
+/// A non-aggressive memory compaction copies at most 1/8 of a shard's long values, by size.
 const COPIED_DIVISOR: u64 = 8;
-/// A compaction may always copy this many bytes from extents, since that is quick.
+/// A memory compaction may always copy this many bytes of long values, since that is quick.
 const COPIED_BYTES_MIN: u64 = 2 * EXTENT_BYTES as u64;
 /// The utilization, in per mille, above which an extent is considered full and not worth copying.
 const FULL_PERMILLE: u64 = 875;

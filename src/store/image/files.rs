@@ -41,7 +41,7 @@ impl Pace {
         self.check()?;
         if let Some(rate) = self.bytes_per_second.filter(|&rate| rate > 0) {
             let now = Instant::now();
-            // Idle time earns no credit, because the rate is a limit and not a target.
+            // Idle time does not permit a later burst, because the rate is an upper limit.
             let start = next.map_or(now, |next| next.max(now));
             let nanos = (bytes as u64).saturating_mul(1_000_000_000) / rate;
             *next = Some(start + Duration::from_nanos(nanos));
@@ -57,7 +57,7 @@ pub struct Dir {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
     reserve: Option<Arc<Reserve>>,
-    /// The pinned shared files; `None` if new snapshots are written as single files.
+    /// The data files protected from removal; `None` if new snapshots are written as single files.
     pub(crate) in_use: Option<PinnedFiles>,
     /// Whether files are read and written in small steps, to avoid delaying WAL fsyncs.
     low_priority: bool,
@@ -75,8 +75,8 @@ impl Dir {
         Dir { reserve: Some(Arc::clone(reserve)), ..self }
     }
 
-    /// Makes new snapshots use shared files. Only clones of this handle know which files are
-    /// pinned; other handles to the same path do not.
+    /// Makes new snapshots store their data in separate files that later snapshots can reuse. Files
+    /// in use are protected from removal only by this handle and its clones, not by other handles.
     #[must_use]
     pub fn sharing_files(self) -> Dir {
         Dir { in_use: Some(PinnedFiles::default()), ..self }
@@ -194,7 +194,7 @@ pub(crate) struct FileGroup {
 struct GroupState {
     /// The earliest time at which the rate limit allows more I/O.
     next: Option<Instant>,
-    /// The reserved disk space, once this snapshot has had to borrow it.
+    /// The node's reserved disk space (ballast), if a full disk forced this snapshot to use it.
     lent: Option<ReserveLoan>,
 }
 
@@ -228,7 +228,7 @@ impl FileGroup {
 impl NewFile {
     /// Starts a new [`FileGroup`] and creates its first file.
     pub(crate) fn create(dir: &Dir, name: &str, pace: Pace) -> Result<NewFile, Error> {
-        // Short-lived snapshots occur under heavy writes, where speed outweighs fsync latency.
+        // Skip low-priority I/O for short-lived snapshots: under heavy writes, speed matters more.
         let low_priority = pace.bytes_per_second.is_some() && !pace.is_short_lived;
         let dir = if low_priority { dir.with_low_priority() } else { dir.clone() };
         FileGroup { dir, pace, state: Arc::default() }.create(name)
@@ -263,7 +263,7 @@ impl NewFile {
         Ok(())
     }
 
-    /// Opens the data written so far for reading, as the prefix of a file of length `len`.
+    /// Opens the data written so far for reading, treating the file's length as `len`.
     pub(crate) fn open_prefix(&self, len: u64) -> Result<SequentialReader, Error> {
         Ok(SequentialReader { len, ..SequentialReader::open(&self.group.dir, &self.temporary)? })
     }
@@ -374,7 +374,7 @@ impl SequentialReader {
 
 /// The file extension given to a corrupt snapshot.
 pub(super) const CORRUPT_EXTENSION: &str = "damaged";
-/// Free space that counts as ample: enough for a WAL repair to rewrite the entire WAL.
+/// The free disk space above which the disk is not low on space: enough to rewrite the entire WAL.
 const AMPLE_BYTES: u64 = 8 << 30;
 /// The suffix of a file that is still being written.
 const TEMPORARY: &str = ".tmp";

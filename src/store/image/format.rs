@@ -1,7 +1,7 @@
 //! The snapshot file format: a header, sections in checksummed blocks, and a footer.
 //!
-//! [`Output`] writes it, and [`Input`] reads and verifies it. Every byte of the file is covered by
-//! the checksums and the digest. The sections themselves are described in `sections`.
+//! [`ImageWriter`] writes it, and [`ImageReader`] reads and verifies it. Every byte of the file is
+//! covered by the checksums and the digest. The sections themselves are described in `sections`.
 //!
 //! Integers are little-endian, and `crc` is CRC-32 (IEEE).
 //!
@@ -67,7 +67,7 @@ impl ImageWriter {
         self.put(&crc.to_le_bytes())
     }
 
-    /// Writes a shared file inline. It is covered by its hash in the `EXTE` section.
+    /// Embeds a key or value file in the snapshot file. Its hash is in the `EXTE` section.
     pub(crate) fn inline_file(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.bytes += bytes.len() as u64;
         self.file.write(bytes)
@@ -215,7 +215,7 @@ impl ImageReader {
         }
     }
 
-    /// Reads the feature level if it is the first section. The header must just have been read.
+    /// Reads the feature level if it is the first section. Call right after reading the header.
     pub(crate) fn read_level(&mut self, header: &Header) -> Result<Option<Level>, Error> {
         match header.sections.first() {
             Some(&Section { tag: Tag::LEVEL, bytes, .. }) => {

@@ -44,7 +44,7 @@ enum Stage {
 
 struct IncomingFiles {
     writer: Writer,
-    /// The remaining files, each with its end offset and whether the directory already has it.
+    /// The data files still to come, each with its end offset and whether a local copy exists.
     next: VecDeque<(FileId, u64, bool)>,
     /// The partially received shared file. `hasher` covers its contents so far.
     current: Option<NewFile>,
@@ -191,7 +191,7 @@ impl Incoming {
         self.main.write(bytes)
     }
 
-    /// Advances past completed stages and files. [`Incoming::finish`] detects invalid data.
+    /// Moves on to the next stage or file once the current one is complete. Does not validate.
     fn advance(&mut self) -> Result<(), Error> {
         while self.offset >= self.step_end() {
             match &mut self.stage {
@@ -276,7 +276,7 @@ impl IncomingFiles {
         self.writer.publish(file, &file_id)
     }
 
-    /// Adds the skipped files to the snapshot's file set. Their contents are verified later.
+    /// Ensures that the snapshot has its local copy of each file that the sender skipped.
     fn complete(&mut self) -> Result<(), Error> {
         self.existing.iter().try_for_each(|file_id| self.writer.reuse(file_id).map(drop))?;
         self.writer.sync()
@@ -300,8 +300,8 @@ impl IncomingFiles {
     }
 }
 
-/// The offset of the shared files, if the snapshot stores its keys in shared files. Any other
-/// snapshot stays a single file, because its sender may be too old to support skipping.
+/// The stream offset at which the key and value files start, or `None` if the keys are not in such
+/// files. That snapshot is stored as one file, because its sender may be too old to skip files.
 fn files_offset(header: &[u8]) -> Option<u64> {
     let header = Header::of(header)?;
     let has = |tag| header.sections.iter().any(|section| section.tag == tag);

@@ -109,12 +109,12 @@ fn sessions(state: &[u8], version: u32, index: u64) -> Option<Sessions> {
     Sessions::decode(&bytes, index)
 }
 
-/// A legacy session: ID, owner, floor, last use and cached outcomes.
+/// A legacy session: ID, owner, lowest unacknowledged sequence number, last use, cached outcomes.
 type Owned = (SessionId, Principal, u64, (u64, u64), Vec<(u64, Outcome)>);
 #[derive(Deserialize)]
 struct Ownerless(SessionId, u64, (u64, u64), Vec<(u64, Outcome)>);
 
-/// An arena image from a legacy snapshot.
+/// The raw bytes of the store's memory region (arena), as saved in a legacy snapshot.
 struct Image(Vec<u8>);
 
 impl Image {
@@ -157,13 +157,13 @@ impl Image {
         Some(Some(Row { key, value, revision, create_revision, version, lease: 0 }))
     }
 
-    /// Reads word number `word` of the record at `at`.
+    /// Reads the 8-byte word with index `word` from the record at offset `at`.
     fn word(&self, at: u32, word: usize) -> Option<u64> {
         let bytes = self.0.get((at as usize + word) * UNIT_BYTES..)?;
         Some(u64::from_le_bytes(*bytes.first_chunk()?))
     }
 
-    /// Reads a word as its low and high halves.
+    /// Reads an 8-byte word of the record at offset `at` as its low and high 32 bits.
     fn half_words(&self, at: u32, word: usize) -> Option<[u32; 2]> {
         let word = self.word(at, word)?;
         Some([word as u32, (word >> 32) as u32])

@@ -38,10 +38,10 @@ pub(super) struct LoadedSnapshot {
     input: ImageReader,
     pub(super) header: Header,
     pub(super) options: Options,
-    /// The sections that contain neither arenas nor long values.
+    /// The snapshot sections that hold metadata rather than keys or values.
     small: Vec<SectionData>,
     pub(super) shards: Vec<LoadedShard>,
-    /// The oldest revision whose data is completely in the shards.
+    /// The oldest revision for which the loaded shards have every key version.
     pub(super) retained_from: Revision,
 }
 
@@ -60,11 +60,11 @@ pub(super) enum OnCorruption {
     SkipShard,
 }
 
-/// The long values of a snapshot whose arenas are in the main file.
+/// The long values loaded from a snapshot whose keys are in the main file, not in separate files.
 #[derive(Default)]
 struct Values {
     all: Vec<Arc<Extent>>,
-    /// The dead bytes in extents that are too densely used to be worth compacting.
+    /// The bytes of obsolete values in extents (value regions) too full to be worth compacting.
     fragmented_bytes: u64,
 }
 
@@ -121,7 +121,7 @@ impl LoadedSnapshot {
                     arenas.push(writer);
                 }
                 Tag::VALUES => {
-                    // Patches use no memory once applied, and make up at most 1/9 of the files.
+                    // Exclude patch files (at most 1/9 of the bytes): they overwrite loaded memory.
                     let patches = if is_chunked { bytes / 9 } else { 0 };
                     let keys = arenas.iter().map(|writer| writer.arena().used_bytes());
                     let all = self.options.arena_bytes;
@@ -149,7 +149,7 @@ impl LoadedSnapshot {
         self.small.iter().find(|(found, _)| *found == tag).map(|(_, bytes)| &bytes[..])
     }
 
-    /// Reserves an arena for an image of size `bytes`, in a snapshot that has `images` arenas.
+    /// Reserves memory for a shard saved as `bytes` bytes, in a snapshot with `images` shards.
     fn reserve(&self, bytes: u64, images: usize) -> Result<ArenaWriter, Error> {
         let Options { arena_bytes, shard_bytes, .. } = self.options;
         Arena::reserve(if images == 1 || shard_bytes < u64::MAX {
@@ -185,7 +185,7 @@ impl LoadedSnapshot {
                 Err(error) if error.is_lost() && on_corruption == OnCorruption::SkipShard => None,
                 tree => Some(tree?),
             };
-            // The first shard covers all keys below the second.
+            // The first shard has no lower bound, whatever key the snapshot records for it.
             let from = if loaded.is_empty() { Box::default() } else { arena.from[..].into() };
             loaded.push(LoadedShard { from, counts: shard.counts(), tree });
         }
@@ -204,7 +204,7 @@ impl LoadedSnapshot {
         let baseline = chunks::restore(chunks, chunk_bytes, writer.restore(bytes)?)?;
         let mut tree =
             tree(writer, shard, &read_extents(extents)?).ok_or_else(|| self.invalid())?;
-        // If the chunk size differs, the next snapshot must write new chunks.
+        // The loaded files can be reused by the next snapshot only if the chunk size is unchanged.
         if chunk_bytes == self.options.chunk_bytes {
             tree.set_baseline(baseline);
         }
@@ -242,7 +242,7 @@ impl LoadedSnapshot {
         }
         for (writer, shard) in arenas.into_iter().zip(&stats) {
             let tree = tree(writer, shard, extents.split_off(..shard.extents as usize)?)?;
-            // The first shard covers all keys below the second.
+            // The first shard has no lower bound, so it covers all keys below the second shard.
             let from = if shards.is_empty() {
                 Box::default()
             } else {
@@ -305,7 +305,7 @@ impl LoadedSnapshot {
     }
 }
 
-/// Builds a tree from a restored arena and its extents. `None` if there are too many extents.
+/// Builds a shard from its loaded arena and extents (long values). `None` if there are too many.
 fn tree(writer: ArenaWriter, shard: &ShardStats, extents: &[Arc<Extent>]) -> Option<Tree> {
     let mut tree = Tree::of_image(writer, shard.counts());
     if !extents.is_empty() {

@@ -37,7 +37,7 @@ pub struct SnapshotRepair {
 struct PartialShard {
     want: FetchKeys,
     tree: Tree,
-    /// The last received key whose version predates the oldest revision, for checking the order.
+    /// The last key received with a version older than `want.oldest`. Such keys must ascend.
     last_key: Vec<u8>,
     last_change: Option<ChangeId>,
 }
@@ -201,7 +201,7 @@ impl Reader {
         }
     }
 
-    /// The older versions that are still live at revision `oldest`, then all changes since then.
+    /// The key versions to send: earlier ones still current at `oldest`, then all changes from it.
     fn versions<'a>(
         &'a self,
         want: &'a FetchKeys,
@@ -232,6 +232,6 @@ fn change<'a>(key: &'a [u8], id: ChangeId, stored: Version<'a>) -> KeyVersion<'a
     KeyVersion { key, value, revision, count: id.sub, create_revision, version, lease }
 }
 
-/// The worst-case memory for one version, excluding its value: its key, a change-log chunk and a
-/// hash-index segment.
+/// The worst-case memory needed to add one key version, excluding its value: the key itself, plus
+/// one new allocation each for the change log and the hash index.
 const SPARE_BYTES: u64 = 5 << 20;

@@ -38,20 +38,20 @@ pub(crate) struct Arena {
     map: MmapRaw,
     /// The number of allocated 8-byte units, which is also the offset of the next record.
     used: AtomicU32,
-    /// The length of the prefix that may still hold data of an earlier arena in the same mapping.
+    /// The number of leading bytes that may be nonzero because the memory was recycled.
     stale: usize,
-    /// The extents that hold this arena's long values.
+    /// The extents: separate memory regions that hold this arena's long values.
     extents: Extents,
 }
 
-/// The only handle that can allocate and store. It is not `Clone`, because the arena's soundness
-/// depends on having a single writer.
+/// The only handle that can allocate in or write to an arena. It is not `Clone`, because the
+/// arena's soundness depends on having a single writer.
 pub(crate) struct ArenaWriter {
     arena: Arc<Arena>,
-    /// The old contents of overwritten words, saved for the reader of a frozen image.
+    /// The old contents of words overwritten since a checkpoint, which its snapshot still needs.
     overwritten: Option<Arc<OldWords>>,
-    /// The length in units of the last frozen or restored image. `changed` tracks which of its
-    /// lines have been written since.
+    /// The arena's length in 8-byte units at the last checkpoint or snapshot load. `changed` tracks
+    /// which 64-byte lines within that length have been overwritten since.
     image_units: u32,
     changed: LineBitmap,
 }
@@ -65,8 +65,8 @@ impl Arena {
             usize::try_from(bytes).map_err(|_| fail(std::io::ErrorKind::OutOfMemory.into()))?;
         let map = MmapOptions::new().len(len).no_reserve_swap().map_anon().map_err(fail)?;
         let map = MmapRaw::from(map);
-        // Huge pages doubled the tail latency of puts. Ignore the error from a kernel that does not
-        // support them.
+        // Disable huge pages, which doubled the tail latency of puts. Ignore the error from a
+        // kernel that does not support them.
         let _ = map.advise(Advice::NoHugePage);
         let arena = Arena { map, used: AtomicU32::new(1), stale: 0, extents: Extents::default() };
         Ok(ArenaWriter::new(arena.into()))
@@ -77,12 +77,12 @@ impl Arena {
         bytes.clamp(ARENA_BYTES_MIN, ARENA_BYTES_MAX) & !(UNIT_BYTES as u64 - 1)
     }
 
-    /// The allocated bytes, including the reserved first unit.
+    /// The number of allocated bytes, including the 8 reserved at offset 0 (the null offset).
     pub(crate) fn used_bytes(&self) -> u64 {
         u64::from(self.used.load(Ordering::Relaxed)) * UNIT_BYTES as u64
     }
 
-    /// The extents that hold this arena's long values.
+    /// The extents: separate memory regions that hold this arena's long values.
     #[inline]
     pub(crate) fn extents(&self) -> &Extents {
         &self.extents
@@ -127,7 +127,7 @@ impl Arena {
         prefetch(self.pointer(at, index * 8, 8));
     }
 
-    /// The payload of a record that has `words` words.
+    /// The payload of the record at `at`: the `len` immutable bytes after its `words` 8-byte words.
     ///
     /// # Safety
     /// The record at `at` must have been allocated with `words` words and at least `len` payload
@@ -141,7 +141,7 @@ impl Arena {
         unsafe { std::slice::from_raw_parts(pointer, len) }
     }
 
-    /// Appends the bytes of the given units to `to`.
+    /// Appends the given range of the arena, measured in 8-byte units, to `to`.
     ///
     /// # Safety
     /// The units must be allocated, and must not be written during the call.
@@ -178,9 +178,9 @@ impl ArenaWriter {
         ArenaWriter { arena, overwritten: None, image_units: 0, changed: LineBitmap::default() }
     }
 
-    /// Enables huge pages for the first `len` bytes only. An image is built off the writer thread,
-    /// where the cost of faulting in a huge page delays no request, and later reads of the image
-    /// cause fewer TLB misses.
+    /// Enables huge pages for the first `len` bytes only. A compaction or snapshot load fills those
+    /// bytes off the writer thread, where faulting in a huge page delays no request, and later
+    /// reads of them cause fewer TLB misses.
     pub(crate) fn advise_huge_pages(&mut self, len: u64) {
         let map = &self.arena.map;
         let len = (len as usize).min(map.len()) / HUGE_BYTES * HUGE_BYTES;
@@ -231,7 +231,7 @@ impl ArenaWriter {
         Some(at)
     }
 
-    /// Allocates `units` units and returns their offset and address.
+    /// Allocates `units` * 8 bytes and returns their offset and address.
     #[inline]
     fn bump(&mut self, units: usize) -> Option<(Offset, *mut u8)> {
         let used = self.arena.used.load(Ordering::Relaxed);
@@ -261,8 +261,8 @@ impl ArenaWriter {
         self.arena.word_ref(at, index).store(value, Ordering::Release);
     }
 
-    /// Prepares to overwrite a word that belongs to the last image: marks its line as changed, and
-    /// saves the old contents for the image's reader.
+    /// Prepares to overwrite a word that existed at the last checkpoint: marks its 64-byte line as
+    /// changed, and saves the old contents if the thread writing the snapshot still needs them.
     fn before_store(&mut self, at: Offset, index: usize) {
         let unit = Offset(at.0 + index as u32);
         self.changed.insert(unit.0 / LINE_UNITS);
@@ -278,7 +278,7 @@ impl ArenaWriter {
     /// If the previous image is still being read.
     pub(crate) fn freeze_image(&mut self) -> (Arc<OldWords>, LineBitmap) {
         let is_free = self.overwritten.as_ref().is_none_or(|earlier| earlier.is_read());
-        assert!(is_free, "only one image of an arena is read at a time");
+        assert!(is_free, "the arena's previous checkpoint is still being read");
         self.image_units = self.arena.used.load(Ordering::Relaxed);
         let overwritten = self.overwritten.insert(Arc::new(OldWords::new(self.image_units)));
         (Arc::clone(overwritten), std::mem::take(&mut self.changed))
@@ -297,23 +297,22 @@ impl ArenaWriter {
     /// Sets the extents of an arena that has no readers yet.
     pub(crate) fn set_extents(&mut self, extents: Extents) {
         let arena =
-            Arc::get_mut(&mut self.arena).expect("an arena is restored before it is shared");
+            Arc::get_mut(&mut self.arena).expect("an arena has no readers while it is loaded");
         arena.extents = extents;
     }
 
-    /// Marks the first `len` bytes as allocated and returns them, so that the caller can load an
-    /// image into them. The arena must have no readers.
+    /// Marks the first `len` bytes as allocated and returns them, so that the caller can fill them
+    /// from a snapshot. The arena must have no readers.
     pub(crate) fn restore(&mut self, len: u64) -> Result<&mut [u8], Error> {
         let capacity = self.arena.capacity_bytes();
         if len > capacity {
             return Err(Error::ArenaTooSmall { bytes: capacity, needed: len });
         }
-        assert_eq!(len % UNIT_BYTES as u64, 0, "an image is a whole number of units");
+        assert_eq!(len % UNIT_BYTES as u64, 0, "a saved arena's length must be a multiple of 8");
         self.advise_huge_pages(len);
         let arena =
-            Arc::get_mut(&mut self.arena).expect("an arena is restored before it is shared");
-        let units =
-            u32::try_from(len / UNIT_BYTES as u64).expect("the length is within the capacity");
+            Arc::get_mut(&mut self.arena).expect("an arena has no readers while it is loaded");
+        let units = u32::try_from(len / UNIT_BYTES as u64).expect("`len` fits in the arena");
         arena.used = AtomicU32::new(units.max(1));
         self.image_units = units;
         // SAFETY: `len` bytes are in bounds, and `get_mut` proved that no other reference to the

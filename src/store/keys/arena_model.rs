@@ -90,15 +90,15 @@ impl Arena {
 
     fn half_at(&self, at: Offset, index: usize) -> Arc<AtomicU32> {
         let half_words = self.half_words.lock().expect("the lock is not poisoned");
-        Arc::clone(half_words.get(&(at.0 as usize * 2 + index)).expect("the word was allocated"))
+        Arc::clone(half_words.get(&(at.0 as usize * 2 + index)).expect("the offset is allocated"))
     }
 
     fn word_at(&self, at: Offset, index: usize) -> Arc<AtomicU64> {
         let words = self.words.lock().expect("the lock is not poisoned");
-        Arc::clone(words.get(&(at.0 as usize + index)).expect("the word was allocated"))
+        Arc::clone(words.get(&(at.0 as usize + index)).expect("the offset is allocated"))
     }
 
-    /// Reads a unit, whether it is used as one word or as two halves. Payload units read as 0.
+    /// Reads 8 bytes, whether written as one `u64` or as two `u32`s. Payload bytes read as 0.
     fn unit(
         &self,
         unit: u32,
@@ -160,7 +160,7 @@ impl ArenaWriter {
         let bytes: Vec<u8> = payload.concat();
         let Offset(at) = self.bump(words.len(), bytes.len().div_ceil(UNIT_BYTES));
         for (unit, &word) in (at as usize..).zip(words) {
-            // Use stores rather than initial values, which every thread would always observe.
+            // Write with atomic stores: loom makes initial values visible to all threads at once.
             let at = Offset(unit as u32);
             self.arena.word_at(at, 0).store(word, Ordering::Relaxed);
             self.arena.half_at(at, 0).store(word as u32, Ordering::Relaxed);
@@ -188,7 +188,7 @@ impl ArenaWriter {
     }
 
     pub(crate) fn set_extents(&mut self, _: Extents) {
-        unreachable!("the model has no image")
+        unreachable!("the loom arena does not support loading snapshots")
     }
 
     pub(crate) fn set_half(&mut self, at: Offset, index: usize, value: u32) {
@@ -207,7 +207,7 @@ impl ArenaWriter {
         self.overwritten.iter().for_each(|words| words.before_store(unit, old));
     }
 
-    /// Freezes the image. Changed lines are not modeled, because readers never use them.
+    /// Freezes the arena for a checkpoint. Does not track changes, which readers never look at.
     pub(crate) fn freeze_image(&mut self) -> (Arc<OldWords>, Lines) {
         let units = self.arena.used.load(Ordering::Relaxed);
         (Arc::clone(self.overwritten.insert(Arc::new(OldWords::new(units)))), Lines::default())
@@ -215,10 +215,10 @@ impl ArenaWriter {
 
     #[cfg(test)]
     pub(crate) fn image(&self) -> &[u8] {
-        unreachable!("the model has no image")
+        unreachable!("the loom arena does not expose its raw bytes")
     }
 
     pub(crate) fn restore(&mut self, _: u64) -> Result<&mut [u8], Error> {
-        unreachable!("the model has no image")
+        unreachable!("the loom arena does not support loading snapshots")
     }
 }

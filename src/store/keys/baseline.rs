@@ -1,7 +1,7 @@
 //! Tracks which 64-byte lines of an arena have changed since they were last written to a snapshot,
 //! so that the next snapshot reads and writes only those lines.
 //!
-//! The arena's writer records each store in a [`Lines`] set and hands the set over when the arena
+//! The arena's writer records each write in a [`LineBitmap`] and hands it over when the arena
 //! is frozen. The checkpoint thread merges it into the [`Baseline`]. The files themselves are
 //! written by `image::shared::chunks`.
 //!
@@ -10,12 +10,12 @@
 
 use std::ops::Range;
 
-/// What earlier snapshots have stored of an arena, which they divide into equal-sized chunks.
+/// The snapshot files that hold each chunk of an arena, and the changes since they were written.
 #[derive(Default)]
 pub(crate) struct Baseline {
     /// The length and hash of each chunk's base file, a full copy of the chunk at an earlier time.
     pub(crate) bases: Vec<(u32, [u8; 32])>,
-    /// The lines that have been modified since their chunk's base file was written.
+    /// The 64-byte lines of the arena modified since their chunk was last written in full.
     pub(crate) changed: LineBitmap,
 }
 
@@ -72,7 +72,7 @@ impl LineBitmap {
     }
 }
 
-/// The granularity of change tracking. An overwrite changes one line, and a new key about four.
+/// The granularity of change tracking. Updating a key dirties one such line, adding a key about 4.
 pub(crate) const LINE_BYTES: usize = 64;
 pub(crate) const LINE_UNITS: u32 = (LINE_BYTES / super::offset::UNIT_BYTES) as u32;
 /// The size in words of one bitmap allocation, which covers 2 MiB of the arena.

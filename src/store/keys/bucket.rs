@@ -39,8 +39,8 @@ impl<'a> Bucket<'a> {
         self.candidates(key.hash).find(|node| node.key() == key.bytes)
     }
 
-    /// The nodes whose key may have this hash: almost always exactly one if such a key exists, and
-    /// none otherwise.
+    /// The skiplist nodes in this bucket whose key may have this hash: almost always exactly one if
+    /// such a key exists, and none otherwise.
     #[inline]
     fn candidates(self, hash: u64) -> impl Iterator<Item = Node<'a>> {
         let tags = Tags::load(self.arena, self.at);
@@ -87,7 +87,7 @@ impl<'a> Bucket<'a> {
     }
 }
 
-/// Adds a node to the bucket at `at`. The node must be newer than all others in the bucket.
+/// Adds a skiplist node to the bucket at `at`. It must be allocated after all others in the bucket.
 pub(crate) fn push(writer: &mut ArenaWriter, at: Offset, node: Offset, hash: u64) {
     let mut tags = Tags::load(writer.arena(), at);
     let len = tags.len();
@@ -153,7 +153,7 @@ impl BucketBuilder {
         match self.last {
             None => writer.set_half(self.at, CHAIN_HALF, node.0),
             Some(last) => {
-                assert!(node < last, "chains go from later to earlier nodes");
+                assert!(node < last, "a bucket's overflow chain must have descending offsets");
                 records::set_next_in_bucket(writer, last, node);
             }
         }
@@ -165,7 +165,7 @@ impl BucketBuilder {
     }
 }
 
-/// A bucket's hash tags and overflow-chain filter, packed into one integer.
+/// A hash bucket's header: one hash byte per entry, and a Bloom filter for the overflow chain.
 #[derive(Clone, Copy)]
 struct Tags(u128);
 

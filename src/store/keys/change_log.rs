@@ -109,7 +109,7 @@ impl ChangeLog {
         Some(())
     }
 
-    /// Allocates a mark if the change's ID cannot be inferred. `None` if the arena is full.
+    /// Allocates a log entry that records `id`, unless the previous change's ID implies it.
     #[inline]
     fn mark(&mut self, writer: &mut ArenaWriter, id: ChangeId) -> Option<Option<ChangeRef>> {
         let follows = id == self.last.next(id.revision);
@@ -143,7 +143,7 @@ impl ChangeLog {
         Some(())
     }
 
-    /// Truncates the newest chunk after its last change, so that it is full.
+    /// Shrinks the newest log chunk to its used slots, so that the next change starts a new chunk.
     pub(crate) fn end_chunk(&mut self, writer: &mut ArenaWriter) {
         if self.used < self.capacity {
             writer.set_half(self.chunk, CAPACITY_HALF, self.used);
@@ -175,7 +175,7 @@ pub(crate) struct Cursor<'a> {
     last: u64,
     chunk: Offset,
     next: u32,
-    /// The ID of the previous change, from which the next ID is inferred.
+    /// The previous change's revision and sub-revision, from which the next sub-revision follows.
     before: ChangeId,
 }
 
@@ -271,7 +271,7 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Reads the current slot, moving to the next chunk if necessary. A mark has no node.
+    /// Reads the next log entry: a key's skiplist node and version, or no node for an explicit ID.
     #[inline]
     fn slot(&mut self) -> Option<(Option<Node<'a>>, Version<'a>)> {
         if self.chunk.is_null() {
@@ -299,7 +299,7 @@ impl<'a> Iterator for Cursor<'a> {
     }
 }
 
-/// The change IDs stored in all marks of the arena's change log, ascending.
+/// The change IDs that the log records explicitly, because their sub-revisions skip; ascending.
 pub(crate) fn marks(arena: &Arena) -> Vec<ChangeId> {
     let mut marks = Vec::new();
     let mut chunk = records::newest_changes(arena);

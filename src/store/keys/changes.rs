@@ -30,7 +30,7 @@ pub struct Changes<'a> {
     front: Cursor<'a>,
     /// The cursors of the other shards that have changes left, each with its next change ID.
     others: Vec<(ChangeId, Cursor<'a>)>,
-    /// The smallest next change ID in `others`.
+    /// The ID of the earliest pending change among the cursors in `others`.
     until: Option<ChangeId>,
     /// The oldest readable revision.
     oldest: u64,
@@ -75,7 +75,7 @@ impl<'a> Changes<'a> {
         let end = id.sub + count as u32;
         while at < end {
             self.select_front();
-            // All changes before the next change of another shard are in the front shard.
+            // Up to the next change of another shard, all are in `front`: skip them together.
             let until = self.until.filter(|until| until.revision == id.revision);
             let next = until.map_or(end, |until| until.sub.clamp(at + 1, end));
             self.front.advance_by(next - at);
@@ -147,7 +147,7 @@ impl<'a> Change<'a> {
 
     /// The key's previous value; `None` if it had none, or the preceding revision is compacted.
     pub fn prev_value(&self) -> Option<Versioned<'a>> {
-        // A compacted value may still be in memory here, but hide it so that all nodes agree.
+        // A compacted value may still be in this node's memory. Hide it so that all nodes agree.
         let is_readable = self.version.revision() > self.oldest;
         let before = self.version.before().filter(|before| is_readable && !before.is_tombstone());
         before.map(Versioned::of)

@@ -78,16 +78,16 @@ pub(crate) fn estimate(first: Node<'_>, inside: impl Fn(&[u8]) -> bool, max: usi
     count
 }
 
-/// The node that ends the stretch starting at `from`, or `None` if the stretch reaches `end`.
+/// The end of the skiplist subrange that starts at `from`, or `None` if it extends to `end`.
 fn stretch_end<'a>(from: Node<'a>, end: Option<Node<'a>>) -> Option<Node<'a>> {
     let next = skiplist::next_on(from, STRETCH_LEVEL);
     next.filter(|next| end.is_none_or(|end| next.key() < end.key()))
 }
 
-/// The progress of counting one stretch of the skiplist.
+/// The progress of counting the keys in one subrange of the skiplist.
 #[derive(Clone, Copy, Default)]
 struct RangeCounter {
-    /// The next node to visit. The stretch stops before `end`.
+    /// The next skiplist node to visit. Counting stops before the node `end`.
     at: Offset,
     end: Offset,
     /// The previously visited node, whose newest version is being prefetched.
@@ -112,9 +112,9 @@ impl RangeCounter {
     }
 }
 
-/// The number of interleaved walks. At two cache misses each, they about saturate a CPU core.
+/// The number of subranges counted together. At two cache misses each, they about saturate a core.
 const WALKERS: usize = 8;
-/// The skiplist level whose nodes (1 in 256) delimit the stretches.
+/// The skiplist level whose nodes (1 in 256) divide a key range into subranges for counting.
 const STRETCH_LEVEL: usize = 4;
 /// The number of nodes that an estimate visits before it moves up one skiplist level.
 const VISITS_PER_LEVEL: usize = 64;

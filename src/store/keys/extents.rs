@@ -46,7 +46,7 @@ pub(crate) struct Extents {
 
 type Chunk = Box<[OnceLock<Arc<Extent>>]>;
 
-/// Appends values to the extents of one arena. No other writer appends to its `last` extent.
+/// Appends long values to one shard's extents. No other writer appends to its `last` extent.
 #[derive(Default)]
 pub(crate) struct ValueWriter {
     last: Option<(u32, Arc<Extent>)>,
@@ -201,7 +201,7 @@ impl Extents {
         let bytes = lengths.iter().map(|&len| len as usize).sum();
         let fail = |source| Error::Reserve { bytes: bytes as u64, source };
         let mut map = MmapOptions::new().len(bytes).no_reserve_swap().map_anon().map_err(fail)?;
-        // As for a loaded arena image, huge pages reduce TLB misses.
+        // Use huge pages to reduce TLB misses: the memory is filled at once, not by later puts.
         let _ = map.advise(Advice::HugePage);
         fill(&mut map)?;
         let map = Arc::new(MmapRaw::from(map));
@@ -222,12 +222,12 @@ impl ValueWriter {
         self.bytes
     }
 
-    /// The dead bytes in extents that are too densely used to be worth compacting.
+    /// The bytes of obsolete values in extents that are too full to be worth compacting.
     pub(crate) fn fragmented_bytes(&self) -> u64 {
         self.fragmented_bytes
     }
 
-    /// All dead bytes that the last memory compaction left in the extents.
+    /// The bytes of obsolete values that the last memory compaction left in the extents.
     pub(crate) fn leftover_bytes(&self) -> u64 {
         self.leftover_bytes
     }
@@ -237,7 +237,7 @@ impl ValueWriter {
         self.fragmented_bytes += bytes;
     }
 
-    /// Adopts the dead-byte statistics of a compacted copy of the same values.
+    /// Takes the counts of obsolete value bytes from `image`, a compacted copy of the same shard.
     pub(crate) fn adopt_dead_stats(&mut self, image: &ValueWriter) {
         self.fragmented_bytes = image.fragmented_bytes;
         self.leftover_bytes = image.leftover_bytes;
@@ -273,8 +273,8 @@ impl ValueWriter {
         Some(ValueAt { extent: *number, offset })
     }
 
-    /// Shares another arena's extent, which contains `dead` dead bytes. Returns the extent's number
-    /// in this arena, or `None` if there are too many extents.
+    /// Adds another arena's extent without copying it; `dead` of its bytes are obsolete. Returns
+    /// the extent's number in this arena, or `None` if there are too many extents.
     pub(crate) fn share(
         &mut self,
         extents: &Extents,
@@ -294,7 +294,7 @@ impl ValueWriter {
         let number = self.next;
         let chunk = extents.chunks.get(number as usize / CHUNK)?;
         let chunk = chunk.get_or_init(|| (0..CHUNK).map(|_| OnceLock::new()).collect());
-        assert!(chunk[number as usize % CHUNK].set(extent).is_ok(), "extent {number} is unused");
+        assert!(chunk[number as usize % CHUNK].set(extent).is_ok(), "extent {number} exists");
         self.next += 1;
         Some(number)
     }

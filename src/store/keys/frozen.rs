@@ -40,11 +40,11 @@ pub(crate) struct FrozenShard {
     arena: Arc<Arena>,
     overwritten: Arc<OldWords>,
     baseline: Arc<Mutex<Baseline>>,
-    /// Changed lines not yet merged into `baseline`, since merging would delay the arena's writer.
+    /// The 64-byte lines changed before the freeze, merged into `baseline` off the writer thread.
     changed: Mutex<LineBitmap>,
     /// The shard's extents, each with its length at the time of the freeze.
     extents: Vec<(Arc<Extent>, usize)>,
-    /// The dead bytes in extents that are too densely used to be worth compacting.
+    /// The bytes of obsolete values in extents (value regions) too full to be worth compacting.
     pub(crate) fragmented_bytes: u64,
     pub(crate) counts: SizeCounts,
     /// An estimate of the bytes that a memory compaction would free.
@@ -62,7 +62,7 @@ impl FrozenKeys {
         self.extents().map(|(extent, len)| &extent.bytes()[..len])
     }
 
-    /// The dead bytes in extents that are too densely used to be worth compacting.
+    /// The bytes of obsolete values in extents (value regions) too full to be worth compacting.
     pub(crate) fn fragmented_bytes(&self) -> u64 {
         self.shards.iter().map(|shard| shard.fragmented_bytes).sum()
     }
@@ -100,7 +100,7 @@ impl FrozenShard {
         }
     }
 
-    /// Locks the arena's snapshot baseline, after merging in the lines changed before the freeze.
+    /// Locks the record of what earlier snapshots stored, and updates it with the changes since.
     pub(crate) fn baseline(&self) -> MutexGuard<'_, Baseline> {
         let mut baseline = self.baseline.lock();
         baseline.changed.add(&std::mem::take(&mut self.changed.lock()));
@@ -143,26 +143,26 @@ impl FrozenShard {
         Ok(())
     }
 
-    /// Appends the given units to `to`. Earlier units can no longer be read afterward.
+    /// Appends a range of the frozen arena (in 8-byte units) to `to`. Reads must move forward.
     ///
     /// # Panics
     /// If the range starts before the end of an earlier read, or extends past the image.
     pub(crate) fn copy(&self, units: Range<u32>, to: &mut Vec<u8>) {
         let unread = self.overwritten.read.load(Ordering::Acquire)..=self.units();
-        assert!(unread.contains(&units.start) && units.end <= self.units(), "units {units:?}");
+        assert!(unread.contains(&units.start) && units.end <= self.units(), "bad range {units:?}");
         for from in units.clone().step_by(STEP_UNITS as usize) {
             self.copy_step(from..units.end.min(from.saturating_add(STEP_UNITS)), to);
         }
     }
 
-    /// Marks the image as fully read, so that the writer stops saving old words.
+    /// Marks the frozen arena as fully read, so that writes stop saving the bytes they overwrite.
     pub(crate) fn end_reading(&self) {
         self.overwritten.read.store(self.units(), Ordering::Release);
         // Drop the saved words after releasing the lock.
         let _words = std::mem::take(&mut *self.overwritten.lock());
     }
 
-    /// Merges the changed lines into the baseline for the next snapshot, even if this one fails.
+    /// Records which memory changed, so that the next snapshot writes it even if this one fails.
     fn note_changes(&self) {
         drop(self.baseline());
     }
@@ -171,15 +171,15 @@ impl FrozenShard {
         let mut words = self.overwritten.lock();
         let mut from = units.start;
         for (&unit, old) in words.range(units.clone()) {
-            // SAFETY: the image's units are allocated. A store to an unread, unsaved unit first
-            // waits in `before_store` for the lock that we hold.
+            // SAFETY: the range is allocated. Before the writer overwrites a word that is neither
+            // copied nor saved yet, it waits in `before_store` for the lock that we hold.
             unsafe { self.arena.copy(from..unit, to) };
             to.extend(old.to_ne_bytes());
             from = unit + 1;
         }
         // SAFETY: as above.
         unsafe { self.arena.copy(from..units.end, to) };
-        // Remove the words one by one, because `split_off` would count the remaining entries.
+        // Drop the saved words one by one, because `BTreeMap::split_off` would count the rest.
         while words.first_key_value().is_some_and(|(&unit, _)| unit < units.end) {
             words.pop_first();
         }
@@ -194,7 +194,7 @@ impl Drop for FrozenShard {
     }
 }
 
-/// The number of units copied per lock acquisition, which blocks the writer for under 1 µs.
+/// The 8-byte units copied per lock acquisition, which blocks the store's writer for under 1 µs.
 const STEP_UNITS: u32 = 512;
 
 #[cfg(all(test, not(model_check)))]

@@ -24,7 +24,7 @@ use super::versions::Version;
 pub(crate) fn init(writer: &mut ArenaWriter) {
     records::set_split_sequence(writer, 0);
     let first = new_segment(writer, FIRST_BUCKETS);
-    records::set_segment(writer, 0, first.expect("the first segment fits in the smallest arena"));
+    records::set_segment(writer, 0, first.expect("the initial hash buckets fit in any arena"));
 }
 
 /// Sizes an empty index that has no readers for `keys` keys, so that inserting them causes no
@@ -52,7 +52,7 @@ pub(crate) fn find<'a>(arena: &'a Arena, key: Key<'_>) -> Lookup<'a> {
     if let Some(node) = bucket.find(key) {
         return Lookup::Node(node);
     }
-    // Orders the loads above before the next one; pairs with the fence in `split`.
+    // Orders the bucket reads before rereading the sequence; pairs with the fence in `split`.
     fence(Ordering::Acquire);
     let undisturbed = sequence.is_multiple_of(2) && records::split_sequence(arena) == sequence;
     if undisturbed { Lookup::Missing } else { Lookup::Contended }
@@ -83,7 +83,7 @@ pub(crate) fn for_groups<'k>(
 /// different keys overlap, so a group costs little more than one key. Calls `next` on each newest
 /// version for further prefetching, and returns a bit mask of the keys that have no node.
 pub(crate) fn warm_up<'a>(arena: &'a Arena, keys: &[Key<'_>], next: impl Fn(Version<'a>)) -> u32 {
-    assert!(keys.len() <= WARM_UP_GROUP, "a group of {} keys is too large", keys.len());
+    assert!(keys.len() <= WARM_UP_GROUP, "too many keys to prefetch: {}", keys.len());
     let count = buckets(records::split_sequence(arena));
     let mut offsets = [Offset::NULL; WARM_UP_GROUP];
     let mut touched = 0;
@@ -168,7 +168,7 @@ fn split(writer: &mut ArenaWriter, count: u32) {
     }
     let sequence = records::split_sequence(writer.arena());
     records::set_split_sequence(writer, sequence + 1);
-    // Orders the store above before those below; pairs with the fence in `find`.
+    // Orders the sequence update before the bucket writes; pairs with the fence in `find`.
     fence(Ordering::Release);
     let from = bucket_offset(writer.arena(), count - (1 << count.ilog2()));
     let to = bucket_offset(writer.arena(), count);
@@ -197,7 +197,7 @@ fn new_segment(writer: &mut ArenaWriter, buckets: u32) -> Option<Offset> {
     Some(Offset(at.0 + skip as u32))
 }
 
-/// The number of buckets at the given split sequence number.
+/// The number of hash buckets, given the split sequence number (twice the number of splits).
 #[inline]
 fn buckets(split_sequence: u32) -> u32 {
     FIRST_BUCKETS + split_sequence / 2
@@ -242,7 +242,7 @@ const SEGMENTS_GROWING: u32 = SEGMENT_BUCKETS_MAX.ilog2() - FIRST_BUCKETS.ilog2(
 /// The maximum number of buckets, with all segments allocated.
 const BUCKETS_MAX: u32 =
     (records::SEGMENTS_MAX as u32 - SEGMENTS_GROWING + 1) * SEGMENT_BUCKETS_MAX;
-/// The target load of an 11-entry bucket, which trades memory against overflow chain length.
+/// The average keys per 11-entry hash bucket. More would save memory but lengthen overflow chains.
 const KEYS_PER_BUCKET: u64 = 10;
 
 #[cfg(test)]

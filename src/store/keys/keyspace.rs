@@ -22,12 +22,12 @@ use crate::store::Error;
 
 /// The write handle for all shards.
 pub(crate) struct Keyspace {
-    /// One tree per shard, in the same order as `shards`.
+    /// The write handle of each shard, in the same order as `shards`.
     trees: Vec<Tree>,
     shards: Arc<Shards>,
     /// The ID of the last change.
     last: ChangeId,
-    /// The total size of all trees.
+    /// The memory used by all shards, in bytes.
     bytes: u64,
     /// The usable free space in the fullest arena.
     free_bytes: u64,
@@ -74,8 +74,8 @@ impl Keyspace {
         self.bytes
     }
 
-    /// The bytes that can be added regardless of their keys: the free space in the fullest arena,
-    /// less 1/16 of its capacity as headroom.
+    /// The number of bytes that can be written no matter which shards they go to: the free space in
+    /// the fullest shard's arena, less 1/16 of its capacity as headroom.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.free_bytes
     }
@@ -84,7 +84,7 @@ impl Keyspace {
         self.trees.iter().map(Tree::counts).fold(SizeCounts::default(), SizeCounts::plus)
     }
 
-    /// Sums a statistic over all trees.
+    /// Sums a statistic over all shards.
     pub(crate) fn sum(&self, number: impl Fn(&Tree) -> u64) -> u64 {
         self.trees.iter().map(number).sum()
     }
@@ -193,7 +193,7 @@ impl Keyspace {
         old.all()[range].iter().map(|shard| Arc::clone(&shard.arena)).collect()
     }
 
-    /// Records that the revisions before `revision` are not fully retained.
+    /// Records that key versions may be missing for the revisions before `revision`.
     pub(crate) fn retain_from(&mut self, revision: Revision) {
         self.replace(0..0, Vec::new(), revision);
     }

@@ -12,13 +12,13 @@ impl Offset {
         self == Offset::NULL
     }
 
-    #[cfg_attr(model_check, expect(dead_code, reason = "the model's arena has no bytes"))]
+    #[cfg_attr(model_check, expect(dead_code, reason = "the loom arena does not use byte offsets"))]
     pub(crate) fn bytes(self) -> usize {
         self.0 as usize * UNIT_BYTES
     }
 }
 
-/// Packs two half-words into a word, so that they appear in memory in the given order.
+/// Packs two `u32`s into a `u64`, so that they appear in memory in the given order.
 #[inline]
 pub(crate) fn word_of(pair: [u32; 2]) -> u64 {
     let [low, high] = if cfg!(target_endian = "little") { pair } else { [pair[1], pair[0]] };

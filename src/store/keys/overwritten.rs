@@ -16,29 +16,29 @@ use std::sync::{
     atomic::{AtomicU32, Ordering},
 };
 
-/// The state shared between an arena's writer and the reader of its frozen image.
+/// The state shared by an arena's writer and the thread that copies the arena to a snapshot.
 pub(crate) struct OldWords {
-    /// The length of the image in 8-byte units.
+    /// The arena's length at the checkpoint, in 8-byte units.
     pub(crate) units: u32,
-    /// The number of leading units that the reader has consumed.
+    /// The number of 8-byte units that the snapshot thread has copied from the start of the arena.
     pub(crate) read: AtomicU32,
-    /// The old contents of the words that were overwritten before being read, by unit.
+    /// The old contents of words overwritten before the snapshot copied them, by arena offset.
     words: Mutex<BTreeMap<u32, u64>>,
 }
 
 impl OldWords {
-    /// Creates the state for an unread image of `units` units.
+    /// Creates the state for a checkpoint of an arena that is `units` * 8 bytes long.
     pub(crate) fn new(units: u32) -> OldWords {
         OldWords { units, read: AtomicU32::new(0), words: Mutex::new(BTreeMap::new()) }
     }
 
-    /// Whether the image has been fully read or abandoned.
-    #[cfg_attr(model_check, expect(dead_code, reason = "the model's arena has one image"))]
+    /// Whether the snapshot thread has finished or abandoned copying the arena.
+    #[cfg_attr(model_check, expect(dead_code, reason = "the loom arena is frozen only once"))]
     pub(crate) fn is_read(&self) -> bool {
         self.read.load(Ordering::Acquire) >= self.units
     }
 
-    /// Saves the old contents of `unit` if the reader still needs them. Called before each store.
+    /// Saves the word at offset `unit` before it is overwritten, if a snapshot has yet to copy it.
     #[inline]
     pub(crate) fn before_store(&self, unit: u32, holds: impl FnOnce() -> u64) {
         if unit < self.units && unit >= self.read.load(Ordering::Acquire) {

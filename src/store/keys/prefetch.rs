@@ -18,7 +18,7 @@ pub(crate) struct Prefetch {
 
 /// The point in the scan at which to prefetch again.
 enum Trigger {
-    /// After this many more nodes.
+    /// Prefetch after the scan has visited this many more skiplist nodes.
     After(u32),
     /// When the scan reaches the node at this offset.
     At(Offset),
@@ -58,7 +58,7 @@ fn is_sequential(node: Node<'_>) -> bool {
     nodes.zip(next).all(|(node, next)| next.at.0.wrapping_sub(node.at.0) < NEAR_UNITS)
 }
 
-/// Prefetches `walkers` stretches of nodes starting at `from`. Returns the first node after them.
+/// Prefetches `walkers` runs of skiplist nodes from `from` on. Returns the first node after them.
 fn prefetch_ahead(from: Node<'_>, walkers: usize) -> Offset {
     let arena = from.arena;
     let mut starts = [Offset::NULL; WALKERS_MAX + 1];
@@ -90,10 +90,10 @@ fn prefetch_ahead(from: Node<'_>, walkers: usize) -> Offset {
 
 /// The number of rows before the first prefetch, so that short scans do not prefetch.
 const INITIAL_DELAY: u32 = 4;
-/// The skiplist level whose nodes (1 in 16) delimit the prefetched stretches.
+/// The skiplist level whose nodes (1 in 16) start the runs of nodes that are prefetched together.
 const LEVEL: usize = 2;
 const WALKERS_MAX: usize = 8;
 /// The distance within which nodes count as adjacent: 1 KiB, typical for a key and its versions.
 const NEAR_UNITS: u32 = 1024 / 8;
-/// The number of nodes between checks while the nodes are laid out in key order.
+/// The skiplist nodes to scan without prefetching after finding them sequential in memory.
 const IN_ORDER: u32 = 64;

@@ -105,8 +105,8 @@ impl Reader {
         Revision(self.shards.oldest())
     }
 
-    /// The oldest revision that is still completely in this reader's memory. Transaction results
-    /// remain available from this revision on, even if it has been compacted since.
+    /// The oldest revision for which this reader still has every key version in memory. Transaction
+    /// results can be computed from this revision on, even if the history has been compacted since.
     pub(crate) fn retained_from(&self) -> Revision {
         Revision(self.shards.retained_from())
     }
@@ -261,8 +261,8 @@ impl<'a> Scan<'a, '_> {
         Ok(None)
     }
 
-    /// Advances the scan and returns the node it was at, if that node is in the range. The node's
-    /// key may be deleted.
+    /// Returns the scan's current skiplist node, if it is in the range, and advances the scan. The
+    /// node may belong to a deleted key.
     #[inline]
     fn step(&mut self) -> Option<Node<'a>> {
         let node = self.next.take()?;

@@ -157,8 +157,8 @@ fn first_bytes<const N: usize>(key: &[u8]) -> [u8; N] {
 
 /// Allocates the root record, which must be the arena's first record.
 pub(crate) fn new_root(writer: &mut ArenaWriter, seed: u64) {
-    let at = writer.alloc_zeros(ROOT_WORDS).expect("the root fits in the smallest arena");
-    assert_eq!(at, ROOT, "the root is the first record");
+    let at = writer.alloc_zeros(ROOT_WORDS).expect("the root record fits in any arena");
+    assert_eq!(at, ROOT, "the root must be the arena's first record");
     writer.set_word(ROOT, 0, seed);
 }
 
@@ -186,8 +186,8 @@ impl<'k> Key<'k> {
 pub(crate) fn new_node(writer: &mut ArenaWriter, key: &[u8], before: &[Offset]) -> Option<Offset> {
     let height = before.len();
     let len = key.len();
-    assert!((1..=HEIGHT_MAX).contains(&height), "height {height}");
-    assert!(len <= KEY_BYTES_MAX, "key of {len} bytes");
+    assert!((1..=HEIGHT_MAX).contains(&height), "invalid skiplist height {height}");
+    assert!(len <= KEY_BYTES_MAX, "a key of {len} bytes is too long");
     let back = if before[0] == ROOT { Offset::NULL } else { before[0] };
     let mut words = [0; NODE_WORDS + HEIGHT_MAX];
     words[1] = word_of([back.0, len as u32 | (height as u32) << 16]);
@@ -226,7 +226,7 @@ pub(crate) fn segment(arena: &Arena, segment: usize) -> Offset {
 }
 
 pub(crate) fn set_segment(writer: &mut ArenaWriter, segment: usize, at: Offset) {
-    assert!(segment < SEGMENTS_MAX, "segment {segment}");
+    assert!(segment < SEGMENTS_MAX, "hash index segment {segment} is out of range");
     writer.set_half(ROOT, ROOT_SEGMENTS_HALF + segment, at.0);
 }
 
@@ -247,7 +247,7 @@ const NODE_BUCKET_HALF: usize = 1;
 const NODE_BEFORE_HALF: usize = 2;
 const NODE_META_HALF: usize = 3;
 const _: () =
-    assert!(NODE_BEFORE_HALF == 2 && NODE_META_HALF == 3, "both fields are in the second word");
+    assert!(NODE_BEFORE_HALF == 2 && NODE_META_HALF == 3, "back link and length share a word");
 const ROOT_SPLITS_HALF: usize = 2;
 const ROOT_SEGMENTS_HALF: usize = (NODE_WORDS + HEIGHT_MAX) * 2;
 const ROOT_CHANGES_HALF: usize = ROOT_SEGMENTS_HALF + SEGMENTS_MAX;

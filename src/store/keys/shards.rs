@@ -31,7 +31,7 @@ pub(crate) struct Shard {
 
 /// All shards, and the range of revisions that is readable in them.
 pub(crate) struct Shards {
-    /// The shards in key order. The first shard covers all keys below the second.
+    /// The shards in key order. The first one has no lower bound.
     shards: Box<[Shard]>,
     /// The newest revision that readers may see.
     published: AtomicU64,

@@ -48,7 +48,7 @@ pub(crate) fn next_on(mut node: Node<'_>, level: usize) -> Option<Node<'_>> {
     }
 }
 
-/// The last node (or the root) on each level, so that ascending keys are inserted without a search.
+/// The last skiplist node (or the root) on each level, so that appending a key needs no search.
 pub(crate) struct Tail {
     nodes: [Offset; HEIGHT_MAX],
     /// The first 8 bytes of the last key, which decide almost every comparison with it.
@@ -227,7 +227,7 @@ impl Position {
         self.hash == key.hash
     }
 
-    /// Whether the position precedes the target, which holds unless two keys have the same hash.
+    /// Whether all saved predecessors sort before the target key. False only on a hash collision.
     fn precedes(&self, arena: &Arena, target: &Target<'_>) -> bool {
         self.before.iter().all(|&at| at == ROOT || target.precedes(arena, at))
     }
@@ -238,7 +238,7 @@ struct Search<'k> {
     target: Target<'k>,
     position: Position,
     at: Offset,
-    /// The current level plus one; 0 when the search is finished.
+    /// The skiplist level being searched, plus one; 0 when the search is finished.
     levels: usize,
     /// Whether the next node is being prefetched because its full key must be compared.
     waits_for_key: bool,

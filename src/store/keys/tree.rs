@@ -34,13 +34,13 @@ pub(crate) struct Tree {
     /// The bytes of superseded versions and deleted keys.
     reclaimable_bytes: u64,
     changes: ChangeLog,
-    /// What earlier snapshots have stored of this arena. Only the checkpoint thread uses it.
+    /// Which parts of this shard are already in snapshot files. Only the checkpoint thread uses it.
     baseline: Arc<Mutex<Baseline>>,
     /// Whether new long values are stored in extents.
     uses_extents: bool,
-    /// The shard's size when an attempt to split it last failed.
+    /// The shard's size at its last failed split. The next attempt waits until the size doubles.
     pub(crate) unsplit_bytes: u64,
-    /// The sequence number of this shard's last memory compaction, whether adopted or declined.
+    /// The sequence number of this shard's last memory compaction, even if its copy was discarded.
     pub(crate) compaction: u64,
 }
 
@@ -107,7 +107,7 @@ impl Tree {
         self.bytes() > bytes_max.max(self.unsplit_bytes.saturating_mul(2))
     }
 
-    /// Sets whether new long values are stored in extents.
+    /// Sets whether new long values go into extents, which a memory compaction need not copy.
     pub(crate) fn use_extents(&mut self, uses_extents: bool) {
         self.uses_extents = uses_extents;
     }
@@ -148,7 +148,7 @@ impl Tree {
         self.reclaimable_bytes
     }
 
-    /// Estimates the bytes that the current revision does not need, excluding those that a memory
+    /// Estimates the memory held by old versions and deleted keys, excluding what a memory
     /// compaction would not free.
     pub(crate) fn dead_bytes(&self) -> u64 {
         let others = self.counts.keys * KEY_OVERHEAD_BYTES + self.values.fragmented_bytes();
@@ -161,7 +161,7 @@ impl Tree {
         self.reclaimable_bytes.max(self.dead_bytes()) + self.changes.count() * CHANGE_BYTES
     }
 
-    /// The number of changes appended since the arena was created, compacted or loaded.
+    /// The number of puts and deletes logged since the shard was created, compacted or loaded.
     pub(crate) fn changes(&self) -> u64 {
         self.changes.count()
     }
@@ -390,7 +390,7 @@ impl Tree {
         tree
     }
 
-    /// Disables huge pages for the unused space, before the writer thread takes over the tree.
+    /// Disables huge pages for the unused memory, before the shard starts to serve writes.
     pub(crate) fn complete(&mut self) {
         self.writer.advise_huge_pages(self.arena().used_bytes());
     }
@@ -416,8 +416,8 @@ impl Tree {
         *self.baseline.lock() = baseline;
     }
 
-    /// Shares another arena's extent, which contains `dead` dead bytes. Returns the extent's number
-    /// in this arena, or `None` if there are too many extents.
+    /// Adds another shard's extent (region of long values) without copying it; `dead` of its bytes
+    /// are obsolete. Returns the extent's number in this shard, or `None` if there are too many.
     pub(crate) fn share(&mut self, extent: &Arc<Extent>, dead: u64, is_full: bool) -> Option<u32> {
         let extents = self.writer.arena().extents();
         let extent = Arc::clone(extent);
@@ -426,14 +426,14 @@ impl Tree {
         Some(number)
     }
 
-    /// Adopts the dead-byte statistics of a compacted copy that the store has declined.
+    /// Corrects the estimate of reclaimable memory from a compacted copy that was then discarded.
     pub(crate) fn adopt_dead_stats(&mut self, image: &Tree) {
         self.reclaimable_bytes = image.reclaimable_bytes;
         self.unsplit_bytes = self.unsplit_bytes.max(image.unsplit_bytes);
         self.values.adopt_dead_stats(&image.values);
     }
 
-    /// Adds the dead bytes recorded in a snapshot to the reclaimable bytes.
+    /// Adds `bytes`, a snapshot's count of obsolete data, to the estimate of reclaimable memory.
     pub(crate) fn add_dead(&mut self, bytes: u64) {
         self.reclaimable_bytes += bytes;
     }

@@ -102,7 +102,7 @@ impl<'a> Version<'a> {
     /// The older version that the jump pointer refers to; `None` for the oldest version.
     #[inline]
     fn jump(self) -> Option<Version<'a>> {
-        // Check the flag first: without a jump, these bytes are payload or an unfinished record.
+        // Check the flag first: without a jump pointer, these bytes belong to something else.
         let at = self.has_jump().then(|| self.arena.half(self.at, VERSION_JUMP_HALF))?;
         Some(Version { arena: self.arena, at: Offset(at) })
     }
@@ -113,13 +113,13 @@ impl<'a> Version<'a> {
         if self.has_jump() { self.arena.half(self.at, VERSION_DEPTH_HALF) } else { 0 }
     }
 
-    /// The jump target for the version that will follow this one. In two cases out of three,
-    /// finding it reads no other version and so causes no cache miss.
+    /// The older version that the jump pointer of this version's successor will refer to. In two
+    /// cases out of three, finding it reads no other version and so causes no cache miss.
     fn jump_of_next(self) -> Version<'a> {
         if jump_length(self.depth() + 1) == 1 {
             return self;
         }
-        let jump = self.jump().expect("a version that precedes a long jump has a jump of its own");
+        let jump = self.jump().expect("only a key's oldest version lacks a jump pointer");
         jump.jump().unwrap_or(jump)
     }
 
@@ -218,7 +218,7 @@ impl<'a> Version<'a> {
         self.head_words() + self.long_words() + usize::from(self.has_lease())
     }
 
-    /// The number of words for the create revision and version: 0 in first versions and tombstones.
+    /// How many 8-byte words hold the create revision and version number: 0 if they are omitted.
     #[inline]
     fn long_words(self) -> usize {
         if self.is_short() { 0 } else { VERSION_WORDS_LONG }
@@ -259,8 +259,8 @@ pub(crate) fn push(
     header: VersionHeader,
     content: Content<'_>,
 ) -> Option<Offset> {
-    let len = u32::try_from(content.len()).expect("the value length was validated");
-    assert!(len as usize <= VALUE_BYTES_CEILING, "value of {len} bytes");
+    let len = u32::try_from(content.len()).expect("value lengths fit in a u32");
+    assert!(len as usize <= VALUE_BYTES_CEILING, "a value of {len} bytes is too long");
     let first = header.version == 1 && header.create_revision == header.revision;
     let short = header.tombstone || first;
     let arena = writer.arena();
@@ -308,7 +308,7 @@ const LINE_WORDS: usize = 8;
 /// The maximum number of words of a value to prefetch.
 const PREFETCH_WORDS: usize = 8 * LINE_WORDS;
 const VERSION_WORDS: usize = 2;
-/// The extra words in versions that are neither a key's first version nor a tombstone.
+/// The 8-byte words for the create revision and version number. New keys and tombstones omit them.
 const VERSION_WORDS_LONG: usize = 2;
 const VERSION_BEFORE_HALF: usize = 2;
 const VERSION_META_HALF: usize = 3;

@@ -18,10 +18,10 @@ pub(crate) struct History {
     /// The oldest readable revision. Snapshots store it in their header.
     #[serde(skip)]
     oldest: Revision,
-    /// Pairs of a time (Unix milliseconds) and the revision current at that time, ascending in
-    /// both. At most one mark is older than `oldest`.
+    /// Samples of a time (Unix milliseconds) and the revision current at that time, ascending in
+    /// both. At most one sample has a revision older than `oldest`.
     marks: VecDeque<(u64, Revision)>,
-    /// The minimum interval between marks. It grows to keep the number of marks bounded.
+    /// The minimum interval between (time, revision) samples. It grows to bound their number.
     spacing_ms: u64,
 }
 
@@ -47,14 +47,14 @@ impl History {
         }
     }
 
-    /// Whether a `Clock` command at `now_ms` would add a mark for the revision `newest`.
+    /// Whether a `Clock` command at `now_ms` would record a timestamp for the revision `newest`.
     pub(crate) fn needs_mark(&self, newest: Revision, now_ms: u64) -> bool {
         self.marks.back().is_none_or(|&(time_ms, revision)| {
             revision != newest && time_ms.saturating_add(self.spacing_ms) < now_ms
         })
     }
 
-    /// Records that `newest` is the current revision at `now_ms`, thinning the marks if needed.
+    /// Records that `newest` is the revision at `now_ms`. At the limit, drops every second sample.
     pub(crate) fn clock(&mut self, newest: Revision, now_ms: u64) {
         if !self.needs_mark(newest, now_ms) {
             return;
@@ -80,7 +80,7 @@ impl History {
         after.checked_sub(1).map_or(Revision::default(), |index| self.marks[index].1)
     }
 
-    /// The time of the earliest mark whose revision is still readable, if there is one.
+    /// The earliest recorded time whose revision has not been compacted, if there is one.
     pub(crate) fn start_ms(&self) -> Option<u64> {
         let mut marks = self.marks.iter();
         marks.find(|mark| mark.1 >= self.oldest).map(|mark| mark.0)
@@ -95,9 +95,9 @@ impl History {
     }
 }
 
-/// The maximum number of marks. `Clock` commands arrive once per second.
+/// The maximum number of (time, revision) samples. `Clock` commands add at most one per second.
 const MARKS_MAX: usize = 8192;
-/// The smallest mark spacing after thinning: twice the interval between `Clock` commands.
+/// The minimum interval between time samples once their limit is hit: two `Clock` intervals.
 const SPACING_MS_MIN: u64 = 2000;
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ pub(crate) struct Leases {
     keys: u64,
     key_bytes: u64,
     changed: Vec<LeaseId>,
-    /// Implicit leases that lost their last key during the current command. Empty between commands.
+    /// Leases created by a put that lost their last key in the current command, pending removal.
     abandoned: Vec<LeaseId>,
 }
 
@@ -71,8 +71,8 @@ impl Leases {
         }
     }
 
-    /// Creates an implicit lease, unless an earlier step of the transaction already did. The lease
-    /// limit is checked before the first step, so one transaction may exceed it.
+    /// Creates the lease for a put with a TTL, unless an earlier step of the transaction already
+    /// did. The lease limit is checked before the first step, so one transaction may exceed it.
     pub(crate) fn grant_implicit(&mut self, id: LeaseId, ttl_s: u64) {
         if !self.all.contains_key(&id) {
             self.insert(id, ttl_s, true);

@@ -43,8 +43,8 @@ struct CachedWrite {
 }
 
 impl DedupTable {
-    /// Looks up a write that was first sent after the index `born` had been applied. Returns `None`
-    /// if the write should be applied now, and otherwise the outcome to respond with.
+    /// Checks whether a write is a retry. It was first sent after entry `since_index` was applied.
+    /// Returns `None` if it should be applied now, and otherwise its cached outcome or a rejection.
     pub(crate) fn begin(&self, owner: Principal, id: u64, since_index: u64) -> Option<Outcome> {
         if let Some(&outcome) = self.outcomes.get(&(owner, id)) {
             return Some(outcome);
@@ -76,7 +76,7 @@ impl DedupTable {
 
     /// Advances the time to `now_ms` and expires old outcomes.
     pub(crate) fn clock(&mut self, now_ms: u64) {
-        // Writes applied before the first `Clock` command have no time yet: date them now.
+        // Writes applied before the first `Clock` command have no timestamp: give them `now_ms`.
         let undated = self.writes.iter_mut().take_while(|write| write.time_ms == 0);
         undated.for_each(|write| write.time_ms = now_ms);
         let is_old =
@@ -85,7 +85,7 @@ impl DedupTable {
             self.horizon = index;
             self.outcomes.remove(&(owner, id));
             let count =
-                self.counts.get_mut(&owner).expect("the owner of a cached write has a count");
+                self.counts.get_mut(&owner).expect("each cached write's owner is in `counts`");
             *count -= 1;
             if *count == 0 {
                 self.counts.remove(&owner);

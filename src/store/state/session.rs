@@ -30,9 +30,9 @@ use crate::proto::limits::{
 pub(crate) struct Sessions {
     time_ms: u64,
     open: BTreeMap<SessionId, Session>,
-    /// The LRU queue, keyed by [`Session::queued`], with the time of that use. It is updated
-    /// lazily: a session that reaches the front but has been used since is requeued at its last
-    /// use, so eviction always finds the session that has been idle the longest.
+    /// The sessions and their times of use in LRU order, keyed by [`Session::queued`]. The queue is
+    /// updated lazily: a session that reaches the front but has been used since it was queued is
+    /// moved back to match its last use, so eviction always finds the longest-idle session.
     by_use: BTreeMap<u64, (SessionId, u64)>,
     /// The per-principal LRU queues and counters.
     owners: Owners,
@@ -47,7 +47,7 @@ struct Session {
     used: (u64, u64),
     /// The session's key in [`Sessions::by_use`]: the log index of its last or an earlier use.
     queued: u64,
-    /// The cached outcomes, ascending by sequence number, all at or above the floor.
+    /// The cached outcomes of unacknowledged writes, ascending by sequence number.
     outcomes: Outcomes,
 }
 
@@ -228,11 +228,11 @@ impl Sessions {
         rest.is_empty().then_some(sessions)
     }
 
-    /// Inserts a session and queues it at its last use.
+    /// Adds a session to the session table, and to the LRU queues at the log index of its last use.
     fn insert(&mut self, id: SessionId, session: Session) {
         assert_eq!(
             session.queued, session.used.0,
-            "session {} is not queued at its last use",
+            "the LRU queue key of session {} differs from the log index of its last use",
             id.0
         );
         self.by_use.insert(session.queued, (id, session.used.1));
@@ -259,10 +259,10 @@ impl Sessions {
         }
     }
 
-    /// Returns whether the session at the front of an LRU queue is queued at its last use. If it is
-    /// not, requeues it there.
+    /// Returns true if the session at the front of an LRU queue has not been used since it was
+    /// queued. Otherwise, moves it back to the position of its last use and returns false.
     fn check_front(&mut self, queued: u64, id: SessionId) -> bool {
-        let session = self.open.get_mut(&id).expect("every queued session is open");
+        let session = self.open.get_mut(&id).expect("every session in the LRU queue is open");
         if session.used.0 == queued {
             return true;
         }
@@ -304,9 +304,9 @@ impl PendingWrite<'_> {
     }
 }
 
-/// The accounting for all principals that have sessions.
+/// The number of sessions and cached outcomes of each principal (client identity).
 ///
-/// It ensures that reaching a limit affects only the principal that uses the most.
+/// These counts ensure that reaching a global limit affects only the principal that uses the most.
 ///
 /// A principal has an entry for as long as it has a session. The counters are maintained
 /// incrementally and depend only on the applied commands; ties are broken by principal ID.
@@ -363,7 +363,7 @@ impl Owners {
         self.by_sessions.insert((queue.len(), owner));
     }
 
-    /// Unregisters a session. Its outcomes must already have been subtracted.
+    /// Unregisters a session. Its cached outcomes must already be deducted from the owner's count.
     pub(crate) fn remove(&mut self, owner: Principal, queued: u64) {
         let Some(Owner { by_use, outcomes }) = self.owners.get_mut(&owner) else { return };
         self.by_sessions.remove(&(by_use.len(), owner));
@@ -391,7 +391,7 @@ impl Owners {
     /// If the principal has no session.
     pub(crate) fn share(&mut self, owner: Principal) -> OutcomeQuota<'_> {
         let owners = self.owners.len();
-        let own = self.owners.get_mut(&owner).expect("every session owner has an entry");
+        let own = self.owners.get_mut(&owner).expect("every session's owner is in `owners`");
         OutcomeQuota { own: &mut own.outcomes, all: &mut self.outcomes, owners }
     }
 }
@@ -415,7 +415,7 @@ impl OutcomeQuota<'_> {
     }
 }
 
-/// The outcome capacity that a session retains when it shrinks its buffer.
+/// The minimum capacity to which a session shrinks its buffer of cached write outcomes.
 const OUTCOME_CAPACITY_MIN: usize = 16;
 /// A session shrinks its outcome buffer when the capacity exceeds the length by this factor.
 const SHRINK_FACTOR: usize = 4;

@@ -5,8 +5,8 @@ use crate::proto::command::{Command, Op, Outcome, Principal};
 use crate::raft::Index;
 use crate::store::keys::hash;
 
-/// Returns a tag for the operation's kind and a hash of its contents. A sessionless write uses the
-/// tag plus 4.
+/// Returns a number for the operation's kind and a hash of its contents. For a sessionless write,
+/// the caller adds 4 to the number to distinguish it from a write in a session.
 fn op_hash(op: &Op<'_>) -> (u64, u64) {
     let (tag, key, value): (u64, &[u8], &[u8]) = match *op {
         Op::Put { key, value } => (4, key, value),

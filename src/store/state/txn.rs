@@ -209,7 +209,7 @@ impl<'a> MidTxnView<'a, '_> {
         charge_budget(&rows, &mut self.budget).then_some(StepResult::Deleted(count, rows))
     }
 
-    /// The result of a range query, or `None` if its revision is gone or it exceeds the budget.
+    /// The result of a range query, or `None` if its revision is unavailable or it is too large.
     fn select(&mut self, select: &Select<'_>) -> Option<Rows<'a>> {
         let reader = self.reader;
         if let Some(at) = select.revision {

@@ -271,7 +271,7 @@ fn check_capacity(len: usize, max: usize) -> Result<(), UsersRefusal> {
     if len < max { Ok(()) } else { Err(UsersRefusal::Full) }
 }
 
-/// Inserts an entry, unless the name is taken or the capacity check has failed.
+/// Adds a named user or role. Fails with `exists` if the name is taken, or with `capacity`'s error.
 fn add<T>(
     all: &mut BTreeMap<String, T>,
     name: &str,

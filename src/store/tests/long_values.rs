@@ -105,7 +105,7 @@ fn repeated_compactions_without_writes_converge() {
     let mut rounds = 0;
     while client.store.is_worth_compacting() {
         rounds += 1;
-        // A declined compaction corrects the store's estimate of its dead bytes.
+        // Even a compaction whose copy is discarded corrects the estimate of reclaimable memory.
         if !compact_store(&mut client) {
             assert!(!client.store.is_worth_compacting(), "round {rounds}");
         }
@@ -114,7 +114,7 @@ fn repeated_compactions_without_writes_converge() {
     let bytes = client.store.bytes();
     let live = client.store.live_bytes();
     assert!(bytes < live + live / 3, "{bytes} bytes for {live}");
-    // A full store reclaims almost every dead byte.
+    // Aggressive compactions, as used in a full store, reclaim almost all obsolete values.
     let mut rounds = 0;
     while client.store.reclaimable_bytes() > bytes / 100 {
         assert!(compact_aggressively(&mut client) && rounds < 50, "round {rounds}");

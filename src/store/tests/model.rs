@@ -15,7 +15,7 @@ type ExpectedRow = (Vec<u8>, u64, u64, u64);
 type Model = BTreeMap<Vec<u8>, ExpectedRow>;
 
 fn random_key(random: &mut Random) -> Vec<u8> {
-    // Short keys over a small alphabet with zeros often share prefixes, including the link prefix.
+    // Short keys over a small alphabet often share the 4-byte prefix stored in skiplist links.
     let len = 1 + random.below(7);
     (0..len).map(|_| [0, 1, b'a', 0xff][random.below(4) as usize]).collect()
 }
@@ -196,7 +196,7 @@ fn the_length_of_ranges_is_estimated() {
         assert_eq!(reader.has_many([all], keys), expected, "{keys}");
     }
     assert!(reader.has_many([all, all], 45_000));
-    // Ranges that are short compared with the limit still count toward it.
+    // Many ranges, each far below the key threshold, still add up to reach it.
     let from = key(5000);
     let to = key(6000);
     let some = KeyRange { from: &from, to: End::Before(&to) };

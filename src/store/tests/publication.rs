@@ -104,7 +104,7 @@ fn a_key_is_found_in_a_bucket_that_fills() {
 
 #[test]
 fn no_key_is_missed_while_its_bucket_is_split() {
-    // Bucket 0 has an overflow chain, and is split by the first key beyond this count.
+    // The index splits bucket 0, which has an overflow chain, once it has more than `KEYS` keys.
     const KEYS: usize = 80;
     let mut numbers: Vec<u64> = of_bucket(0).take(ENTRIES + 2).collect();
     let others = (1..8).flat_map(|bucket| of_bucket(bucket).take(10));

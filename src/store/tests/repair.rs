@@ -117,7 +117,7 @@ fn history_that_the_peer_lacks_stays_unreadable() {
     pair.unsharded.store.adopt(compacted(merge_all(&pair.unsharded.store)));
     let mut repaired = corrupt_and_repair(&fixture, &path, &pair.unsharded.store, &mut random);
     assert_eq!(repaired.oldest(), pair.sharded.store.oldest(), "the replicated state is unchanged");
-    // The revisions stay unreadable after an earlier `Compact`, a memory compaction and a restart.
+    // Revisions lost in the repair stay unreadable after both kinds of compaction and a restart.
     let earlier = repaired.oldest().next();
     compact(&mut repaired, earlier);
     repaired.compact_now().unwrap();

@@ -103,8 +103,8 @@ fn another_principal_cannot_affect_a_session() {
         let command = Command::Write { session, seq, acked_below, op: APPEND };
         store.apply(next(store), thief, &command)
     };
-    // Another principal can change neither the session's floor nor its cached outcomes, and cannot
-    // close the session.
+    // Another principal can neither acknowledge the session's writes nor change its cached
+    // outcomes, and cannot close the session.
     for (seq, acked_below) in [(1, 1), (2, 1), (2, 2), (u64::MAX, u64::MAX)] {
         assert_eq!(steal(&mut store, seq, acked_below), Outcome::SessionUnknown);
     }
@@ -185,7 +185,7 @@ fn the_global_limit_evicts_from_the_principal_with_most_sessions() {
         }
     }
     assert_eq!(store.sessions(), SESSIONS_MAX);
-    // Each new session evicts one of a flooding principal, even while the flood continues.
+    // Each new session evicts a session of a principal that has many, even as those open more.
     let late: Vec<_> = (100..110).map(|owner| open_as(&mut store, Principal(owner))).collect();
     for principal in 2..2 + many {
         for _ in 0..100 {
@@ -280,7 +280,7 @@ fn incremental_counters_match_a_recount() {
 }
 
 #[test]
-#[should_panic(expected = "applying 1 at 1")]
+#[should_panic(expected = "entry 1 is not after applied index 1")]
 fn an_index_is_applied_once() {
     let Client { mut store, .. } = Client::new();
     store.apply(Index(1), OWNER, &Command::OpenSession);

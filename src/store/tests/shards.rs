@@ -175,7 +175,7 @@ fn an_unsplittable_shard_is_not_copied_repeatedly() {
     while client.store.needs_resharding() {
         let split = client.store.next_compaction(false, false, u64::MAX).unwrap();
         client.store.adopt(compacted(split));
-        // A regular compaction preserves the record of a failed split.
+        // A compaction in between must not make the store forget that the split failed.
         if let Some(other) = client.store.next_compaction(true, false, u64::MAX) {
             client.store.adopt(compacted(other));
         }
@@ -215,7 +215,7 @@ fn small_adjacent_shards_are_merged() {
     assert!(most > 4 && !client.store.needs_resharding(), "{most} shards");
     let steps = vec![Step::Delete { keys: KeyRange::ALL, previous: false }];
     client.write(Op::Transact(Txn { steps }));
-    // Add a revision, because the changes of the oldest readable revision are retained.
+    // Write once more: compacting at the delete's own revision would keep its tombstones.
     client.put(b"one", b"more");
     let now = client.store.revision();
     compact(&mut client.store, now);

@@ -102,7 +102,7 @@ fn a_snapshot_writes_only_the_extents_that_its_set_lacks() {
     assert!(new.len() >= all, "{new:?}");
     fixture.assert_loads(&fixture.dir, &first.path);
     fixture.put(1);
-    // The second snapshot uses the other file set, which is still empty.
+    // Snapshots alternate between two sets of files, so the second one has no files to reuse.
     let (second, new) = fixture.save();
     assert!(new.len() >= all && new.iter().all(|name| name.ends_with(".b.values")), "{new:?}");
     assert!(second.bytes > KEYS * 900, "the size includes all values");

@@ -40,14 +40,14 @@ pub(crate) struct ChunkedArena {
     #[serde(with = "serde_bytes")]
     pub(crate) from: Vec<u8>,
     pub(crate) bytes: u64,
-    /// For each chunk, whether its base is followed by a patch in the file list.
+    /// For each chunk, whether a patch file (later changes) follows its full copy in the file list.
     has_patch: Vec<bool>,
 }
 
-/// The sources for a chunk's base file and optional patch file.
+/// Where to read a chunk from: its base file (a full copy) and optional patch file (later changes).
 pub(crate) type ChunkSource<'a> = (&'a FileSource, Option<&'a FileSource>);
 
-/// The base files that a snapshot of this shard will reuse if they are intact.
+/// The full chunk copies (base files) from earlier snapshots that this shard's snapshot can reuse.
 pub(crate) fn bases(shard: &FrozenShard, chunk_bytes: u32) -> Vec<FileId> {
     let baseline = shard.baseline();
     let chunks = chunk_ranges(shard, chunk_bytes).enumerate();
@@ -94,15 +94,15 @@ pub(crate) fn write(
     Ok(ChunkedArena { from: shard.from.to_vec(), bytes: shard.bytes(), has_patch })
 }
 
-/// The range of arena units that each chunk covers.
+/// The range of the shard's memory that each chunk covers, in 8-byte units.
 fn chunk_ranges(shard: &FrozenShard, chunk_bytes: u32) -> impl Iterator<Item = Range<u32>> {
     let all = shard.units();
     let step = chunk_bytes / UNIT_BYTES as u32;
     (0..all).step_by(step as usize).map(move |first| first..all.min(first.saturating_add(step)))
 }
 
-/// A chunk's base and the lines that differ from it. Returns `None` if the chunk has no base, or
-/// has too many changed lines for a patch.
+/// A chunk's base file (its last full copy) and the 64-byte lines that have changed since. Returns
+/// `None` if the chunk has no base file, or if too many lines have changed for a patch file.
 fn patch_of(baseline: &Baseline, number: usize, units: &Range<u32>) -> Option<(FileId, Vec<u32>)> {
     let base = baseline.bases.get(number).map(|&(bytes, hash)| FileId { bytes, hash })?;
     let base_end = units.start + base.bytes / UNIT_BYTES as u32;
@@ -114,7 +114,7 @@ fn patch_of(baseline: &Baseline, number: usize, units: &Range<u32>) -> Option<(F
     (lines.len() * ENTRY_BYTES <= units.len() * UNIT_BYTES / PATCH_DIVISOR).then_some((base, lines))
 }
 
-/// Appends the patch entries for the given lines of a chunk to `patch`.
+/// Appends the given 64-byte lines of a chunk to `patch`, each preceded by its line number.
 fn read_patch(shard: &FrozenShard, units: &Range<u32>, lines: &[u32], patch: &mut Vec<u8>) {
     for &line in lines {
         let first = line * LINE_UNITS;
@@ -180,7 +180,7 @@ pub(crate) fn restore(
     Ok(baseline)
 }
 
-/// Applies a patch to its chunk, and returns the numbers of the patched lines.
+/// Applies a patch file to a chunk in memory. Returns the numbers of the 64-byte lines it replaced.
 fn apply(patch: &[u8], chunk: &mut [u8]) -> Option<Vec<u32>> {
     let (entries, []) = patch.as_chunks::<ENTRY_BYTES>() else { return None };
     let apply = |entry: &[u8; ENTRY_BYTES]| {
@@ -193,7 +193,7 @@ fn apply(patch: &[u8], chunk: &mut [u8]) -> Option<Vec<u32>> {
     entries.iter().map(apply).collect()
 }
 
-/// The size of a patch entry: a line number and the line's contents.
+/// The size of a patch file entry: a 4-byte line number and that 64-byte line of memory.
 const ENTRY_BYTES: usize = 4 + LINE_BYTES;
 /// A patch may be at most 1/8 of the size of its chunk.
 const PATCH_DIVISOR: usize = 8;

@@ -14,7 +14,7 @@ use crate::store::image::sections::BLOCK_BYTES;
 /// The log target of earlier releases, kept so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::store::image::shared::stored";
 
-/// One of the two sets of shared files, between which consecutive snapshots alternate.
+/// One of two independent sets of snapshot data files. Consecutive snapshots use different sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Set {
     A,
@@ -139,8 +139,8 @@ impl FileSource {
         }
     }
 
-    /// Calls `read` on the file. If the file is corrupt, falls back to its second copy and removes
-    /// the corrupt one, so that the next snapshot in its set rewrites it.
+    /// Calls `read` on the file. If the file is corrupt, reads its copy in the other file set
+    /// instead, and removes the corrupt file so that a later snapshot rewrites it.
     fn read<T>(
         &self,
         mut read: impl FnMut(&mut SequentialReader) -> Result<T, Error>,

@@ -2,7 +2,7 @@
 //!
 //! A snapshot writes only the data that has no file yet: a full extent never changes, and `chunks`
 //! divides the arenas into files. A [`Writer`](writer::Writer) creates the missing files, a
-//! [`FileList`] records them, and [`Input::files`] locates them again. [`Dir::remove_unused`]
+//! [`FileList`] records them, and [`ImageReader::files`] locates them again. [`Dir::remove_unused`]
 //! removes unreferenced files. A snapshot that leaves its directory has its shared files inlined.
 //!
 //! # Invariants
@@ -35,7 +35,7 @@ use crate::store::Error;
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FileList {
     pub(super) set: Set,
-    /// The dead bytes in extents that are too densely used to be worth compacting.
+    /// The bytes of obsolete values in extents (value regions) too full to be worth compacting.
     pub(super) fragmented_bytes: u64,
     /// The chunk files of all shards, followed by the extent files of all shards.
     pub(super) files: Vec<FileId>,
@@ -62,7 +62,7 @@ impl ImageReader {
         list.map(|(list, _)| list).ok_or_else(invalid)
     }
 
-    /// The sources for the files listed in the `EXTE` section. The input must be at `VALS`.
+    /// Locates the data files listed in `EXTE`. The reader must be at the start of section `VALS`.
     pub(super) fn files(
         &mut self,
         header: &Header,
@@ -101,14 +101,14 @@ impl Dir {
         ImageReader::open(self, path)?.external_files()
     }
 
-    /// Pins the given files in both sets until the returned guard is dropped.
+    /// Protects both copies of the given files from removal until the returned guard is dropped.
     fn pin(&self, files: &[FileId]) -> PinGuard {
         let names = files.iter().flat_map(|it| [Set::A, Set::B].map(|set| it.name(set)));
         self.in_use.clone().unwrap_or_default().pin(names.collect())
     }
 
-    /// The file set for a new snapshot at `index`: the set that the newest other intact snapshot
-    /// does not use. If the only snapshot is at `index` and is being rewritten, it keeps its set.
+    /// Chooses which of the two sets of data files a new snapshot at `index` uses: the one that the
+    /// newest other intact snapshot does not use. A sole snapshot being rewritten keeps its set.
     pub(super) fn next_set(&self, index: Index) -> Result<Set, Error> {
         let mut all = self.list()?;
         all.sort_by_key(|(other, _)| *other == index);
@@ -126,7 +126,7 @@ impl Dir {
     pub(super) fn used_files(&self, path: &Path) -> Result<Option<(FileList, PinGuard)>, Error> {
         let Some(list) = self.file_list(path)? else { return Ok(None) };
         let used = self.pin(&list.files);
-        // Shared files are removed after their snapshot, so if it still exists, so do they.
+        // A snapshot is removed before its data files, so if it exists, they were pinned in time.
         self.disk.open(path)?;
         Ok(Some((list, used)))
     }
@@ -166,7 +166,7 @@ impl Dir {
             };
             let Some(FileList { set, files: named, .. }) = named else { continue };
             for file_id in named {
-                // If the file is missing, the snapshot depends on its second copy.
+                // If the file is missing, keep its copy in the other file set as the fallback.
                 let name = file_id.name(set);
                 let exists = files.contains(&name);
                 needed.insert(if exists { name } else { file_id.name(set.other()) });

@@ -30,7 +30,7 @@ pub(crate) struct Writer {
 /// Which of the reused shared files a writer verifies.
 #[derive(Clone, Copy)]
 pub(crate) enum Verify {
-    /// A rotating sample, selected by the snapshot's index.
+    /// Verify a fraction of the reused files, selected by the snapshot's log index.
     Sample(Index),
     All,
     /// None of the files, because the caller verifies the whole snapshot afterward.
@@ -51,19 +51,19 @@ impl Writer {
         Ok(Writer { group, set, unfinished, verify, existing, used, new_bytes: 0 })
     }
 
-    /// Whether a known file exists in either set. Its contents are not verified.
+    /// Whether the directory has either of the file's two copies. The contents are not verified.
     pub(crate) fn has(&self, file_id: &FileId) -> bool {
         [Set::A, Set::B].iter().any(|&set| self.existing.contains(&file_id.name(set)))
     }
 
-    /// Ensures that the set has a file with the given contents, and writes it if necessary.
+    /// Writes `bytes` as a data file of this snapshot, unless an intact file with that hash exists.
     pub(crate) fn add(&mut self, file_id: FileId, bytes: &[u8]) -> Result<(), Error> {
         self.used.push(self.group.dir.pin(&[file_id]));
         if self.is_intact(&file_id)? { Ok(()) } else { self.write(&file_id, bytes) }
     }
 
-    /// Ensures that a known file is in the set, copying it from the other set if necessary. Returns
-    /// false if neither set has an intact copy.
+    /// Reuses an existing data file for this snapshot, copying it from the other of the two file
+    /// sets if necessary. Returns false if neither set has an intact copy.
     pub(crate) fn reuse(&mut self, file_id: &FileId) -> Result<bool, Error> {
         if self.is_intact(file_id)? {
             return Ok(true);

@@ -53,7 +53,7 @@ impl Arena {
         })
     }
 
-    /// The length of the prefix that may be backed by physical memory.
+    /// The number of bytes at the start of the arena that may be backed by physical memory.
     fn written(&self) -> usize {
         let used = Offset(self.used.load(Ordering::Relaxed)).bytes();
         used.max(self.stale).min(self.map.len())
