@@ -1,7 +1,7 @@
 //! Repairs a corrupt WAL or snapshot with data fetched from peers.
 //!
 //! [`Repair::next_request`] returns the missing entries or keys and the peer to request them from.
-//! [`Repair::on_entries`] and [`Repair::on_keys`] take the responses. The final [`Outcome`] is
+//! [`Repair::on_entries`] and [`Repair::on_keys`] take the responses. The final [`RepairStatus`] is
 //! either that [`Repair::finish`] can complete the repair, or that no peer has the missing data.
 //!
 //! During repair the node does not vote, acknowledge entries or serve reads, so a lost vote or
@@ -349,7 +349,7 @@ impl Repair {
     }
 
     /// Rewrites the WAL or the snapshot and opens the node. Call this once the outcome is
-    /// [`Outcome::Repairable`].
+    /// [`RepairStatus::Repairable`].
     ///
     /// # Errors
     /// [`crate::wal::Error::NoSpace`] and other I/O errors. The corrupt files are then unchanged.

@@ -2,8 +2,9 @@
 //!
 //! A frontend supplies the caller, the keys that a request accesses, and the request.
 //! [`Service::caller`] turns an identity into a [`Caller`]. Requests are submitted in batches
-//! ([`Requests`]), and each response goes to the request's [`Responder`]. The read view, members
-//! and status are published after each turn, so reading them does not involve the event loop.
+//! ([`RequestBatch`]), and each response goes to the request's [`Responder`]. The read view,
+//! members and status are published after each turn, so reading them does not involve the event
+//! loop.
 //!
 //! A request reaches the node only if its caller is authorized.
 

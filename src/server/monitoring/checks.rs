@@ -1,4 +1,4 @@
-//! The liveness and readiness checks, all evaluated from the same [`Facts`].
+//! The liveness and readiness checks, all evaluated from the same [`CheckInputs`].
 //!
 //! | check | passes if | endpoints |
 //! |---|---|---|

@@ -6,7 +6,7 @@
 //! latency from the scheduled time, so cluster stalls are included. A watching client measures the
 //! delay from a write's acknowledgement to the delivery of its change.
 //!
-//! Operations that are in flight or overdue when the [`Plan`] ends are abandoned.
+//! Operations that are in flight or overdue when the [`LoadPlan`] ends are abandoned.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
