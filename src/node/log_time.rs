@@ -39,7 +39,7 @@ impl LogTime {
         self.known_at_ms.get_or_insert(self.now_ms);
     }
 
-    /// Records a new clock entry with time `entry_ms`.
+    /// Records that a log entry has set the replicated clock to `entry_ms`.
     pub(super) fn set(&mut self, entry_ms: u64) {
         self.entry_ms = entry_ms;
         self.known_at_ms = Some(self.now_ms);

@@ -89,7 +89,7 @@ pub struct Node {
     changes: Vec<WaitingChange>,
     /// Addresses that members announced on their own connections.
     announced: BTreeMap<NodeId, Contact>,
-    /// How often `announced` has changed.
+    /// The number of changes to `announced`, so that callers can detect them cheaply.
     announcements: u64,
     /// The highest supported feature level that each member advertised.
     levels: BTreeMap<NodeId, Level>,

@@ -94,7 +94,9 @@ pub use token::generate_token as draw_token;
 #[non_exhaustive]
 pub enum Problem {
     /// A cluster, node or client name is invalid.
-    #[error("invalid name {0:?}: use 1 to 32 of a-z, 0-9 and '-', with no '-' at either end")]
+    #[error(
+        "invalid name {0:?}: use 1 to 32 characters (a-z, 0-9, '-'), with no '-' at either end"
+    )]
     Name(String),
     /// An unknown role.
     #[error("invalid role {0:?}: use readwrite, readonly or admin")]

@@ -177,7 +177,7 @@ impl ScanStream {
     /// As [`ScanStream::next`].
     pub async fn finish(&mut self) -> Result<ScanEnd, Error> {
         while self.next().await?.is_some() {}
-        self.end.ok_or_else(|| broken("the end marker is missing"))
+        self.end.ok_or_else(|| broken("the response has no end marker"))
     }
 
     /// The summary of the scan, available once [`ScanStream::next`] has returned `None`.
@@ -412,7 +412,7 @@ fn scan(client: &Client, request: ScanRequest) -> Boxed<'_, Result<ScanStream, E
             rows.iter_mut().for_each(|row| row.value.clear());
         }
         let ScanEnd { revision, .. } =
-            stream.end.ok_or_else(|| broken("the end marker is missing"))?;
+            stream.end.ok_or_else(|| broken("the response has no end marker"))?;
         stream.end = Some(ScanEnd { rows: rows.len() as u64, revision, more: count > rows.len() });
         stream.rows = VecDeque::from(rows);
         Ok(stream)

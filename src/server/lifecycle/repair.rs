@@ -95,7 +95,7 @@ pub(crate) async fn run(
             RepairStatus::Lost(_) if pending.is_some() => {}
             RepairStatus::Lost(why) => {
                 if logged.insert(why.clone()) {
-                    tracing::warn!("{why}: requesting a new member to replace this one");
+                    tracing::warn!("{why}: asking to rejoin the cluster as a new member");
                 }
                 if replacement.is_none() {
                     let others = repair.others().map(|(_, contact)| contact.client_address.clone());

@@ -135,8 +135,8 @@ fn evict_longest_idle(
 const HTTP_MAX: usize = 64;
 /// Maximum connections on the etcd port.
 const ETCD_MAX: usize = super::ports::CLIENTS_MAX;
-/// Maximum connections per etcd client, so that a client that leaks connections leaves some for
-/// others. Three Kubernetes API servers may open 1,000 each.
+/// Maximum connections per etcd client identity, so that one that leaks connections leaves some for
+/// others. Three Kubernetes API servers can share an identity and open 1,000 each.
 const ETCD_PER_PRINCIPAL_MAX: usize = ETCD_MAX / 8 * 7;
 
 #[cfg(test)]

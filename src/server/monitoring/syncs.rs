@@ -1,9 +1,9 @@
 //! Tracks slow fsyncs. Followers report theirs to the leader, so that a slow disk is not mistaken
 //! for a slow network.
 //!
-//! On each turn, the driver passes [`LogSyncs`] the log's progress and the end time of the last
-//! fsync. A slow fsync yields a [`SyncTime`], which is stored in the [`SlowSyncs`] of this node and
-//! of the leader, where it can be looked up by log index.
+//! In each iteration, the event loop passes [`LogSyncs`] the WAL's indexes and the end time of the
+//! last fsync. A slow fsync yields a [`SyncTime`], which is stored in the [`SlowSyncs`] of this
+//! node and of the leader, where it can be looked up by log index.
 //!
 //! The cost per turn is constant, regardless of the number of entries. Fast fsyncs are not
 //! reported. Time between the end of an fsync and a busy event loop noticing it is not attributed

@@ -391,7 +391,8 @@ impl Owners {
     /// If the principal has no session.
     pub(crate) fn share(&mut self, owner: Principal) -> OutcomeQuota<'_> {
         let owners = self.owners.len();
-        let own = self.owners.get_mut(&owner).expect("every session's owner is in `owners`");
+        let own =
+            self.owners.get_mut(&owner).expect("the client that owns a session has a quota entry");
         OutcomeQuota { own: &mut own.outcomes, all: &mut self.outcomes, owners }
     }
 }

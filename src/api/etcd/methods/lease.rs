@@ -161,8 +161,8 @@ pub(crate) async fn renew(call: &Call, id: LeaseId) -> Result<i64> {
     }
 }
 
-/// Returns whichever has the higher revision: `before` or this node's current header. A newly
-/// elected leader may apply earlier acknowledged writes only while the call is running.
+/// Returns whichever has the higher revision: `before` or this node's current header. `before` can
+/// be stale, because a new leader might apply acknowledged writes as late as during the call.
 fn newest_header(call: &Call, before: pb::ResponseHeader) -> pb::ResponseHeader {
     let now = call.shared.current_header();
     if now.revision > before.revision { now } else { before }

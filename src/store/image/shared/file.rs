@@ -35,7 +35,7 @@ pub(crate) struct FileSource {
 }
 
 pub(super) enum Location {
-    /// Inlined in the main snapshot file.
+    /// The file's bytes are stored inside the main snapshot file.
     Inline(SequentialReader),
     /// A separate file in the given directory and file set, for the snapshot at the given path.
     External(Dir, Set, PathBuf),
