@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::fake::Cluster;
-use crate::client::{Error, ScanMode, ScanRequest};
+use crate::client::{Client, Error, ScanMode, ScanRequest};
 
 #[allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
 async fn all_rows(client: &Client, request: ScanRequest) -> Vec<String> {
