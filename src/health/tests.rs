@@ -46,7 +46,7 @@ fn down_and_unreachable_members_are_distinguished() {
         &healthy(3).dies(2).dies(3),
         "Wait 3\nBad majority_down: no quorum: 2 of 3 voters are down (n2, n3); writes are \
          blocked\n  n2: nothing is listening\n  n3: nothing is listening\n  > quicraft node (on \
-         the host of n2)",
+         the machine of n2)",
     );
     // The other two nodes may still have a quorum.
     check(
