@@ -11,7 +11,7 @@ use loom::cell::UnsafeCell;
 pub(crate) use loom::sync::atomic::fence;
 use loom::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use super::baseline::Lines;
+use super::baseline::LineBitmap;
 use super::extents::Extents;
 pub(crate) use super::offset::{Offset, UNIT_BYTES, word_of};
 use super::overwritten::OldWords;
@@ -208,9 +208,9 @@ impl ArenaWriter {
     }
 
     /// Freezes the arena for a checkpoint. Does not track changes, which readers never look at.
-    pub(crate) fn freeze_image(&mut self) -> (Arc<OldWords>, Lines) {
+    pub(crate) fn freeze_image(&mut self) -> (Arc<OldWords>, LineBitmap) {
         let units = self.arena.used.load(Ordering::Relaxed);
-        (Arc::clone(self.overwritten.insert(Arc::new(OldWords::new(units)))), Lines::default())
+        (Arc::clone(self.overwritten.insert(Arc::new(OldWords::new(units)))), LineBitmap::default())
     }
 
     #[cfg(test)]
