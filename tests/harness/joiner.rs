@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use quicraft::pki::{Authority, Issue};
 
-use super::{Cluster, POLL, QUICRAFT, WAIT_TIMEOUT, clear_env, free_ports, until};
+use super::bootstrap::certs_name;
+use super::{Bootstrap, Cluster, POLL, QUICRAFT, WAIT_TIMEOUT, clear_env, free_ports, until};
 
 /// Runs a node that is expected to exit, and returns its output. A node that is still running after
 /// the timeout is killed, so that the test fails instead of hanging.
@@ -31,10 +32,13 @@ pub struct Joiner<'a> {
 }
 
 impl<'a> Joiner<'a> {
-    /// Issues the node's certificate and writes a configuration without a member list.
+    /// Writes a configuration without a member list, and issues the node's certificate. In a
+    /// cluster that was created with join tokens, the first `--join` uses a token instead.
     pub fn prepare(cluster: &'a Cluster, name: &'static str) -> Joiner<'a> {
-        let authority = Authority::load(&cluster.path("certs")).unwrap();
-        authority.issue_node(name, &["127.0.0.1".to_owned()], Issue::default()).unwrap();
+        if cluster.bootstrap == Bootstrap::Configuration {
+            let authority = Authority::load(&cluster.path("certs")).unwrap();
+            authority.issue_node(name, &["127.0.0.1".to_owned()], Issue::default()).unwrap();
+        }
         let mut joiner = Joiner { cluster, name, child: None, ports: (0, 0) };
         joiner.configure(free_ports(1)[0]);
         joiner
@@ -43,8 +47,9 @@ impl<'a> Joiner<'a> {
     /// Writes the node's configuration with the given client and peer ports.
     pub fn configure(&mut self, (client, peer): (u16, u16)) {
         let name = self.name;
+        let certs = certs_name(self.cluster.bootstrap, name);
         let text = format!(
-            "name = \"{name}\"\ndata = \"data/{name}\"\ncerts = \"certs\"\nsegment = \"4MiB\"\n\
+            "name = \"{name}\"\ndata = \"data/{name}\"\ncerts = \"{certs}\"\nsegment = \"4MiB\"\n\
              client_listen = \"127.0.0.1:{client}\"\npeer_listen = \"127.0.0.1:{peer}\"\n"
         );
         fs::write(self.cluster.path(&format!("{name}.toml")), text).unwrap();
@@ -56,6 +61,10 @@ impl<'a> Joiner<'a> {
         let mut command = Command::new(QUICRAFT);
         clear_env(&mut command);
         command.args(["node", "--config", &format!("{}.toml", self.name)]).args(flags);
+        let is_enrolled = self.cluster.certs_of(self.name).exists();
+        if flags.contains(&"--join") && !is_enrolled {
+            command.args(&self.cluster.try_token().expect("no join token")[2..]);
+        }
         command.current_dir(self.cluster.path("")).stdin(Stdio::null());
         command
     }

@@ -5,6 +5,7 @@
 
 #![allow(dead_code, unreachable_pub, reason = "each test binary uses a different subset")]
 
+pub mod bootstrap;
 pub mod documents;
 pub mod floods;
 pub mod isolated_init;
@@ -24,6 +25,9 @@ use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
+pub use bootstrap::Bootstrap;
+#[allow(unused_imports, reason = "each test binary uses a different subset")]
+pub(crate) use bootstrap::test_each_bootstrap;
 pub use ports::free_ports;
 use quicraft::client::{Builder, Client, PeerStatus, RoleName, Status};
 use quicraft::pki::{Authority, Issue, Role};
@@ -55,6 +59,10 @@ pub struct Cluster {
     monitor: Option<Client>,
     /// The relay that carries the traffic between the nodes, if the test uses one.
     pub relay: Option<Relay>,
+    /// How the cluster was created.
+    pub bootstrap: Bootstrap,
+    /// The binary with which nodes are started and commands are run.
+    pub binary: PathBuf,
 }
 
 impl Cluster {
@@ -100,15 +108,24 @@ impl Cluster {
 
     /// Creates certificates and configurations, but does not initialize the data directories.
     pub fn prepare_empty(n: usize, extra: &str) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let certs = dir.path().join("certs");
-        create_certs(&certs, n);
-        let ports = free_ports(n);
-        let children = (0..n).map(|_| None).collect();
-        let cluster =
-            Self { dir, extra: extra.to_owned(), ports, children, monitor: None, relay: None };
+        let cluster = Self::without_files(Bootstrap::Configuration, n, extra);
+        create_certs(&cluster.path("certs"), n);
         cluster.write_configs();
         cluster
+    }
+
+    /// Allocates an empty directory, and the ports of `n` nodes.
+    pub fn without_files(bootstrap: Bootstrap, n: usize, extra: &str) -> Self {
+        Self {
+            dir: tempfile::tempdir().unwrap(),
+            extra: extra.to_owned(),
+            ports: free_ports(n),
+            children: (0..n).map(|_| None).collect(),
+            monitor: None,
+            relay: None,
+            bootstrap,
+            binary: QUICRAFT.into(),
+        }
     }
 
     /// Writes each node's configuration with its current ports.
@@ -184,7 +201,7 @@ impl Cluster {
 
     /// Builds the `quicraft node` command for node `i`.
     pub fn node_command(&self, i: usize) -> Command {
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(&self.binary);
         command.arg("node").arg("--config").arg(format!("n{}.toml", i + 1));
         command.current_dir(self.dir.path()).stdin(Stdio::null()).stdout(Stdio::null());
         clear_env(&mut command);
@@ -364,7 +381,7 @@ impl Cluster {
 
     /// Runs a `quicraft` command in the cluster's directory, as a user would.
     pub fn cli(&self, args: &[&str]) -> Output {
-        let mut command = Command::new(QUICRAFT);
+        let mut command = Command::new(&self.binary);
         clear_env(&mut command);
         command.args(args).current_dir(self.dir.path()).stdin(Stdio::null()).output().unwrap()
     }

@@ -36,6 +36,11 @@ struct State {
 impl Relay {
     /// Starts a relay between the nodes with the given peer ports. `delay` is the one-way latency.
     pub fn start(ports: &[u16], delay: Duration) -> Relay {
+        Relay::start_at(&vec![0; ports.len()], ports, delay)
+    }
+
+    /// Like `start`, with a given front port for each node. Port 0 selects a free port.
+    pub fn start_at(fronts: &[u16], ports: &[u16], delay: Duration) -> Relay {
         let n = ports.len();
         let cuts = (0..n).map(|_| (0..n).map(|_| AtomicBool::new(false)).collect()).collect();
         let stopped = AtomicBool::new(false);
@@ -45,9 +50,9 @@ impl Relay {
         let mut front_ports = Vec::new();
         let mut threads = Vec::new();
         for to in 0..n {
-            let front = Arc::new(socket());
+            let front = Arc::new(socket(fronts[to]));
             front_ports.push(front.local_addr().unwrap().port());
-            let backs: Vec<_> = (0..n).map(|_| Arc::new(socket())).collect();
+            let backs: Vec<_> = (0..n).map(|_| Arc::new(socket(0))).collect();
             let mut forward_links = Vec::new();
             for (from, back) in backs.iter().enumerate() {
                 let (forward_link, thread) = new_link(&state, back, ports[to]);
@@ -172,8 +177,8 @@ fn send_delayed(receiver: &Receiver<QueuedPacket>, socket: &UdpSocket, to: Socke
     }
 }
 
-fn socket() -> UdpSocket {
-    let socket = UdpSocket::bind(local(0)).unwrap();
+fn socket(port: u16) -> UdpSocket {
+    let socket = UdpSocket::bind(local(port)).unwrap();
     socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
     // The kernel caps the size at `net.core.rmem_max`.
     sockopt::set_socket_recv_buffer_size(&socket, 8 << 20).unwrap();

@@ -11,8 +11,11 @@ use quicraft::pki::Certificate;
 pub fn shorten(certs: &Path, name: &str, lifetime: Duration) -> SystemTime {
     let read = |file: &str| fs::read_to_string(certs.join(file)).unwrap();
     let old = parse(&read(&format!("{name}.crt")));
-    let ca_key = rcgen::KeyPair::from_pem(&read("ca.key")).unwrap();
-    let issuer = rcgen::Issuer::from_ca_cert_pem(&read("ca.crt"), ca_key).unwrap();
+    // A node that joined with a token has only the key of the intermediate CA.
+    let ca = if certs.join("ca.key").exists() { "ca" } else { "signer.ca" };
+    let ca_key = rcgen::KeyPair::from_pem(&read(&format!("{ca}.key"))).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&read(&format!("{ca}.crt")), ca_key).unwrap();
+    let chain = if ca == "ca" { String::new() } else { read("signer.ca.crt") };
     let mut params = rcgen::CertificateParams::new(old.hosts.clone()).unwrap();
     let uri = old.identity().unwrap().to_string();
     params.subject_alt_names.push(rcgen::SanType::URI(uri.try_into().unwrap()));
@@ -25,7 +28,7 @@ pub fn shorten(certs: &Path, name: &str, lifetime: Duration) -> SystemTime {
     params.not_after = expiry.into();
     let key = rcgen::KeyPair::from_pem(&read(&format!("{name}.key"))).unwrap();
     let certificate = params.signed_by(&key, &issuer).unwrap();
-    replace(&certs.join(format!("{name}.crt")), certificate.pem().as_bytes());
+    replace(&certs.join(format!("{name}.crt")), (certificate.pem() + &chain).as_bytes());
     expiry
 }
 

@@ -7,9 +7,20 @@ use std::path::PathBuf;
 use tokio::task::JoinSet;
 
 use crate::harness::joiner::Joiner;
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
 use crate::members::wait_for;
 use quicraft::client::{Client, RoleName};
+
+test_each_bootstrap! {
+    three_nodes_with_different_corrupt_entries_repair_each_other,
+    a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member,
+    a_node_recovers_from_files_corrupted_while_it_runs,
+    a_repairing_node_reports_its_state_and_serves_no_reads,
+    a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command,
+    a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer,
+    a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot,
+    a_node_rejoins_if_the_history_of_its_corrupt_shard_was_compacted,
+}
 
 const KEYS: usize = 300;
 
@@ -68,8 +79,9 @@ fn corrupt_third(cluster: &Cluster, i: usize) {
     }
 }
 
-async fn repair_disjoint_corruption(extra: &str) {
-    let mut cluster = Cluster::start_with(3, &format!("segment = \"64KiB\"\n{extra}")).await;
+async fn repair_disjoint_corruption(bootstrap: Bootstrap, extra: &str) {
+    let extra = format!("segment = \"64KiB\"\n{extra}");
+    let mut cluster = Cluster::start_by(bootstrap, 3, &extra).await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.converge().await;
@@ -86,20 +98,18 @@ async fn repair_disjoint_corruption(extra: &str) {
     }
 }
 
-#[tokio::test]
-async fn three_nodes_with_different_corrupt_entries_repair_each_other() {
-    repair_disjoint_corruption("").await;
+async fn three_nodes_with_different_corrupt_entries_repair_each_other(bootstrap: Bootstrap) {
+    repair_disjoint_corruption(bootstrap, "").await;
 }
 
 #[tokio::test]
 async fn three_nodes_with_memory_mapped_wals_repair_each_other() {
-    repair_disjoint_corruption("log_io = \"map\"\n").await;
+    repair_disjoint_corruption(Bootstrap::Configuration, "log_io = \"map\"\n").await;
 }
 
-#[tokio::test]
-async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member() {
+async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member(bootstrap: Bootstrap) {
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n";
-    let mut cluster = Cluster::start_with(3, extra).await;
+    let mut cluster = Cluster::start_by(bootstrap, 3, extra).await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.kill9(2);
@@ -134,10 +144,9 @@ async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member() {
     check(&client, 3).await;
 }
 
-#[tokio::test]
-async fn a_node_recovers_from_files_corrupted_while_it_runs() {
+async fn a_node_recovers_from_files_corrupted_while_it_runs(bootstrap: Bootstrap) {
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n";
-    let mut cluster = Cluster::start_with(3, extra).await;
+    let mut cluster = Cluster::start_by(bootstrap, 3, extra).await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     let leader = cluster.leader().await;
@@ -166,9 +175,8 @@ async fn a_node_recovers_from_files_corrupted_while_it_runs() {
     check(&client, 3).await;
 }
 
-#[tokio::test]
-async fn a_repairing_node_reports_its_state_and_serves_no_reads() {
-    let mut cluster = Cluster::start_with(3, "segment = \"64KiB\"\n").await;
+async fn a_repairing_node_reports_its_state_and_serves_no_reads(bootstrap: Bootstrap) {
+    let mut cluster = Cluster::start_by(bootstrap, 3, "segment = \"64KiB\"\n").await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.converge().await;
@@ -192,9 +200,10 @@ async fn a_repairing_node_reports_its_state_and_serves_no_reads() {
     cluster.converge().await;
 }
 
-#[tokio::test]
-async fn a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command() {
-    let mut cluster = Cluster::start_with(1, "segment = \"64KiB\"\n").await;
+async fn a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command(
+    bootstrap: Bootstrap,
+) {
+    let mut cluster = Cluster::start_by(bootstrap, 1, "segment = \"64KiB\"\n").await;
     let client = cluster.client().await;
     fill(&client, 1).await;
     cluster.kill9(0);
@@ -289,8 +298,8 @@ async fn truncating_a_mapped_segment_stops_the_node_with_an_error() {
 
 /// Starts three nodes with snapshots and a compacted Raft log, then kills the third node and
 /// corrupts all snapshot files that hold its keys and values.
-async fn with_corrupt_keys(extra: &str) -> (Cluster, Client) {
-    let (mut cluster, client) = with_purged_wal(3, extra).await;
+async fn with_corrupt_keys(bootstrap: Bootstrap, extra: &str) -> (Cluster, Client) {
+    let (mut cluster, client) = with_purged_wal(bootstrap, 3, extra).await;
     cluster.converge().await;
     cluster.kill9(2);
     corrupt_keys(&cluster, "n3");
@@ -298,9 +307,9 @@ async fn with_corrupt_keys(extra: &str) -> (Cluster, Client) {
 }
 
 /// Starts a cluster and writes until the last node has purged its first WAL segment.
-async fn with_purged_wal(nodes: usize, extra: &str) -> (Cluster, Client) {
+async fn with_purged_wal(bootstrap: Bootstrap, nodes: usize, extra: &str) -> (Cluster, Client) {
     let extra = format!("segment = \"64KiB\"\nsnapshot_after = \"128KiB\"\n{extra}");
-    let cluster = Cluster::start_with(nodes, &extra).await;
+    let cluster = Cluster::start_by(bootstrap, nodes, &extra).await;
     let client = cluster.client().await;
     let first = files(&cluster, nodes - 1, "wal").remove(0);
     until("the first WAL segment is purged", async || {
@@ -319,9 +328,8 @@ fn corrupt_keys(cluster: &Cluster, name: &str) {
         .for_each(|path| corrupt(&path, 0, 8));
 }
 
-#[tokio::test]
-async fn a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer() {
-    let (mut cluster, client) = with_corrupt_keys("").await;
+async fn a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer(bootstrap: Bootstrap) {
+    let (mut cluster, client) = with_corrupt_keys(bootstrap, "").await;
     fill(&client, 2).await;
     cluster.spawn(2);
     until("the repair", async || cluster.log(2).contains("snapshot was repaired").then_some(()))
@@ -337,9 +345,10 @@ async fn a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer() {
     check(&client, 3).await;
 }
 
-#[tokio::test]
-async fn a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot() {
-    let (cluster, _client) = with_purged_wal(1, "").await;
+async fn a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot(
+    bootstrap: Bootstrap,
+) {
+    let (cluster, _client) = with_purged_wal(bootstrap, 1, "").await;
     let mut n2 = Joiner::prepare(&cluster, "n2");
     let mut n3 = Joiner::prepare(&cluster, "n3");
     n2.spawn(&["--join", &cluster.endpoint(0)]);
@@ -354,9 +363,8 @@ async fn a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot
     until("the repair", async || log().contains("snapshot was repaired").then_some(())).await;
 }
 
-#[tokio::test]
-async fn a_node_rejoins_if_the_history_of_its_corrupt_shard_was_compacted() {
-    let (mut cluster, client) = with_corrupt_keys("history_revisions = 1\n").await;
+async fn a_node_rejoins_if_the_history_of_its_corrupt_shard_was_compacted(bootstrap: Bootstrap) {
+    let (mut cluster, client) = with_corrupt_keys(bootstrap, "history_revisions = 1\n").await;
     let killed_at = cluster.statuses().await.iter().map(|it| it.applied_index).max().unwrap();
     until("the other nodes have compacted their stores", async || {
         // Concurrent writes share their fsyncs, so a slow disk does not exhaust the timeout.

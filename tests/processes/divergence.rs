@@ -3,11 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::harness::Cluster;
+use crate::harness::{Bootstrap, Cluster, test_each_bootstrap};
 use quicraft::disk::OsDisk;
 use quicraft::proto::command::{Command, Op, Principal, SessionId};
 use quicraft::store::snapshot::Dir;
 use quicraft::store::{Options, Pace, Store};
+
+test_each_bootstrap! {
+    a_diverged_node_exits_and_the_cluster_stays_available,
+}
 
 /// Replaces each of the node's snapshots with a valid snapshot of a different state.
 fn forge_snapshots(cluster: &Cluster, node: usize) {
@@ -31,10 +35,9 @@ fn forge_snapshots(cluster: &Cluster, node: usize) {
     }
 }
 
-#[tokio::test]
-async fn a_diverged_node_exits_and_the_cluster_stays_available() {
+async fn a_diverged_node_exits_and_the_cluster_stays_available(bootstrap: Bootstrap) {
     let mut cluster =
-        Cluster::start_with(3, "snapshot_after = \"64KiB\"\nsegment = \"64KiB\"").await;
+        Cluster::start_by(bootstrap, 3, "snapshot_after = \"64KiB\"\nsegment = \"64KiB\"").await;
     let client = cluster.client().await;
     let write = async || client.put("key", vec![7; 1000]).await.unwrap();
     for _ in 0..300 {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::harness::isolated_init::init_isolated;
 use crate::harness::joiner::{Joiner, run_until_exit};
-use crate::harness::{Cluster, WAIT_TIMEOUT, free_ports, until};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, free_ports, test_each_bootstrap, until};
 use crate::malformed_frames::connect;
 use quicraft::client::{Client, Error, Manage, RoleName};
 use quicraft::pki::{Authority, Credentials, Issue};
@@ -18,6 +18,13 @@ use quicraft::proto::peer::{PeerHello, encode_message};
 use quicraft::quic::{PortKind, client_endpoint, dial};
 use quicraft::raft::{Body, DataId, Index, Message, NodeId, Term};
 use quinn::Connection;
+
+test_each_bootstrap! {
+    each_member_in_turn_loses_its_data_and_rejoins,
+    a_copy_of_a_running_member_does_not_start,
+    a_removed_node_is_fenced_on_both_ports_until_it_is_added_again,
+    a_replaced_member_moves_to_a_new_address,
+}
 
 /// Deletes a node's data directory and reinitializes it with `quicraft node --init`.
 fn reinitialize(cluster: &Cluster, i: usize) {
@@ -96,6 +103,41 @@ async fn a_node_that_lost_its_data_is_rejected_while_the_leader_is_up() {
     assert!(cluster.log(follower).contains("--rejoin"), "{}", cluster.log(follower));
     let client = cluster.client().await;
     client.put("key", "value").await.unwrap();
+}
+
+async fn each_member_in_turn_loses_its_data_and_rejoins(bootstrap: Bootstrap) {
+    let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
+    cluster.client().await.put("key", "acknowledged").await.unwrap();
+    for i in 0..3 {
+        cluster.kill9(i);
+        fs::remove_dir_all(cluster.path(&format!("data/n{}", i + 1))).unwrap();
+        for flags in [&[][..], &["--init"]] {
+            let refused = run_until_exit(cluster.node_command(i).args(flags));
+            assert!(!refused.status.success(), "n{} {flags:?}: {refused:?}", i + 1);
+        }
+        cluster.spawn_with(i, &["--rejoin"]);
+        assert_eq!(wait_for_key(&cluster, i as u64 + 4, "key").await, b"acknowledged");
+        cluster.until_voters(3).await;
+    }
+}
+
+async fn a_copy_of_a_running_member_does_not_start(bootstrap: Bootstrap) {
+    let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
+    for i in 0..3 {
+        cluster.converge().await;
+        let [data, copy] = [format!("data/n{}", i + 1), format!("copy{i}")];
+        cluster.pause(i).await;
+        let paths = [&data, &copy].map(|name| cluster.path(name));
+        assert!(std::process::Command::new("cp").arg("-a").args(paths).status().unwrap().success());
+        cluster.resume(i);
+        cluster.converge().await;
+        let (client, peer) = free_ports(1)[0];
+        let mut command = cluster.node_command(i);
+        command.args(["--data", &copy, &format!("--client-listen=127.0.0.1:{client}")]);
+        let refused = run_until_exit(command.arg(format!("--peer-listen=127.0.0.1:{peer}")));
+        let message = String::from_utf8_lossy(&refused.stderr);
+        assert!(message.contains("is already running at"), "n{}: {message}", i + 1);
+    }
 }
 
 #[tokio::test]
@@ -243,9 +285,8 @@ async fn a_node_certificate_without_a_member_identity_changes_nothing() {
     }
 }
 
-#[tokio::test]
-async fn a_removed_node_is_fenced_on_both_ports_until_it_is_added_again() {
-    let cluster = Cluster::start(3).await;
+async fn a_removed_node_is_fenced_on_both_ports_until_it_is_added_again(bootstrap: Bootstrap) {
+    let cluster = Cluster::start_by(bootstrap, 3, "").await;
     let via = cluster.endpoint(0);
     let mut n4 = Joiner::prepare(&cluster, "n4");
     n4.spawn(&["--join", &via]);
@@ -259,7 +300,7 @@ async fn a_removed_node_is_fenced_on_both_ports_until_it_is_added_again() {
     })
     .await;
     // Open a connection to the client port with n4's certificate.
-    let credentials = Credentials::load(&cluster.path("certs"), "n4").unwrap();
+    let credentials = Credentials::load(&cluster.certs_of("n4"), "n4").unwrap();
     let dial_client = async || {
         let endpoint = client_endpoint().unwrap();
         let address = cluster.endpoint(0);
@@ -302,9 +343,8 @@ async fn a_node_certificate_cannot_read_or_write_on_the_client_port() {
 }
 
 /// After a rejoined member moves, its configured address takes precedence over the Raft log's.
-#[tokio::test]
-async fn a_replaced_member_moves_to_a_new_address() {
-    let cluster = Cluster::start(3).await;
+async fn a_replaced_member_moves_to_a_new_address(bootstrap: Bootstrap) {
+    let cluster = Cluster::start_by(bootstrap, 3, "").await;
     let via = cluster.endpoint(0);
     let mut n4 = Joiner::prepare(&cluster, "n4");
     n4.spawn(&["--join", &via]);

@@ -4,7 +4,12 @@ use std::fs;
 use std::time::Duration;
 
 use crate::harness::workload::{Workload, check};
-use crate::harness::{Cluster, until};
+use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
+
+test_each_bootstrap! {
+    a_new_cluster_gets_every_acknowledged_write_from_the_last_node,
+    a_cleanly_stopped_node_knows_its_commit_index_without_quorum,
+}
 
 const SHORT: Duration = Duration::from_secs(2);
 
@@ -18,9 +23,8 @@ async fn local_count(cluster: &Cluster, i: usize) -> (u64, String) {
     (text(output.stdout).trim().parse().unwrap(), text(output.stderr))
 }
 
-#[tokio::test]
-async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstrap: Bootstrap) {
+    let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
     // With one node down, every acknowledged write is on the disks of both remaining nodes.
     cluster.kill9(0);
     let work = Workload::start(&cluster, 8, 5000, SHORT).await;
@@ -45,16 +49,15 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node() {
     assert!(saved.status.success(), "{saved:?}");
     assert!(!cluster.path("early.json").exists());
 
-    let mut new = Cluster::start(3).await;
+    let mut new = Cluster::start_by(bootstrap, 3, "").await;
     fs::copy(cluster.path("left.json"), new.path("left.json")).unwrap();
     let imported = new.cli(&["import", "left.json", "--timeout", "30s"]);
     assert!(imported.status.success(), "{imported:?}");
     assert!(check(&mut new, &records).await >= 1000);
 }
 
-#[tokio::test]
-async fn a_cleanly_stopped_node_knows_its_commit_index_without_quorum() {
-    let mut cluster = Cluster::start(3).await;
+async fn a_cleanly_stopped_node_knows_its_commit_index_without_quorum(bootstrap: Bootstrap) {
+    let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
     let client = cluster.client().await;
     for key in 0..300 {
         client.put(format!("k/{key}"), "v").await.unwrap();

@@ -6,13 +6,18 @@ use std::time::Duration;
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
 use crate::harness::short_lived::shorten;
+use crate::harness::{Bootstrap, test_each_bootstrap};
+
+test_each_bootstrap! {
+    a_certificate_expires,
+    a_clock_is_wrong,
+}
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-#[tokio::test]
-async fn a_certificate_expires() {
-    let mut deployment = Deployment::start(3, "").await;
-    let certs = deployment.cluster.path("certs");
+async fn a_certificate_expires(bootstrap: Bootstrap) {
+    let mut deployment = Deployment::start_by(bootstrap, 3, "").await;
+    let certs = deployment.node_dir(2).join("certs");
     shorten(&certs, "n3", DAY * 10);
     let expiring =
         ["certificate_expiring: n3's certificate expires in … days", HEALTHY.findings[0]];
@@ -42,9 +47,8 @@ const CLOCK: &str = "#define _GNU_SOURCE\n#include <dlfcn.h>\n#include <time.h>\
     int r = ((int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, \"clock_gettime\"))(c, t);\n\
     if (c == CLOCK_REALTIME) t->tv_sec += 3600;\n  return r;\n}\n";
 
-#[tokio::test]
-async fn a_clock_is_wrong() {
-    let mut deployment = Deployment::prepare(3, 0, "");
+async fn a_clock_is_wrong(bootstrap: Bootstrap) {
+    let mut deployment = Deployment::prepare_by(bootstrap, 3, 0, "").await;
     let [source, library] = ["clock.c", "clock.so"].map(|name| deployment.cluster.path(name));
     std::fs::write(&source, CLOCK).unwrap();
     let mut compiler = Command::new("cc");

@@ -15,13 +15,15 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::harness::relay::Relay;
 use crate::harness::web::free_address;
-use crate::harness::{Cluster, QUICRAFT, clear_env, until};
+use crate::harness::{Bootstrap, Cluster, QUICRAFT, clear_env, free_ports, until};
 
 /// A cluster with one directory per node. Node 0 is `n1`.
 pub(crate) struct Deployment {
     pub(crate) cluster: Cluster,
     /// The HTTP address of each node.
     pub(crate) http: Vec<SocketAddr>,
+    /// The test's own settings, which all nodes share.
+    extra: String,
     /// Nodes that are running but cannot be queried.
     excluded: Vec<usize>,
     /// For each node, the offset in its log file at which the output of its current process starts.
@@ -49,6 +51,98 @@ impl Deployment {
         Deployment::prepare_with_relay(Some(Duration::ZERO), (members, 0), extra).start_all().await
     }
 
+    /// Like `prepare`. With join tokens, the initial members form a cluster and are then stopped,
+    /// and the directories of the other nodes are empty.
+    pub(crate) async fn prepare_by(
+        bootstrap: Bootstrap,
+        members: usize,
+        joiners: usize,
+        extra: &str,
+    ) -> Deployment {
+        if bootstrap == Bootstrap::Configuration {
+            return Deployment::prepare(members, joiners, extra);
+        }
+        let mut deployment = Deployment::start_with_tokens(members, joiners, extra).await;
+        (0..members).for_each(|i| deployment.cluster.kill9(i));
+        deployment
+    }
+
+    /// Like `start`, for either way of creating the cluster.
+    pub(crate) async fn start_by(bootstrap: Bootstrap, members: usize, extra: &str) -> Deployment {
+        match bootstrap {
+            Bootstrap::Configuration => Deployment::start(members, extra).await,
+            Bootstrap::Tokens => Deployment::start_with_tokens(members, 0, extra).await,
+        }
+    }
+
+    /// Like `start_behind_relay`, for either way of creating the cluster.
+    pub(crate) async fn start_behind_relay_by(
+        bootstrap: Bootstrap,
+        members: usize,
+        extra: &str,
+    ) -> Deployment {
+        if bootstrap == Bootstrap::Configuration {
+            return Deployment::start_behind_relay(members, extra).await;
+        }
+        // The relay takes over the advertised peer ports, and the nodes listen on other ports.
+        let mut deployment = Deployment::prepare_by(bootstrap, members, 0, extra).await;
+        let fronts: Vec<u16> = (0..members).map(|i| peer_port(&deployment.cluster, i)).collect();
+        let ports: Vec<u16> = free_ports(members).into_iter().map(|(_, peer)| peer).collect();
+        for i in 0..members {
+            let path = deployment.node_dir(i).join("node.toml");
+            let [old, new] =
+                [fronts[i], ports[i]].map(|port| format!("peer_listen = \"127.0.0.1:{port}\""));
+            fs::write(&path, fs::read_to_string(&path).unwrap().replace(&old, &new)).unwrap();
+        }
+        deployment.cluster.relay = Some(Relay::start_at(&fronts, &ports, Duration::ZERO));
+        deployment.start_all().await
+    }
+
+    async fn start_with_tokens(members: usize, joiners: usize, extra: &str) -> Deployment {
+        let cluster = Cluster::without_files(Bootstrap::Tokens, members + joiners, "");
+        let mut deployment = Deployment::new(cluster, extra);
+        (0..members + joiners).for_each(|i| fs::create_dir(deployment.node_dir(i)).unwrap());
+        // The administrator uses the certificates of the first machine.
+        std::os::unix::fs::symlink("n1/certs", deployment.cluster.path("certs")).unwrap();
+        for i in 0..members {
+            let how = match i {
+                0 => "--new".to_owned(),
+                _ => deployment.cluster.token().await.join(" "),
+            };
+            deployment.start_node_with(i, &format!("quicraft node {how}"));
+            deployment.cluster.until_voters(i + 1).await;
+        }
+        deployment.make_n1_leader().await;
+        deployment
+    }
+
+    fn new(cluster: Cluster, extra: &str) -> Deployment {
+        let deployment = Deployment {
+            http: (0..cluster.len()).map(|_| free_address()).collect(),
+            extra: extra.to_owned(),
+            excluded: Vec::new(),
+            log_offsets: vec![0; cluster.len()],
+            mounts: Vec::new(),
+            env: Vec::new(),
+            mismatches: Vec::new(),
+            cluster,
+        };
+        fs::create_dir(deployment.bin_dir()).unwrap();
+        std::os::unix::fs::symlink(QUICRAFT, deployment.bin_dir().join("quicraft")).unwrap();
+        deployment
+    }
+
+    /// The settings of node `i` other than its name and its QUIC addresses, as TOML.
+    fn settings(&self, i: usize) -> String {
+        let Deployment { http, extra, .. } = self;
+        let segment = if extra.contains("segment =") { "" } else { "segment = \"1MiB\"\n" };
+        // A 1 s election timeout avoids spurious elections on a busy machine.
+        format!(
+            "data = \"data\"\nhttp_listen = \"{}\"\nelection_timeout = \"1s\"\n{segment}{extra}",
+            http[i]
+        )
+    }
+
     fn prepare_with_relay(
         delay: Option<Duration>,
         nodes: (usize, usize),
@@ -57,23 +151,12 @@ impl Deployment {
         let initial = nodes.0;
         let all = nodes.0 + nodes.1;
         let mut cluster = Cluster::prepare_empty(all, "");
-        let port = |address: String| address.rsplit_once(':').unwrap().1.parse().unwrap();
-        let ports: Vec<u16> = (0..all).map(|i| port(cluster.peer_endpoint(i))).collect();
+        let ports: Vec<u16> = (0..all).map(|i| peer_port(&cluster, i)).collect();
         cluster.relay = delay.map(|delay| Relay::start(&ports, delay));
-        let deployment = Deployment {
-            http: (0..all).map(|_| free_address()).collect(),
-            excluded: Vec::new(),
-            log_offsets: vec![0; all],
-            mounts: Vec::new(),
-            env: Vec::new(),
-            mismatches: Vec::new(),
-            cluster,
-        };
-        fs::create_dir(deployment.bin_dir()).unwrap();
-        std::os::unix::fs::symlink(QUICRAFT, deployment.bin_dir().join("quicraft")).unwrap();
+        let deployment = Deployment::new(cluster, extra);
         for i in 0..all {
             let members = if i < initial { 0..initial } else { i..i + 1 };
-            deployment.create_node_dir(i, members, extra);
+            deployment.create_node_dir(i, members);
             if i < initial {
                 assert!(
                     deployment
@@ -88,24 +171,18 @@ impl Deployment {
     }
 
     /// Creates the directory and the `node.toml` of node `i`.
-    fn create_node_dir(&self, i: usize, members: std::ops::Range<usize>, extra: &str) {
+    fn create_node_dir(&self, i: usize, members: std::ops::Range<usize>) {
         let cluster = &self.cluster;
         let dir = self.node_dir(i);
         fs::create_dir(&dir).unwrap();
         std::os::unix::fs::symlink("../certs", dir.join("certs")).unwrap();
-        // A 1 s election timeout avoids spurious elections on a busy machine.
         let mut text = format!(
-            "name = \"n{}\"\ndata = \"data\"\npeer_listen = \"{}\"\nclient_listen = \"{}\"\n\
-             http_listen = \"{}\"\nelection_timeout = \"1s\"\n",
+            "name = \"n{}\"\npeer_listen = \"{}\"\nclient_listen = \"{}\"\n{}",
             i + 1,
             cluster.peer_endpoint(i),
             cluster.endpoint(i),
-            self.http[i],
+            self.settings(i),
         );
-        if !extra.contains("segment =") {
-            text += "segment = \"1MiB\"\n";
-        }
-        text += extra;
         for member in members {
             let front = cluster.relay.as_ref().map(|relay| relay.front_ports[member]);
             let peer = front.map_or(cluster.peer_endpoint(member), |it| format!("127.0.0.1:{it}"));
@@ -154,12 +231,17 @@ impl Deployment {
         self.start_node_with(i, "quicraft node");
     }
 
-    /// Starts node `i` with the given command line.
+    /// Starts node `i` with the given command line. On a machine without a `node.toml`, adds the
+    /// flags that let several nodes share one host.
     pub(crate) fn start_node_with(&mut self, i: usize, line: &str) {
+        let mut line = line.to_owned();
+        if !self.node_dir(i).join("node.toml").exists() {
+            line = [line, self.cluster.first_start_flags(i, &self.settings(i)).join(" ")].join(" ");
+        }
         self.log_offsets[i] = self.cluster.log(i).len();
         let log = self.cluster.path(&format!("n{}.log", i + 1));
         let log = File::options().create(true).append(true).open(log).unwrap();
-        let mut command = self.command(&self.node_dir(i), line);
+        let mut command = self.command(&self.node_dir(i), &line);
         let child = command.stdout(Stdio::null()).stderr(log).spawn().unwrap();
         self.cluster.adopt(i, child);
     }
@@ -280,6 +362,10 @@ impl Deployment {
     pub(crate) fn free(&self, i: usize) {
         let _ = fs::remove_file(self.node_dir(i).join("data/filler"));
     }
+}
+
+fn peer_port(cluster: &Cluster, i: usize) -> u16 {
+    cluster.peer_endpoint(i).rsplit_once(':').unwrap().1.parse().unwrap()
 }
 
 fn fill(file: &mut File) {

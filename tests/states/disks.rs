@@ -8,12 +8,19 @@ use tokio::time::sleep;
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
+use crate::harness::{Bootstrap, test_each_bootstrap};
 use crate::sources::Finding;
 
-#[tokio::test]
-#[ignore = "privileged: needs root to mount a file system"]
-async fn disks_fill_up() {
-    let mut deployment = Deployment::prepare(3, 0, "snapshot_after = \"1MiB\"\n");
+test_each_bootstrap! {
+    #[ignore = "privileged: needs root to mount a file system"]
+    disks_fill_up,
+    #[ignore = "privileged: needs root to mount a file system"]
+    a_follower_has_no_space_for_the_snapshot,
+}
+
+async fn disks_fill_up(bootstrap: Bootstrap) {
+    let mut deployment =
+        Deployment::prepare_by(bootstrap, 3, 0, "snapshot_after = \"1MiB\"\n").await;
     for i in 0..3 {
         deployment.mount_tmpfs(i, 48);
     }
@@ -88,10 +95,9 @@ async fn disks_fill_up() {
     deployment.finish();
 }
 
-#[tokio::test]
-#[ignore = "privileged: needs root to mount a file system"]
-async fn a_follower_has_no_space_for_the_snapshot() {
-    let mut deployment = Deployment::prepare(3, 0, "snapshot_after = \"1MiB\"\n");
+async fn a_follower_has_no_space_for_the_snapshot(bootstrap: Bootstrap) {
+    let mut deployment =
+        Deployment::prepare_by(bootstrap, 3, 0, "snapshot_after = \"1MiB\"\n").await;
     deployment.mount_tmpfs(2, 48);
     (0..3).for_each(|i| deployment.start_node(i));
     deployment.make_n1_leader().await;

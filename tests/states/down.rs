@@ -2,10 +2,15 @@
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
+use crate::harness::{Bootstrap, test_each_bootstrap};
 
-#[tokio::test]
-async fn a_node_is_frozen_or_down() {
-    let mut deployment = Deployment::start(3, "").await;
+test_each_bootstrap! {
+    a_node_is_frozen_or_down,
+    a_majority_is_down,
+}
+
+async fn a_node_is_frozen_or_down(bootstrap: Bootstrap) {
+    let mut deployment = Deployment::start_by(bootstrap, 3, "").await;
     deployment.expect_state(HEALTHY).await;
     let moved = ["healthy: Healthy: 3 of 3 nodes up, leader n2. Tolerates 1 failure"];
     assert!(deployment.exec(&deployment.cluster.path(""), "quicraft transfer n2").status.success());
@@ -43,9 +48,8 @@ async fn a_node_is_frozen_or_down() {
     deployment.finish();
 }
 
-#[tokio::test]
-async fn a_majority_is_down() {
-    let mut deployment = Deployment::start(3, "").await;
+async fn a_majority_is_down(bootstrap: Bootstrap) {
+    let mut deployment = Deployment::start_by(bootstrap, 3, "").await;
     let blocked = State { put: "wait", ..HEALTHY };
     deployment.cluster.kill9(2);
     deployment.cluster.kill9(1);

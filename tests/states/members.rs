@@ -4,12 +4,18 @@ use std::fs;
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
+use crate::harness::{Bootstrap, test_each_bootstrap};
+
+test_each_bootstrap! {
+    members_are_added_and_removed,
+    a_follower_lags,
+    a_wal_is_repaired,
+}
 
 const TWO: &[&str] = &["healthy: Healthy: 2 of 2 nodes up, leader n1. Tolerates no failures"];
 
-#[tokio::test]
-async fn members_are_added_and_removed() {
-    let mut deployment = Deployment::prepare(2, 2, "");
+async fn members_are_added_and_removed(bootstrap: Bootstrap) {
+    let mut deployment = Deployment::prepare_by(bootstrap, 2, 2, "").await;
     (0..2).for_each(|i| deployment.start_node(i));
     deployment.make_n1_leader().await;
     let two = State { name: "two nodes", findings: TWO, ..HEALTHY };
@@ -39,11 +45,10 @@ async fn members_are_added_and_removed() {
     deployment.finish();
 }
 
-#[tokio::test]
-async fn a_follower_lags() {
+async fn a_follower_lags(bootstrap: Bootstrap) {
     // Throttle the snapshot transfer, so that the test can observe the follower catching up.
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"256KiB\"\ntransfer_rate = \"100KiB\"\n";
-    let mut deployment = Deployment::start(3, extra).await;
+    let mut deployment = Deployment::start_by(bootstrap, 3, extra).await;
     let client = deployment.cluster.client().await;
     deployment.cluster.kill9(2);
     for key in 0..50 {
@@ -62,9 +67,8 @@ async fn a_follower_lags() {
     deployment.finish();
 }
 
-#[tokio::test]
-async fn a_wal_is_repaired() {
-    let mut deployment = Deployment::start(2, "segment = \"64KiB\"\n").await;
+async fn a_wal_is_repaired(bootstrap: Bootstrap) {
+    let mut deployment = Deployment::start_by(bootstrap, 2, "segment = \"64KiB\"\n").await;
     let client = deployment.cluster.client().await;
     for key in 0..100 {
         client.put(format!("{key}"), vec![b'v'; 4096]).await.unwrap();

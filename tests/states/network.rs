@@ -2,10 +2,14 @@
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
+use crate::harness::{Bootstrap, test_each_bootstrap};
 
-#[tokio::test]
-async fn the_network_is_partitioned() {
-    let mut deployment = Deployment::start_behind_relay(3, "").await;
+test_each_bootstrap! {
+    the_network_is_partitioned,
+}
+
+async fn the_network_is_partitioned(bootstrap: Bootstrap) {
+    let mut deployment = Deployment::start_behind_relay_by(bootstrap, 3, "").await;
     // A client learns from n3 itself that n3 is partitioned. The other nodes only see that n3 is
     // unreachable, and n3 knows nothing about them.
     let client_view =

@@ -6,14 +6,17 @@ use quicraft::client::{Client, Error};
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, State};
-use crate::harness::until;
+use crate::harness::{Bootstrap, test_each_bootstrap, until};
+
+test_each_bootstrap! {
+    one_node_fills_up,
+}
 
 const ONE: &[&str] = &["healthy: Healthy: single node n1 up. Tolerates no failures"];
 
-#[tokio::test]
-async fn one_node_fills_up() {
+async fn one_node_fills_up(bootstrap: Bootstrap) {
     let extra = "store_max = \"1MiB\"\nsnapshot_after = \"64KiB\"\n";
-    let mut deployment = Deployment::start(1, extra).await;
+    let mut deployment = Deployment::start_by(bootstrap, 1, extra).await;
     let one = State { name: "one node", findings: ONE, ..HEALTHY };
     deployment.expect_state(one).await;
     let client = deployment.cluster.client().await;

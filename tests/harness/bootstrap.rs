@@ -1,0 +1,135 @@
+//! The two ways to create a cluster, and a macro that runs a test with both.
+//!
+//! The difference matters after a failure: a node that was set up with a join token has a
+//! configuration that lists only itself, and a certificate directory of its own.
+
+use std::path::PathBuf;
+
+use serde_json::Value as Json;
+
+use super::{Cluster, until};
+
+/// How a test cluster is created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// Hand-written configurations that list all members, and `quicraft node --init`.
+    Configuration,
+    /// `quicraft node --new` on the first node, and a join token for each other node.
+    Tokens,
+}
+
+/// Defines the tests `NAME::configuration` and `NAME::tokens` for each
+/// `async fn NAME(bootstrap: Bootstrap)`.
+#[allow(unused_macros, reason = "each test binary uses a different subset")]
+macro_rules! test_each_bootstrap {
+    ($($(#[$attribute:meta])* $name:ident),+ $(,)?) => {$(
+        mod $name {
+            use $crate::harness::Bootstrap;
+
+            #[tokio::test]
+            $(#[$attribute])*
+            async fn configuration() {
+                super::$name(Bootstrap::Configuration).await;
+            }
+
+            #[tokio::test]
+            $(#[$attribute])*
+            async fn tokens() {
+                super::$name(Bootstrap::Tokens).await;
+            }
+        }
+    )+};
+}
+#[allow(unused_imports, reason = "each test binary uses a different subset")]
+pub(crate) use test_each_bootstrap;
+
+impl Cluster {
+    /// Creates a cluster of `n` voters with `extra` settings, and waits for a leader. In both
+    /// cases, the first node has the files `n1.toml` and `data/n1`, and `certs` has the admin
+    /// client's certificate and `ca.key`.
+    pub async fn start_by(bootstrap: Bootstrap, n: usize, extra: &str) -> Cluster {
+        if bootstrap == Bootstrap::Configuration {
+            return Cluster::start_with(n, extra).await;
+        }
+        let mut cluster = Cluster::without_files(bootstrap, n, extra);
+        cluster.create().await;
+        cluster
+    }
+
+    /// Creates and starts the nodes of a cluster from [`Cluster::without_files`].
+    pub async fn create(&mut self) {
+        if self.bootstrap == Bootstrap::Configuration {
+            super::create_certs(&self.path("certs"), self.len());
+            self.write_configs();
+            for i in 0..self.len() {
+                assert!(self.node_command(i).arg("--init").status().unwrap().success());
+            }
+            (0..self.len()).for_each(|i| self.spawn(i));
+        } else {
+            for i in 0..self.len() {
+                let mut flags = if i == 0 { vec!["--new".to_owned()] } else { self.token().await };
+                flags.extend(self.first_start_flags(i, &self.extra));
+                if !self.extra.contains("segment =") {
+                    flags.extend(["--segment", "4MiB"].map(str::to_owned));
+                }
+                let certs = certs_name(self.bootstrap, &format!("n{}", i + 1));
+                flags.extend(["--certs".to_owned(), certs]);
+                self.spawn_with(i, &flags.iter().map(|flag| &**flag).collect::<Vec<_>>());
+                self.until_voters(i + 1).await;
+            }
+        }
+        self.leader().await;
+    }
+
+    /// The certificate directory of the node with this name.
+    pub fn certs_of(&self, name: &str) -> PathBuf {
+        self.path(&certs_name(self.bootstrap, name))
+    }
+
+    /// Creates a join token for a node, and returns the flags `--join ADDRESS --token TOKEN`.
+    pub async fn token(&self) -> Vec<String> {
+        until("a join token", async || self.try_token()).await
+    }
+
+    pub(super) fn try_token(&self) -> Option<Vec<String>> {
+        let output = self.cli(&["token", "node", "-o", "json"]);
+        let pass: Json = serde_json::from_slice(&output.stdout).ok()?;
+        let flags = ["--join", pass["address"].as_str()?, "--token", pass["token"].as_str()?];
+        Some(flags.map(str::to_owned).to_vec())
+    }
+
+    /// The flags that give node `i` its name, its addresses and the TOML `settings` on its first
+    /// start, which writes them to its configuration file.
+    pub fn first_start_flags(&self, i: usize, settings: &str) -> Vec<String> {
+        let mut flags = vec![
+            "--host=127.0.0.1".to_owned(),
+            format!("--name=n{}", i + 1),
+            format!("--client-listen={}", self.endpoint(i)),
+            format!("--peer-listen={}", self.peer_endpoint(i)),
+        ];
+        for (key, value) in settings.parse::<toml::Table>().unwrap() {
+            let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            flags.push(format!("--{}={value}", key.replace('_', "-")));
+        }
+        flags
+    }
+
+    /// Waits until `member list` shows this number of members, all of them voters.
+    pub async fn until_voters(&self, count: usize) {
+        until(&format!("{count} voters"), async || {
+            let list = self.cli(&["member", "list", "-o", "json"]);
+            let list: Json = serde_json::from_slice(&list.stdout).ok()?;
+            let members = list["members"].as_array()?;
+            (members.len() == count && members.iter().all(|it| it["kind"] == "voter")).then_some(())
+        })
+        .await;
+    }
+}
+
+/// The name of a node's certificate directory, relative to the cluster's directory.
+pub(super) fn certs_name(bootstrap: Bootstrap, name: &str) -> String {
+    match bootstrap {
+        Bootstrap::Tokens if name != "n1" => format!("certs-{name}"),
+        Bootstrap::Tokens | Bootstrap::Configuration => "certs".to_owned(),
+    }
+}
