@@ -150,6 +150,7 @@ impl Config {
             let text = key.field.show(self);
             let settings = &self.settings;
             let on_this_machine = match (key.name, &text[..]) {
+                ("memory_max", "auto") => Some(show_size(settings.memory.total())),
                 ("store_max", "auto") => Some(show_size(settings.store_bytes_max)),
                 ("segment", "auto") => Some(show_size(settings.segment_bytes)),
                 ("api_threads", "auto") => Some(settings.etcd.threads.to_string()),

@@ -106,7 +106,7 @@ macro_rules! keys {
 }
 
 /// All scalar keys, in the order of the sample file.
-pub static KEYS: [Key; 32] = keys! {
+pub static KEYS: [Key; 33] = keys! {
     "name" "NAME" => settings.name: NAME,
         "Name of this node in the member list";
     "data" "DIR" => settings.data: DIRECTORY,
@@ -159,6 +159,8 @@ pub static KEYS: [Key; 32] = keys! {
         "Maximum age of retained revisions";
     "transfer_rate" "SIZE" => settings.transfer_rate: size(0, 1 << 40),
         "Rate limit for sending snapshots, in bytes per second";
+    "memory_max" "SIZE" => memory_max: Optional("auto", size(MEMORY_BYTES_MIN, 1 << 50)),
+        "Memory budget of the process, from which all other memory limits are derived";
     "store_max" "SIZE" => store_max: Optional("auto", size(1 << 20, STORE_BYTES_CEILING)),
         "Store size above which writes that add data are rejected";
     "log_io" "MODE" => settings.log_io: LOG_IO,
@@ -243,6 +245,8 @@ const HISTORY_AGE: Bounds<Duration> = time(Duration::ZERO, Duration::from_secs(3
 const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 const SEGMENT: Optional<Bounds<u64>> =
     Optional("auto", blocks(SEGMENT_BYTES_MIN, crate::wal::SEGMENT_BYTES_MAX));
+/// Minimum `memory_max`.
+pub const MEMORY_BYTES_MIN: u64 = 64 << 20;
 /// Maximum `store_max`, set by the per-process limit on memory mappings (at least 2 MiB each).
 pub(super) const STORE_BYTES_CEILING: u64 = 128 << 30;
 

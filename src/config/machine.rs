@@ -14,6 +14,8 @@ use std::thread::available_parallelism;
 use rustix::process::{Resource, getrlimit};
 
 use super::forms::show_size;
+use crate::proto::limits::VALUE_BYTES_MAX_DEFAULT;
+use crate::server::MemoryBudget;
 
 /// A limit in bytes, and its source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,20 +76,24 @@ impl Machine {
         Machine { memory, address_space: addresses, cpus: 0 }
     }
 
+    /// Applies the `memory_max` setting, which can only lower the available memory.
+    pub(super) fn limited_to(self, memory_max: Option<u64>) -> Machine {
+        let setting = memory_max.map(|bytes| Limit { bytes, source: "memory_max" });
+        Machine { memory: setting.into_iter().chain(self.memory).min_by_key(|it| it.bytes), ..self }
+    }
+
+    /// The memory budget of a node on this machine, in whole MiB.
+    pub(super) fn budget(&self, value_bytes_max: usize) -> MemoryBudget {
+        let total = self.memory.map_or(MEMORY_BYTES_DEFAULT, |all| all.bytes);
+        MemoryBudget::new(total & !((1 << 20) - 1), value_bytes_max)
+    }
+
     /// The default `store_max`.
     pub(super) fn store_bytes(&self) -> u64 {
-        let memory = self.memory.map_or(STORE_BYTES_DEFAULT, |all| self.store_share(all.bytes));
+        let memory = self.budget(VALUE_BYTES_MAX_DEFAULT).store_bytes();
         let addresses = self.address_space.map_or(u64::MAX, |all| all.bytes / ADDRESS_DIVISOR);
         // Round down to a whole MiB for readability.
         memory.min(addresses).clamp(1 << 20, super::keys::STORE_BYTES_CEILING) & !((1 << 20) - 1)
-    }
-
-    /// The default store size for `all` bytes of memory. Memory compaction needs an extra 1/8, or
-    /// more if the address space is limited, because the store then has only one shard.
-    fn store_share(&self, all: u64) -> u64 {
-        let small = (all - (all / 2).min(OVERHEAD_BYTES)) / 100 * STORE_PERCENT_SMALL;
-        let after_clients = all.saturating_sub(CLIENTS_BYTES) / 9 * 8;
-        self.address_space.map_or(after_clients.clamp(small, all / 100 * STORE_PERCENT), |_| small)
     }
 
     /// The default WAL segment size for a disk of this size.
@@ -118,23 +124,17 @@ impl Machine {
         self.address_space.map_or(SHARD_BYTES.min(store_bytes / 8), |_| u64::MAX)
     }
 
-    /// Maximum memory for the store plus the copy of a shard being split: 1.5 × the store size,
-    /// capped at 90% of memory. The result always lets a full store split a shard of slightly more
-    /// than 1/8 of its size.
-    pub(super) fn split_bytes(&self, store_bytes: u64) -> u64 {
-        let most = self.memory.map_or(u64::MAX, |all| all.bytes / 10 * 9);
-        most.clamp(store_bytes + store_bytes / 6, store_bytes + store_bytes / 2)
-    }
-
     /// Warnings if the store or WAL segment size is too large for this machine.
     pub(super) fn warnings(&self, store_bytes: u64, segment_bytes: u64) -> Vec<String> {
         let mut warnings = Vec::new();
-        if let Some(memory) = self.memory.filter(|all| store_bytes > all.bytes / 5 * 4) {
+        let fitting = self.budget(VALUE_BYTES_MAX_DEFAULT).store_bytes();
+        if let Some(memory) = self.memory.filter(|_| store_bytes > fitting) {
             warnings.push(format!(
-                "store_max is {}, and compaction needs 12.5% more, but available memory is \
-                 {memory}: the node may be OOM-killed. Set store_max to \"auto\" or at most {}",
+                "store_max is {}, and compaction and buffers need additional memory, but available \
+                 memory is {memory}: the node may be OOM-killed. Set store_max to \"auto\" or at \
+                 most {}",
                 show_size(store_bytes),
-                show_approx(memory.bytes / 5 * 4)
+                show_approx(fitting)
             ));
         }
         if let Some(memory) = self.memory.filter(|all| segment_bytes > all.bytes / 8) {
@@ -191,18 +191,10 @@ fn show_approx(bytes: u64) -> String {
     unit.map_or_else(|| bytes.to_string(), |(shift, unit)| format!("{}{unit}", bytes >> shift))
 }
 
-/// The store's default share of memory, provided that `CLIENTS_BYTES` remain free.
-const STORE_PERCENT: u64 = 80;
-/// Memory to leave for the WAL and for clients that use their full quotas.
-const CLIENTS_BYTES: u64 = 1 << 30;
-/// The store's minimum share of memory, on small machines.
-const STORE_PERCENT_SMALL: u64 = 60;
 /// Shards up to this size are not split, unless `store_max` is small.
 const SHARD_BYTES: u64 = 128 << 20;
-/// The minimum memory that connections and the WAL need.
-const OVERHEAD_BYTES: u64 = 64 << 20;
-/// The default store size if the amount of memory is unknown.
-const STORE_BYTES_DEFAULT: u64 = 8 << 30;
+/// The memory budget if the amount of memory is unknown.
+const MEMORY_BYTES_DEFAULT: u64 = 12 << 30;
 /// Limits a WAL segment to 1/N of memory, because startup holds two segments in memory.
 const SEGMENT_MEMORY_DIVISOR: u64 = 16;
 const SEGMENT_BYTES_MIN: u64 = 1 << 20;
@@ -252,7 +244,7 @@ mod tests {
     #[test]
     fn the_defaults_fit_a_small_machine() {
         let small = machine(&[("/proc/meminfo", "MemTotal: 131072 kB\n")], &[]);
-        assert_eq!((small.store_bytes(), small.segment_bytes(None)), (38 << 20, 8 << 20));
+        assert_eq!((small.store_bytes(), small.segment_bytes(None)), (16 << 20, 8 << 20));
         assert_eq!(
             [38 << 20, 8 << 30].map(|bytes| small.shard_bytes(bytes)),
             [38 << 17, 128 << 20]
@@ -265,22 +257,20 @@ mod tests {
         let threads = [0, 1, 2, 4, 15, 64].map(|cpus| Machine { cpus, ..small }.api_threads());
         assert_eq!(threads, [1, 1, 1, 2, 7, 8]);
         let unknown = machine(&[], &[]);
-        assert_eq!((unknown.store_bytes(), unknown.segment_bytes(None)), (8 << 30, 64 << 20));
+        assert_eq!((unknown.store_bytes(), unknown.segment_bytes(None)), (8025 << 20, 64 << 20));
         let of_disk = |bytes| unknown.segment_bytes(Some(bytes));
         assert_eq!([400 << 20, 1 << 40].map(of_disk), [4 << 20, 64 << 20]);
     }
 
     #[test]
-    fn the_default_store_size_is_up_to_80_percent_of_memory() {
-        for (gib, percent) in [(1_u64, 56), (2, 58), (4, 67), (8, 78), (10, 80), (64, 80)] {
-            let info = format!("MemTotal: {} kB\n", gib << 20);
-            let machine = machine(&[("/proc/meminfo", &info)], &[]);
-            let bytes = machine.store_bytes();
-            let all = gib << 30;
-            assert_eq!((bytes * 100 + all / 2) / all, percent, "{gib} GiB");
-            assert!(machine.warnings(bytes, 1 << 20).is_empty(), "{gib} GiB");
-            assert!((bytes + bytes / 6..=all / 100 * 94).contains(&machine.split_bytes(bytes)));
-        }
+    fn memory_max_can_only_lower_the_budget() {
+        let machine = machine(&[("/proc/meminfo", MEMORY)], &[]);
+        let total = |setting| machine.limited_to(setting).budget(1).total();
+        assert_eq!([None, Some(1 << 30), Some(1 << 40)].map(total), [16 << 30, 1 << 30, 16 << 30]);
+        let limited = machine.limited_to(Some(1 << 30));
+        assert_eq!(limited.store_bytes(), 576 << 20);
+        assert!(limited.warnings(576 << 20, 1 << 20).is_empty());
+        assert!(limited.warnings(800 << 20, 1 << 20)[0].contains("1024MiB (memory_max)"));
     }
 
     #[test]

@@ -35,7 +35,7 @@ use tracing::level_filters::LevelFilter;
 
 use self::machine::Machine;
 use crate::proto::limits::{TXN_OPERATIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
-use crate::server::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, Settings};
+use crate::server::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, MemoryBudget, Settings};
 use crate::{diagnostics, disk};
 
 pub use forms::{
@@ -43,7 +43,7 @@ pub use forms::{
     ValueFormat, count, size,
 };
 pub use forms::{parse_size, parse_time, show_size};
-pub use keys::{KEYS, Key};
+pub use keys::{KEYS, Key, MEMORY_BYTES_MIN};
 
 /// The configuration of `quicraft node`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +58,8 @@ pub struct Config {
     pub warnings: Vec<String>,
     /// One-line notes about defaults that were derived from this machine.
     pub notes: Vec<String>,
+    /// The configured `memory_max`; `None` for `auto`.
+    memory_max: Option<u64>,
     /// The configured `store_max`; `None` for `auto`.
     store_max: Option<u64>,
     segment: Option<u64>,
@@ -154,6 +156,7 @@ impl Config {
                 history_revisions: 1_000_000,
                 history_age: Duration::from_secs(3600),
                 transfer_rate: 256 << 20,
+                memory: MemoryBudget::AMPLE,
                 store_bytes_max: 0,
                 snapshot_store_bytes_max: 0,
                 store_address_bytes: 0,
@@ -167,6 +170,7 @@ impl Config {
             log_level: LevelFilter::INFO,
             warnings: Vec::new(),
             notes: Vec::new(),
+            memory_max: None,
             store_max: None,
             api_threads: None,
             segment: None,
@@ -208,14 +212,17 @@ impl Config {
             }];
             self.member_origins = vec![Origin::Default];
         }
+        let machine = machine.limited_to(self.memory_max);
         let settings = &mut self.settings;
+        settings.memory = machine.budget(settings.value_bytes_max);
         settings.etcd.threads = self.api_threads.unwrap_or_else(|| machine.api_threads());
         let disk = disk::disk_bytes(&settings.data);
         settings.segment_bytes = self.segment.unwrap_or_else(|| machine.segment_bytes(disk));
         settings.store_bytes_max = self.store_max.unwrap_or_else(|| machine.store_bytes());
         settings.store_address_bytes = machine.arena_bytes(settings.store_bytes_max);
         settings.store_shard_bytes = machine.shard_bytes(settings.store_bytes_max);
-        settings.store_split_bytes_max = machine.split_bytes(settings.store_bytes_max);
+        settings.store_split_bytes_max =
+            settings.memory.compacting_store_bytes(settings.store_bytes_max);
         // With `auto`, accept larger snapshots: a peer with more memory may have a larger store.
         settings.snapshot_store_bytes_max =
             self.store_max.unwrap_or(settings.store_bytes_max.max(SNAPSHOT_STORE_BYTES));

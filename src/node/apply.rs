@@ -59,7 +59,8 @@ impl Node {
             return;
         }
         let last = commit_index.min(applied.plus(APPLY_ENTRIES_MAX));
-        let batches = match self.log.read(applied.next(), last, APPLY_BYTES) {
+        let bytes_max = self.settings.log_memory.unsynced_bytes_max / 8;
+        let batches = match self.log.read(applied.next(), last, bytes_max) {
             Ok(batches) => batches,
             Err(error) => {
                 output.failure = Some(error);
@@ -179,5 +180,3 @@ pub(super) fn decode_for_store<'a>(
 const PREFETCH_ENTRIES: usize = 64;
 /// Maximum number of entries applied per event-loop iteration.
 const APPLY_ENTRIES_MAX: u64 = 8192;
-/// Approximate maximum number of bytes applied per event-loop iteration.
-const APPLY_BYTES: usize = 8 << 20;

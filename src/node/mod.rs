@@ -49,7 +49,7 @@ pub use open::salvage::{Salvaged, salvage};
 pub use open::{OpenOptions, Opened, Opening, data_id, holds_data, open, snapshots_dir};
 pub use promise::Promise;
 pub use response::{Mailbox, ReadView, Responder, Response, Slot};
-pub use settings::{Retention, Settings};
+pub use settings::{LogMemory, Retention, Settings};
 pub use status::{Outcomes, Stats};
 pub use transfer::{InstallError, Transfer};
 pub use wire::{check_membership, decode_message};

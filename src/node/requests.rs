@@ -171,7 +171,7 @@ impl Node {
             self.refuse_writes(writes, &self.not_leader());
             return;
         }
-        if self.log.unpersisted_bytes() >= UNSYNCED_BYTES_MAX {
+        if self.log.unpersisted_bytes() >= self.settings.log_memory.unsynced_bytes_max {
             self.refuse_writes(writes, &Refusal::BUSY);
             return;
         }
@@ -430,9 +430,6 @@ fn invalid(reason: &str) -> Refusal {
     Refusal::Invalid { reason: reason.to_owned() }
 }
 
-/// Maximum bytes waiting for this node's own fsync, above which clients get `Busy`. Followers can
-/// commit without the leader's disk, so the limit on uncommitted bytes does not cover these.
-const UNSYNCED_BYTES_MAX: usize = 64 << 20;
 /// How many times, on average, a transaction's comparisons and deletes may scan each key in the
 /// store. Without a limit, many overlapping ranges could stall every node.
 const VISITS_MAX: u64 = 4;

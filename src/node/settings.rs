@@ -18,12 +18,29 @@ pub struct Settings {
     pub txn_operations_max: usize,
     /// The store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
+    pub log_memory: LogMemory,
     /// The minimum amount of log, in bytes, that triggers a snapshot.
     pub snapshot_log_bytes: u64,
     /// How much history is retained.
     pub retention: Retention,
     /// The feature levels that this node knows.
     pub levels: Levels,
+}
+
+/// Limits on the memory of the Raft log.
+#[derive(Clone, Copy, Debug)]
+pub struct LogMemory {
+    /// Maximum bytes waiting for this node's own fsync, above which clients get `Busy`. Followers
+    /// can commit without the leader's disk, so the limit on uncommitted bytes does not cover these.
+    pub unsynced_bytes_max: usize,
+    /// The number of entries that triggers a snapshot, however short they are.
+    pub snapshot_entries: u64,
+}
+
+impl Default for LogMemory {
+    fn default() -> LogMemory {
+        LogMemory { unsynced_bytes_max: 64 << 20, snapshot_entries: 8 << 20 }
+    }
 }
 
 /// The history retention policy. Only the leader's setting applies, because compactions are

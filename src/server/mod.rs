@@ -27,6 +27,7 @@ mod lifecycle;
 mod limits;
 mod members;
 mod membership;
+mod memory;
 mod monitoring;
 mod peers;
 mod settings;
@@ -57,6 +58,7 @@ pub use members::joining::{
     prepare_join, restore,
 };
 pub use membership::check_joining;
+pub use memory::MemoryBudget;
 pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};
 pub use monitoring::findings::Findings;
 pub use monitoring::slow::{Awaited, SlowClients};

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::memory::MemoryBudget;
 pub use crate::wal::LogIo;
 
 /// A cluster member, as listed in every node's configuration.
@@ -109,6 +110,8 @@ pub struct Settings {
     pub history_age: Duration,
     /// Rate limit for sending a snapshot to a peer or client, in bytes per second; 0 for no limit.
     pub transfer_rate: u64,
+    /// The memory that the process may use.
+    pub memory: MemoryBudget,
     /// Store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
     /// Maximum size of a store that is received from another node as a snapshot.
@@ -117,7 +120,7 @@ pub struct Settings {
     pub store_address_bytes: u64,
     /// Size above which a store shard may be split.
     pub store_shard_bytes: u64,
-    /// Maximum memory for the store plus the copy of a shard that is being split.
+    /// Maximum memory for the store plus the copy that a memory compaction builds.
     pub store_split_bytes_max: u64,
     /// The I/O method for WAL writes.
     pub log_io: LogIo,

@@ -97,6 +97,7 @@ pub(super) fn open_options(
         identity: wal::Identity { cluster: pki::cluster_id(cluster), node: id, data },
         log: wal::Options {
             segment_bytes: settings.segment_bytes,
+            cache_bytes: settings.memory.log_cache_bytes(),
             ..wal::Options::new(settings.log_io)
         },
         store: store::Options {
@@ -116,29 +117,37 @@ pub(super) fn open_options(
             seed,
             append_bytes_max: APPEND_BYTES_MAX,
             append_entries_max: APPEND_ENTRIES_MAX,
-            window_bytes_max: WINDOW_BYTES_MAX,
-            uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
+            window_bytes_max: settings.memory.log_cache_bytes() as u64,
+            uncommitted_bytes_max: settings.memory.pending_write_bytes() as u64,
             has_leases: settings.lease_reads,
         },
-        settings: node::Settings {
-            name: settings.name.clone(),
-            cluster: cluster.clone(),
-            configured: configured(settings, joined.as_ref()),
-            value_bytes_max: settings.value_bytes_max,
-            txn_operations_max: settings.txn_operations_max,
-            store_bytes_max: settings.store_bytes_max,
-            snapshot_log_bytes: settings
-                .snapshot_log_bytes
-                .min(disk::disk_bytes(&settings.data).unwrap_or(u64::MAX) / SNAPSHOT_DISK_DIVISOR),
-            retention: crate::node::Retention {
-                revisions: settings.history_revisions,
-                age_ms: u64::try_from(settings.history_age.as_millis()).unwrap_or(u64::MAX),
-            },
-            levels: Levels::OWN,
-        },
+        settings: node_settings(settings, cluster, joined.as_ref()),
         initial_members,
         has_peers: joined.is_some() || settings.members.len() > 1,
     })
+}
+
+fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) -> node::Settings {
+    node::Settings {
+        name: settings.name.clone(),
+        cluster: cluster.to_owned(),
+        configured: configured(settings, joined),
+        value_bytes_max: settings.value_bytes_max,
+        txn_operations_max: settings.txn_operations_max,
+        store_bytes_max: settings.store_bytes_max,
+        log_memory: node::LogMemory {
+            unsynced_bytes_max: settings.memory.pending_write_bytes(),
+            snapshot_entries: settings.memory.log_entries(),
+        },
+        snapshot_log_bytes: settings
+            .snapshot_log_bytes
+            .min(disk::disk_bytes(&settings.data).unwrap_or(u64::MAX) / SNAPSHOT_DISK_DIVISOR),
+        retention: crate::node::Retention {
+            revisions: settings.history_revisions,
+            age_ms: u64::try_from(settings.history_age.as_millis()).unwrap_or(u64::MAX),
+        },
+        levels: Levels::OWN,
+    }
 }
 
 /// Member addresses from the join response, overridden by those in the configuration.
@@ -174,8 +183,3 @@ const SNAPSHOT_DISK_DIVISOR: u64 = 32;
 const APPEND_BYTES_MAX: u64 = 256 << 10;
 /// Maximum number of entries in one `AppendEntries` message.
 const APPEND_ENTRIES_MAX: usize = 4096;
-/// Maximum bytes in flight to one follower: enough for a high-latency link plus the entries that
-/// the follower has not yet fsynced.
-const WINDOW_BYTES_MAX: u64 = 16 << 20;
-/// Maximum bytes proposed but not committed. Above this, clients get `Busy`.
-const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;

@@ -28,7 +28,8 @@ impl Service {
             hash_seed: 1,
         };
         let overview = Overview::default();
-        let service = Service::new(&settings, &overview, keyring, Gates::new(), None, state);
+        let service =
+            Service::new(&settings, &overview, keyring, Gates::new(settings.memory), None, state);
         service.has_caught_up.store(true, Ordering::Relaxed);
         service
     }

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::raft::{HardState, Index, Term};
 
-/// The size limit of the cache of durable entries, from which nearly caught-up followers are fed.
+/// The default size of the cache of durable entries, from which nearly caught-up followers are fed.
 pub const MEMORY_BYTES: usize = 16 << 20;
 
 /// The Raft log. Appends are visible immediately, and durable once [`Persisted`] confirms them.
@@ -26,6 +26,7 @@ pub struct Log {
     segments: BTreeMap<u32, SegmentMap>,
     resident: VecDeque<Resident>,
     resident_bytes: usize,
+    cache_bytes: usize,
     pending: Vec<(Ordinal, Record)>,
     ordinal: Ordinal,
     persisted: Ordinal,
@@ -45,6 +46,7 @@ impl Log {
         snapshot: Index,
         locations: VecDeque<EntryLocation>,
         segments: BTreeMap<u32, SegmentMap>,
+        cache_bytes: usize,
     ) -> Log {
         Log {
             terms,
@@ -53,6 +55,7 @@ impl Log {
             segments,
             resident: VecDeque::new(),
             resident_bytes: 0,
+            cache_bytes,
             pending: Vec::new(),
             ordinal: Ordinal(0),
             persisted: Ordinal(0),
@@ -186,7 +189,7 @@ impl Log {
             let end = self.terms.base().0.plus(self.locations.len() as u64);
             assert_eq!(end, cached.batch.last_index(), "entry locations must end with the batch");
         }
-        while self.resident_bytes > MEMORY_BYTES
+        while self.resident_bytes > self.cache_bytes
             && self.resident.front().is_some_and(|front| front.is_persisted)
         {
             self.drop_front();

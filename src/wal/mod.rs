@@ -124,6 +124,8 @@ pub struct Options {
     /// larger if a single entry would not fit.
     pub segment_bytes: u64,
     pub io: LogIo,
+    /// The size limit of the cache of durable entries.
+    pub cache_bytes: usize,
     /// Whether the next segment is preallocated in the background. Simulations do it inline.
     pub prepare_on_thread: bool,
     /// The seed for segment salts: random in production, fixed in simulations.
@@ -146,6 +148,7 @@ impl Options {
         Options {
             segment_bytes,
             io,
+            cache_bytes: MEMORY_BYTES,
             prepare_on_thread,
             salt_seed,
             entries_retained: ENTRIES_RETAINED,

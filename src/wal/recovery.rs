@@ -176,7 +176,7 @@ fn open_writer(
     let entries = replay.entries().map(|(meta, _)| meta).collect();
     let locations = replay.entries().map(|(_, location)| location).collect();
     let snapshot = replay.snapshot.map_or(Index(0), |snapshot| snapshot.0);
-    let mut log = Log::new(terms, snapshot, locations, segments);
+    let mut log = Log::new(terms, snapshot, locations, segments, options.cache_bytes);
     log.on_persisted(writer.report());
     let recovered = RecoveredState {
         is_new,

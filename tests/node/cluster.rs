@@ -125,6 +125,7 @@ impl Cluster {
             log: wal::Options {
                 segment_bytes: 64 << 10,
                 io: wal::LogIo::Write,
+                cache_bytes: wal::MEMORY_BYTES,
                 prepare_on_thread: false,
                 salt_seed: self.starts,
                 entries_retained: 8,
@@ -149,6 +150,7 @@ impl Cluster {
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
                 store_bytes_max: self.store_bytes_max,
+                log_memory: node::LogMemory::default(),
                 snapshot_log_bytes: self.snapshot_log_bytes,
                 retention: node::Retention { revisions: 1000, age_ms: 3_600_000 },
                 levels: self.levels[node],

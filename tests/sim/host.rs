@@ -291,6 +291,7 @@ impl Host {
             log: wal::Options {
                 segment_bytes: options.disk.segment_bytes,
                 io: options.disk.io,
+                cache_bytes: wal::MEMORY_BYTES,
                 prepare_on_thread: false,
                 salt_seed,
                 entries_retained: 8,
@@ -315,6 +316,7 @@ impl Host {
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
                 store_bytes_max: protocol.store_bytes_max,
+                log_memory: node::LogMemory::default(),
                 snapshot_log_bytes: protocol.snapshot_log_bytes,
                 retention: node::Retention {
                     revisions: protocol.history_revisions,

@@ -97,6 +97,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
     (
         "server",
         &[
+            "memory.rs",
             "settings.rs",
             "joined.rs",
             "error.rs",

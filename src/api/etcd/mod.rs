@@ -69,7 +69,7 @@ impl Port {
         let activity = Arc::clone(&service.activity);
         let shared = Shared::new(service, site, &self.settings, keyring, routes::calls);
         let shared = Arc::new(shared);
-        let limiter = TcpLimiter::for_etcd();
+        let limiter = TcpLimiter::for_etcd(self.settings.memory);
         let acquire = move || match activity.phase() {
             Phase::Stopping => None,
             _ => limiter.acquire(),

@@ -35,6 +35,8 @@ struct Queued {
     gathered_bytes: usize,
     /// Arrival time of the oldest request in `gathered`.
     gathered_ns: u64,
+    /// Maximum total size of queued requests, except for one larger batch. Further ones get `Busy`.
+    bytes_max: usize,
 }
 
 impl Queued {
@@ -52,22 +54,20 @@ impl Queued {
     fn is_full(&self, requests: usize, bytes: usize) -> bool {
         let queued = self.input.requests.len() + self.gathered.len();
         let queued_bytes = self.input.request_bytes + self.gathered_bytes;
-        queued + requests > REQUESTS_MAX || queued_bytes + bytes > REQUEST_BYTES_MAX
+        queued + requests > REQUESTS_MAX || queued > 0 && queued_bytes + bytes > self.bytes_max
     }
 }
 
-impl Default for Inbox {
-    fn default() -> Inbox {
+impl Inbox {
+    pub(crate) fn new(bytes_max: usize) -> Inbox {
         Inbox {
-            queued: Mutex::new(Some(Queued::default())),
+            queued: Mutex::new(Some(Queued { bytes_max, ..Queued::default() })),
             notifier: Notify::new(),
             drained: Notify::new(),
             busy: AtomicU64::new(0),
         }
     }
-}
 
-impl Inbox {
     /// Moves all queued input into `input`, which may hold only ticks and the leadership transfer
     /// flag. If it holds a tick, the requests withheld for batching are moved too.
     pub(crate) fn take(&self, input: &mut Input) {
@@ -206,8 +206,6 @@ const PEER_MESSAGES_MAX: usize = 4096;
 const STATE_HASHES_MAX: usize = 1024;
 /// Maximum queued requests. Further ones get `Busy`.
 const REQUESTS_MAX: usize = 65_536;
-/// Maximum total size of queued requests. Further ones get `Busy`.
-const REQUEST_BYTES_MAX: usize = 128 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -217,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_tick_and_a_transfer_arrive_once() {
-        let inbox = Inbox::default();
+        let inbox = Inbox::new(1000);
         let mut input = Input { ticks: 1, transfer: true, ..Input::default() };
         inbox.take(&mut input);
         assert!(input.ticks == 1 && input.transfer);
@@ -231,13 +229,13 @@ mod tests {
 
     #[test]
     fn requests_beyond_the_limit_are_rejected_and_not_queued() {
-        let inbox = Inbox::default();
+        let inbox = Inbox::new(1000);
         let submit = |bytes| {
             let (responder, mut response) = Responder::oneshot();
             inbox.request(&mut vec![Request { responder, body: RequestBody::Read }], bytes);
             response.try_recv()
         };
-        assert!(submit(REQUEST_BYTES_MAX - 1).is_err(), "the request is queued");
+        assert!(submit(2000).is_err(), "one request may exceed the limit");
         assert!(matches!(submit(2), Ok(Response::Refused(Refusal::Busy { .. }))));
         let mut input = Input::default();
         inbox.take(&mut input);
@@ -246,7 +244,7 @@ mod tests {
 
     #[tokio::test]
     async fn closing_releases_all_waiters() {
-        let inbox = Inbox::default();
+        let inbox = Inbox::new(1000);
         let submit = || {
             let (responder, response) = Responder::oneshot();
             inbox.request(&mut vec![Request { responder, body: RequestBody::Read }], 1);

@@ -42,7 +42,8 @@ impl Service {
             membership.set_revocations(&users.enrollment.revocations);
         }
         let limits = Limits {
-            accounts: Accounts::new(),
+            memory: settings.memory,
+            accounts: Accounts::within(settings.memory),
             gates,
             value_bytes_max: settings.value_bytes_max,
             txn_operations_max: settings.txn_operations_max,
@@ -64,7 +65,7 @@ impl Service {
             dial_back: DialBack::new(peer_endpoint, &settings.members),
         };
         Service {
-            inbox: Inbox::default(),
+            inbox: Inbox::new(settings.memory.queued_request_bytes()),
             published: Mutex::new(state.published),
             membership,
             keyring,

@@ -60,7 +60,7 @@ pub async fn run(
     let store_options = options.store;
     let mut snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
-    let gates = Gates::new();
+    let gates = Gates::new(settings.memory);
     let ports = Ports::bind(settings, &credentials, &gates)?;
     let started = Instant::now();
     let opening = node::open(options)?;
@@ -201,7 +201,7 @@ fn driver(
         threads,
         service,
         links,
-        forwarder: Forwarder::default(),
+        forwarder: Forwarder::new(settings.memory.pending_write_bytes()),
         leader: None,
         members: None,
         leaderless: Leaderless::new(timeout),

@@ -5,7 +5,7 @@
 //!
 //! An [`Account`] covers all connections of one principal, and lives as long as any of them. Usage
 //! charged to an account is also charged to the node. Accounting costs one addition per batch,
-//! never one per request.
+//! never one per request. The sizes come from the [`MemoryBudget`].
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,6 +18,7 @@ use crate::proto::command::Principal;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::report::Client;
 use crate::quic::Meter;
+use crate::server::MemoryBudget;
 
 /// Node-wide counters of how often each limit was hit.
 #[derive(Default)]
@@ -40,6 +41,7 @@ pub struct Accounts {
     pub(crate) replies: Arc<Meter>,
     pub(crate) partial_frames: Arc<Meter>,
     pub(crate) deferred: Arc<Meter>,
+    memory: MemoryBudget,
     usage: Arc<Usage>,
     by_principal: Mutex<BTreeMap<String, Weak<Account>>>,
 }
@@ -58,23 +60,40 @@ pub struct Account {
 }
 
 /// Resource usage of one principal, or of the whole node.
-#[derive(Default)]
 struct Usage {
     /// Requests awaiting a response.
     requests: AtomicUsize,
     watches: AtomicUsize,
     /// Flow-control window bytes granted above each connection's minimum.
     window_bytes: AtomicUsize,
+    requests_max: usize,
+    watches_max: usize,
+    window_bytes_max: usize,
+}
+
+impl Usage {
+    fn with_limits(requests_max: usize, watches_max: usize, window_bytes_max: usize) -> Usage {
+        let [requests, watches, window_bytes] = [0; 3].map(AtomicUsize::new);
+        Usage { requests, watches, window_bytes, requests_max, watches_max, window_bytes_max }
+    }
 }
 
 impl Accounts {
+    /// Accounts with the maximum limits.
+    #[cfg(test)]
     pub(crate) fn new() -> Accounts {
+        Accounts::within(MemoryBudget::AMPLE)
+    }
+
+    pub(crate) fn within(memory: MemoryBudget) -> Accounts {
+        let usage = Usage::with_limits(memory.requests(), memory.watches(), memory.window_bytes());
         Accounts {
             counts: LimitCounters::default(),
-            replies: Meter::new(NODE_REPLY_BYTES_MAX),
-            partial_frames: Meter::new(NODE_PARTIAL_BYTES_MAX),
-            deferred: Meter::new(NODE_DEFERRED_BYTES_MAX),
-            usage: Arc::default(),
+            replies: Meter::new(memory.response_bytes()),
+            partial_frames: Meter::new(memory.partial_request_bytes()),
+            deferred: Meter::new(memory.deferred_read_bytes()),
+            memory,
+            usage: Arc::new(usage),
             by_principal: Mutex::default(),
         }
     }
@@ -89,18 +108,24 @@ impl Accounts {
         self.counts.unread_streams.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// The account of a principal, which may use 25% or 50% of each node-wide limit.
     pub fn of(&self, principal: &str) -> Arc<Account> {
         let mut all = self.by_principal.lock();
         if let Some(account) = all.get(principal).and_then(Weak::upgrade) {
             return account;
         }
         all.retain(|_, account| account.strong_count() > 0);
+        let memory = self.memory;
+        let window_bytes = memory.window_bytes() / 2;
         let account = Arc::new(Account {
-            replies: Meter::child_of(&self.replies, REPLY_BYTES_MAX),
-            partial_frames: Meter::child_of(&self.partial_frames, PARTIAL_BYTES_MAX),
-            deferred: Meter::child_of(&self.deferred, DEFERRED_BYTES_MAX),
+            replies: Meter::child_of(&self.replies, memory.response_bytes() / 4),
+            partial_frames: Meter::child_of(
+                &self.partial_frames,
+                memory.partial_request_bytes() / 2,
+            ),
+            deferred: Meter::child_of(&self.deferred, memory.deferred_read_bytes() / 4),
             connections: AtomicUsize::new(0),
-            usage: Usage::default(),
+            usage: Usage::with_limits(memory.requests() / 2, memory.watches() / 4, window_bytes),
             node_usage: Arc::clone(&self.usage),
         });
         all.insert(principal.to_owned(), Arc::downgrade(&account));
@@ -153,8 +178,10 @@ impl Account {
 
     /// How many more pending requests the per-principal and node-wide limits allow.
     pub fn request_capacity(&self) -> usize {
-        let [own, all] = self.usage().map(|usage| usage.requests.load(Ordering::Relaxed));
-        REQUESTS_MAX.saturating_sub(own).min(NODE_REQUESTS_MAX.saturating_sub(all))
+        let left = |usage: &Usage| {
+            usage.requests_max.saturating_sub(usage.requests.load(Ordering::Relaxed))
+        };
+        left(&self.usage).min(left(&self.node_usage))
     }
 
     /// Counts newly received requests against the principal's and the node's pending limits.
@@ -206,9 +233,10 @@ impl WatchPermit {
         let units = 1 + key_bytes / WATCH_BYTES;
         // Increment before checking, so that concurrent callers cannot together exceed the limit.
         let permit = WatchPermit { account: Arc::clone(account), units };
-        let usage = account.usage();
-        let [own, all] = usage.map(|usage| usage.watches.fetch_add(units, Ordering::Relaxed));
-        (own < WATCHES_MAX && all < NODE_WATCHES_MAX).then_some(permit)
+        let fits =
+            |usage: &Usage| usage.watches.fetch_add(units, Ordering::Relaxed) < usage.watches_max;
+        let [own, all] = account.usage().map(fits);
+        (own && all).then_some(permit)
     }
 }
 
@@ -238,9 +266,9 @@ impl WindowReservation {
     pub fn grow(&mut self) -> bool {
         let windows = self.account.usage().map(|usage| &usage.window_bytes);
         let [own, all] = windows.map(|bytes| bytes.load(Ordering::Relaxed));
-        let left = NODE_WINDOW_BYTES_MAX.saturating_sub(all);
+        let left = self.account.node_usage.window_bytes_max.saturating_sub(all);
         // Both the principal's and the node's remaining budget apply.
-        let own_left = WINDOW_BYTES_MAX.min(left).saturating_sub(own);
+        let own_left = self.account.usage.window_bytes_max.min(left).saturating_sub(own);
         let allowed = (own_left / 8).min(left / 8);
         let most = CONNECTION_WINDOW_BYTES_MAX - CONNECTION_WINDOW_BYTES_MIN;
         let more = most.saturating_sub(self.extra).min(allowed);
@@ -267,32 +295,10 @@ impl Drop for WindowReservation {
     }
 }
 
-/// Maximum unread response bytes per principal, far more than a fast reader accumulates. A single
-/// response may exceed the limit.
-const REPLY_BYTES_MAX: usize = 16 << 20;
 /// Maximum number of clients listed on the status page.
 const CLIENTS_MAX: usize = 32;
 /// Maximum number of accounts searched to find a client name for a log message.
 const NAMES_MAX: usize = 1024;
-/// Maximum unread response bytes per node: 25% of the memory that a request flood may consume.
-const NODE_REPLY_BYTES_MAX: usize = 64 << 20;
-/// Maximum buffered bytes of partially received requests per principal. One connection at a time
-/// may exceed it by the same amount plus one request, so that every request can complete.
-const PARTIAL_BYTES_MAX: usize = 16 << 20;
-/// Maximum bytes of partial requests per node.
-const NODE_PARTIAL_BYTES_MAX: usize = 32 << 20;
-/// Maximum bytes of deferred reads per principal, including keys. Further reads get `Busy`.
-const DEFERRED_BYTES_MAX: usize = 8 << 20;
-/// Maximum bytes of deferred reads per node.
-const NODE_DEFERRED_BYTES_MAX: usize = 32 << 20;
-/// Maximum pending requests per principal, enough for 8 full streams. Further ones get `Busy`.
-const REQUESTS_MAX: usize = 131_072;
-/// Maximum pending requests per node. Each uses a few hundred bytes.
-const NODE_REQUESTS_MAX: usize = 262_144;
-/// Maximum watches per principal. Further ones get `Busy`.
-const WATCHES_MAX: usize = 16_384;
-/// Maximum watches per node.
-const NODE_WATCHES_MAX: usize = 65_536;
 /// A watch counts as one more watch in the quota for each this many bytes of its range bounds.
 const WATCH_BYTES: usize = 1 << 10;
 /// Maximum flow-control window of one QUIC connection.
@@ -300,20 +306,18 @@ const CONNECTION_WINDOW_BYTES_MAX: usize = 2 << 20;
 /// Minimum flow-control window of one QUIC connection, enough for a few large datagrams. It also
 /// applies before the remote side has authenticated.
 const CONNECTION_WINDOW_BYTES_MIN: usize = crate::quic::CLIENT_WINDOW_BYTES_MIN as usize;
-/// Per-principal limit on flow-control window bytes above each connection's minimum: 256 kB on each
-/// of 16 connections. With less, QUIC would send a window update every few batches. QUIC may buffer
-/// 2.5 times this amount when data arrives out of order.
-const WINDOW_BYTES_MAX: usize = 16 << 20;
-/// Node-wide limit on flow-control window bytes above each connection's minimum.
-const NODE_WINDOW_BYTES_MAX: usize = 32 << 20;
 
-// The memory limits above can be exceeded by one value and one request, so bound the value size.
+// The memory limits can be exceeded by one value and one request, so bound the value size.
 const _: () = assert!(VALUE_BYTES_CEILING <= 64 << 20);
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::pki::Role;
+
+    const REQUESTS_MAX: usize = 131_072;
+    const WINDOW_BYTES_MAX: usize = 16 << 20;
+    const NODE_WINDOW_BYTES_MAX: usize = 32 << 20;
 
     #[test]
     fn later_windows_are_smaller_and_the_total_stays_in_budget() {

@@ -21,8 +21,11 @@ pub(super) mod tcp;
 use budget::Accounts;
 use ports::Gates;
 
+use super::MemoryBudget;
+
 /// The limits that a node enforces.
 pub struct Limits {
+    pub memory: MemoryBudget,
     /// Per-principal resource quotas.
     pub accounts: Accounts,
     /// Connection limits of the ports.

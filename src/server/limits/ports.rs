@@ -10,7 +10,7 @@ use super::handshakes::Handshakes;
 use crate::pki::Credentials;
 use crate::proto::closing::Closing;
 use crate::quic::{self, PortKind};
-use crate::server::{Error, Settings};
+use crate::server::{Error, MemoryBudget, Settings};
 
 /// The QUIC endpoints for clients and peers.
 pub(crate) struct Ports {
@@ -62,19 +62,23 @@ pub struct Gates {
 }
 
 impl Gates {
-    pub(crate) fn new() -> Gates {
+    /// One principal may use 1/8 of the client connections, so that no client can exhaust them.
+    pub(crate) fn new(memory: MemoryBudget) -> Gates {
+        let clients = memory.connections();
         Gates {
-            client: Arc::new(Gate::new(PortKind::Client, CLIENTS_MAX, CLIENTS_PER_PRINCIPAL_MAX)),
+            client: Arc::new(Gate::new(
+                PortKind::Client,
+                clients,
+                (clients / 8).max(PER_PRINCIPAL_MIN),
+            )),
             peer: Arc::new(Gate::new(PortKind::Peer, PEERS_MAX, PEERS_PER_MEMBER_MAX)),
             etcd: Handshakes::default(),
         }
     }
 }
 
-/// Maximum client connections; more are refused. Each uses about 30 kB before its first request.
-pub(super) const CLIENTS_MAX: usize = 4096;
-/// Maximum connections per principal: 1/8 of the port's limit, so that no client can exhaust it.
-const CLIENTS_PER_PRINCIPAL_MAX: usize = 512;
+/// The connections that a principal may open even on a node with little memory.
+const PER_PRINCIPAL_MIN: usize = 96;
 /// Maximum peer connections. Allows for both directions to every member, duplicates after a
 /// reconnect, and unknown peers that are about to be rejected.
 const PEERS_MAX: usize = quic::CONNECTIONS_MAX_DEFAULT;

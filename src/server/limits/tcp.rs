@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::budget::Account;
 use crate::lock::Mutex;
+use crate::server::MemoryBudget;
 
 /// Limits the number of connections on one TCP port.
 pub struct TcpLimiter {
@@ -47,8 +48,8 @@ impl TcpLimiter {
     }
 
     /// The limiter for the etcd port.
-    pub fn for_etcd() -> Arc<TcpLimiter> {
-        TcpLimiter::new(ETCD_MAX)
+    pub fn for_etcd(memory: MemoryBudget) -> Arc<TcpLimiter> {
+        TcpLimiter::new(memory.connections())
     }
 
     fn new(max: usize) -> Arc<TcpLimiter> {
@@ -81,7 +82,9 @@ impl TcpPermit {
     pub fn assign_to(&self, account: &Arc<Account>) -> bool {
         // A connection has only one certificate, so the account never changes.
         let _ = self.state.account.set(Arc::clone(account));
-        account.connections() < ETCD_PER_PRINCIPAL_MAX || self.replace_idle()
+        // A client that leaks connections must leave some for others. Three Kubernetes API servers
+        // can share an identity and open 1,000 each.
+        account.connections() < self.limiter.max / 8 * 7 || self.replace_idle()
     }
 
     /// Evicts the same client's longest idle connection, other than this one. Returns whether there
@@ -133,11 +136,6 @@ fn evict_longest_idle(
 
 /// Maximum connections on the HTTP port. A browser opens up to six per page.
 const HTTP_MAX: usize = 64;
-/// Maximum connections on the etcd port.
-const ETCD_MAX: usize = super::ports::CLIENTS_MAX;
-/// Maximum connections per etcd client identity, so that one that leaks connections leaves some for
-/// others. Three Kubernetes API servers can share an identity and open 1,000 each.
-const ETCD_PER_PRINCIPAL_MAX: usize = ETCD_MAX / 8 * 7;
 
 #[cfg(test)]
 mod tests {
@@ -169,7 +167,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_cannot_evict_another_clients_connection() {
-        let limiter = TcpLimiter::for_etcd();
+        let limiter = TcpLimiter::for_etcd(MemoryBudget::AMPLE);
         let accounts = Accounts::new();
         let ann = accounts.of("ann");
         let bob = accounts.of("bob");

@@ -58,7 +58,7 @@ impl JoinListener {
         let settings = settings.clone();
         thread::spawn(move || {
             runtime.block_on(async {
-                let gates = Gates::new();
+                let gates = Gates::new(settings.memory);
                 let ports = match Ports::bind(&settings, &credentials, &gates) {
                     Ok(ports) => ports,
                     Err(error) => return drop(opened.send(Err(error))),

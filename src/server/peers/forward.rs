@@ -22,19 +22,24 @@ use crate::lock::Mutex;
 use crate::node::{Forward, Forwarded, Responder, Response};
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, HEADER_BYTES, encode_header};
-use crate::proto::limits::{FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES_MAX};
+use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
 use crate::proto::{self, Malformed};
 use crate::quic::{self, FrameReader, FrameWriter, IdMap, PushError, WriterDriver};
 use crate::raft::NodeId;
 use crate::task;
 
 /// Forwards client requests to the current leader.
-#[derive(Default)]
 pub(crate) struct Forwarder {
     stream: Option<ForwardStream>,
+    /// Maximum bytes queued for sending, except for one larger write. Further writes get `Busy`.
+    queue_bytes_max: usize,
 }
 
 impl Forwarder {
+    pub(crate) fn new(queue_bytes_max: usize) -> Forwarder {
+        Forwarder { stream: None, queue_bytes_max }
+    }
+
     /// Drops the stream if its target is no longer the leader.
     pub(crate) fn follow(&mut self, leader: Option<NodeId>) {
         self.stream.take_if(|stream| Some(stream.to) != leader);
@@ -46,8 +51,8 @@ impl Forwarder {
         for forward in forwards.drain(..) {
             if self.stream.as_ref().is_none_or(|stream| stream.to != forward.to) {
                 let connection = links.connection(forward.to);
-                self.stream =
-                    connection.map(|connection| ForwardStream::open(forward.to, connection));
+                let open = |it| ForwardStream::open(forward.to, it, self.queue_bytes_max);
+                self.stream = connection.map(open);
             }
             match &mut self.stream {
                 Some(stream) => stream.send(forward),
@@ -73,8 +78,8 @@ struct ForwardStream {
 struct Pending(Mutex<IdMap<Responder>>);
 
 impl ForwardStream {
-    fn open(to: NodeId, connection: Connection) -> ForwardStream {
-        let (writer, driver) = FrameWriter::new(QUEUE_BYTES_MAX);
+    fn open(to: NodeId, connection: Connection, queue_bytes_max: usize) -> ForwardStream {
+        let (writer, driver) = FrameWriter::new(queue_bytes_max);
         let open = Arc::<Pending>::default();
         task::spawn(run(connection, driver, Arc::clone(&open)));
         ForwardStream { to, writer, next: 0, head: Vec::new(), open }
@@ -186,8 +191,6 @@ fn decode(frame: &Frame) -> Result<Response, Malformed> {
 
 /// Maximum pending writes, equal to the inbox's request limit. Further ones get `Busy`.
 const PENDING_MAX: usize = 65_536;
-/// Maximum bytes queued for sending, except for one larger write. Further writes get `Busy`.
-const QUEUE_BYTES_MAX: usize = FRAME_BYTES_MAX;
 
 #[cfg(test)]
 mod tests;

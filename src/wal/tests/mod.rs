@@ -31,7 +31,14 @@ const OWNER: Identity = Identity { cluster: [7; 16], node: NodeId(3), data: Data
 fn options(io: LogIo) -> Options {
     let segment_bytes = SEGMENT_BYTES_MIN;
     let prepare_on_thread = false;
-    Options { segment_bytes, io, prepare_on_thread, salt_seed: 42, entries_retained: 0 }
+    Options {
+        segment_bytes,
+        io,
+        cache_bytes: super::MEMORY_BYTES,
+        prepare_on_thread,
+        salt_seed: 42,
+        entries_retained: 0,
+    }
 }
 
 impl Rig {

@@ -12,6 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::files::{Plan, config_path};
 use crate::cli::console::{Failure, Result};
+use crate::config::show_size;
 
 /// Log lines longer than this are split.
 const LINE_BYTES_MAX: u64 = 64 << 10;
@@ -61,6 +62,7 @@ pub(super) fn start(
     // cluster was created, not necessarily the current one.
     command.arg("--data").arg(plan.args.data.join(&node.name));
     command.arg("--certs").arg(&plan.args.certs);
+    command.arg("--memory-max").arg(show_size(plan.memory_share(index)));
     command.args(rejoins.then_some("--rejoin"));
     command.args(plan.args.etcd_tls.iter().flat_map(|how| ["--etcd-tls", how]));
     command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());

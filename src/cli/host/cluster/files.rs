@@ -14,7 +14,7 @@ use super::show;
 use crate::cli::admin::snapshot::SKIP_REVISIONS_DEFAULT;
 use crate::cli::console::{Failure, Result, write_text};
 use crate::cli::host::first_start::certificate_hosts;
-use crate::config::Config;
+use crate::config::{Config, MEMORY_BYTES_MIN};
 use crate::node;
 use crate::pki::{Authority, Issue, Role};
 use crate::server::{self, Member, Settings};
@@ -37,6 +37,17 @@ pub(super) struct Plan {
     pub(super) notes: Vec<String>,
     /// A client address to suggest to the user if `client.toml` points to a different cluster.
     pub(super) endpoint: Option<String>,
+}
+
+impl Plan {
+    /// The memory budget of the node at `index`. The nodes share the machine's memory equally.
+    pub(super) fn memory_share(&self, index: usize) -> u64 {
+        let own = self.nodes[index].memory.total();
+        let machine = Config::load(None, |_| None, &[], None);
+        let all = machine.map_or(own, |config| config.settings.memory.total());
+        let share_mib = (all >> 20) / self.nodes.len() as u64;
+        own.min(share_mib << 20).max(MEMORY_BYTES_MIN)
+    }
 }
 
 /// Creates any missing files, printing progress. `new` holds the members chosen for a new cluster.

@@ -75,6 +75,8 @@ fn missing_files_are_created_and_existing_files_are_kept() {
     let args = args(dir.path());
     let plan = prepare(&args).unwrap();
     assert_eq!((plan.nodes.len(), plan.reserved.len(), plan.notes.len()), (2, 8, 0));
+    let shares = plan.memory_share(0) + plan.memory_share(1);
+    assert!(shares <= plan.nodes[0].memory.total(), "the nodes share the machine's memory");
     drop(plan);
     let first = settings(&args, "n1");
     assert_eq!((first.name.as_str(), first.members.len()), ("n1", 2));

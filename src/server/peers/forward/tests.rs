@@ -12,6 +12,7 @@ use crate::node::{Input, Mailbox, Request, RequestBody};
 use crate::pki::{Authority, Credentials, Identity, Issue, Role};
 use crate::proto::command::{Command, Outcome};
 use crate::proto::frame::encode_frame;
+use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::quic::{Keyring, PortKind, accept, client_endpoint, dial, server_endpoint};
 use crate::server::Service;
 use crate::server::peers::forwarded;
@@ -124,7 +125,7 @@ async fn replies(reader: &mut FrameReader, count: usize) -> Vec<Frame> {
 #[tokio::test]
 async fn writes_arrive_as_a_batch_and_responses_reach_their_senders() {
     let leader = Leader::start().await;
-    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone());
+    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone(), FRAME_BYTES_MAX);
     let mailbox = Arc::<Mailbox>::default();
     (0..100).for_each(|number| stream.send(write(mailbox.responder(number))));
     let requests = leader.turn().await;
@@ -147,8 +148,14 @@ async fn writes_arrive_as_a_batch_and_responses_reach_their_senders() {
 async fn pending_writes_are_unknown_when_the_leader_is_lost() {
     for is_lost in [true, false] {
         let leader = Leader::start().await;
-        let mut forwarder =
-            Forwarder { stream: Some(ForwardStream::open(NodeId(1), leader.connection.clone())) };
+        let mut forwarder = Forwarder {
+            stream: Some(ForwardStream::open(
+                NodeId(1),
+                leader.connection.clone(),
+                FRAME_BYTES_MAX,
+            )),
+            queue_bytes_max: FRAME_BYTES_MAX,
+        };
         let mailbox = Arc::<Mailbox>::default();
         (0..3).for_each(|number| {
             forwarder.stream.as_mut().unwrap().send(write(mailbox.responder(number)));
@@ -174,7 +181,7 @@ async fn pending_writes_are_unknown_when_the_leader_is_lost() {
 #[tokio::test]
 async fn writes_beyond_the_pending_limit_get_busy() {
     let leader = Leader::start().await;
-    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone());
+    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone(), FRAME_BYTES_MAX);
     let mailbox = Arc::<Mailbox>::default();
     (0..=PENDING_MAX as u64).for_each(|number| stream.send(write(mailbox.responder(number))));
     let refused = responses(&mailbox, 1).await;
@@ -242,7 +249,7 @@ async fn unread_responses_are_bounded_and_block_no_other_stream() {
     assert!(account.replies.bytes() < 4 << 20, "{}", account.replies.bytes());
     assert!(account.request_capacity() > 100_000, "completed requests are no longer pending");
 
-    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone());
+    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone(), FRAME_BYTES_MAX);
     let mailbox = Arc::<Mailbox>::default();
     stream.send(write(mailbox.responder(1)));
     leader.turn().await.remove(0).responder.respond(written(1));

@@ -1,0 +1,180 @@
+//! The memory budget of a node's process, from which all other memory limits are derived.
+//!
+//! The budget is divided into fixed overhead, buffers, connections and the index of the Raft log.
+//! The store and its memory compaction get the remainder. `docs/limits.md` has the resulting sizes.
+//!
+//! # Invariants
+//!
+//! - The shares add up to at most the budget, even if all of them are used at once. The exception
+//!   is a budget below 128 MiB, which the fixed overhead and the smallest buffers almost fill.
+//! - A single request or response with a value of the maximum size always fits.
+
+/// The memory that a node may use, and the limits that follow from it. All sizes are in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryBudget {
+    total: u64,
+    value_bytes_max: usize,
+}
+
+impl MemoryBudget {
+    /// A budget in which all buffers and connection limits have their maximum sizes.
+    pub const AMPLE: MemoryBudget = MemoryBudget::new(16 << 30, 4 << 20);
+
+    pub const fn new(total: u64, value_bytes_max: usize) -> MemoryBudget {
+        MemoryBudget { total, value_bytes_max }
+    }
+
+    pub fn total(&self) -> u64 {
+        self.total
+    }
+
+    /// The default `store_max`: 80% of what the other shares leave. The other 20% is for memory
+    /// compactions and snapshots.
+    pub fn store_bytes(&self) -> u64 {
+        let connections = 2 * self.connections() as u64 * CONNECTION_BYTES;
+        let others = FIXED_BYTES + self.buffer_bytes() + connections + self.log_index_bytes();
+        (self.total.saturating_sub(others) / 5 * 4).max(self.total / 8)
+    }
+
+    /// The limit on a store with this `store_max` plus the copy that a memory compaction builds.
+    pub fn compacting_store_bytes(&self, store_bytes: u64) -> u64 {
+        (self.store_bytes().max(store_bytes) / 4 * 5).min(store_bytes + store_bytes / 2)
+    }
+
+    /// Connections per client port.
+    pub fn connections(&self) -> usize {
+        (self.total >> 20).clamp(128, 4096) as usize
+    }
+
+    /// Raft log entries after which a snapshot is taken, because each entry has an index in memory.
+    pub fn log_entries(&self) -> u64 {
+        self.log_index_bytes() / LOG_ENTRY_BYTES
+    }
+
+    /// Unread responses. Clients with few unread responses may continue up to 8 times this limit.
+    pub fn response_bytes(&self) -> usize {
+        self.scaled(64 << 20)
+    }
+
+    /// Working memory of reads that cannot be streamed, such as sorted ranges and JSON responses.
+    pub fn working_bytes(&self) -> usize {
+        self.scaled(384 << 20).max(4 * self.value_bytes_max)
+    }
+
+    /// Partially received requests.
+    pub fn partial_request_bytes(&self) -> usize {
+        self.scaled(32 << 20).max(self.value_bytes_max)
+    }
+
+    /// Requests that are waiting for the event loop.
+    pub fn queued_request_bytes(&self) -> usize {
+        self.scaled(128 << 20)
+    }
+
+    /// Reads that are waiting for their read index, or for space for their responses.
+    pub fn deferred_read_bytes(&self) -> usize {
+        self.scaled(32 << 20)
+    }
+
+    /// Flow-control windows of native clients.
+    pub fn window_bytes(&self) -> usize {
+        self.scaled(32 << 20)
+    }
+
+    /// Requests that are awaiting a response. Each uses a few hundred bytes.
+    pub fn requests(&self) -> usize {
+        self.scaled(262_144)
+    }
+
+    /// Open watches. Each uses up to 2 KiB.
+    pub fn watches(&self) -> usize {
+        self.scaled(65_536)
+    }
+
+    /// Writes that are not yet committed, not yet fsynced, or not yet forwarded to the leader.
+    pub fn pending_write_bytes(&self) -> usize {
+        self.scaled(64 << 20)
+    }
+
+    /// The cache of recent WAL entries, and the entries in flight to one follower.
+    pub fn log_cache_bytes(&self) -> usize {
+        self.scaled(16 << 20)
+    }
+
+    /// The memory for all buffers together.
+    fn buffer_bytes(&self) -> u64 {
+        (BUFFER_BYTES_MIN + self.total / 8).min(BUFFER_BYTES_MAX)
+    }
+
+    fn log_index_bytes(&self) -> u64 {
+        self.total / 32
+    }
+
+    /// Scales a buffer limit from its maximum to this budget.
+    fn scaled(&self, max: u64) -> usize {
+        (max * self.buffer_bytes() / BUFFER_BYTES_MAX) as usize
+    }
+}
+
+/// The program, its threads, the allocator, sockets, and snapshot transfers.
+const FIXED_BYTES: u64 = 32 << 20;
+const BUFFER_BYTES_MIN: u64 = 48 << 20;
+/// The memory of all buffers at their maximum sizes: 512 MiB of responses, 384 MiB of working
+/// memory, 512 MiB of requests, 256 MiB of WAL entries and 128 MiB of watches.
+const BUFFER_BYTES_MAX: u64 = 1792 << 20;
+/// The memory of an idle connection.
+const CONNECTION_BYTES: u64 = 32 << 10;
+/// The memory per entry of a snapshot interval: the log covers two intervals, and each entry takes
+/// 16 bytes in tables that grow by doubling.
+const LOG_ENTRY_BYTES: u64 = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of_mib(mib: u64) -> MemoryBudget {
+        MemoryBudget::new(mib << 20, 4 << 20)
+    }
+
+    #[test]
+    fn the_limits_add_up_to_at_most_the_budget() {
+        for budget in [160, 256, 512, 1024, 4096, 10_240, 65_536].map(of_mib) {
+            let responses = 8 * budget.response_bytes() + budget.working_bytes();
+            let requests = 4 * budget.partial_request_bytes()
+                + budget.queued_request_bytes()
+                + budget.deferred_read_bytes()
+                + budget.window_bytes()
+                + 256 * budget.requests();
+            let log = 2 * budget.pending_write_bytes() + 4 * budget.log_cache_bytes();
+            let buffers = (responses + requests + log + 2048 * budget.watches()) as u64;
+            let sum = FIXED_BYTES
+                + buffers
+                + 2 * budget.connections() as u64 * CONNECTION_BYTES
+                + budget.log_entries() * LOG_ENTRY_BYTES
+                + budget.compacting_store_bytes(budget.store_bytes());
+            assert!(sum <= budget.total(), "{} MiB in {budget:?}", sum >> 20);
+        }
+    }
+
+    #[test]
+    fn the_manual_has_the_limits_of_typical_budgets() {
+        let manual = include_str!("../../docs/limits.md");
+        let row = |name: &str, of: fn(&MemoryBudget) -> u64| {
+            let line = manual.lines().find(|line| line.starts_with(&format!("| {name} |")));
+            let cells = line.unwrap().replace(',', "");
+            let limits = [256, 1024, 4096, 16_384].map(|mib| of(&of_mib(mib)).to_string());
+            assert!(cells.contains(&format!("| {} |", limits.join(" | "))), "{name}: {limits:?}");
+        };
+        row("Store (default `store_max`), MiB", |budget| budget.store_bytes() >> 20);
+        row("Unread responses, MiB", |budget| (8 * budget.response_bytes() as u64) >> 20);
+        row("Working memory, MiB", |budget| budget.working_bytes() as u64 >> 20);
+        row("Incomplete requests, MiB", |budget| budget.partial_request_bytes() as u64 >> 20);
+        row("Queued requests, MiB", |budget| budget.queued_request_bytes() as u64 >> 20);
+        row("Pending writes, MiB", |budget| budget.pending_write_bytes() as u64 >> 20);
+        row("WAL cache, KiB", |budget| budget.log_cache_bytes() as u64 >> 10);
+        row("Pending requests", |budget| budget.requests() as u64);
+        row("Watches", |budget| budget.watches() as u64);
+        row("Connections per port", |budget| budget.connections() as u64);
+        row("Log entries per snapshot", MemoryBudget::log_entries);
+    }
+}
