@@ -1,6 +1,7 @@
 //! Metrics for gRPC calls: started calls, status codes and latency. All API threads write to them.
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{Counter, Histogram};
 
@@ -15,14 +16,14 @@ pub struct Calls {
     pub sent: Counter,
     /// Call counts by client version.
     pub versions: CallsByVersion,
+    /// The number of open connections.
+    pub connections: AtomicUsize,
 }
 
 impl Calls {
-    /// Whether any unary call is in progress.
-    pub fn has_open(&self) -> bool {
-        let ended = |method: &MethodMetrics| method.completed.iter().map(Counter::get).sum::<u64>();
-        let mut unary = self.methods.iter().filter(|method| method.call_type == "unary");
-        unary.any(|method| method.started.get() > ended(method))
+    /// Whether any connection is open.
+    pub fn has_connections(&self) -> bool {
+        self.connections.load(Ordering::Acquire) > 0
     }
 }
 
@@ -146,19 +147,6 @@ mod tests {
         let codes: Vec<_> = method.codes().collect();
         assert_eq!(codes, [("OK", 2), ("Unknown", 2), ("Unavailable", 1)]);
         assert_eq!(method.duration.counts().iter().sum::<u64>(), 5);
-    }
-
-    #[test]
-    fn a_call_is_open_until_it_has_ended() {
-        let methods =
-            ["unary", "bidi_stream"].map(|call_type| MethodMetrics::new("KV", "Put", call_type));
-        let calls = Calls { methods: methods.into(), ..Calls::default() };
-        calls.methods[1].started.add_shared(1);
-        assert!(!calls.has_open(), "open streams do not count");
-        calls.methods[0].started.add_shared(1);
-        assert!(calls.has_open());
-        calls.methods[0].completed(0, 1000);
-        assert!(!calls.has_open());
     }
 
     #[test]

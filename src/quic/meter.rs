@@ -117,6 +117,12 @@ impl Meter {
         self.full().is_some()
     }
 
+    /// Whether this meter or an ancestor holds at least this percentage of its limit.
+    pub fn has_reached(&self, percent: usize) -> bool {
+        self.bytes().saturating_mul(100) >= self.bytes_max.saturating_mul(percent)
+            || self.parent.as_ref().is_some_and(|parent| parent.has_reached(percent))
+    }
+
     /// Whether the root meter is so far over its limit that all callers must wait to buffer more.
     pub fn is_overloaded(&self) -> bool {
         let root = self.root();
@@ -166,6 +172,15 @@ impl Meter {
     pub async fn acquire_overdraft(&self) -> OwnedSemaphorePermit {
         let overdraft = Arc::clone(&self.full().unwrap_or(self).overdraft);
         overdraft.acquire_owned().await.expect("the semaphore is never closed")
+    }
+
+    /// Waits until the meter is no longer full, or returns the overdraft permit if it comes first.
+    pub async fn capacity_or_overdraft(&self) -> Option<OwnedSemaphorePermit> {
+        tokio::select! {
+            biased;
+            () = self.wait_for_capacity() => None,
+            permit = self.acquire_overdraft() => Some(permit),
+        }
     }
 }
 

@@ -66,6 +66,11 @@ impl MemoryBudget {
         self.scaled(32 << 20).max(self.value_bytes_max)
     }
 
+    /// HTTP/2 streams of the etcd port, with their headers, short bodies and output buffers.
+    pub fn stream_bytes(&self) -> usize {
+        self.scaled(256 << 20)
+    }
+
     /// Requests that are waiting for the event loop.
     pub fn queued_request_bytes(&self) -> usize {
         self.scaled(128 << 20)
@@ -120,8 +125,8 @@ impl MemoryBudget {
 const FIXED_BYTES: u64 = 32 << 20;
 const BUFFER_BYTES_MIN: u64 = 48 << 20;
 /// The memory of all buffers at their maximum sizes: 512 MiB of responses, 384 MiB of working
-/// memory, 512 MiB of requests, 256 MiB of WAL entries and 128 MiB of watches.
-const BUFFER_BYTES_MAX: u64 = 1792 << 20;
+/// memory, 768 MiB of requests, 256 MiB of WAL entries and 128 MiB of watches.
+const BUFFER_BYTES_MAX: u64 = 2048 << 20;
 /// The memory of an idle connection.
 const CONNECTION_BYTES: u64 = 32 << 10;
 /// The memory per entry of a snapshot interval: the log covers two intervals, and each entry takes
@@ -141,6 +146,7 @@ mod tests {
         for budget in [160, 256, 512, 1024, 4096, 10_240, 65_536].map(of_mib) {
             let responses = 8 * budget.response_bytes() + budget.working_bytes();
             let requests = 4 * budget.partial_request_bytes()
+                + budget.stream_bytes()
                 + budget.queued_request_bytes()
                 + budget.deferred_read_bytes()
                 + budget.window_bytes()
@@ -169,6 +175,7 @@ mod tests {
         row("Unread responses, MiB", |budget| (8 * budget.response_bytes() as u64) >> 20);
         row("Working memory, MiB", |budget| budget.working_bytes() as u64 >> 20);
         row("Incomplete requests, MiB", |budget| budget.partial_request_bytes() as u64 >> 20);
+        row("etcd streams, MiB", |budget| budget.stream_bytes() as u64 >> 20);
         row("Queued requests, MiB", |budget| budget.queued_request_bytes() as u64 >> 20);
         row("Pending writes, MiB", |budget| budget.pending_write_bytes() as u64 >> 20);
         row("WAL cache, KiB", |budget| budget.log_cache_bytes() as u64 >> 10);

@@ -9,6 +9,7 @@
 
 mod blocking;
 mod browsers;
+mod connections;
 mod generator;
 #[path = "../harness/mod.rs"]
 mod harness;

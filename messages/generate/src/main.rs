@@ -29,7 +29,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     bare.file.iter_mut().for_each(|file| file.source_code_info = None);
     fs::write(output.join("descriptors.bin"), bare.encode_to_vec())?;
     let mut config = prost_build::Config::new();
-    config.bytes(["."]).out_dir(output).compile_fds(descriptors)?;
+    config.bytes(["."]).btree_map(["."]).out_dir(output).compile_fds(descriptors)?;
 
     let code = files(output, "rs")?.into_iter().filter(|path| !path.ends_with("mod.rs"));
     let code: Vec<PathBuf> = code.collect();

@@ -20,6 +20,16 @@ impl From<Error> for Status {
     }
 }
 
+/// Shortens a text that contains client input, so that an error message stays small.
+pub(super) fn excerpt(text: &str) -> String {
+    match text.floor_char_boundary(EXCERPT_BYTES_MAX) {
+        end if end < text.len() => format!("{}...", &text[..end]),
+        _ => text.to_owned(),
+    }
+}
+
+const EXCERPT_BYTES_MAX: usize = 256;
+
 pub(super) const KEY_MISSING: Error = Error(Code::InvalidArgument, "key is not provided");
 pub(super) const KEY_UNKNOWN: Error = Error(Code::InvalidArgument, "key not found");
 pub(super) const VALUE_PROVIDED: Error = Error(Code::InvalidArgument, "value is provided");

@@ -72,7 +72,7 @@ impl Port {
         let limiter = TcpLimiter::for_etcd(self.settings.memory);
         let acquire = move || match activity.phase() {
             Phase::Stopping => None,
-            _ => limiter.acquire(),
+            _ => Some(limiter.acquire_or_restrict()),
         };
         self.port.serve("api", self.settings.etcd.threads, acquire, move |stream, permit| {
             endpoint::connection::serve(stream, Arc::clone(&shared), permit)

@@ -45,7 +45,7 @@ pub(super) use access::{Requester, may_scrape};
 #[cfg(feature = "etcd")]
 pub(super) use response::{BusyBody, full};
 #[cfg(feature = "etcd")]
-pub(super) use routes::respond;
+pub(super) use routes::{is_probe, respond};
 pub use site::Site;
 
 use super::port::{self, Port};

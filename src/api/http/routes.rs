@@ -57,13 +57,30 @@ pub(crate) async fn respond<B>(
     requester: &Requester,
     request: &Request<B>,
 ) -> Response<Body> {
-    let found = if is_host_allowed(site, requester, request) {
+    // Load balancers check with OPTIONS by default. For a probe's path, they get its result.
+    let found = if request.method() == Method::OPTIONS && !is_probe(request.uri().path()) {
+        Ok(with_allow(text(StatusCode::OK, "")))
+    } else if is_host_allowed(site, requester, request) {
         dispatch(site, requester, request).await
     } else {
         Err(text(StatusCode::MISDIRECTED_REQUEST, UNKNOWN_HOST))
     };
     let (Ok(mut response) | Err(mut response)) = found;
     add_security_headers(&mut response);
+    response
+}
+
+/// Whether a path is a health probe.
+pub(crate) fn is_probe(path: &str) -> bool {
+    matches!(
+        Route::of(path),
+        Some(Route::Livez | Route::Readyz(_) | Route::Startupz | Route::Health)
+    )
+}
+
+/// Adds the list of supported methods to a response.
+fn with_allow(mut response: Response<Body>) -> Response<Body> {
+    response.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD, OPTIONS"));
     response
 }
 
@@ -84,10 +101,8 @@ async fn dispatch<B>(
     let not_found = || text(StatusCode::NOT_FOUND, "404 page not found\n");
     let route = Route::of(request.uri().path()).ok_or_else(not_found)?;
     let query = Query::of(request);
-    if ![Method::GET, Method::HEAD].contains(request.method()) {
-        let mut refused = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
-        refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET"));
-        return Err(refused);
+    if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()) {
+        return Err(with_allow(text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")));
     }
     Ok(match route {
         Route::Livez => probe::livez(&CheckInputs::of(site.overview.activity()), query),

@@ -10,28 +10,32 @@ use std::task::{Context, Poll, ready};
 
 use http::{Method, Request, Response};
 use hyper::body::Body;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::time::{Instant, Sleep, sleep_until, timeout};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
+use super::account::Quota;
 use super::dispatch::Frames;
 use super::frame::{self, ErrorCode};
-use super::limits::{
-    BURST_BYTES_MAX, CLOSE_TIMEOUT, OUT_BYTES_MAX, PING_INTERVAL, PING_TIMEOUT, READ_BYTES,
-};
-use super::reply;
-use super::streams::{AbortOnDrop, Incoming, Streams};
+use super::keep_alive::{Action, KeepAlive, TICK};
+use super::limits::{BURST_BYTES_MAX, CLOSE_TIMEOUT, LINGER_TIMEOUT, READ_BYTES};
+use super::reply::Responder;
+use super::streams::{AbortOnDrop, Streams, excess};
+use super::uploads::Incoming;
+use crate::task::Boxed;
 
 /// The connection preface that every HTTP/2 client sends first.
 pub(in crate::api) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Serves a connection whose preface has been consumed. Each request runs `handler` in a separate
-/// task. When `stop` completes, the server sends GOAWAY, and closes the connection once the open
-/// requests have finished.
+/// task. When `stop` completes, the server sends GOAWAY, and closes the connection once the client
+/// has stopped sending requests and all responses except [long-lived](super::LongLived) ones are sent.
 ///
 /// # Errors
 /// On an I/O error, a protocol violation by the client, or a ping timeout.
 pub(in crate::api) async fn serve<S, A, F, B>(
     mut stream: S,
+    quota: Quota,
     handler: A,
     stop: impl Future<Output = ()>,
 ) -> io::Result<()>
@@ -41,7 +45,7 @@ where
     F: Future<Output = Response<B>> + Send + 'static,
     B: Body<Data: Send, Error: Send + Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
 {
-    let streams = Arc::new(Streams::default());
+    let streams = Streams::new(quota);
     let guard = AbortOnDrop(Arc::clone(&streams));
     let spawn = |id: u64, request: Request<()>| {
         // A later frame in the same socket read may already have reset this stream.
@@ -49,12 +53,12 @@ where
             return;
         }
         let is_head = request.method() == Method::HEAD;
-        let body = Incoming { streams: Arc::clone(&streams), id, is_finished: false };
+        let body = Incoming::new(Arc::clone(&streams), id);
         let responding = handler(request.map(|()| body));
-        let shared = Arc::clone(&streams);
+        let mut responder = Responder::new(Arc::clone(&streams), id);
         let task = tokio::spawn(async move {
             // Ignore the error: the client has reset the stream.
-            let _ = reply::send(shared, id, responding.await, is_head).await;
+            let _ = responder.send(responding.await, is_head).await;
         });
         if let Some(stream) = streams.lock().open.get_mut(&id) {
             stream.task = Some(task.abort_handle());
@@ -67,9 +71,9 @@ where
         written: 0,
         is_delayed: false,
         frames: Frames::new(Arc::clone(&streams)),
-        last_read: Instant::now(),
-        idle_timer: Box::pin(sleep_until(Instant::now() + PING_INTERVAL)),
-        is_pinged: false,
+        keep_alive: KeepAlive::default(),
+        timer: Box::pin(sleep(TICK)),
+        upload_capacity: None,
     };
     let mut stop = pin!(stop);
     let mut is_stopping = false;
@@ -81,10 +85,20 @@ where
         connection.poll(context, &spawn)
     });
     let ended = ended.await;
-    drop(guard);
+    drop((connection, guard, streams));
     // Send `close_notify`: without it, some TLS clients report a truncation attack.
     let _ = timeout(CLOSE_TIMEOUT, stream.shutdown()).await;
+    if ended.is_ok() {
+        let _ = timeout(LINGER_TIMEOUT, linger(&mut stream)).await;
+    }
     ended
+}
+
+/// Discards input until the client closes the connection. A closed socket would answer late frames
+/// with a TCP reset, which can destroy responses that the client has not read yet.
+async fn linger(stream: &mut (impl AsyncRead + Unpin)) {
+    let mut buffer = vec![0; 1 << 10];
+    while let Ok(1..) = stream.read(&mut buffer).await {}
 }
 
 struct Connection<'a, S> {
@@ -98,11 +112,10 @@ struct Connection<'a, S> {
     /// system call costs more than producing a response.
     is_delayed: bool,
     frames: Frames,
-    /// The time at which the client last sent data.
-    last_read: Instant,
-    idle_timer: Pin<Box<Sleep>>,
-    /// Whether a keep-alive PING is outstanding.
-    is_pinged: bool,
+    keep_alive: KeepAlive,
+    timer: Pin<Box<Sleep>>,
+    /// The wait for memory, while an upload is starved.
+    upload_capacity: Option<Boxed<'static, Option<OwnedSemaphorePermit>>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
@@ -113,11 +126,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     ) -> Poll<io::Result<()>> {
         loop {
             self.poll_keep_alive(context)?;
+            self.poll_upload_capacity(context);
+            let streams = self.frames.streams.lock();
+            let (unsent, is_congested) = (streams.out.len(), streams.is_congested());
+            drop(streams);
             // Backpressure: stop reading from a client that does not read its responses.
-            let unsent = self.frames.streams.lock().out.len();
-            if unsent < 2 * OUT_BYTES_MAX
-                && let Poll::Ready(read) = self.poll_read(context)?
-            {
+            if !is_congested && let Poll::Ready(read) = self.poll_read(context)? {
                 self.frames.new_requests.drain(..).for_each(|(id, request)| spawn(id, request));
                 match read {
                     Ok(true) => continue,
@@ -132,16 +146,41 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 return Poll::Pending;
             }
             let is_written = self.poll_write(context)?.is_ready();
-            if is_written && self.frames.is_finished() {
+            let mut streams = self.frames.streams.lock();
+            if is_written && self.frames.is_draining() && streams.is_drained() {
                 return Poll::Ready(Ok(()));
             }
-            let mut streams = self.frames.streams.lock();
-            // If unsent output has dropped below the limit, loop again to resume reading.
-            let is_read = unsent < 2 * OUT_BYTES_MAX || streams.out.len() >= 2 * OUT_BYTES_MAX;
-            if is_read && (streams.out.is_empty() || !is_written) {
+            if streams.account.is_exhausted() {
+                streams.shrink();
+                self.frames.new_requests = Vec::new();
+            }
+            streams
+                .settle(self.input.capacity() + excess(&self.output) + self.frames.buffer_bytes());
+            if streams.uploads.is_starved() != self.upload_capacity.is_some() {
+                let meter = Arc::clone(&streams.account.quota.uploads);
+                drop(streams);
+                self.upload_capacity = match self.upload_capacity {
+                    Some(_) => None,
+                    None => Some(Box::pin(async move { meter.capacity_or_overdraft().await })),
+                };
+                continue;
+            }
+            let can_read = is_congested && !streams.is_congested();
+            let can_write = is_written && !streams.out.is_empty();
+            if !can_read && !can_write {
                 streams.connection = Some(context.waker().clone());
                 return Poll::Pending;
             }
+        }
+    }
+
+    /// Resumes starved uploads once memory is available for them.
+    fn poll_upload_capacity(&mut self, context: &mut Context<'_>) {
+        if let Some(waiting) = &mut self.upload_capacity
+            && let Poll::Ready(overdraft) = waiting.as_mut().poll(context)
+        {
+            self.upload_capacity = None;
+            self.frames.streams.lock().resume_uploads(overdraft);
         }
     }
 
@@ -168,6 +207,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.written += sent;
+            self.keep_alive.on_write(sent);
         }
     }
 
@@ -183,7 +223,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         if read.is_empty() {
             return Poll::Ready(Ok(Ok(false)));
         }
-        (self.last_read, self.is_pinged) = (Instant::now(), false);
+        self.keep_alive.on_read();
         let consumed = if self.input.is_empty() {
             // Most frames arrive in one read and need no copy.
             self.frames.process(read).map(|consumed| self.input = read[consumed..].to_vec())
@@ -194,26 +234,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         Poll::Ready(Ok(consumed.map(|()| true)))
     }
 
-    /// Sends a PING to an idle client, and fails if the client does not respond in time.
+    /// Sends a PING to an idle client, and fails if the client does not respond in time. Also frees
+    /// unused buffers.
     fn poll_keep_alive(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        while self.idle_timer.as_mut().poll(context).is_ready() {
-            let next = self.last_read + PING_INTERVAL;
-            if next > Instant::now() {
-                self.idle_timer.as_mut().reset(next);
-            } else if self.is_pinged {
-                return Err(io::ErrorKind::TimedOut.into());
-            } else {
-                self.is_pinged = true;
-                frame::write(&mut self.frames.streams.lock().out, frame::PING, 0, 0, &[0; 8]);
-                self.idle_timer.as_mut().reset(Instant::now() + PING_TIMEOUT);
+        while self.timer.as_mut().poll(context).is_ready() {
+            self.timer.as_mut().reset(Instant::now() + TICK);
+            let mut streams = self.frames.streams.lock();
+            match self.keep_alive.tick() {
+                Action::None => {}
+                Action::Ping => frame::write(&mut streams.out, frame::PING, 0, 0, &[0; 8]),
+                Action::Close => return Err(io::ErrorKind::TimedOut.into()),
             }
+            streams.shrink();
+            self.frames.new_requests = Vec::new();
+            self.input.shrink_to_fit();
         }
         Ok(())
     }
 
     /// Sends GOAWAY with the error code and closes the connection.
     fn fail(&mut self, code: ErrorCode, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        frame::go_away(&mut self.frames.streams.lock().out, self.frames.last, code);
+        frame::go_away(&mut self.frames.streams.lock().out, self.frames.last_processed(), code);
         // Best effort: do not wait for a client that is not reading.
         let _ = self.poll_write(context)?;
         Poll::Ready(Err(io::Error::other(format!("HTTP/2 protocol error: {code:?}"))))

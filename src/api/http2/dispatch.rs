@@ -2,17 +2,13 @@
 
 use std::sync::Arc;
 
-use bytes::BufMut;
 use http::{HeaderMap, Request, StatusCode};
 
 use super::frame::{self, ErrorCode, Header};
 use super::header_block::{self, RequestHeaders};
 use super::hpack::Decoder;
-use super::limits::{
-    DEFAULT_WINDOW_BYTES, HEADER_BYTES_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, TASKS_MAX,
-    WINDOW_BYTES,
-};
-use super::streams::{SEND_WINDOW_MAX, Streams};
+use super::limits::{BLOCK_BYTES_MAX, HEADER_BYTES_MAX};
+use super::streams::{Admission, SEND_WINDOW_MAX, State, Streams};
 
 /// The state for processing the incoming frames of a connection.
 pub(super) struct Frames {
@@ -20,7 +16,7 @@ pub(super) struct Frames {
     /// New requests from the frames just processed, whose tasks have yet to be spawned.
     pub(super) new_requests: Vec<(u64, Request<()>)>,
     /// The highest stream ID that the client has used.
-    pub(super) last: u32,
+    last: u32,
     decoder: Decoder,
     /// A header block that awaits CONTINUATION frames.
     partial: Option<Partial>,
@@ -30,9 +26,17 @@ pub(super) struct Frames {
 }
 
 struct Partial {
+    start: BlockStart,
+    fields: Vec<u8>,
+}
+
+/// What the HEADERS frame of a header block specifies besides the fields.
+#[derive(Clone, Copy)]
+struct BlockStart {
     stream: u32,
     is_last: bool,
-    fields: Vec<u8>,
+    /// Whether the stream depends on itself, which is a stream error (RFC 7540 5.3.1).
+    is_own_parent: bool,
 }
 
 /// The stage of a graceful shutdown (RFC 9113 6.8).
@@ -41,14 +45,12 @@ enum Shutdown {
     No,
     /// The first GOAWAY has been sent, but the client may not have received it yet.
     Announced,
-    /// The final GOAWAY has been sent, and new streams are ignored.
-    Draining,
+    /// The final GOAWAY has been sent with this stream ID, and later streams are ignored.
+    Draining(u32),
 }
 
 impl Frames {
-    /// Creates the state and queues the server's initial SETTINGS frame.
     pub(super) fn new(streams: Arc<Streams>) -> Frames {
-        write_settings(&mut streams.lock().out);
         Frames {
             streams,
             new_requests: Vec::new(),
@@ -63,16 +65,29 @@ impl Frames {
     /// Starts a graceful shutdown with GOAWAY and PING. Requests in flight are still served,
     /// because the acknowledgement of the PING arrives after them.
     pub(super) fn start_shutdown(&mut self) {
+        if self.shutdown != Shutdown::No {
+            return;
+        }
         self.shutdown = Shutdown::Announced;
         let out = &mut self.streams.lock().out;
         frame::go_away(out, STREAM_MAX, ErrorCode::NoError);
         frame::write(out, frame::PING, 0, 0, &SHUTDOWN_PING);
     }
 
-    /// Whether the graceful shutdown is complete: all responses have been written.
-    pub(super) fn is_finished(&self) -> bool {
-        let streams = self.streams.lock();
-        self.shutdown == Shutdown::Draining && streams.open.is_empty() && streams.out.is_empty()
+    /// Whether a graceful shutdown has reached the point at which no more requests are accepted.
+    pub(super) fn is_draining(&self) -> bool {
+        matches!(self.shutdown, Shutdown::Draining(_))
+    }
+
+    /// The highest ID of a stream that may have been processed.
+    pub(super) fn last_processed(&self) -> u32 {
+        if let Shutdown::Draining(last) = self.shutdown { last } else { self.last }
+    }
+
+    /// The memory that the buffers for incoming frames occupy.
+    pub(super) fn buffer_bytes(&self) -> usize {
+        let partial = self.partial.as_ref().map_or(0, |partial| partial.fields.capacity());
+        partial + self.new_requests.capacity() * size_of::<(u64, Request<()>)>()
     }
 
     /// Processes all complete frames, and returns the number of bytes consumed.
@@ -95,7 +110,7 @@ impl Frames {
 
     fn process_frame(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
         let is_expected = match &self.partial {
-            Some(partial) => (header.kind, header.stream) == (frame::CONTINUATION, partial.stream),
+            Some(it) => (header.kind, header.stream) == (frame::CONTINUATION, it.start.stream),
             None => header.kind != frame::CONTINUATION,
         };
         if !is_expected || !self.has_settings && header.kind != frame::SETTINGS {
@@ -109,8 +124,7 @@ impl Frames {
             frame::SETTINGS => self.settings(header, payload),
             frame::PING => self.ping(header, payload),
             frame::WINDOW_UPDATE => self.window(header, payload),
-            frame::PRIORITY if header.stream == 0 => Err(ErrorCode::Protocol),
-            frame::PRIORITY if payload.len() != 5 => Err(ErrorCode::FrameSize),
+            frame::PRIORITY => self.priority(header, payload),
             frame::GO_AWAY if header.stream != 0 => Err(ErrorCode::Protocol),
             frame::PUSH_PROMISE => Err(ErrorCode::Protocol),
             _ => Ok(()),
@@ -121,7 +135,8 @@ impl Frames {
         self.check_opened(header.stream)?;
         let data = without_padding(header, payload)?;
         let is_last = header.has(frame::END_STREAM);
-        self.streams.lock().recv_data(u64::from(header.stream), data, payload.len(), is_last)
+        self.streams.lock().recv_data(u64::from(header.stream), data, payload.len(), is_last);
+        Ok(())
     }
 
     fn headers(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
@@ -129,72 +144,90 @@ impl Frames {
             return Err(ErrorCode::Protocol);
         }
         let mut fields = without_padding(header, payload)?;
+        let mut is_own_parent = false;
         if header.has(frame::WITH_PRIORITY) {
-            fields = fields.get(5..).ok_or(ErrorCode::FrameSize)?;
+            let (priority, rest) = fields.split_first_chunk().ok_or(ErrorCode::FrameSize)?;
+            is_own_parent = parent(*priority) == header.stream;
+            fields = rest;
         }
         let is_last = header.has(frame::END_STREAM);
+        let start = BlockStart { stream: header.stream, is_last, is_own_parent };
         if header.has(frame::END_HEADERS) {
-            return self.on_header_block(header.stream, is_last, fields);
+            return self.on_header_block(start, fields);
         }
-        self.partial = Some(Partial { stream: header.stream, is_last, fields: fields.into() });
+        self.partial = Some(Partial { start, fields: fields.into() });
         Ok(())
     }
 
     fn continuation(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
-        let partial = self.partial.as_mut().ok_or(ErrorCode::Protocol)?;
+        let mut partial = self.partial.take().ok_or(ErrorCode::Protocol)?;
         partial.fields.extend_from_slice(payload);
-        if partial.fields.len() > HEADER_BYTES_MAX {
+        if header.has(frame::END_HEADERS) {
+            return self.on_header_block(partial.start, &partial.fields);
+        }
+        let is_exhausted = self.streams.lock().account.quota.streams.has_reached(100);
+        let bytes_max = if is_exhausted { frame::PAYLOAD_BYTES_MAX } else { BLOCK_BYTES_MAX };
+        if partial.fields.len() > bytes_max {
             return Err(ErrorCode::EnhanceYourCalm);
         }
-        if !header.has(frame::END_HEADERS) {
-            return Ok(());
-        }
-        let Partial { stream, is_last, fields } = self.partial.take().ok_or(ErrorCode::Protocol)?;
-        self.on_header_block(stream, is_last, &fields)
+        self.partial = Some(partial);
+        Ok(())
     }
 
     /// Processes a complete header block: the headers of a request, or its trailers.
-    fn on_header_block(&mut self, id: u32, is_last: bool, fields: &[u8]) -> Result<(), ErrorCode> {
+    fn on_header_block(&mut self, start: BlockStart, fields: &[u8]) -> Result<(), ErrorCode> {
         let block = header_block::read(&mut self.decoder, fields, HEADER_BYTES_MAX);
         let block = block.map_err(|_| ErrorCode::Compression)?;
+        let id = u64::from(start.stream);
         let mut streams = self.streams.lock();
-        if id <= self.last {
-            // A second header block holds trailers, which are discarded. The stream may be closed.
-            return if is_last {
-                streams.recv_data(u64::from(id), &[], 0, true)
-            } else {
-                Err(ErrorCode::Protocol)
-            };
+        if start.stream <= self.last {
+            return on_trailers(&mut streams, start, &block);
         }
-        self.last = id;
-        let request = match block {
-            _ if self.shutdown == Shutdown::Draining => return Ok(()),
-            _ if streams.open.len() >= STREAMS_MAX
-                || Arc::strong_count(&self.streams) >= TASKS_MAX =>
-            {
-                frame::reset(&mut streams.out, id, ErrorCode::Refused);
-                return Ok(());
-            }
-            RequestHeaders::Malformed => {
-                frame::reset(&mut streams.out, id, ErrorCode::Protocol);
-                return Ok(());
-            }
-            RequestHeaders::TooLong => {
-                streams.open_stream(u64::from(id), is_last, None);
-                let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-                let write = |out: &mut _| header_block::write(out, status, &HeaderMap::new());
-                let _ = streams.send_headers(u64::from(id), true, write);
-                return Ok(());
-            }
-            RequestHeaders::Request(request) => request,
-        };
-        let length = header_block::content_length(request.headers());
-        if is_last && length.is_some_and(|bytes| bytes > 0) {
-            frame::reset(&mut streams.out, id, ErrorCode::Protocol);
+        self.last = start.stream;
+        if self.is_draining() {
             return Ok(());
         }
-        streams.open_stream(u64::from(id), is_last, length);
-        self.new_requests.push((u64::from(id), request));
+        match block {
+            RequestHeaders::Request(request, bytes) if !start.is_own_parent => {
+                let length = header_block::content_length(request.headers());
+                if start.is_last && length.is_some_and(|bytes| bytes > 0) {
+                    frame::reset(&mut streams.out, start.stream, ErrorCode::Protocol);
+                } else if let Some(admission) = streams.admit(&request, bytes) {
+                    streams.open_stream(id, admission, start.is_last, length);
+                    self.new_requests.push((id, request));
+                } else {
+                    frame::reset(&mut streams.out, start.stream, ErrorCode::Refused);
+                    if streams.account.quota.is_for_probes {
+                        // Make the client send its requests to another server.
+                        drop(streams);
+                        self.start_shutdown();
+                    }
+                }
+            }
+            RequestHeaders::Request(..) | RequestHeaders::Malformed => {
+                frame::reset(&mut streams.out, start.stream, ErrorCode::Protocol);
+            }
+            RequestHeaders::TooLong => {
+                streams.open_stream(id, Admission::default(), start.is_last, None);
+                let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+                let write = |out: &mut _| header_block::write(out, status, &HeaderMap::new());
+                let _ = streams.send_headers(id, true, write);
+            }
+        }
+        Ok(())
+    }
+
+    /// Validates a PRIORITY frame, which is otherwise ignored.
+    fn priority(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
+        let code = match payload.try_into() {
+            _ if header.stream == 0 => return Err(ErrorCode::Protocol),
+            Ok(priority) if parent(priority) != header.stream => return Ok(()),
+            Ok(_) => ErrorCode::Protocol,
+            Err(_) => ErrorCode::FrameSize,
+        };
+        // An idle stream cannot be reset (RFC 9113 6.4).
+        self.check_opened(header.stream).map_err(|_| code)?;
+        self.streams.lock().reset(u64::from(header.stream), code);
         Ok(())
     }
 
@@ -203,7 +236,11 @@ impl Frames {
         if payload.len() != 4 {
             return Err(ErrorCode::FrameSize);
         }
-        self.streams.lock().cancel(u64::from(header.stream));
+        let id = u64::from(header.stream);
+        let mut streams = self.streams.lock();
+        if streams.cancel(id) {
+            streams.last_ended = Some(id);
+        }
         Ok(())
     }
 
@@ -220,24 +257,21 @@ impl Frames {
             return Err(ErrorCode::FrameSize);
         }
         let mut streams = self.streams.lock();
-        let mut new_window = None;
         for [name_1, name_2, value @ ..] in settings {
             let value = u32::from_be_bytes(*value);
             match u16::from_be_bytes([*name_1, *name_2]) {
-                ENABLE_PUSH if value > 1 => return Err(ErrorCode::Protocol),
-                HEADER_TABLE_SIZE => streams.table_size_changed = true,
-                INITIAL_WINDOW_SIZE if value > SEND_WINDOW_MAX => {
+                frame::ENABLE_PUSH if value > 1 => return Err(ErrorCode::Protocol),
+                frame::HEADER_TABLE_SIZE => streams.table_size_changed = true,
+                frame::INITIAL_WINDOW_SIZE if value > SEND_WINDOW_MAX => {
                     return Err(ErrorCode::FlowControl);
                 }
-                INITIAL_WINDOW_SIZE => new_window = Some(value),
-                MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
+                frame::INITIAL_WINDOW_SIZE => streams.set_initial_window(value)?,
+                frame::MAX_FRAME_SIZE if !(1 << 14..1 << 24).contains(&value) => {
                     return Err(ErrorCode::Protocol);
                 }
                 _ => {}
             }
         }
-        // Apply only the last initial window size, because each change updates every stream.
-        new_window.map_or(Ok(()), |bytes| streams.set_initial_window(bytes))?;
         frame::write(&mut streams.out, frame::SETTINGS, frame::ACK, 0, &[]);
         Ok(())
     }
@@ -253,7 +287,7 @@ impl Frames {
         if !header.has(frame::ACK) {
             frame::write(out, frame::PING, frame::ACK, 0, payload);
         } else if self.shutdown == Shutdown::Announced && payload == SHUTDOWN_PING {
-            self.shutdown = Shutdown::Draining;
+            self.shutdown = Shutdown::Draining(self.last);
             frame::go_away(out, self.last, ErrorCode::NoError);
         }
         Ok(())
@@ -261,22 +295,17 @@ impl Frames {
 
     fn window(&mut self, header: Header, payload: &[u8]) -> Result<(), ErrorCode> {
         let bytes = frame::number(payload.try_into().map_err(|_| ErrorCode::FrameSize)?);
-        if header.stream != 0 {
-            self.check_opened(header.stream)?;
-        }
+        let checked = if bytes == 0 { Err(ErrorCode::Protocol) } else { Ok(()) };
         let mut streams = self.streams.lock();
-        let widened = match bytes {
-            0 => Err(ErrorCode::Protocol),
-            _ => streams.grow_window(u64::from(header.stream), bytes),
-        };
-        match widened {
-            Err(code) if header.stream != 0 => {
-                frame::reset(&mut streams.out, header.stream, code);
-                streams.cancel(u64::from(header.stream));
-                Ok(())
-            }
-            widened => widened,
+        if header.stream == 0 {
+            return checked.and_then(|()| streams.grow_connection_window(bytes));
         }
+        self.check_opened(header.stream)?;
+        let id = u64::from(header.stream);
+        if let Err(code) = checked.and_then(|()| streams.grow_stream_window(id, bytes)) {
+            streams.reset(id, code);
+        }
+        Ok(())
     }
 
     /// Fails with a protocol error unless the client has opened this stream.
@@ -285,19 +314,30 @@ impl Frames {
     }
 }
 
-fn write_settings(out: &mut Vec<u8>) {
-    let settings = [
-        (MAX_CONCURRENT_STREAMS, STREAMS_MAX),
-        (INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
-        (MAX_HEADER_LIST_SIZE, HEADER_BYTES_MAX),
-    ];
-    let mut payload = Vec::new();
-    for (name, value) in settings {
-        payload.put_u16(name);
-        payload.put_u32(value as u32);
+/// Processes a header block on a stream that is not new. Trailers are discarded.
+fn on_trailers(
+    streams: &mut State,
+    start: BlockStart,
+    block: &RequestHeaders,
+) -> Result<(), ErrorCode> {
+    let id = u64::from(start.stream);
+    let is_request = matches!(block, RequestHeaders::Request(..));
+    match streams.open.get(&id) {
+        // A request must have a new stream ID (RFC 9113 5.1.1).
+        None if is_request && streams.last_ended == Some(id) => {
+            return Err(ErrorCode::StreamClosed);
+        }
+        None if is_request => return Err(ErrorCode::Protocol),
+        Some(stream) if stream.upload.is_complete() => streams.reset(id, ErrorCode::StreamClosed),
+        _ if is_request || !start.is_last => streams.reset(id, ErrorCode::Protocol),
+        _ => streams.recv_data(id, &[], 0, true),
     }
-    frame::write(out, frame::SETTINGS, 0, 0, &payload);
-    frame::window_update(out, 0, WINDOW_BYTES - DEFAULT_WINDOW_BYTES);
+    Ok(())
+}
+
+/// Returns the stream on which a priority field makes its own stream depend.
+fn parent([stream @ .., _weight]: [u8; 5]) -> u32 {
+    frame::number(stream)
 }
 
 /// Strips the padding from a frame's payload.
@@ -310,12 +350,6 @@ fn without_padding(header: Header, payload: &[u8]) -> Result<&[u8], ErrorCode> {
     Ok(&rest[..end])
 }
 
-const HEADER_TABLE_SIZE: u16 = 1;
-const ENABLE_PUSH: u16 = 2;
-const MAX_CONCURRENT_STREAMS: u16 = 3;
-const INITIAL_WINDOW_SIZE: u16 = 4;
-const MAX_FRAME_SIZE: u16 = 5;
-const MAX_HEADER_LIST_SIZE: u16 = 6;
 /// The highest possible stream ID.
 const STREAM_MAX: u32 = 0x7fff_ffff;
 /// The payload of the shutdown PING, whose acknowledgement follows the client's last requests.

@@ -2,6 +2,8 @@
 
 use bytes::BufMut;
 
+use super::limits::HEADER_BYTES_MAX;
+
 /// The size of a frame header.
 pub(super) const HEADER_BYTES: usize = 9;
 /// The largest payload that this server accepts, and the size that every client must accept.
@@ -23,6 +25,13 @@ pub(super) const ACK: u8 = 0x1;
 pub(super) const END_HEADERS: u8 = 0x4;
 pub(super) const PADDED: u8 = 0x8;
 pub(super) const WITH_PRIORITY: u8 = 0x20;
+
+pub(super) const HEADER_TABLE_SIZE: u16 = 1;
+pub(super) const ENABLE_PUSH: u16 = 2;
+pub(super) const MAX_CONCURRENT_STREAMS: u16 = 3;
+pub(super) const INITIAL_WINDOW_SIZE: u16 = 4;
+pub(super) const MAX_FRAME_SIZE: u16 = 5;
+pub(super) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
 /// The error code of a RST_STREAM or GOAWAY frame (RFC 9113 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +85,29 @@ pub(super) fn number(bytes: [u8; 4]) -> u32 {
 pub(super) fn write(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     Header { length: payload.len(), kind, flags, stream }.write(out);
     out.put_slice(payload);
+}
+
+/// Appends the server's first SETTINGS frame.
+pub(super) fn initial_settings(out: &mut Vec<u8>, streams_max: usize, window: usize) {
+    let all = [
+        (MAX_CONCURRENT_STREAMS, streams_max),
+        (INITIAL_WINDOW_SIZE, window),
+        (MAX_HEADER_LIST_SIZE, HEADER_BYTES_MAX),
+    ];
+    settings(out, &all);
+}
+
+/// Appends a SETTINGS frame that changes the initial window of all streams.
+pub(super) fn initial_window(out: &mut Vec<u8>, bytes: usize) {
+    settings(out, &[(INITIAL_WINDOW_SIZE, bytes)]);
+}
+
+fn settings(out: &mut Vec<u8>, settings: &[(u16, usize)]) {
+    Header { length: 6 * settings.len(), kind: SETTINGS, flags: 0, stream: 0 }.write(out);
+    for &(name, value) in settings {
+        out.put_u16(name);
+        out.put_u32(value as u32);
+    }
 }
 
 /// Appends a RST_STREAM frame.

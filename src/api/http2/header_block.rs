@@ -10,7 +10,8 @@ use super::hpack::{DecodeError, Decoder, Field, Name, PSEUDO_HEADERS};
 /// The result of decoding a request's header block.
 #[derive(Debug)]
 pub(super) enum RequestHeaders {
-    Request(Request<()>),
+    /// A valid request, and the size of its header list.
+    Request(Request<()>, usize),
     /// The header list exceeds the server's size limit.
     TooLong,
     /// The request is malformed. Only its stream is reset.
@@ -35,9 +36,16 @@ pub(super) fn read(
         if bytes > bytes_max {
             return;
         }
-        let Field { name, value } = field;
+        let Field { name, value: Ok(value) } = field else {
+            is_malformed = true;
+            return;
+        };
         let slot = match name {
             Name::Pseudo(slot) => &mut pseudo[slot],
+            Name::Invalid(_) => {
+                is_malformed = true;
+                return;
+            }
             Name::Header(name) => {
                 // Connection-specific HTTP/1 headers are forbidden (RFC 9113 8.2.2).
                 is_malformed |= [CONNECTION, TRANSFER_ENCODING, UPGRADE].contains(&name)
@@ -53,7 +61,7 @@ pub(super) fn read(
         return Ok(RequestHeaders::TooLong);
     }
     let request = if is_malformed { None } else { request(pseudo, headers) };
-    Ok(request.map_or(RequestHeaders::Malformed, RequestHeaders::Request))
+    Ok(request.map_or(RequestHeaders::Malformed, |it| RequestHeaders::Request(it, bytes)))
 }
 
 /// The values of the pseudo-header fields, in the order of [`PSEUDO_HEADERS`].
@@ -149,14 +157,16 @@ mod tests {
     fn a_request_has_its_uri_and_its_headers() {
         let long = "x".repeat(500);
         let all = [&POST[..], &[("te", "trailers"), ("a", "1"), ("a", &long)]].concat();
-        let RequestHeaders::Request(request) = decode(&all) else { panic!("expected a request") };
+        let RequestHeaders::Request(request, _) = decode(&all) else {
+            panic!("expected a request")
+        };
         assert_eq!(request.method(), Method::POST);
         assert_eq!(request.uri(), "http://db:2379/a/b?c");
         assert_eq!(request.headers().get_all("a").iter().next_back().unwrap(), &long);
         for authority in [None, Some(":authority")] {
             let field = authority.map(|name| (name, "#initially=[http://db:2379]"));
             let fields: Vec<_> = POST[..3].iter().copied().chain(field).collect();
-            let RequestHeaders::Request(request) = decode(&fields) else {
+            let RequestHeaders::Request(request, _) = decode(&fields) else {
                 panic!("expected a request")
             };
             assert_eq!(request.uri(), "/a/b?c");
@@ -170,6 +180,10 @@ mod tests {
             [&[("a", "1")], &POST[..]].concat(),
             [&POST[..], &[("connection", "close")]].concat(),
             [&POST[..], &[("te", "gzip")]].concat(),
+            [&POST[..], &[("a", "b\x7f")]].concat(),
+            [&POST[..], &[("A", "b")]].concat(),
+            [&POST[..], &[("", "b")]].concat(),
+            [&[(":status", "200")], &POST[..]].concat(),
             POST[1..].to_vec(),
             [&POST[..2], &[(":path", "")]].concat(),
         ] {
@@ -188,7 +202,7 @@ mod tests {
         let mut read = HeaderMap::new();
         let taken = Decoder::default().read(&out, |field| {
             let Name::Header(name) = field.name else { panic!("{field:?}") };
-            read.insert(name, field.value);
+            read.insert(name, field.value.unwrap());
         });
         assert!(taken.is_ok() && read == headers);
         out.clear();

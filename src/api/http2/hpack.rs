@@ -2,7 +2,8 @@
 //! table.
 //!
 //! The dynamic table must stay in sync with the client's, so the header blocks of rejected requests
-//! are decoded too. A decoding error closes the connection.
+//! are decoded too. A decoding error closes the connection. A field that HTTP forbids is not a
+//! decoding error: it enters the table like any other, and makes only its request malformed.
 
 use std::collections::VecDeque;
 use std::sync::LazyLock;
@@ -16,7 +17,8 @@ use super::huffman;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Field {
     pub(super) name: Name,
-    pub(super) value: HeaderValue,
+    /// The value, or its length if it contains a forbidden character.
+    pub(super) value: Result<HeaderValue, usize>,
 }
 
 /// The name of a header field.
@@ -25,6 +27,8 @@ pub(super) enum Name {
     /// A pseudo-header, identified by its index in [`PSEUDO_HEADERS`].
     Pseudo(usize),
     Header(HeaderName),
+    /// A name of this length that no request may contain.
+    Invalid(usize),
 }
 
 /// The pseudo-header fields of a request.
@@ -89,7 +93,7 @@ impl Decoder {
     fn indexed(&self, number: usize) -> Result<Field, DecodeError> {
         let index = number.checked_sub(1).ok_or(DecodeError)?;
         let found = match index.checked_sub(STATIC_TABLE.len()) {
-            None => STATIC_TABLE[index].as_ref(),
+            None => STATIC_TABLE.get(index),
             Some(index) => self.table.get(index),
         };
         found.cloned().ok_or(DecodeError)
@@ -97,10 +101,12 @@ impl Decoder {
 
     fn literal(&self, rest: &mut &[u8], bits: u32) -> Result<Field, DecodeError> {
         let name = match number(rest, bits)? {
-            0 => name(&text(rest)?)?,
+            0 => name(&text(rest)?),
             known => self.indexed(known)?.name,
         };
-        let value = HeaderValue::from_maybe_shared(text(rest)?).map_err(|_| DecodeError)?;
+        let text = text(rest)?;
+        let length = text.len();
+        let value = HeaderValue::from_maybe_shared(text).map_err(|_| length);
         Ok(Field { name, value })
     }
 
@@ -129,15 +135,16 @@ impl Field {
         let name = match &self.name {
             Name::Pseudo(index) => PSEUDO_HEADERS[*index].len(),
             Name::Header(name) => name.as_str().len(),
+            Name::Invalid(length) => *length,
         };
-        name + self.value.len() + 32
+        name + self.value.as_ref().map_or_else(|length| *length, HeaderValue::len) + 32
     }
 }
 
-fn name(text: &[u8]) -> Result<Name, DecodeError> {
+fn name(text: &[u8]) -> Name {
     match PSEUDO_HEADERS.iter().position(|name| name.as_bytes() == text) {
-        Some(index) => Ok(Name::Pseudo(index)),
-        None => HeaderName::from_lowercase(text).map(Name::Header).map_err(|_| DecodeError),
+        Some(index) => Name::Pseudo(index),
+        None => HeaderName::from_lowercase(text).map_or(Name::Invalid(text.len()), Name::Header),
     }
 }
 
@@ -175,11 +182,10 @@ fn text(rest: &mut &[u8]) -> Result<Bytes, DecodeError> {
     }
 }
 
-/// The static table. Entries that are valid only in responses (`:status`) are `None`.
-static STATIC_TABLE: LazyLock<Vec<Option<Field>>> = LazyLock::new(|| {
-    let fields = STATIC_FIELDS.iter().map(|&(text, value)| {
-        let name = name(text.as_bytes()).ok()?;
-        Some(Field { name, value: HeaderValue::from_static(value) })
+static STATIC_TABLE: LazyLock<Vec<Field>> = LazyLock::new(|| {
+    let fields = STATIC_FIELDS.iter().map(|&(text, value)| Field {
+        name: name(text.as_bytes()),
+        value: Ok(HeaderValue::from_static(value)),
     });
     fields.collect()
 });
@@ -264,8 +270,10 @@ mod tests {
             let name = match field.name {
                 Name::Header(name) => name.to_string(),
                 Name::Pseudo(index) => PSEUDO_HEADERS[index].to_owned(),
+                Name::Invalid(_) => "invalid".to_owned(),
             };
-            fields.push((name, field.value.to_str().unwrap_or("not text").to_owned()));
+            let value = field.value.as_ref().map(|value| value.to_str().unwrap_or("not text"));
+            fields.push((name, value.unwrap_or("invalid").to_owned()));
         })?;
         Ok(fields)
     }
@@ -317,10 +325,7 @@ mod tests {
     fn invalid_header_blocks_are_rejected() {
         for block in [
             &b"\x80"[..],                    // Index 0.
-            b"\x88",                         // `:status`, which only responses have.
             b"\xbe",                         // An index beyond the dynamic table.
-            b"\x40\x01A\x01b",               // An uppercase name.
-            b"\x40\x01a\x01\n",              // A value with a line break.
             b"\x40\x05a",                    // A truncated name.
             b"\x82\x20",                     // A table size update after a field.
             b"\x3f\xe2\x1f",                 // A table size above the limit.
@@ -328,6 +333,17 @@ mod tests {
         ] {
             assert_eq!(read(&mut Decoder::default(), block), Err(DecodeError), "{block:x?}");
         }
+    }
+
+    #[test]
+    fn forbidden_fields_keep_the_dynamic_table_in_sync() {
+        let decoder = &mut Decoder::default();
+        let first = read(decoder, b"\x88\x40\x01A\x01b\x40\x01c\x02d\n");
+        assert_eq!(first, Ok(fields(&[("invalid", "200"), ("invalid", "b"), ("c", "invalid")])));
+        assert_eq!(decoder.bytes, 34 + 35);
+        // The name of the entry with the invalid value is reused with a valid value.
+        let second = read(decoder, b"\xbf\x0f\x2f\x01e");
+        assert_eq!(second, Ok(fields(&[("invalid", "b"), ("c", "e")])));
     }
 
     proptest! {

@@ -1,29 +1,42 @@
 //! An HTTP/2 server (RFC 9113), optimized for large numbers of small requests.
 //!
-//! [`serve`] takes a connection's stream and a request handler. A request body is an [`Incoming`].
-//! Stream priorities, which clients have abandoned, and server push are not supported.
+//! [`serve`] takes a connection's stream, its [`Quota`] and a request handler. A request body is an
+//! [`Incoming`]. Stream priorities, which clients have abandoned, and server push are not
+//! supported.
 //!
 //! `connection` reads from the socket, and `dispatch` processes each frame. `hpack` and
-//! `header_block` decode the request headers. Each request runs in a task, in which `reply` appends
-//! the response to the shared output buffer in `streams`. The connection sends that buffer in
-//! batches.
+//! `header_block` decode the request headers, and `uploads` receives the bodies. Each request runs
+//! in a task, in which `reply` appends the response to the shared output buffer in `streams`, or
+//! waits in `blocked`. The connection sends that buffer in batches.
 //!
 //! # Invariants
 //!
+//! - Streams, headers, request bodies and output are charged to the connection's `account`.
 //! - The server stops reading from a client that does not read, so pending output is bounded.
 //! - A request's task is dropped when the client resets the stream or disconnects.
+//! - An error that concerns one request resets only its stream, and only once.
 
+mod account;
+mod blocked;
 mod connection;
 mod dispatch;
 mod frame;
+mod fuzz;
 mod header_block;
 mod hpack;
 mod huffman;
+mod keep_alive;
 mod limits;
+#[cfg(test)]
+mod model;
 mod reply;
 mod streams;
 #[cfg(test)]
 mod tests;
+mod uploads;
 
+pub(super) use account::Quota;
 pub(super) use connection::{PREFACE, serve};
-pub(super) use streams::Incoming;
+pub(super) use fuzz::read_frames;
+pub(super) use reply::LongLived;
+pub(super) use uploads::{Incoming, OVERDRAFT_PERCENT};

@@ -1,27 +1,25 @@
-//! The shared state of a connection: its open streams, its output buffer, and flow control in both
-//! directions.
+//! The shared state of a connection: its open streams, its output buffer, and the flow control of
+//! responses. `uploads` has the flow control of requests.
 //!
-//! Data never exceeds the client's stream window or connection window. Responses that are blocked
-//! on the connection window or on the output buffer are served in FIFO order: each one wakes the
-//! next after it has written.
+//! Data never exceeds the client's stream window or connection window. A stream is charged to the
+//! account until it is closed and its task has exited.
 
-use std::collections::VecDeque;
-use std::io;
-use std::pin::Pin;
 use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use hyper::body::{Body, Frame};
+use bytes::{Buf, BufMut};
+use http::Request;
 use tokio::task::AbortHandle;
 
+use super::account::{Account, PROBES_MAX, Quota, STREAM_BYTES, stream_bytes};
+use super::blocked::{BlockedResponses, Position};
 use super::frame::{self, ErrorCode, Header};
-use super::limits::{DEFAULT_WINDOW_BYTES, OUT_BYTES_MAX, STREAM_WINDOW_BYTES, WINDOW_BYTES};
+use super::limits::{BURST_BYTES_MAX, DEFAULT_WINDOW_BYTES};
+use super::uploads::{Upload, Uploads};
 use crate::lock::Mutex;
 use crate::quic::IdMap;
 
 /// The connection state that is shared between the connection and its request tasks.
-#[derive(Default)]
 pub(super) struct Streams(Mutex<State>);
 
 pub(super) struct State {
@@ -33,118 +31,207 @@ pub(super) struct State {
     /// with a dynamic table size update, which sets the size to 0.
     pub(super) table_size_changed: bool,
     pub(super) open: IdMap<Stream>,
+    pub(super) account: Account,
+    pub(super) uploads: Uploads,
+    /// The stream that was last closed after the client had ended or reset it. Data on that stream
+    /// is an error, whereas data on a stream that the server has reset may have been in flight.
+    pub(super) last_ended: Option<u64>,
+    /// The charges of closed streams whose aborted tasks have yet to exit.
+    exiting: IdMap<usize>,
+    streams_max: usize,
+    /// The number of open streams that are health probes beyond the limits.
+    probes: usize,
+    /// The number of open streams that a graceful shutdown does not wait for.
+    long_lived: usize,
     /// The connection's send window.
     send_window: i64,
     /// The send window of a new stream.
     initial_window: i64,
-    /// The streams whose responses are blocked on the connection window or the output buffer.
-    waiting: VecDeque<u64>,
-    /// The connection's receive window.
-    recv_window: usize,
-    /// Consumed request bytes that have not yet been returned to the client by a WINDOW_UPDATE.
-    unreleased: usize,
+    /// The ID and the credit of the stream that was last seen with the largest send window.
+    widest: (u64, i64),
+    blocked: BlockedResponses,
 }
 
 pub(super) struct Stream {
-    /// The stream's send window. A settings change can make it negative.
-    send_window: i64,
-    /// The waker of the response task while it is blocked by flow control.
-    writer: Option<Waker>,
-    queue_state: QueueState,
     pub(super) task: Option<AbortHandle>,
-    /// Request body bytes that have been received but not yet read.
-    data: BytesMut,
-    /// The waker of the task that is waiting for more of the request body.
-    reader: Option<Waker>,
-    /// Whether the client has sent the entire request (END_STREAM).
-    is_complete: bool,
-    /// Whether the handler has dropped the request body, so that further data is discarded.
-    is_ignored: bool,
-    /// The stream's receive window.
-    recv_window: usize,
-    /// The number of body bytes still expected, if the request has a `Content-Length`.
-    missing: Option<u64>,
+    pub(super) upload: Upload,
+    admission: Admission,
+    /// The stream's send window minus the client's initial window, so that a settings change does
+    /// not have to update the stream.
+    credit: i64,
+    /// The waker of the response task while it is blocked.
+    writer: Option<Waker>,
+    position: Position,
+    is_long_lived: bool,
 }
 
-/// The state of a stream in the queue of blocked responses.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum QueueState {
-    None,
-    Queued,
-    /// The stream was woken to send. If it blocks again, it returns to the front of the queue.
-    Next,
+/// What a stream is charged, apart from its request body.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Admission {
+    bytes: usize,
+    /// Whether the stream is a health probe beyond the limits.
+    is_probe: bool,
 }
 
 /// The stream is closed: the client has reset it or has disconnected.
 #[derive(Debug)]
 pub(super) struct StreamClosed;
 
-impl Default for State {
-    fn default() -> State {
-        State {
-            out: Vec::new(),
+impl Streams {
+    /// Creates the state and queues the server's initial SETTINGS frame.
+    pub(super) fn new(quota: Quota) -> Arc<Streams> {
+        let mut out = Vec::new();
+        frame::initial_settings(&mut out, quota.streams_max(), quota.stream_window());
+        frame::window_update(&mut out, 0, quota.connection_window() - DEFAULT_WINDOW_BYTES);
+        Arc::new(Streams(Mutex::new(State {
+            out,
             connection: None,
             table_size_changed: false,
             open: IdMap::default(),
+            uploads: Uploads::new(&quota),
+            streams_max: quota.streams_max(),
+            account: Account::new(quota),
+            last_ended: None,
+            exiting: IdMap::default(),
+            probes: 0,
+            long_lived: 0,
             send_window: SEND_WINDOW_BYTES,
             initial_window: SEND_WINDOW_BYTES,
-            waiting: VecDeque::new(),
-            recv_window: WINDOW_BYTES,
-            unreleased: 0,
-        }
+            widest: (0, 0),
+            blocked: BlockedResponses::default(),
+        })))
     }
-}
 
-impl Streams {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
 }
 
 impl State {
-    pub(super) fn open_stream(&mut self, id: u64, is_complete: bool, missing: Option<u64>) {
+    /// Charges a request to the account. Returns `None` if its stream must be refused.
+    pub(super) fn admit(
+        &mut self,
+        request: &Request<()>,
+        header_bytes: usize,
+    ) -> Option<Admission> {
+        let bytes = stream_bytes(header_bytes);
+        let has_capacity = self.open.len() < self.streams_max && !self.account.quota.is_for_probes;
+        if has_capacity && self.account.try_charge_stream(bytes) {
+            return Some(Admission { bytes, is_probe: false });
+        }
+        let is_probe = bytes <= 2 * STREAM_BYTES && (self.account.quota.is_probe)(request);
+        if !is_probe || self.probes >= PROBES_MAX {
+            return None;
+        }
+        self.probes += 1;
+        self.account.charge(bytes);
+        Some(Admission { bytes, is_probe })
+    }
+
+    /// Opens a stream. `length` is the `Content-Length` of its request.
+    pub(super) fn open_stream(
+        &mut self,
+        id: u64,
+        admission: Admission,
+        is_complete: bool,
+        length: Option<u64>,
+    ) {
         let stream = Stream {
-            send_window: self.initial_window,
-            writer: None,
-            queue_state: QueueState::None,
             task: None,
-            data: BytesMut::new(),
-            reader: None,
-            is_complete,
-            is_ignored: false,
-            recv_window: STREAM_WINDOW_BYTES,
-            missing,
+            upload: self.uploads.start(is_complete, length),
+            admission,
+            credit: 0,
+            writer: None,
+            position: Position::None,
+            is_long_lived: false,
         };
         self.open.insert(id, stream);
     }
 
-    /// Closes a stream and aborts its task.
-    pub(super) fn cancel(&mut self, id: u64) {
-        if let Some(task) = self.end(id).and_then(|stream| stream.task) {
-            task.abort();
+    /// Handles a stream error: resets the stream and aborts its task, unless it is already closed.
+    pub(super) fn reset(&mut self, id: u64, code: ErrorCode) {
+        if self.cancel(id) {
+            frame::reset(&mut self.out, id as u32, code);
         }
     }
 
-    pub(super) fn end(&mut self, id: u64) -> Option<Stream> {
-        let stream = self.open.remove(&id)?;
-        self.release_window(stream.data.len());
-        if stream.queue_state == QueueState::Queued {
-            self.waiting.retain(|waiting| *waiting != id);
+    /// Closes a stream and aborts its task. Returns whether the stream was open.
+    pub(super) fn cancel(&mut self, id: u64) -> bool {
+        let Some((stream, bytes)) = self.close(id) else { return false };
+        match stream.task {
+            Some(task) => {
+                self.exiting.insert(id, bytes);
+                task.abort();
+            }
+            None => self.account.release(bytes),
         }
-        if let Some(reader) = &stream.reader {
-            reader.wake_by_ref();
+        true
+    }
+
+    /// Handles the exit of a task that has not sent a complete response.
+    pub(super) fn on_task_failed(&mut self, id: u64) {
+        self.reset(id, ErrorCode::Internal);
+        if let Some(bytes) = self.exiting.remove(&id) {
+            self.account.release(bytes);
+            self.wake();
         }
-        self.wake();
-        // The removed stream may have been next to send, so wake the next blocked response.
-        self.wake_next();
-        Some(stream)
     }
 
     /// Closes a stream after its last response frame, and resets it if the request is unfinished.
-    pub(super) fn finish(&mut self, id: u64) {
-        if self.end(id).is_some_and(|stream| !stream.is_complete) {
+    fn finish(&mut self, id: u64) {
+        let Some((stream, bytes)) = self.close(id) else { return };
+        self.account.release(bytes);
+        if stream.upload.is_complete() {
+            self.last_ended = Some(id);
+        } else {
             frame::reset(&mut self.out, id as u32, ErrorCode::NoError);
         }
+    }
+
+    /// Removes a stream, and returns it with the charge that the caller must release.
+    fn close(&mut self, id: u64) -> Option<(Stream, usize)> {
+        let mut stream = self.open.remove(&id)?;
+        self.probes -= usize::from(stream.admission.is_probe);
+        self.long_lived -= usize::from(stream.is_long_lived);
+        self.blocked.remove(id, &mut stream.position);
+        let bytes = stream.admission.bytes + self.uploads.close(id, &mut stream.upload);
+        self.grant_windows();
+        self.wake();
+        // The removed stream may have been next to send.
+        self.wake_next();
+        Some((stream, bytes))
+    }
+
+    pub(super) fn mark_long_lived(&mut self, id: u64) {
+        if let Some(stream) = self.open.get_mut(&id) {
+            stream.is_long_lived = true;
+            self.long_lived += 1;
+        }
+    }
+
+    /// Whether every response that will ever end has left the output buffer.
+    pub(super) fn is_drained(&self) -> bool {
+        self.open.len() == self.long_lived && self.out.is_empty()
+    }
+
+    /// Whether the client has left so much output unread that the server must stop reading. DATA
+    /// frames alone do not reach this limit.
+    pub(super) fn is_congested(&self) -> bool {
+        self.out.len() >= self.account.out_bytes_max() + 2 * frame::PAYLOAD_BYTES_MAX
+    }
+
+    /// Brings the account up to date. `buffers` is the size of the connection task's own buffers.
+    pub(super) fn settle(&mut self, buffers: usize) {
+        let slots = self.open.capacity().saturating_sub(self.open.len());
+        let tables = slots * size_of::<Stream>() + self.exiting.capacity() * size_of::<[u64; 2]>();
+        self.account.settle(buffers + excess(&self.out) + tables);
+        self.maybe_unthrottle();
+    }
+
+    /// Frees the unused capacity that a burst of requests has left behind.
+    pub(super) fn shrink(&mut self) {
+        self.open.shrink_to(2 * self.open.len());
+        self.exiting.shrink_to(2 * self.exiting.len());
     }
 
     /// Wakes the connection task to send the output buffer.
@@ -154,15 +241,18 @@ impl State {
         }
     }
 
-    /// Appends a HEADERS frame for a response or its trailers. `write` encodes the fields.
+    /// Appends a HEADERS frame for a response or its trailers. `write` encodes the fields. Headers
+    /// do not wait for the output buffer, so they must be much smaller than a stream's charge.
     pub(super) fn send_headers(
         &mut self,
         id: u64,
         is_last: bool,
         write: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), StreamClosed> {
-        if !self.open.contains_key(&id) {
-            return Err(StreamClosed);
+        let stream = self.open.get_mut(&id).ok_or(StreamClosed)?;
+        if !is_last {
+            self.uploads.on_response(id, &mut stream.upload, &mut self.account);
+            self.grant_windows();
         }
         let start = self.out.len();
         let flags = if is_last { frame::END_STREAM } else { 0 };
@@ -214,26 +304,23 @@ impl State {
         is_last: bool,
         context: &mut Context<'_>,
     ) -> Poll<Result<(), StreamClosed>> {
+        let can_send = self.can_send();
         let Some(stream) = self.open.get_mut(&id) else { return Poll::Ready(Err(StreamClosed)) };
-        let is_empty = !data.has_remaining();
-        if !is_empty && stream.send_window <= 0 {
+        let window = self.initial_window + stream.credit;
+        if data.has_remaining() && (window <= 0 || !can_send) {
             stream.writer = Some(context.waker().clone());
+            if window <= 0 {
+                self.blocked.stall(id, &mut stream.position, stream.credit);
+            } else {
+                self.blocked.queue(id, &mut stream.position);
+            }
             self.wake_next();
             return Poll::Pending;
         }
-        if !is_empty && (self.send_window <= 0 || self.out.len() >= OUT_BYTES_MAX) {
-            stream.writer = Some(context.waker().clone());
-            match std::mem::replace(&mut stream.queue_state, QueueState::Queued) {
-                QueueState::None => self.waiting.push_back(id),
-                QueueState::Next => self.waiting.push_front(id),
-                QueueState::Queued => {}
-            }
-            return Poll::Pending;
-        }
-        let window = stream.send_window.min(self.send_window).max(0) as usize;
+        self.blocked.remove(id, &mut stream.position);
+        let window = window.min(self.send_window).max(0) as usize;
         let length = data.remaining().min(window).min(frame::PAYLOAD_BYTES_MAX);
-        stream.queue_state = QueueState::None;
-        stream.send_window -= length as i64;
+        stream.credit -= length as i64;
         self.send_window -= length as i64;
         let is_last = is_last && length == data.remaining();
         let flags = if is_last { frame::END_STREAM } else { 0 };
@@ -247,145 +334,67 @@ impl State {
         Poll::Ready(Ok(()))
     }
 
-    /// Wakes the next blocked response, if the connection window and the buffer have space.
+    /// Whether the connection window and the output buffer have space.
+    fn can_send(&self) -> bool {
+        self.send_window > 0 && self.out.len() < self.account.out_bytes_max()
+    }
+
+    /// Wakes the next blocked response that can send.
     pub(super) fn wake_next(&mut self) {
-        while self.send_window > 0
-            && self.out.len() < OUT_BYTES_MAX
-            && let Some(id) = self.waiting.pop_front()
+        if !self.can_send() {
+            return;
+        }
+        if let Some(id) = self.blocked.unstalled(self.initial_window)
+            && let Some(stream) = self.open.get_mut(&id)
         {
-            let Some(stream) = self.open.get_mut(&id) else { continue };
-            stream.queue_state = QueueState::Next;
-            if let Some(writer) = stream.writer.take() {
-                writer.wake();
-                return;
-            }
+            self.blocked.queue(id, &mut stream.position);
+        }
+        let first = self.blocked.first().and_then(|id| self.open.get_mut(&id));
+        // Without a waker, the response has already been woken.
+        if let Some(writer) = first.and_then(|stream| stream.writer.take()) {
+            writer.wake();
         }
     }
 
-    /// Applies a WINDOW_UPDATE to a stream, or to the connection if `stream` is 0.
-    pub(super) fn grow_window(&mut self, stream: u64, bytes: u32) -> Result<(), ErrorCode> {
-        let window = match self.open.get_mut(&stream) {
-            _ if stream == 0 => &mut self.send_window,
-            Some(stream) => &mut stream.send_window,
-            None => return Ok(()),
-        };
-        *window += i64::from(bytes);
-        if *window > i64::from(SEND_WINDOW_MAX) {
-            return Err(ErrorCode::FlowControl);
+    /// Applies a WINDOW_UPDATE to the connection.
+    pub(super) fn grow_connection_window(&mut self, bytes: u32) -> Result<(), ErrorCode> {
+        self.send_window += i64::from(bytes);
+        self.wake_next();
+        check_window(self.send_window)
+    }
+
+    /// Applies a WINDOW_UPDATE to a stream.
+    pub(super) fn grow_stream_window(&mut self, id: u64, bytes: u32) -> Result<(), ErrorCode> {
+        let Some(stream) = self.open.get_mut(&id) else { return Ok(()) };
+        stream.credit += i64::from(bytes);
+        let credit = stream.credit;
+        if let Position::Stalled(_) = stream.position {
+            self.blocked.stall(id, &mut stream.position, credit);
+            self.wake_next();
         }
-        match self.open.get_mut(&stream).and_then(|stream| stream.writer.take()) {
-            Some(writer) => writer.wake(),
-            None => self.wake_next(),
+        if credit >= self.widest.1 || !self.open.contains_key(&self.widest.0) {
+            self.widest = (id, credit);
         }
-        Ok(())
+        check_window(self.initial_window + credit)
     }
 
     /// Applies a new `SETTINGS_INITIAL_WINDOW_SIZE`, which adjusts the send window of every stream.
+    /// Only the widest stream is checked for overflow, which is harmless in the other streams.
     pub(super) fn set_initial_window(&mut self, bytes: u32) -> Result<(), ErrorCode> {
-        let more = i64::from(bytes) - self.initial_window;
         self.initial_window = i64::from(bytes);
-        for stream in self.open.values_mut() {
-            stream.send_window += more;
-            if stream.send_window > i64::from(SEND_WINDOW_MAX) {
-                return Err(ErrorCode::FlowControl);
-            }
-            if let Some(writer) = stream.writer.take() {
-                writer.wake();
-            }
-        }
-        Ok(())
+        self.wake_next();
+        let credit = self.open.get(&self.widest.0).map_or(0, |stream| stream.credit);
+        check_window(self.initial_window + credit)
     }
+}
 
-    /// Buffers the payload of a DATA frame. `length` includes the padding.
-    pub(super) fn recv_data(
-        &mut self,
-        id: u64,
-        data: &[u8],
-        length: usize,
-        is_last: bool,
-    ) -> Result<(), ErrorCode> {
-        self.recv_window = self.recv_window.checked_sub(length).ok_or(ErrorCode::FlowControl)?;
-        let Some(stream) = self.open.get_mut(&id).filter(|stream| !stream.is_complete) else {
-            // DATA on a closed stream is not a connection error: it may have been in flight.
-            self.release_window(length);
-            frame::reset(&mut self.out, id as u32, ErrorCode::StreamClosed);
-            return Ok(());
-        };
-        stream.recv_window =
-            stream.recv_window.checked_sub(length).ok_or(ErrorCode::FlowControl)?;
-        stream.is_complete = is_last;
-        if let Some(missing) = &mut stream.missing {
-            let rest = missing.checked_sub(data.len() as u64);
-            match rest.filter(|rest| *rest == 0 || !is_last) {
-                Some(rest) => *missing = rest,
-                None => {
-                    self.release_window(length);
-                    frame::reset(&mut self.out, id as u32, ErrorCode::Protocol);
-                    self.cancel(id);
-                    return Ok(());
-                }
-            }
-        }
-        if stream.is_ignored {
-            self.release_window(length);
-            return Ok(());
-        }
-        stream.data.put_slice(data);
-        if let Some(reader) = stream.reader.take() {
-            reader.wake();
-        }
-        self.release_window(length - data.len());
-        Ok(())
-    }
+fn check_window(bytes: i64) -> Result<(), ErrorCode> {
+    if bytes > i64::from(SEND_WINDOW_MAX) { Err(ErrorCode::FlowControl) } else { Ok(()) }
+}
 
-    /// Polls for the next bytes of a request body; `None` at its end.
-    fn poll_data(
-        &mut self,
-        id: u64,
-        is_finished: &mut bool,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Bytes>>> {
-        let Some(stream) = self.open.get_mut(&id) else {
-            *is_finished = true;
-            return Poll::Ready(Some(Err(io::ErrorKind::ConnectionReset.into())));
-        };
-        *is_finished = stream.is_complete;
-        if stream.data.is_empty() {
-            if stream.is_complete {
-                return Poll::Ready(None);
-            }
-            stream.reader = Some(context.waker().clone());
-            return Poll::Pending;
-        }
-        let data = std::mem::take(&mut stream.data).freeze();
-        // A stream on which the client has finished sending needs no window update.
-        let used = STREAM_WINDOW_BYTES - stream.recv_window;
-        if !stream.is_complete && used >= STREAM_WINDOW_BYTES / 2 {
-            stream.recv_window = STREAM_WINDOW_BYTES;
-            frame::window_update(&mut self.out, id as u32, used);
-            self.wake();
-        }
-        self.release_window(data.len());
-        Poll::Ready(Some(Ok(data)))
-    }
-
-    /// Discards the rest of a request body that the handler has dropped.
-    fn ignore(&mut self, id: u64) {
-        let Some(stream) = self.open.get_mut(&id) else { return };
-        stream.is_ignored = true;
-        let unread = std::mem::take(&mut stream.data).len();
-        self.release_window(unread);
-    }
-
-    /// Returns bytes to the connection's receive window. WINDOW_UPDATE frames are batched.
-    fn release_window(&mut self, bytes: usize) {
-        self.unreleased += bytes;
-        if self.unreleased >= WINDOW_BYTES / 2 {
-            frame::window_update(&mut self.out, 0, self.unreleased);
-            self.recv_window += std::mem::take(&mut self.unreleased);
-            self.wake();
-        }
-    }
+/// The capacity of an output buffer beyond the part that every connection keeps.
+pub(super) fn excess(buffer: &Vec<u8>) -> usize {
+    buffer.capacity().saturating_sub(BURST_BYTES_MAX)
 }
 
 /// Aborts all request tasks of a connection when dropped.
@@ -393,51 +402,10 @@ pub(super) struct AbortOnDrop(pub(super) Arc<Streams>);
 
 impl Drop for AbortOnDrop {
     fn drop(&mut self) {
-        let open = std::mem::take(&mut self.0.lock().open);
-        for stream in open.into_values() {
-            if let Some(task) = stream.task {
-                task.abort();
-            }
-            if let Some(reader) = stream.reader {
-                reader.wake();
-            }
-        }
-    }
-}
-
-/// The body of a request. Reading from it replenishes the client's flow-control window.
-pub(in crate::api) struct Incoming {
-    pub(super) streams: Arc<Streams>,
-    pub(super) id: u64,
-    pub(super) is_finished: bool,
-}
-
-impl Body for Incoming {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        if self.is_finished {
-            return Poll::Ready(None);
-        }
-        let streams = Arc::clone(&self.streams);
-        let id = self.id;
-        let polled = streams.lock().poll_data(id, &mut self.is_finished, context);
-        polled.map_ok(Frame::data)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.is_finished
-    }
-}
-
-impl Drop for Incoming {
-    fn drop(&mut self) {
-        if !self.is_finished {
-            self.streams.lock().ignore(self.id);
+        let mut streams = self.0.lock();
+        let open: Vec<u64> = streams.open.keys().copied().collect();
+        for id in open {
+            streams.cancel(id);
         }
     }
 }

@@ -17,8 +17,10 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 
+use super::account::{PROBES_MAX, SHORT_BYTES};
 use super::frame::{self, ErrorCode, Header};
-use super::{Incoming, PREFACE, serve};
+use super::{Incoming, LongLived, PREFACE, Quota, serve};
+use crate::quic::Meter;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -29,6 +31,12 @@ async fn echo(request: Request<Incoming>) -> EchoResponse {
     match request.uri().path() {
         "/never" => pending().await,
         "/later" => sleep(Duration::from_millis(100)).await,
+        "/ignore" => return Response::new(BoxBody::default()),
+        "/long" => return Response::new(Full::new(vec![0; 600_000].into()).boxed()),
+        "/watch" => {
+            let body = Full::new(Bytes::from("event")).with_trailers(pending());
+            return Response::builder().extension(LongLived).body(body.boxed()).unwrap();
+        }
         _ => {}
     }
     let status = if request.uri().path() == "/none" { 404 } else { 200 };
@@ -40,8 +48,30 @@ async fn echo(request: Request<Incoming>) -> EchoResponse {
     Response::builder().status(status).header("a", "b").body(body.boxed()).unwrap()
 }
 
-/// Spawns a server that consumes the client's preface and serves the connection.
+fn quota(streams: usize, uploads: usize) -> Quota {
+    let is_probe = |request: &Request<()>| request.uri().query() == Some("probe");
+    Quota {
+        streams: Meter::new(streams),
+        uploads: Meter::new(uploads),
+        is_probe,
+        is_for_probes: false,
+    }
+}
+
+fn ample() -> Quota {
+    quota(256 << 20, 16 << 20)
+}
+
 fn server(
+    stream: DuplexStream,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> JoinHandle<io::Result<()>> {
+    server_within(ample(), stream, stop)
+}
+
+/// Spawns a server that consumes the client's preface and serves the connection.
+fn server_within(
+    quota: Quota,
     mut stream: DuplexStream,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> JoinHandle<io::Result<()>> {
@@ -49,7 +79,7 @@ fn server(
         let mut preface = [0; PREFACE.len()];
         stream.read_exact(&mut preface).await?;
         assert_eq!(preface, PREFACE);
-        serve(stream, echo, stop).await
+        serve(stream, quota, echo, stop).await
     })
 }
 
@@ -150,8 +180,15 @@ struct Frames(DuplexStream);
 
 impl Frames {
     async fn start() -> (Frames, JoinHandle<io::Result<()>>) {
+        Frames::start_with(ample(), pending()).await
+    }
+
+    async fn start_with(
+        quota: Quota,
+        stop: impl Future<Output = ()> + Send + 'static,
+    ) -> (Frames, JoinHandle<io::Result<()>>) {
         let (near, far) = duplex(1 << 20);
-        let server = server(far, pending());
+        let server = server_within(quota, far, stop);
         let mut client = Frames(near);
         client.0.write_all(PREFACE).await.unwrap();
         client.send(frame::SETTINGS, 0, 0, &[]).await;
@@ -165,21 +202,46 @@ impl Frames {
         let _ = self.0.write_all(&out).await;
     }
 
+    async fn read(&mut self) -> (Header, Vec<u8>) {
+        let read = async {
+            let mut header = [0; frame::HEADER_BYTES];
+            self.0.read_exact(&mut header).await.unwrap();
+            let header = Header::read(&header).unwrap();
+            let mut payload = vec![0; header.length];
+            self.0.read_exact(&mut payload).await.unwrap();
+            (header, payload)
+        };
+        timeout(TIMEOUT, read).await.expect("timed out waiting for a frame")
+    }
+
     /// Reads frames until one of this type arrives, and returns it.
     async fn next(&mut self, kind: u8) -> (Header, Vec<u8>) {
-        let next = async {
-            loop {
-                let mut header = [0; frame::HEADER_BYTES];
-                self.0.read_exact(&mut header).await.unwrap();
-                let header = Header::read(&header).unwrap();
-                let mut payload = vec![0; header.length];
-                self.0.read_exact(&mut payload).await.unwrap();
-                if header.kind == kind {
-                    return (header, payload);
-                }
+        loop {
+            let (header, payload) = self.read().await;
+            if header.kind == kind {
+                return (header, payload);
             }
-        };
-        timeout(TIMEOUT, next).await.expect("timed out waiting for a frame")
+        }
+    }
+
+    /// Returns the stream IDs and codes of the resets that the frames sent so far have caused.
+    async fn resets(&mut self) -> Vec<(u32, u8)> {
+        self.send(frame::PING, 0, 0, &[0; 8]).await;
+        let mut resets = Vec::new();
+        loop {
+            match self.read().await {
+                (Header { kind: frame::PING, .. }, _) => return resets,
+                (Header { kind: frame::RST_STREAM, stream, .. }, code) => {
+                    resets.push((stream, code[3]))
+                }
+                _ => {}
+            }
+        }
+    }
+
+    async fn post(&mut self, stream: u32, flags: u8, path: &str) {
+        let block = [b"\x83\x86\x04", &[path.len() as u8][..], path.as_bytes()].concat();
+        self.send(frame::HEADERS, flags, stream, &block).await;
     }
 
     async fn code(&mut self, kind: u8) -> u8 {
@@ -289,6 +351,167 @@ async fn reading_resumes_when_a_stalled_client_drains_its_responses() {
     frame::write(&mut ping, frame::PING, 0, 0, b"the last");
     to.write_all(&ping).await.unwrap();
     timeout(TIMEOUT, reading).await.expect("timed out waiting for the PING response").unwrap();
+}
+
+#[tokio::test]
+async fn concurrent_uploads_that_exceed_the_memory_limit_all_finish() {
+    for (writers, bytes) in [(30, 500_000), (300, 40_000)] {
+        let (near, far) = duplex(1 << 16);
+        let _server = server_within(quota(8 << 20, 256 << 10), far, pending());
+        let client = client(&Builder::new(TokioExecutor::new()), near).await;
+        // The client has the server's settings after this request.
+        post(client.clone(), "/", Bytes::new()).await;
+        let body = Bytes::from(vec![7; bytes]);
+        let uploads: JoinSet<_> =
+            (0..writers).map(|_| post(client.clone(), "/", body.clone())).collect();
+        assert!(uploads.join_all().await.iter().all(|(_, echoed)| *echoed == body));
+    }
+}
+
+#[tokio::test]
+async fn a_connection_with_many_unread_bodies_is_throttled_until_they_are_gone() {
+    let (mut client, _server) = Frames::start_with(quota(4 << 20, 16 << 20), pending()).await;
+    let streams = (1..40).step_by(2);
+    for stream in streams.clone() {
+        client.post(stream, frame::END_HEADERS, "/never").await;
+        client.send(frame::DATA, 0, stream, &[0; 16_384]).await;
+    }
+    let next_window = async |client: &mut Frames| loop {
+        if let [0, 4, value @ ..] = &client.next(frame::SETTINGS).await.1[..] {
+            return u32::from_be_bytes(value.try_into().unwrap()) as usize;
+        }
+    };
+    assert_eq!(next_window(&mut client).await, SHORT_BYTES);
+    for stream in streams {
+        client.send(frame::RST_STREAM, 0, stream, &[0; 4]).await;
+    }
+    assert_eq!(next_window(&mut client).await, 65_535);
+}
+
+#[tokio::test]
+async fn an_exhausted_quota_still_serves_probes_and_the_oldest_upload() {
+    let quota = ample();
+    let (mut client, _server) = Frames::start_with(quota.clone(), pending()).await;
+    let _others = quota.streams.track(quota.streams.bytes_max());
+    for stream in [1, 3, 5] {
+        client.post(stream, frame::END_HEADERS, "/").await;
+    }
+    for stream in [1, 3, 1] {
+        client.send(frame::DATA, 0, stream, &[0; 16_384]).await;
+    }
+    let expected = [(5, ErrorCode::Refused as u8), (3, ErrorCode::EnhanceYourCalm as u8)];
+    assert_eq!(client.resets().await, expected);
+    client.send(frame::DATA, frame::END_STREAM, 1, &[]).await;
+    assert_eq!(client.next(frame::HEADERS).await.0.stream, 1);
+    for stream in (7..107).step_by(2) {
+        client.post(stream, COMPLETE, "/never").await;
+    }
+    assert!(client.resets().await.len() > 40);
+    client.post(107, COMPLETE, "/?probe").await;
+    assert_eq!(client.next(frame::HEADERS).await.0.stream, 107);
+    for stream in (109..209).step_by(2) {
+        client.post(stream, COMPLETE, "/never?probe").await;
+    }
+    assert!(client.resets().await.len() >= 50 - PROBES_MAX - 2, "probes are limited too");
+}
+
+#[tokio::test]
+async fn long_headers_are_charged() {
+    let quota = ample();
+    let (mut client, _server) = Frames::start_with(quota.clone(), pending()).await;
+    // A field of 4,000 bytes enters the dynamic table, and each request repeats it ten times.
+    let field = [b"\x40\x01a\x7f\xa1\x1e".as_slice(), &[b'x'; 4000]].concat();
+    client.send(frame::HEADERS, COMPLETE, 1, &[NEVER, &field].concat()).await;
+    for stream in (3..203).step_by(2) {
+        client.send(frame::HEADERS, COMPLETE, stream, &[NEVER, &[0xbe; 10]].concat()).await;
+    }
+    assert_eq!(client.resets().await, []);
+    assert!(quota.streams.bytes() > 100 * 40_000);
+}
+
+#[tokio::test]
+async fn a_connection_for_probes_sends_other_requests_away() {
+    let quota = Quota { is_for_probes: true, ..ample() };
+    let (mut client, _server) = Frames::start_with(quota, pending()).await;
+    client.post(1, COMPLETE, "/?probe").await;
+    client.next(frame::HEADERS).await;
+    client.post(3, COMPLETE, "/").await;
+    assert_eq!(client.code(frame::RST_STREAM).await, ErrorCode::Refused as u8);
+    assert_eq!(client.code(frame::GO_AWAY).await, ErrorCode::NoError as u8);
+}
+
+#[tokio::test]
+async fn bad_headers_affect_only_their_stream() {
+    let (mut client, _server) = Frames::start().await;
+    let fields: [&[u8]; 4] = [b"\x40\x01a\x01\x7f", b"\x40\x01A\x01b", b"\x88", b"\xbf"];
+    for (stream, field) in (1..).step_by(2).zip(fields) {
+        client.send(frame::HEADERS, COMPLETE, stream, &[POST, field].concat()).await;
+    }
+    // Trailers that do not end the stream.
+    client.send(frame::HEADERS, frame::END_HEADERS, 9, NEVER).await;
+    client.send(frame::HEADERS, frame::END_HEADERS, 9, b"\0\x01a\x01b").await;
+    assert_eq!(client.resets().await, [1, 3, 5, 7, 9].map(|id| (id, ErrorCode::Protocol as u8)));
+    // A block of 100 kB.
+    client.send(frame::HEADERS, frame::END_STREAM, 11, POST).await;
+    for flags in [0; 9].into_iter().chain([frame::END_HEADERS]) {
+        client.send(frame::CONTINUATION, flags, 11, &b"\0\x01a\x01b".repeat(2000)).await;
+    }
+    assert!(client.next(frame::HEADERS).await.1.ends_with(b"431"));
+}
+
+#[tokio::test]
+async fn frames_in_flight_to_a_reset_stream_are_ignored() {
+    let (mut client, _server) = Frames::start().await;
+    client.post(1, frame::END_HEADERS, "/ignore").await;
+    assert_eq!(client.code(frame::RST_STREAM).await, ErrorCode::NoError as u8);
+    client.send(frame::HEADERS, frame::END_HEADERS, 3, &POST[1..]).await;
+    assert_eq!(client.code(frame::RST_STREAM).await, ErrorCode::Protocol as u8);
+    for stream in [1, 3] {
+        client.send(frame::DATA, 0, stream, b"a").await;
+        client.send(frame::WINDOW_UPDATE, 0, stream, &[0; 4]).await;
+        client.send(frame::HEADERS, COMPLETE, stream, b"\0\x01a\x01b").await;
+    }
+    assert_eq!(client.resets().await, []);
+}
+
+#[tokio::test]
+async fn a_settings_change_that_overflows_a_stream_window_is_an_error() {
+    let (mut client, _server) = Frames::start().await;
+    client.send(frame::HEADERS, COMPLETE, 1, NEVER).await;
+    client.send(frame::WINDOW_UPDATE, 0, 1, b"\x70\0\0\0").await;
+    client.send(frame::SETTINGS, 0, 0, b"\0\x04\x70\0\0\0").await;
+    assert_eq!(client.code(frame::GO_AWAY).await, ErrorCode::FlowControl as u8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_waits_for_requests_in_flight_but_not_for_long_lived_responses() {
+    let (stop, stopped) = oneshot::channel::<()>();
+    let (mut client, server) = Frames::start_with(ample(), async { drop(stopped.await) }).await;
+    client.post(1, COMPLETE, "/watch").await;
+    client.next(frame::DATA).await;
+    drop(stop);
+    let (_, ping) = client.next(frame::PING).await;
+    sleep(Duration::from_secs(2)).await;
+    client.post(3, COMPLETE, "/later").await;
+    client.send(frame::PING, frame::ACK, 0, &ping).await;
+    assert_eq!(client.next(frame::GO_AWAY).await.1[..4], [0, 0, 0, 3]);
+    assert_eq!(client.next(frame::HEADERS).await.0.stream, 3);
+    timeout(TIMEOUT, server).await.expect("the server did not stop in time").unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_reader_stays_connected_and_a_silent_client_does_not() {
+    let (mut client, server) = Frames::start().await;
+    client.send(frame::SETTINGS, 0, 0, b"\0\x04\x01\0\0\0").await;
+    client.send(frame::WINDOW_UPDATE, 0, 0, b"\x01\0\0\0").await;
+    client.post(1, COMPLETE, "/long").await;
+    // The whole response fits in the pipe, so the server observes no progress for five minutes.
+    while !client.next(frame::DATA).await.0.has(frame::END_STREAM) {
+        sleep(Duration::from_secs(8)).await;
+    }
+    assert!(!server.is_finished());
+    let ended = timeout(Duration::from_secs(600), server).await.expect("the server must give up");
+    assert_eq!(ended.unwrap().unwrap_err().kind(), io::ErrorKind::TimedOut);
 }
 
 proptest! {

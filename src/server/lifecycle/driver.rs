@@ -61,7 +61,7 @@ impl Driver {
         let mut input = Input::default();
         let mut output = Output::default();
         let mut shutdown = std::pin::pin!(shutdown);
-        let mut stop_deadline: Option<Instant> = None;
+        let mut stopping_since: Option<Instant> = None;
         loop {
             tokio::select! {
                 () = self.service.inbox.notifier.notified() => {}
@@ -69,10 +69,10 @@ impl Driver {
                     input.ticks += 1;
                     self.timing.ticked(due);
                 }
-                () = &mut shutdown, if stop_deadline.is_none() => {
+                () = &mut shutdown, if stopping_since.is_none() => {
                     self.replay_until = None;
                     self.service.activity.enter(Phase::Stopping);
-                    stop_deadline = Some(Instant::now() + STOP_TIMEOUT);
+                    stopping_since = Some(Instant::now());
                     input.transfer = true;
                 }
             }
@@ -90,9 +90,7 @@ impl Driver {
                 tokio::task::yield_now().await;
                 self.timing.written(&self.node, &self.service.limits.accounts);
             }
-            if let Some(deadline) = stop_deadline
-                && (!self.should_delay_shutdown() || Instant::now() >= deadline)
-            {
+            if stopping_since.is_some_and(|since| !self.should_delay_shutdown(since.elapsed())) {
                 break;
             }
         }
@@ -108,11 +106,12 @@ impl Driver {
         }
     }
 
-    /// Whether shutdown should wait for a leadership transfer, or for pending etcd requests because
-    /// etcd clients never retry a write.
-    fn should_delay_shutdown(&self) -> bool {
+    /// Whether shutdown should wait for a leadership transfer, or for etcd connections to drain,
+    /// because etcd clients never retry a write that may be in flight.
+    fn should_delay_shutdown(&self, waited: Duration) -> bool {
         let calls = self.service.metrics.calls.get();
-        self.node.is_transferring() || calls.is_some_and(|calls| calls.has_open())
+        waited < TRANSFER_TIMEOUT && self.node.is_transferring()
+            || waited < DRAIN_TIMEOUT && calls.is_some_and(|calls| calls.has_connections())
     }
 
     /// Collects all input that arrived since the last event-loop iteration.
@@ -395,8 +394,10 @@ impl Leaderless {
     }
 }
 
-/// How long shutdown waits for a leadership transfer and for pending etcd requests.
-const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long shutdown waits for a leadership transfer.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long shutdown waits for etcd connections to drain.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node without a leader keeps its watches open.
 const LEADERLESS_WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a node without a leader queries its peers for the membership.

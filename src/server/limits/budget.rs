@@ -41,6 +41,7 @@ pub struct Accounts {
     pub(crate) replies: Arc<Meter>,
     pub(crate) partial_frames: Arc<Meter>,
     pub(crate) deferred: Arc<Meter>,
+    pub(crate) streams: Arc<Meter>,
     memory: MemoryBudget,
     usage: Arc<Usage>,
     by_principal: Mutex<BTreeMap<String, Weak<Account>>>,
@@ -54,6 +55,8 @@ pub struct Account {
     pub partial_frames: Arc<Meter>,
     /// Bytes of reads that are waiting for their read index, or for response buffer space.
     pub deferred: Arc<Meter>,
+    /// Bytes of HTTP/2 streams, with their headers, short bodies and output buffers.
+    pub streams: Arc<Meter>,
     connections: AtomicUsize,
     usage: Usage,
     node_usage: Arc<Usage>,
@@ -92,6 +95,7 @@ impl Accounts {
             replies: Meter::new(memory.response_bytes()),
             partial_frames: Meter::new(memory.partial_request_bytes()),
             deferred: Meter::new(memory.deferred_read_bytes()),
+            streams: Meter::new(memory.stream_bytes()),
             memory,
             usage: Arc::new(usage),
             by_principal: Mutex::default(),
@@ -108,7 +112,7 @@ impl Accounts {
         self.counts.unread_streams.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The account of a principal, which may use 25% or 50% of each node-wide limit.
+    /// The account of a principal, which may use a part of each node-wide limit.
     pub fn of(&self, principal: &str) -> Arc<Account> {
         let mut all = self.by_principal.lock();
         if let Some(account) = all.get(principal).and_then(Weak::upgrade) {
@@ -124,6 +128,8 @@ impl Accounts {
                 memory.partial_request_bytes() / 2,
             ),
             deferred: Meter::child_of(&self.deferred, memory.deferred_read_bytes() / 4),
+            // Enough for one stream per watch, and for calls besides.
+            streams: Meter::child_of(&self.streams, memory.stream_bytes() / 16 * 13),
             connections: AtomicUsize::new(0),
             usage: Usage::with_limits(memory.requests() / 2, memory.watches() / 4, window_bytes),
             node_usage: Arc::clone(&self.usage),

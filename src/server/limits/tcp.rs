@@ -1,8 +1,10 @@
 //! Connection limits for the TCP listeners: the HTTP port and the etcd port. For QUIC, see `gate`.
 //!
 //! At the limit, the connection that has been idle the longest is evicted, so clients that hold
-//! idle connections cannot lock out a health probe.
+//! idle connections cannot lock out a health probe. If all connections to the etcd port are busy, a
+//! few more are accepted that serve only health probes.
 
+use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
@@ -15,6 +17,8 @@ use crate::server::MemoryBudget;
 /// Limits the number of connections on one TCP port.
 pub struct TcpLimiter {
     connections: Mutex<Vec<Arc<State>>>,
+    /// The connections beyond the limit, oldest first.
+    for_probes: Mutex<VecDeque<Arc<State>>>,
     max: usize,
 }
 
@@ -53,7 +57,7 @@ impl TcpLimiter {
     }
 
     fn new(max: usize) -> Arc<TcpLimiter> {
-        Arc::new(TcpLimiter { connections: Mutex::default(), max })
+        Arc::new(TcpLimiter { connections: Mutex::default(), for_probes: Mutex::default(), max })
     }
 
     /// Acquires a permit for a new connection. Returns `None` at the limit if none can be evicted.
@@ -62,10 +66,24 @@ impl TcpLimiter {
         if connections.len() >= self.max && !evict_longest_idle(&mut connections, |_| true) {
             return None;
         }
+        let permit = self.permit();
+        connections.push(Arc::clone(&permit.state));
+        Some(permit)
+    }
+
+    /// Like `acquire`, but at the limit returns a permit that is restricted to health probes.
+    pub fn acquire_or_restrict(self: &Arc<TcpLimiter>) -> TcpPermit {
+        self.acquire().unwrap_or_else(|| {
+            let permit = self.permit();
+            permit.restrict_to_probes();
+            permit
+        })
+    }
+
+    fn permit(self: &Arc<TcpLimiter>) -> TcpPermit {
         let usage = Mutex::new(Usage { open: 0, since: Instant::now() });
         let state = Arc::new(State { usage, evicted: Notify::new(), account: OnceLock::new() });
-        connections.push(Arc::clone(&state));
-        Some(TcpPermit { limiter: Arc::clone(self), state })
+        TcpPermit { limiter: Arc::clone(self), state }
     }
 }
 
@@ -98,6 +116,29 @@ impl TcpPermit {
         evict_longest_idle(&mut self.limiter.connections.lock(), is_own)
     }
 
+    /// Moves the connection beyond the limit, where the oldest is evicted even if it is busy.
+    pub fn restrict_to_probes(&self) {
+        self.release();
+        let mut for_probes = self.limiter.for_probes.lock();
+        if for_probes.len() >= FOR_PROBES_MAX
+            && let Some(oldest) = for_probes.pop_front()
+        {
+            oldest.evicted.notify_one();
+        }
+        for_probes.push_back(Arc::clone(&self.state));
+    }
+
+    /// Whether the connection may serve only health probes.
+    pub fn is_for_probes(&self) -> bool {
+        self.limiter.for_probes.lock().iter().any(|state| Arc::ptr_eq(state, &self.state))
+    }
+
+    fn release(&self) {
+        let is_other = |state: &Arc<State>| !Arc::ptr_eq(state, &self.state);
+        self.limiter.connections.lock().retain(is_other);
+        self.limiter.for_probes.lock().retain(is_other);
+    }
+
     /// Completes when this connection is evicted.
     pub async fn evicted(&self) {
         self.state.evicted.notified().await;
@@ -106,7 +147,7 @@ impl TcpPermit {
 
 impl Drop for TcpPermit {
     fn drop(&mut self) {
-        self.limiter.connections.lock().retain(|state| !Arc::ptr_eq(state, &self.state));
+        self.release();
     }
 }
 
@@ -134,6 +175,8 @@ fn evict_longest_idle(
     true
 }
 
+/// Maximum connections beyond the limit, which serve only health probes.
+const FOR_PROBES_MAX: usize = 32;
 /// Maximum connections on the HTTP port. A browser opens up to six per page.
 const HTTP_MAX: usize = 64;
 
@@ -163,6 +206,18 @@ mod tests {
         assert!(timeout(Duration::ZERO, permits[3].evicted()).await.is_err());
         drop((permits, newest));
         assert!(limiter.connections.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_bounded_number_of_probes_is_accepted_beyond_the_limit() {
+        let limiter = TcpLimiter::new(1);
+        let first = limiter.acquire_or_restrict();
+        let _busy = first.start_request();
+        let more: Vec<_> = (0..=FOR_PROBES_MAX).map(|_| limiter.acquire_or_restrict()).collect();
+        assert!(!first.is_for_probes() && more[1..].iter().all(TcpPermit::is_for_probes));
+        more[0].evicted().await;
+        drop(more);
+        assert!(limiter.for_probes.lock().is_empty());
     }
 
     #[tokio::test]

@@ -1,16 +1,21 @@
 //! Authenticates a connection on the etcd port and serves it as HTTP/1 or HTTP/2.
 //!
 //! A connection is closed if it does not start speaking HTTP in time, if its certificate becomes
-//! invalid, or if it reads no responses while response memory is exhausted.
+//! invalid, or if it reads no responses while response memory is exhausted. A node that is
+//! shutting down waits until its connections have drained.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Poll;
 use std::time::Duration;
 
-use http::header::{CONTENT_TYPE, ORIGIN};
-use http::{Method, Request, Response};
+use http::header::{CONNECTION, CONTENT_TYPE, ORIGIN};
+use http::{HeaderValue, Method, Request, Response};
+use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
@@ -18,18 +23,20 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::grpc::CallRequest;
 use super::{http as plain, json, routes};
 use crate::api::etcd::call::Call;
+use crate::api::etcd::errors;
 use crate::api::etcd::shared::Shared;
 use crate::api::etcd::wire::counted_stream::CountedStream;
+use crate::api::etcd::wire::http1_upload::{Http1Upload, UploadCharge};
 use crate::api::etcd::wire::open_requests::{ConnectionBudget, OpenRequest, ResponseBody};
 use crate::api::http::BusyBody;
-use crate::api::http2;
+use crate::api::http2::{self, LongLived, Quota};
 use crate::api::tls::reject_plaintext;
 use crate::pki::{Identity, Role};
 use crate::quic;
@@ -61,7 +68,7 @@ pub(crate) async fn serve(
         let text =
             format!("refused on the etcd port: {} has too many connections", caller.identity);
         service.limits.gates.client.refusals.warn(&text.clone(), text);
-        return Ok(());
+        permit.restrict_to_probes();
     }
     let who = caller.identity.who.clone();
     tokio::select! {
@@ -89,7 +96,17 @@ async fn serve_http(
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
     let _connected = ConnectionGuard::new(&caller.account);
+    shared.calls.connections.fetch_add(1, Ordering::AcqRel);
+    let _open = scopeguard::guard(&shared.calls.connections, |count| {
+        count.fetch_sub(1, Ordering::AcqRel);
+    });
     let budget = ConnectionBudget::new(&shared.service, &caller);
+    let quota = Quota {
+        streams: Arc::clone(&caller.account.streams),
+        uploads: Arc::clone(&caller.account.partial_frames),
+        is_probe,
+        is_for_probes: permit.is_for_probes(),
+    };
     let mut counted = CountedStream::new(stream, Arc::clone(&shared.calls));
     let caller = Arc::new(caller);
     let handler = |request: Request<Body>| {
@@ -99,27 +116,17 @@ async fn serve_http(
         let responding = Box::pin(respond(Box::new(CallRequest { call, request })));
         async move { responding.await.map(|body| BusyBody { body, _busy: busy }) }
     };
-    // On shutdown, calls in progress finish, and the client sends new calls to other nodes.
-    let shutdown = stopping(&shared.service);
     let served = async {
-        if timeout(PREFACE_TIMEOUT, counted.has_preface(http2::PREFACE)).await?? {
-            let handler = |request: Request<http2::Incoming>| handler(request.map(Body::new));
-            return http2::serve(counted, handler, shutdown).await;
-        }
-        let service = service_fn(|request: Request<Incoming>| {
-            let responding = handler(request.map(Body::new));
-            async { Ok::<_, Infallible>(responding.await) }
-        });
-        let mut serving = pin!(http().serve_connection(TokioIo::new(counted), service));
-        let ended = tokio::select! {
-            biased;
-            ended = serving.as_mut() => ended,
-            () = shutdown => {
-                serving.as_mut().graceful_shutdown();
-                serving.await
-            }
+        let is_http2 = tokio::select! {
+            found = timeout(PREFACE_TIMEOUT, counted.has_preface(http2::PREFACE)) => found??,
+            () = after_idle_grace(&shared.service) => return Ok(()),
         };
-        ended.map_err(io::Error::other)
+        if !is_http2 {
+            return Box::pin(serve_http1(counted, quota, handler, &shared.service)).await;
+        }
+        let handler = |request: Request<http2::Incoming>| handler(request.map(Body::new));
+        // On shutdown, calls in progress finish, and the client sends new calls to other nodes.
+        http2::serve(counted, quota, handler, stopping(&shared.service)).await
     };
     tokio::select! {
         biased;
@@ -129,6 +136,56 @@ async fn serve_http(
             Err(io::ErrorKind::TimedOut.into())
         }
     }
+}
+
+/// Serves an HTTP/1 connection. HTTP/1 has no GOAWAY, so a node that is shutting down announces
+/// the end of the connection in its next response.
+async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
+    stream: CountedStream,
+    quota: Quota,
+    handler: impl Fn(Request<Body>) -> F,
+    service: &Service,
+) -> io::Result<()> {
+    let is_long_lived = &AtomicBool::new(false);
+    let quota = &quota;
+    let respond = service_fn(|request: Request<Incoming>| {
+        is_long_lived.store(false, Ordering::Relaxed);
+        let charge = UploadCharge::new(Arc::clone(&quota.uploads));
+        let request = request.map(|body| Body::new(Http1Upload::new(body, &charge)));
+        let responding = (!quota.is_for_probes || is_probe(&request)).then(|| handler(request));
+        async move {
+            let mut response = match responding {
+                Some(responding) => responding.await.map(Either::Left),
+                None => json::error_response(&errors::TOO_MANY_REQUESTS.into())
+                    .map(|body| Either::Right(ResponseBody::new(body, None))),
+            };
+            drop(charge);
+            is_long_lived
+                .store(response.extensions().get::<LongLived>().is_some(), Ordering::Relaxed);
+            if quota.is_for_probes || service.activity.phase() == Phase::Stopping {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, Infallible>(response)
+        }
+    });
+    let mut serving = pin!(http().serve_connection(TokioIo::new(stream), respond));
+    tokio::select! {
+        biased;
+        ended = serving.as_mut() => return ended.map_err(io::Error::other),
+        () = after_idle_grace(service) => serving.as_mut().graceful_shutdown(),
+    }
+    let drained = poll_fn(|context| match serving.as_mut().poll(context) {
+        Poll::Pending if is_long_lived.load(Ordering::Relaxed) => Poll::Ready(Ok(())),
+        polled => polled,
+    });
+    drained.await.map_err(io::Error::other)
+}
+
+/// Completes when a node that is shutting down stops waiting for requests that may be in flight on
+/// a connection without GOAWAY.
+async fn after_idle_grace(service: &Service) {
+    stopping(service).await;
+    sleep(IDLE_GRACE).await;
 }
 
 /// Completes when the node starts shutting down.
@@ -152,7 +209,7 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     let started = if has_many_headers {
         Err(Status::resource_exhausted("the request has too many headers"))
     } else {
-        OpenRequest::start(&call.budget)
+        OpenRequest::start(&call.budget, || is_probe(request))
     };
     let load = match started {
         Ok(load) => load,
@@ -165,13 +222,21 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     };
     let response = if is_grpc(request) {
         routes::grpc(inbound).await
-    } else if request.uri().path().starts_with("/v3") {
+    } else if request.uri().path().starts_with("/v3") && request.method() != Method::OPTIONS {
         // Boxed, so that this branch does not enlarge the future of every gRPC request.
         Box::pin(json::respond(inbound.call, inbound.request)).await
     } else {
         Box::pin(plain::respond(inbound.call, inbound.request)).await
     };
     ResponseBody::of(response, load)
+}
+
+/// Whether a request is a health probe, which no limit rejects.
+fn is_probe<B>(request: &Request<B>) -> bool {
+    let path = request.uri().path();
+    request.method() == Method::OPTIONS
+        || crate::api::http::is_probe(path)
+        || routes::is_health(path)
 }
 
 /// Whether to treat a request as gRPC. Browser requests (with `Origin`) are excluded, so that web
@@ -189,6 +254,8 @@ fn is_grpc(request: &Request<Body>) -> bool {
 const ANONYMOUS: &str = "anybody";
 /// How long a client may take to send enough bytes to distinguish HTTP/1 from HTTP/2.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a node that is shutting down keeps an idle HTTP/1 connection open.
+const IDLE_GRACE: Duration = Duration::from_millis(250);
 /// How long an HTTP/1 client may take to send the headers of its next request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum size of a request's headers.

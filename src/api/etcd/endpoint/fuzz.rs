@@ -8,6 +8,16 @@ use prost_reflect::DynamicMessage;
 use super::{json, routes};
 use crate::api::etcd::messages::etcdserverpb::TxnRequest;
 use crate::api::etcd::methods::txn;
+use crate::api::http2;
+
+/// Processes the HTTP/2 frames that a client sends after its preface and its settings. Returns the
+/// number of complete responses.
+///
+/// # Panics
+/// If the server sends a malformed frame, or if its memory accounting is inconsistent.
+pub fn read_http2(frames: &[u8]) -> usize {
+    http2::read_frames(frames)
+}
 
 /// Converts a JSON request body for a path such as `/v3/kv/txn` to gRPC messages. Returns whether
 /// the request would reach its handler.

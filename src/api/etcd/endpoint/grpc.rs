@@ -169,12 +169,6 @@ async fn within_limits(
     let CallRequest { call, request } = &*inbound;
     let deadline = grpc_timeout(request.headers())?.map(|timeout| Instant::now() + timeout);
     check(call, request.headers())?;
-    // Wait while partially received requests exhaust the connection's memory budget.
-    if call.budget.partial.is_full() {
-        let ready =
-            Box::pin(timeout_at(call.deadline, call.budget.partial.wait_for_capacity())).await;
-        ready.map_err(|_| errors::TOO_MANY_REQUESTS)?;
-    }
     // Pinned, so that the two match arms below share one copy of the future.
     let response = pin!(async move {
         let CallRequest { mut call, request } = *inbound;
@@ -183,7 +177,8 @@ async fn within_limits(
         let message = messages.only().await?;
         // Count the decompressed size against the memory budget: it can be far larger.
         let inflated = Some(messages.inflated).filter(|&bytes| bytes > 0);
-        let _memory_charge = inflated.map(|bytes| call.budget.charge(bytes)).transpose()?;
+        let _memory_charge =
+            inflated.map(|bytes| call.budget.charge_inflated(bytes)).transpose()?;
         drop(messages);
         if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Err(deadline_exceeded());

@@ -117,7 +117,8 @@ async fn encode(
         error.downcast::<Status>().map_or_else(|_| errors::TOO_LARGE.into(), |status| *status)
     })?;
     let body = body.to_bytes();
-    let framed = frames(&body, &descriptor.input()).map_err(Status::invalid_argument)?;
+    let framed = frames(&body, &descriptor.input())
+        .map_err(|error| Status::invalid_argument(errors::excerpt(&error)))?;
     let mut request = Request::new(Body::new(Full::new(framed)));
     copy_headers(&parts.headers, request.headers_mut());
     Ok(request)

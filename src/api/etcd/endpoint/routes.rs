@@ -40,13 +40,18 @@ pub(crate) fn of_json(path: &str) -> Option<usize> {
     ALL.iter().position(|method| !method.json.is_empty() && method.json == path)
 }
 
+/// Whether a path belongs to the gRPC health service.
+pub(crate) fn is_health(path: &str) -> bool {
+    find(path).is_some_and(|index| ALL[index].service == HEALTH)
+}
+
 /// Handles a gRPC request.
 pub(crate) async fn grpc(inbound: Box<CallRequest>) -> Response<Body> {
     let path = inbound.request.uri().path();
     match find(path) {
         Some(index) => respond(inbound, index).await,
         None => {
-            let text = format!("unknown method {path}");
+            let text = format!("unknown method {}", errors::excerpt(path));
             Status::unimplemented(text).into_http()
         }
     }
@@ -194,6 +199,7 @@ pub(crate) static ALL: LazyLock<Vec<Method>> = LazyLock::new(|| {
         unary(ELECTION, "Resign", "election/resign", as_unknown(election::resign)),
         stream(ELECTION, "Observe", "election/observe", election::observe),
         unary(HEALTH, "Check", "", health::check),
+        unary(HEALTH, "List", "", health::list),
         stream(HEALTH, "Watch", "", health::watch),
     ]
 });

@@ -45,3 +45,12 @@ pub mod health_check_response {
         }
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HealthListRequest {}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HealthListResponse {
+    /// The status of each service, by name.
+    #[prost(btree_map = "string, message", tag = "1")]
+    pub statuses:
+        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, HealthCheckResponse>,
+}

@@ -6,7 +6,9 @@ use tonic::Status;
 
 use super::{Call, Requests, Responses, Result};
 use crate::api::etcd::messages::health::health_check_response::ServingStatus;
-use crate::api::etcd::messages::health::{HealthCheckRequest, HealthCheckResponse};
+use crate::api::etcd::messages::health::{
+    HealthCheckRequest, HealthCheckResponse, HealthListRequest, HealthListResponse,
+};
 
 /// Reports the health of the server as a whole, which the empty service name denotes.
 pub(crate) async fn check(_call: Call, request: HealthCheckRequest) -> Result<HealthCheckResponse> {
@@ -15,6 +17,12 @@ pub(crate) async fn check(_call: Call, request: HealthCheckRequest) -> Result<He
     } else {
         Err(Status::not_found("unknown service"))
     }
+}
+
+/// Lists the health of all services. The server as a whole is the only one.
+pub(crate) async fn list(call: Call, _request: HealthListRequest) -> Result<HealthListResponse> {
+    let server = check(call, HealthCheckRequest::default()).await?;
+    Ok(HealthListResponse { statuses: [(String::new(), server)].into() })
 }
 
 /// Sends the health status once. It never changes, because the stream closes with the server.

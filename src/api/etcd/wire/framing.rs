@@ -9,7 +9,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use flate2::read::GzDecoder;
+use flate2::bufread::MultiGzDecoder;
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
 use hyper::body::Body as HttpBody;
@@ -19,7 +19,7 @@ use tonic::body::Body;
 
 use super::HEADER_BYTES;
 use super::open_requests::ConnectionBudget;
-use crate::api::etcd::errors::Result;
+use crate::api::etcd::errors::{self, Result};
 use crate::quic::MeterGuard;
 
 /// Splits a request body into raw gRPC messages.
@@ -30,7 +30,10 @@ pub(crate) struct Messages<B = Body> {
     pub(crate) inflated: usize,
     /// The bytes of the next message that have been received so far.
     unread: BytesMut,
-    /// The memory budget that `unread` counts against; `None` for unary calls (see `PartialBody`).
+    /// The bytes added to `unread` since it was allocated.
+    allocated: usize,
+    /// The memory budget that `unread` counts against; `None` for unary calls, whose connection
+    /// accounts for the entire body.
     budget: Option<Arc<ConnectionBudget>>,
     memory_charge: Option<MeterGuard>,
     bytes_max: usize,
@@ -74,7 +77,16 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
         let unread = BytesMut::new();
         let budget = None;
         let memory_charge = None;
-        Messages { body, has_gzip, inflated: 0, unread, budget, memory_charge, bytes_max }
+        Messages {
+            body,
+            has_gzip,
+            inflated: 0,
+            unread,
+            allocated: 0,
+            budget,
+            memory_charge,
+            bytes_max,
+        }
     }
 
     /// Returns the next message, or `None` at the end of the body. Cancel-safe.
@@ -91,6 +103,7 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
                     // Most messages arrive in one frame and need no copy.
                     let end = if self.unread.is_empty() { self.end(&data)? } else { None };
                     let framed = end.map(|end| data.split_to(end));
+                    self.allocated += data.len();
                     self.unread.put(data);
                     if let Some(framed) = framed {
                         return self.unpack(framed).map(Some);
@@ -121,20 +134,29 @@ impl<B: HttpBody<Data = Bytes, Error = Status> + Unpin> Messages<B> {
 
     /// Counts the buffered part of the next message against the connection's memory budget.
     fn count(&mut self) -> Result<()> {
+        let Some(budget) = &self.budget else { return Ok(()) };
+        // A short remainder must not keep a large buffer alive.
+        if self.unread.len() < self.allocated / 2 {
+            self.unread = BytesMut::from(&self.unread[..]);
+            self.allocated = self.unread.len();
+        }
         // Release the bytes counted earlier first, so that none count twice against the budget.
         self.memory_charge = None;
-        let budget = self.budget.as_ref().filter(|_| self.unread.len() > SHORT_BYTES);
-        self.memory_charge = budget.map(|budget| budget.charge(self.unread.len())).transpose()?;
+        if self.allocated > SHORT_BYTES {
+            self.memory_charge = Some(budget.charge_buffered(self.allocated)?);
+        }
         Ok(())
     }
 
     /// Returns the first message and discards the rest of the body.
     pub(crate) async fn only(&mut self) -> Result<Bytes> {
         let message = self.next().await?;
+        let mut discarded = 0;
         while !self.body.is_end_stream()
             && let Some(frame) = self.body.frame().await
         {
-            frame?;
+            discarded += frame?.data_ref().map_or(0, Bytes::len);
+            check_length(discarded, self.bytes_max)?;
         }
         message.ok_or_else(|| Status::internal("the request has no message"))
     }
@@ -164,7 +186,7 @@ fn check_length(length: usize, bytes_max: usize) -> Result<()> {
 fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes> {
     let mut bytes = Vec::new();
     let limit = bytes_max as u64 + 1;
-    let read = GzDecoder::new(message).take(limit).read_to_end(&mut bytes);
+    let read = MultiGzDecoder::new(message).take(limit).read_to_end(&mut bytes);
     read.map_err(|error| Status::internal(format!("cannot decompress a message: {error}")))?;
     check_length(bytes.len(), bytes_max)?;
     Ok(bytes.into())
@@ -174,7 +196,7 @@ fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes> {
 pub(crate) fn check_encoding(headers: &HeaderMap) -> Result<()> {
     let encoding = headers.get(ENCODING).filter(|name| *name != GZIP && *name != "identity");
     encoding.map_or(Ok(()), |name| {
-        let name = String::from_utf8_lossy(name.as_bytes());
+        let name = errors::excerpt(&String::from_utf8_lossy(name.as_bytes()));
         let text = format!("grpc: Decompressor is not installed for grpc-encoding \"{name}\"");
         Err(Status::unimplemented(text))
     })
@@ -266,6 +288,27 @@ mod tests {
         let refused = decompress(&message, 999).unwrap_err();
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
         assert_eq!(decompress(&message[1..], 1000).unwrap_err().code(), tonic::Code::Internal);
+    }
+
+    #[test]
+    fn all_gzip_members_are_read() {
+        let member = |text: &[u8]| {
+            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), Default::default());
+            encoder.write_all(text).unwrap();
+            encoder.finish().unwrap()
+        };
+        let message = [member(b"key"), member(b"value")].concat();
+        assert_eq!(decompress(&message, 8).unwrap(), "keyvalue");
+        assert!(decompress(&message, 7).is_err());
+        assert!(decompress(&message[..message.len() - 1], 8).is_err());
+        assert!(decompress(&[&message[..], b"not gzip"].concat(), 8).is_err());
+    }
+
+    #[test]
+    fn an_error_repeats_little_of_an_unknown_encoding() {
+        let mut headers = HeaderMap::new();
+        headers.insert(ENCODING, http::HeaderValue::from_bytes(&[0xff; 3700]).unwrap());
+        assert!(check_encoding(&headers).unwrap_err().message().len() < 400);
     }
 
     #[test]

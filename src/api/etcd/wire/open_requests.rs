@@ -1,4 +1,4 @@
-//! Accounts for open requests: their number per principal, and the memory of their bodies.
+//! Accounts for open requests: their number per principal, and the memory of their responses.
 //!
 //! A request is counted until its response has been sent or its client has disconnected. Otherwise
 //! a client that opens streams and never reads the responses could exhaust memory.
@@ -18,6 +18,7 @@ use tonic::body::Body;
 
 use super::responses;
 use crate::api::etcd::errors::{self, Result};
+use crate::api::http2::LongLived;
 use crate::pki::Identity;
 use crate::quic::{Meter, MeterGuard};
 use crate::server::{Account, Awaited, Caller, Service};
@@ -32,8 +33,6 @@ pub(crate) struct ConnectionBudget {
     pub(crate) replies: Arc<Meter>,
     /// Bytes of unread streaming responses. Counted apart, so that unary ones cannot block them.
     pub(crate) events: Arc<Meter>,
-    /// Bytes of partially received requests.
-    pub(crate) partial: Arc<Meter>,
     /// The number of times that response bytes were sent, used to detect a stalled client.
     sends: AtomicUsize,
 }
@@ -45,9 +44,8 @@ impl ConnectionBudget {
         let account = Arc::clone(&caller.account);
         let replies = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
         let events = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
-        let partial = Meter::child_of(&account.partial_frames, CONNECTION_BYTES_MAX);
         let sends = AtomicUsize::new(0);
-        Arc::new(ConnectionBudget { service, client, account, replies, events, partial, sends })
+        Arc::new(ConnectionBudget { service, client, account, replies, events, sends })
     }
 
     /// Completes when the connection should be closed to free memory: unread responses have reached
@@ -65,26 +63,34 @@ impl ConnectionBudget {
         }
     }
 
-    /// Counts request bytes, such as a decompressed message, against the memory budget.
+    /// Counts a decompressed message against the limit on partial requests. Its size is not known
+    /// in advance, so it cannot wait as an upload does, and may exceed that limit instead.
     ///
     /// # Errors
-    /// If the client's partially received requests exceed its memory limit.
-    pub(crate) fn charge(&self, bytes: usize) -> Result<MeterGuard> {
-        let memory_charge = self.partial.track(bytes);
-        if self.is_over_limit() { Err(errors::TOO_MANY_REQUESTS.into()) } else { Ok(memory_charge) }
+    /// If the limit is exceeded too far.
+    pub(crate) fn charge_inflated(&self, bytes: usize) -> Result<MeterGuard> {
+        charge(&self.account.partial_frames, bytes, INFLATED_PERCENT_MAX)
     }
 
-    /// Whether the client's partially received requests, across all connections, use too much
-    /// memory. The limit is doubled if this connection is within its own budget.
-    fn is_over_limit(&self) -> bool {
-        let bytes = self.account.partial_frames.bytes();
-        bytes > PARTIAL_BYTES_MAX && (bytes > 2 * PARTIAL_BYTES_MAX || self.partial.is_full())
+    /// Counts the request messages that a stream has buffered against the limit on streams.
+    ///
+    /// # Errors
+    /// If the limit is reached.
+    pub(crate) fn charge_buffered(&self, bytes: usize) -> Result<MeterGuard> {
+        charge(&self.account.streams, bytes, 100)
     }
 
     /// Records how long the node waited for this client, for the slow-client log.
     fn waited(&self, awaited: Awaited, took: Duration) {
         self.service.monitoring.slow_clients.waited(&self.client, awaited, took);
     }
+}
+
+fn charge(meter: &Arc<Meter>, bytes: usize, percent_max: usize) -> Result<MeterGuard> {
+    if meter.has_reached(percent_max) {
+        return Err(errors::TOO_MANY_REQUESTS.into());
+    }
+    Ok(meter.track(bytes))
 }
 
 /// Counts a request as open for its principal until dropped.
@@ -104,9 +110,13 @@ pub(crate) struct IsStream {
 }
 
 impl OpenRequest {
-    /// Counts a new request, or rejects it if its principal has too many open.
-    pub(crate) fn start(budget: &Arc<ConnectionBudget>) -> Result<OpenRequest> {
-        if budget.account.request_capacity() == 0 {
+    /// Counts a new request, or rejects it if its principal has too many open and it is not a health
+    /// probe.
+    pub(crate) fn start(
+        budget: &Arc<ConnectionBudget>,
+        is_probe: impl FnOnce() -> bool,
+    ) -> Result<OpenRequest> {
+        if budget.account.request_capacity() == 0 && !is_probe() {
             return Err(errors::TOO_MANY_REQUESTS.into());
         }
         budget.account.charge_requests(1);
@@ -143,11 +153,17 @@ pub(crate) struct Chunk {
 
 impl ResponseBody {
     /// Wraps a response body, so that its request stays counted until the body has been sent.
-    pub(crate) fn of(response: Response<Body>, mut open: OpenRequest) -> Response<ResponseBody> {
+    pub(crate) fn of(
+        mut response: Response<Body>,
+        mut open: OpenRequest,
+    ) -> Response<ResponseBody> {
         let stream = response.extensions().get::<IsStream>();
         open.is_stream = stream.is_some();
         let has_lines = stream.is_some_and(|stream| stream.of_lines);
         let chunk_bytes_max = if has_lines { usize::MAX } else { CHUNK_BYTES };
+        if open.is_stream {
+            response.extensions_mut().insert(LongLived);
+        }
         // A unary response is already encoded, so its size is known.
         let bytes = usize::try_from(response.body().size_hint().lower()).unwrap_or(0);
         open.memory_charge = (bytes > 0).then(|| open.meter().track(bytes));
@@ -226,12 +242,11 @@ impl Buf for Chunk {
     }
 }
 
-/// A request body that is still being received. Its bytes count against the client's memory limit,
-/// and reading it fails if the client takes too long to send it.
+/// A request body that is still being received. Reading it fails if the client takes too long to
+/// send it.
 pub(crate) struct PartialBody {
     body: Body,
     budget: Arc<ConnectionBudget>,
-    bytes: usize,
     /// The upload deadline, set when the body first has to wait for the client.
     deadline: Option<Pin<Box<Sleep>>>,
     /// The time from the first wait for the client until the latest frame arrived.
@@ -240,13 +255,7 @@ pub(crate) struct PartialBody {
 
 impl PartialBody {
     pub(crate) fn new(body: Body, budget: &Arc<ConnectionBudget>) -> PartialBody {
-        PartialBody {
-            body,
-            budget: Arc::clone(budget),
-            bytes: 0,
-            deadline: None,
-            waited: Duration::ZERO,
-        }
+        PartialBody { body, budget: Arc::clone(budget), deadline: None, waited: Duration::ZERO }
     }
 }
 
@@ -276,13 +285,6 @@ impl HttpBody for PartialBody {
             self.waited =
                 (Instant::now() + UPLOAD_TIMEOUT).saturating_duration_since(end.deadline());
         }
-        if let Some(data) = frame.data_ref() {
-            if self.budget.is_over_limit() {
-                return Poll::Ready(Some(Err(errors::TOO_MANY_REQUESTS.into())));
-            }
-            self.budget.partial.add(data.len());
-            self.bytes += data.len();
-        }
         Poll::Ready(Some(Ok(frame)))
     }
 
@@ -297,19 +299,17 @@ impl HttpBody for PartialBody {
 
 impl Drop for PartialBody {
     fn drop(&mut self) {
-        self.budget.partial.remove(self.bytes);
         self.budget.waited(Awaited::Request, self.waited);
     }
 }
 
 /// The size of a response chunk, which bounds what a response keeps in the connection's buffers.
 pub(crate) const CHUNK_BYTES: usize = 64 << 10;
-/// The hard limit on the memory of one client's partially received requests. New requests already
-/// wait at a lower soft limit, so only many concurrent large requests reach this one.
-const PARTIAL_BYTES_MAX: usize = 64 << 20;
+/// How far decompressed messages may fill the meter of partial requests.
+const INFLATED_PERCENT_MAX: usize = 400;
 /// How long a client may read nothing while other clients are waiting for response memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a client may take to send a request body.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// Per-connection limit on unread responses and on partial requests. One message may exceed it.
+/// Per-connection limit on unread responses. One message may exceed it.
 const CONNECTION_BYTES_MAX: usize = 16 << 20;

@@ -15,7 +15,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -34,6 +36,7 @@ type Options struct {
 type Cluster struct {
 	Nodes []*Node
 	relay *relay
+	isTLS bool
 }
 
 // Node is a cluster member, running or stopped.
@@ -57,7 +60,7 @@ func Certificates() (ca, cert, key string) {
 
 // Start bootstraps a cluster in dir, and waits until it serves reads.
 func Start(dir string, options Options) (*Cluster, error) {
-	c := &Cluster{}
+	c := &Cluster{isTLS: options.TLS}
 	if err := c.start(dir, options); err != nil {
 		// Do not leave running nodes behind for the next test.
 		c.Stop()
@@ -124,6 +127,20 @@ func (c *Cluster) Stop() {
 	}
 }
 
+// Restart stops a node gracefully, starts it again, and waits until every node serves reads.
+func (c *Cluster) Restart(node *Node) error {
+	if err := node.process.Process.Signal(syscall.SIGTERM); err != nil {
+		return err
+	}
+	if err := node.process.Wait(); err != nil {
+		return fmt.Errorf("%s: %w: %s", node.Name, err, node.Log())
+	}
+	if err := node.Start(); err != nil {
+		return err
+	}
+	return c.wait(c.isTLS)
+}
+
 // Cut partitions two nodes from each other, or heals the partition if cut is false.
 func (c *Cluster) Cut(a, b int, cut bool) {
 	c.relay.cuts[a][b].Store(cut)
@@ -163,6 +180,19 @@ func (n *Node) Kill() {
 		_ = n.process.Wait()
 		n.process = nil
 	}
+}
+
+// HasServed reports whether the node has received a call of this method since it started. The node
+// must not use TLS.
+func (n *Node) HasServed(method string) bool {
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
+	response, err := client.Get("http://" + n.Address + "/metrics")
+	if err != nil {
+		return false
+	}
+	defer response.Body.Close()
+	page, _ := io.ReadAll(response.Body)
+	return regexp.MustCompile(`grpc_server_started_total\{.*"` + method + `".*\} [1-9]`).Match(page)
 }
 
 // Running reports whether the node was started and has not been killed.
