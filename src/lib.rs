@@ -101,6 +101,7 @@ mod task;
 mod test_size;
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod text;
+mod text_input;
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod tls;
 #[cfg(feature = "server")]

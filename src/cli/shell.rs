@@ -9,7 +9,7 @@
 //! unreachable, if the output cannot be written, or, with `--stop`, at the first failure. The lines
 //! of a transaction are never run as standalone commands, even after a syntax error.
 
-use std::io::{self, BufRead, IsTerminal, Read};
+use std::io::{self, BufRead, BufReader, IsTerminal, Stdin};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
@@ -34,6 +34,7 @@ use crate::lock::Mutex;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::task::{self, LocalBoxed};
 use crate::text;
+use crate::text_input::TextReader;
 
 /// Maximum line length: the largest value size. Use `@FILE` for values that exceed it when escaped.
 const LINE_BYTES_MAX: u64 = VALUE_BYTES_CEILING as u64;
@@ -93,19 +94,17 @@ fn run_script<'a>(
     Box::pin(async move {
         let mut definition = definition();
         let mut code = 0;
-        let mut last = 0;
+        let mut input = ScriptInput::new();
         loop {
-            let line = next_line(&mut last).await?;
-            let number = last;
-            let line = match line.as_slice() {
-                [] => break,
-                [0xEF, 0xBB, 0xBF, line @ ..] if number == 1 => line,
-                line => line,
-            };
-            let result = match parse(line, &mut definition) {
+            let line = input.next_line().await?;
+            let number = input.number;
+            if line.is_empty() {
+                break;
+            }
+            let result = match parse(&line, &mut definition) {
                 Ok(Some(Line { command: LineCommand::Exit, .. })) => break,
                 Ok(Some(Line { command: LineCommand::Data(command), output: format })) => {
-                    run_command(command, &mut last, client, &with_format(output, format)).await
+                    run_command(command, &mut input, client, &with_format(output, format)).await
                 }
                 Ok(None) => Ok(()),
                 Err(failure) => Err(failure),
@@ -128,20 +127,34 @@ fn run_script<'a>(
     })
 }
 
-/// Reads the next script line, including its newline, and increments the line counter `last`.
-/// Returns an empty vector at the end of the input.
-async fn next_line(last: &mut u64) -> Result<Vec<u8>> {
-    *last += 1;
-    // Read on another thread, so that the connection stays alive while the input is idle.
-    let read = task::spawn_blocking(read_line).await;
-    let line = read.map_err(io::Error::other).flatten();
-    line.map_err(|error| Failure::usage(format!("cannot read line {last}: {error}")))
+/// The lines of a script on standard input.
+struct ScriptInput {
+    reader: Arc<Mutex<BufReader<TextReader<Stdin>>>>,
+    /// The number of the line that was read last.
+    number: u64,
+}
+
+impl ScriptInput {
+    fn new() -> ScriptInput {
+        let reader = BufReader::new(TextReader::new(io::stdin()));
+        ScriptInput { reader: Arc::new(Mutex::new(reader)), number: 0 }
+    }
+
+    /// Reads the next line, including its newline. The result is empty at the end of the input.
+    async fn next_line(&mut self) -> Result<Vec<u8>> {
+        self.number += 1;
+        // Read on another thread, so that the connection stays alive while the input is idle.
+        let reader = Arc::clone(&self.reader);
+        let read = task::spawn_blocking(move || read_line(&mut *reader.lock())).await;
+        let line = read.map_err(io::Error::other).flatten();
+        line.map_err(|error| Failure::usage(format!("cannot read line {}: {error}", self.number)))
+    }
 }
 
 /// Runs a command from a script. For `txn`, first reads the following lines up to `commit`.
 async fn run_command(
     command: DataCommand,
-    last: &mut u64,
+    input: &mut ScriptInput,
     client: &Client,
     output: &Output,
 ) -> Result {
@@ -152,7 +165,7 @@ async fn run_command(
     let mut script = Script::new();
     let mut first_error = None;
     loop {
-        let line = next_line(last).await?;
+        let line = input.next_line().await?;
         match line.trim_ascii() {
             // End of input: the script may be truncated, so do not commit implicitly.
             _ if line.is_empty() => {
@@ -160,9 +173,9 @@ async fn run_command(
             }
             b"commit" => break,
             b"abort" => return Ok(()),
-            line => {
-                if let Err(reason) = script.push_line(line) {
-                    first_error.get_or_insert((*last, reason));
+            _ => {
+                if let Err(reason) = script.push_line(&line) {
+                    first_error.get_or_insert((input.number, reason));
                 }
             }
         }
@@ -179,10 +192,10 @@ fn with_format(output: &Output, format: Option<Format>) -> Output {
     Output { format: format.unwrap_or(output.format), ..*output }
 }
 
-/// Reads a line from standard input, including its newline. The result is empty at end of input.
-fn read_line() -> io::Result<Vec<u8>> {
+/// Reads a line, including its newline. The result is empty at end of input.
+fn read_line(reader: impl BufRead) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
-    io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+    reader.take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
     if line.len() as u64 == LINE_BYTES_MAX {
         let text = format!("the line exceeds {LINE_BYTES_MAX} bytes: pass large values as @FILE");
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));

@@ -30,8 +30,7 @@ struct Pair {
 /// Parses the members, each with its line number.
 pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<(Member, usize)>, Error> {
     let mut pairs: BTreeMap<u16, Pair> = BTreeMap::new();
-    // Skip the byte order mark that some editors write.
-    for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
+    for (number, line) in (1..).zip(text.lines()) {
         let line = line.split('#').next().unwrap_or_default().trim();
         if !line.is_empty() {
             read_line(&mut pairs, number, line)

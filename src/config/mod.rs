@@ -25,7 +25,6 @@ mod machine;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fmt;
-use std::io::Read;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -36,6 +35,7 @@ use tracing::level_filters::LevelFilter;
 use self::machine::Machine;
 use crate::proto::limits::{TXN_OPERATIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
 use crate::server::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, MemoryBudget, Settings};
+use crate::text_input::{self, SETTINGS_BYTES_MAX};
 use crate::{diagnostics, disk};
 
 pub use forms::{
@@ -295,30 +295,19 @@ pub enum Error {
     Rule { origin: Origin, rule: String },
 }
 
-/// Maximum size of a configuration file. A larger file was certainly specified by mistake.
-const FILE_BYTES_MAX: u64 = 1 << 20;
-
 fn read(path: &Path) -> Result<String, Error> {
-    let utf8 = String::from_utf8(read_bytes(path)?);
-    utf8.map_err(|error| Error::Read {
-        path: path.to_owned(),
-        source: std::io::Error::new(std::io::ErrorKind::InvalidData, error),
-    })
+    let text = text_input::into_string(read_bytes(path)?);
+    text.map_err(|source| Error::Read { path: path.to_owned(), source })
 }
 
 fn read_bytes(path: &Path) -> Result<Vec<u8>, Error> {
-    let failed = |source| Error::Read { path: path.to_owned(), source };
-    let mut bytes = Vec::new();
-    // Limit the read instead of checking the size, which is meaningless for a device.
-    let file = std::fs::File::open(path).map_err(failed)?;
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
+    let text =
+        std::fs::File::open(path).and_then(|file| text_input::read_all(file, SETTINGS_BYTES_MAX));
+    text.map_err(|source| Error::Read { path: path.to_owned(), source })?.ok_or_else(|| {
         let reason =
-            format!("file too large: a configuration is limited to {FILE_BYTES_MAX} bytes");
-        let origin = Origin::File { path: path.to_owned(), line: 1 };
-        return Err(Error::Syntax { origin, reason });
-    }
-    Ok(bytes)
+            format!("file too large: a configuration is limited to {SETTINGS_BYTES_MAX} bytes");
+        Error::Syntax { origin: Origin::File { path: path.to_owned(), line: 1 }, reason }
+    })
 }
 
 /// A month as the duration parser defines it: about 1/12 of 365.25 days.

@@ -1,7 +1,7 @@
 //! Reads PEM files, detects changes to them, and checks the permissions of private keys.
 
 use std::fs;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 
 use super::Error;
+use crate::text_input;
 
 /// The optional file that contains the CAs' certificate revocation lists (CRLs).
 pub(super) const REVOCATION_LISTS: &str = "crl.pem";
@@ -82,18 +83,12 @@ fn mode(path: &Path, hint: &str) -> Result<(u32, u32), Error> {
     Ok((metadata.mode() & 0o7777, metadata.uid()))
 }
 
-/// Reads a file of at most 16 MiB. Only a revocation list can come close to that size.
+/// Reads a text file of at most 16 MiB. Only a revocation list can come close to that size.
 pub(crate) fn read(path: &Path, hint: &str) -> Result<Vec<u8>, Error> {
     const FILE_BYTES_MAX: u64 = 16 << 20;
-    // Limit the read instead of checking the file size, which is meaningless for a device.
-    let mut bytes = Vec::new();
-    let file = fs::File::open(path);
-    file.and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-        .map_err(|source| open_error(path, hint, source))?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(Error::Pem { path: path.to_owned(), what: "certificate or key" });
-    }
-    Ok(bytes)
+    let text = fs::File::open(path).and_then(|file| text_input::read_all(file, FILE_BYTES_MAX));
+    let text = text.map_err(|source| open_error(path, hint, source))?;
+    text.ok_or_else(|| Error::Pem { path: path.to_owned(), what: "certificate or key" })
 }
 
 fn open_error(path: &Path, hint: &str, source: io::Error) -> Error {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{self, Disk};
+use crate::text_input;
 
 /// The contents of `joined.toml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,7 +64,8 @@ impl Joined {
         let mut bytes = vec![0; usize::try_from(file.bytes()?).unwrap_or(0).min(BYTES_MAX)];
         file.read_at(0, &mut bytes)?;
         let malformed = |reason: String| Error::Malformed { path: path.clone(), reason };
-        let text = String::from_utf8(bytes).map_err(|error| malformed(error.to_string()))?;
+        let text =
+            text_input::read_settings(&bytes[..]).map_err(|error| malformed(error.to_string()))?;
         let joined =
             toml::from_str(&text).map_err(|error| malformed(error.message().to_owned()))?;
         Ok(Some(joined))

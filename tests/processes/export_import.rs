@@ -105,7 +105,7 @@ async fn import_suggests_a_command_to_convert_other_formats() {
         (b"[\r\n  {\"key\": \"a\", \"flags\": 0, \"value\": \"MQ==\"}\r\n]\r\n", "jq -c '.[]"),
         (b"{\"kvs\":[{\"key\":\"YQ==\",\"value\":\"MQ==\"}]}\n", "jq -c '.kvs[]"),
         (b"{\"key\": \"caf\xe9\", \"value\": \"1\"}\n", "iconv -f WINDOWS-1252"),
-        (&utf_16, "iconv -f UTF-16"),
+        (b"{\"key\": \"a\", \"value\": \"1\", \"ttl\": 30}\n", "never expire"),
     ] {
         let (code, _, text) = import(content, &[]);
         let is_clear = text.contains("file line 1: ") && text.contains(hint);
@@ -113,6 +113,7 @@ async fn import_suggests_a_command_to_convert_other_formats() {
     }
     let checked = (Some(0), "1 key can be written\n".to_owned(), String::new());
     assert_eq!(import(line.as_bytes(), &["--dry-run"]), checked);
+    assert_eq!(import(&utf_16, &["--dry-run"]), checked);
     assert_eq!(import(format!("{line}no").as_bytes(), &["--dry-run"]).0, Some(2));
     assert_eq!(cluster.client().await.get("a").await.unwrap(), None);
 }

@@ -54,5 +54,6 @@ mod status;
 mod status_page;
 mod systemd;
 mod terminal;
+mod text_inputs;
 mod watch;
 mod watch_streams;

@@ -44,7 +44,7 @@ fn a_bad_configuration_is_rejected_with_its_line_number() {
         let line = startup_error(cluster.node_command(0));
         assert!(needles.iter().all(|needle| line.contains(needle)), "{line}");
     }
-    fs::write(cluster.path("n1.toml"), [0xFF, 0xFE]).unwrap();
+    fs::write(cluster.path("n1.toml"), [0xFF, 0xFD]).unwrap();
     assert!(startup_error(cluster.node_command(0)).contains("cannot read n1.toml"));
     fs::remove_file(cluster.path("n1.toml")).unwrap();
     assert!(startup_error(cluster.node_command(0)).contains("cannot read n1.toml"));

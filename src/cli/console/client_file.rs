@@ -1,11 +1,12 @@
 //! `client.toml`: the list of cluster endpoints, stored next to the client's certificate.
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 use serde::Deserialize;
 
 use super::failure::{Failure, Result};
+use super::source;
 use super::target::write_text;
 use crate::client::{MemberInfo, Options};
 
@@ -20,7 +21,7 @@ struct ClientFile {
 /// Returns the endpoints in `client.toml`, or the default local endpoint if there is no such file.
 pub(super) fn read(certs: &Path) -> Result<Vec<String>> {
     let path = certs.join(NAME);
-    let text = match fs::read_to_string(&path) {
+    let text = match source::read_settings(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Ok(Options::default().endpoints);
@@ -44,7 +45,7 @@ pub(crate) fn write(certs: &Path, endpoints: &[String]) -> Result {
 
 /// Updates `client.toml` to the current members, unless the file has been edited by hand.
 pub(super) fn refresh(certs: &Path, members: &[MemberInfo]) {
-    let Ok(old) = fs::read_to_string(certs.join(NAME)) else { return };
+    let Ok(old) = source::read_settings(&certs.join(NAME)) else { return };
     let Ok(known) = toml::from_str::<ClientFile>(&old) else { return };
     let current: Vec<String> = members.iter().map(|it| it.client_address.clone()).collect();
     if old == text(&known.endpoints) && current != known.endpoints && !current.is_empty() {
@@ -60,6 +61,8 @@ fn text(endpoints: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use crate::client::MemberKind;
 

@@ -137,8 +137,9 @@ pub(crate) fn bytes_of(json: &Json) -> Result<Vec<u8>, String> {
     if let Some(text) = json.as_str() {
         return Ok(text.as_bytes().to_vec());
     }
-    let encoded =
-        json.get("b64").and_then(Json::as_str).ok_or("neither a string nor {\"b64\": …}")?;
+    let only_field = json.as_object().filter(|fields| fields.len() == 1);
+    let encoded = only_field.and_then(|fields| fields.get("b64")?.as_str());
+    let encoded = encoded.ok_or("neither a string nor {\"b64\": …}")?;
     STANDARD.decode(encoded).map_err(|error| format!("not valid base64: {error}"))
 }
 

@@ -13,11 +13,17 @@ use tokio::sync::mpsc;
 
 use super::failure::{Failure, Result};
 use crate::proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_CEILING};
+use crate::text_input::{self, TextReader};
 
 /// Opens a file, pipe or device for reading. Fails for a directory.
 pub(crate) fn open(path: &Path) -> io::Result<File> {
     let file = File::open(path)?;
     if file.metadata()?.is_dir() { Err(io::ErrorKind::IsADirectory.into()) } else { Ok(file) }
+}
+
+/// Reads a settings file, such as `client.toml`.
+pub(crate) fn read_settings(path: &Path) -> io::Result<String> {
+    text_input::read_settings(open(path)?)
 }
 
 /// Opens an input for random access. `-` means standard input.
@@ -67,8 +73,8 @@ pub(crate) fn is_stdin(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// Reads lines on a dedicated thread, so that slow input does not stall the connections to the
-/// cluster.
+/// Reads lines of text on a dedicated thread, so that slow input does not stall the connections to
+/// the cluster.
 #[derive(Debug)]
 pub(crate) struct Lines {
     batches: mpsc::Receiver<io::Result<Vec<Vec<u8>>>>,
@@ -80,7 +86,7 @@ impl Lines {
     pub(crate) fn start(source: impl Read + Send + 'static) -> io::Result<Lines> {
         let (sender, batches) = mpsc::channel(BATCHES_MAX);
         thread::Builder::new().name("input".into()).spawn(move || {
-            let mut source = BufReader::with_capacity(CHUNK_BYTES, source);
+            let mut source = BufReader::with_capacity(CHUNK_BYTES, TextReader::new(source));
             loop {
                 let batch = read_batch(&mut source);
                 let is_last = batch.as_ref().map_or(true, Vec::is_empty);
@@ -164,7 +170,7 @@ mod tests {
     #[tokio::test]
     async fn lines_are_reassembled_from_chunks() {
         let parts = Chunks(vec![b"a", b"b\n\nc\r\n", b"d", b"e"], None);
-        assert_eq!(lines(parts).await, (["ab", "", "c\r", "de"].map(String::from).to_vec(), None));
+        assert_eq!(lines(parts).await, (["ab", "", "c", "de"].map(String::from).to_vec(), None));
         assert_eq!(lines(Chunks(vec![b"a\n"], None)).await, (vec!["a".into()], None));
         let broken = Chunks(vec![b"a\nb"], Some(io::ErrorKind::TimedOut));
         assert_eq!(lines(broken).await, (vec!["a".into()], Some(io::ErrorKind::TimedOut)));

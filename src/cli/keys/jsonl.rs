@@ -14,6 +14,8 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use clap::Args;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value as Json, json};
 use tokio::task::JoinSet;
 
@@ -23,9 +25,8 @@ use crate::cli::console::{
 use crate::client::{Client, Error, ScanRequest};
 use crate::config::REVISION;
 use crate::proto::limits::key_is_valid;
+use crate::text_input::{RETURN_HINT, WINDOWS_HINT};
 
-/// The UTF-8 byte order mark, which some programs write at the start of a file.
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// Maximum number of recent keys that an import remembers to keep writes to one key in order.
 const KEYS_MAX: usize = 64 * WRITES_MAX;
 /// Maximum number of in-flight writes during an import.
@@ -145,19 +146,15 @@ pub(crate) async fn import(args: ImportArgs, client: &Client, output: &Output) -
             Ok(None) => break None,
             Err(error) => break Some(format!("cannot read the line: {error}")),
         };
-        let line = match line.strip_prefix(BYTE_ORDER_MARK) {
-            Some(line) if number == 1 => line,
-            _ => &line,
-        };
         if line.trim_ascii().is_empty() {
             continue;
         }
-        match parse(line) {
+        match parse(&line) {
             Ok(line) if leased.skips(line.has_lease) => {}
             Ok(_) if args.dry_run => checked += 1,
             Ok(Line { key, value, .. }) => writes.put(number, key, value).await,
             Err(reason) => {
-                break Some(match conversion_hint(line) {
+                break Some(match conversion_hint(&line) {
                     Some(hint) => format!("{reason}; {hint}"),
                     None => reason,
                 });
@@ -287,24 +284,64 @@ struct Line {
     has_lease: bool,
 }
 
+/// The fields of a line. Any other field is an error, because ignoring it would lose information.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fields {
+    key: Option<Json>,
+    value: Option<Json>,
+    lease: Option<IgnoredAny>,
+    // The metadata in the output of `scan -o json`, which the cluster assigns again.
+    #[serde(rename = "revision")]
+    _revision: Option<IgnoredAny>,
+    #[serde(rename = "created")]
+    _created: Option<IgnoredAny>,
+    #[serde(rename = "version")]
+    _version: Option<IgnoredAny>,
+}
+
 fn parse(line: &[u8]) -> Result<Line, String> {
     if let Err(error) = std::str::from_utf8(line) {
         return Err(format!("invalid UTF-8 at byte {} of the line", error.valid_up_to() + 1));
     }
-    let json: Json = serde_json::from_slice(line)
-        .map_err(|error| format!("invalid JSON at byte {} of the line", error.column()))?;
-    let key = bytes(&json, "key")?;
-    let value = bytes(&json, "value")?;
+    let fields: Fields = serde_json::from_slice(line).map_err(|error| explain(line, &error))?;
+    if !line.trim_ascii_start().starts_with(b"{") {
+        return Err(NOT_AN_OBJECT.to_owned());
+    }
+    let key = bytes(fields.key, "key")?;
+    let value = bytes(fields.value, "value")?;
     if !key_is_valid(&key) {
         return Err(Error::KeyInvalid { bytes: key.len() }.to_string());
     }
-    let has_lease = json.get("lease").is_some_and(|lease| !lease.is_null());
-    Ok(Line { key, value, has_lease })
+    Ok(Line { key, value, has_lease: fields.lease.is_some() })
 }
 
-fn bytes(json: &Json, name: &str) -> Result<Vec<u8>, String> {
-    let field = json.get(name).ok_or_else(|| format!("missing field {name:?}"))?;
-    bytes_of(field).map_err(|why| format!("{name:?} is {why}"))
+/// Describes why a line does not have the form of [`Fields`].
+fn explain(line: &[u8], error: &serde_json::Error) -> String {
+    let fields = match serde_json::from_slice(line) {
+        Ok(Json::Object(fields)) => fields,
+        Ok(_) => return NOT_AN_OBJECT.to_owned(),
+        Err(error) => return format!("invalid JSON at byte {} of the line", error.column()),
+    };
+    let known = ["key", "value", "lease", "revision", "created", "version"];
+    let unknown = fields.keys().find(|name| !known.contains(&name.as_str()));
+    let convert = "to import only keys and values, convert the file with `jq -c '{key, value}'`";
+    match unknown {
+        _ if !fields.contains_key("key") => "missing field \"key\"".to_owned(),
+        Some(name) if name == "ttl" => format!(
+            "the field \"ttl\" is not supported, because imported keys never expire: write this \
+             key with `quicraft put --ttl`; {convert}"
+        ),
+        Some(name) => format!("unknown field {name:?}: {convert}"),
+        None => format!("a field is repeated at byte {} of the line", error.column()),
+    }
+}
+
+const NOT_AN_OBJECT: &str = "not a JSON object";
+
+fn bytes(field: Option<Json>, name: &str) -> Result<Vec<u8>, String> {
+    let field = field.ok_or_else(|| format!("missing field {name:?}"))?;
+    bytes_of(&field).map_err(|why| format!("{name:?} is {why}"))
 }
 
 /// Returns a hint with the command that converts a file containing `line` to the import format.
@@ -312,13 +349,9 @@ fn conversion_hint(line: &[u8]) -> Option<&'static str> {
     let text = line.trim_ascii();
     let has = |name: &str| text.windows(name.len()).any(|part| part == name.as_bytes());
     Some(match text {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => {
-            "the file is UTF-16: convert it with `iconv -f UTF-16 -t UTF-8`"
-        }
         [0x1f, 0x8b, ..] => "the file is compressed: decompress it with `gunzip`",
-        _ if std::str::from_utf8(text).is_err() => {
-            "if the file has a Windows encoding, convert it with `iconv -f WINDOWS-1252 -t UTF-8`"
-        }
+        _ if std::str::from_utf8(text).is_err() => WINDOWS_HINT,
+        _ if has("}\r{") => RETURN_HINT,
         [b'{', ..] if has("\"kvs\"") => {
             "this is the output of `etcdctl get -w json`: convert it with `jq -c '.kvs[] | {key: \
              {b64: .key}, value: {b64: (.value // \"\")}}'`"
@@ -348,7 +381,12 @@ mod tests {
         let long = format!("{{\"key\": \"{}\", \"value\": \"\"}}", "k".repeat(4097));
         for (line, reason) in [
             (&b"{\"key\""[..], "invalid JSON at byte 6 of the line"),
-            (b"[]", "missing field \"key\""),
+            (b"[]", "not a JSON object"),
+            (br#"["a", "1", null, null, null, null]"#, "not a JSON object"),
+            (br#"{"key": "a", "value": "1", "ttl": 30}"#, "the field \"ttl\" is not supported"),
+            (br#"{"key": "a", "value": "1", "flags": 0}"#, "unknown field \"flags\""),
+            (br#"{"key": "a", "value": "1", "value": "2"}"#, "a field is repeated"),
+            (br#"{"key": "a", "value": {"b64": "", "x": 1}}"#, "\"value\" is neither"),
             (b"{\"key\": \"a\"}", "missing field \"value\""),
             (b"{\"key\": 1, \"value\": \"\"}", "\"key\" is neither a string nor"),
             (b"{\"key\": {\"b64\": \"?\"}, \"value\": \"\"}", "\"key\" is not valid base64"),
@@ -383,7 +421,7 @@ mod tests {
             (b"[{\"key\": \"a\", \"value\": \"1\"}]", Some("jq -c '.[]'")),
             (b"{\r", Some("jq -c .`")),
             (b"{\"header\":{},\"kvs\":[{\"key\":\"YQ==\"}],\"count\":1}", Some("jq -c '.kvs[]")),
-            (b"\xff\xfe{\0", Some("iconv -f UTF-16")),
+            (b"{\"key\": 1}\r{\"key\": 2}", Some("tr '")),
             (b"\x1f\x8b\x08", Some("gunzip")),
             (b"{\"key\": \"a\", \"value\": \"caf\xe9\"}", Some("iconv -f WINDOWS-1252")),
             (b"{\"key\": \"a\"", None),

@@ -9,7 +9,7 @@
 mod json;
 mod script;
 
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -21,6 +21,7 @@ use crate::cli::console::{
 };
 use crate::client::{Action, Client, Error, Keys, LeaseId, Row, ScanMode, StepResult, Txn};
 use crate::proto::limits::VALUE_BYTES_CEILING;
+use crate::text_input;
 
 pub(crate) use self::script::Script;
 
@@ -99,19 +100,16 @@ fn read(path: &Path) -> Result<Txn> {
             "enter lines such as `if missing a`, `then`, `put a 1`, and press Ctrl-D to send",
         );
     }
-    let mut text = Vec::new();
-    let limit = TEXT_BYTES_MAX + 1;
     let read = if is_stdin {
-        io::stdin().lock().take(limit).read_to_end(&mut text)
+        text_input::read_all(io::stdin(), TEXT_BYTES_MAX)
     } else {
-        source::open(path).and_then(|file| file.take(limit).read_to_end(&mut text))
+        source::open(path).and_then(|file| text_input::read_all(file, TEXT_BYTES_MAX))
     };
-    read.map_err(Failure::io("read", path))?;
-    if text.len() as u64 > TEXT_BYTES_MAX {
+    let Some(text) = read.map_err(Failure::io("read", path))? else {
         let reason =
             format!("the transaction exceeds {TEXT_BYTES_MAX} bytes: pass large values as @FILE");
         return Err(Failure::io("read", path)(io::Error::other(reason)));
-    }
+    };
     let parsed = match text.trim_ascii_start().first() {
         Some(b'{') => json::parse(&text),
         _ => Script::parse(&text),

@@ -12,7 +12,7 @@ use super::members::{self, NewCluster};
 use super::ports::{self, Listen, ReservedPorts};
 use super::show;
 use crate::cli::admin::snapshot::SKIP_REVISIONS_DEFAULT;
-use crate::cli::console::{Failure, Result, write_text};
+use crate::cli::console::{Failure, Result, source, write_text};
 use crate::cli::host::first_start::certificate_hosts;
 use crate::config::{Config, MEMORY_BYTES_MIN};
 use crate::node;
@@ -243,7 +243,7 @@ fn config_text(args: &ClusterArgs, members: &[Member], member: &Member) -> Resul
 
 /// Replaces the members' addresses in a node's configuration file, preserving all other text.
 fn move_node(config: &Path, members: &[Member]) -> Result {
-    let text = fs::read_to_string(config).map_err(Failure::io("read", config))?;
+    let text = source::read_settings(config).map_err(Failure::io("read", config))?;
     // Take the old addresses from this file itself: after a crash during a move, only some files
     // have been updated.
     let old = Config::parse(config, &text)?.settings.members;
@@ -273,7 +273,7 @@ fn write_client(
     let path = args.certs.join("client.toml");
     let existed = exists(&path)?;
     let old = if existed {
-        fs::read_to_string(&path).map_err(Failure::io("read", &path))?
+        source::read_settings(&path).map_err(Failure::io("read", &path))?
     } else {
         String::new()
     };

@@ -101,7 +101,8 @@ struct Get {
 }
 
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "keys are \"KEY\", {\"prefix\": …} or {\"from\": …, \"to\": …}")]
+#[serde(untagged, deny_unknown_fields)]
+#[serde(expecting = "keys are \"KEY\", {\"prefix\": …} or {\"from\": …, \"to\": …}")]
 enum Keys {
     One(Bytes),
     Prefix { prefix: Bytes },
@@ -203,16 +204,16 @@ impl Step {
         Ok(match self {
             Step::Put(mut put) => {
                 let value = value(put.value.take())?;
-                put.action(|name| name.put(value))
+                put.action(|name| name.put(value))?
             }
             Step::Append(mut put) => {
                 let value = value(put.value.take())?;
-                put.action(|name| name.append(value))
+                put.action(|name| name.append(value))?
             }
             Step::Touch(Put { value: Some(_), .. }) => {
                 return Err("`touch` does not take a value".to_owned());
             }
-            Step::Touch(put) => put.action(client::Key::touch),
+            Step::Touch(put) => put.action(client::Key::touch)?,
             Step::Del(Del { keys, prev }) => {
                 let delete = keys.keys().delete();
                 if prev { delete.previous().into() } else { delete.into() }
@@ -224,13 +225,17 @@ impl Step {
 }
 
 impl Put {
-    fn action(self, write: impl FnOnce(client::Key) -> client::Put) -> Action {
+    fn action(self, write: impl FnOnce(client::Key) -> client::Put) -> Result<Action, String> {
+        let leases = [self.lease.is_some(), self.ttl.is_some(), self.keep_lease];
+        if leases.into_iter().filter(|is_given| *is_given).count() > 1 {
+            return Err("only one of `lease`, `ttl` and `keep_lease` can be given".to_owned());
+        }
         let Bytes(name) = self.key;
         let put = write(key(name));
         let put = if self.keep_lease { put.keep_lease() } else { put };
         let put = if let Some(Lease(lease)) = self.lease { put.lease(lease) } else { put };
         let put = if let Some(Time(ttl)) = self.ttl { put.ttl(ttl) } else { put };
-        if self.prev { put.previous().into() } else { put.into() }
+        Ok(if self.prev { put.previous().into() } else { put.into() })
     }
 }
 
@@ -269,6 +274,8 @@ mod tests {
             (r#"{"than": []}"#, "unknown field `than`"),
             (r#"{"then": [{"del": {"keys": 1}}]}"#, "keys are"),
             (r#"{"then": [{"put": {"key": "a"}}]}"#, "require a value"),
+            (r#"{"then": [{"del": {"keys": {"from": "a", "too": "b"}}}]}"#, "keys are"),
+            (r#"{"then": [{"touch": {"key": "a", "ttl": "9s", "lease": "1"}}]}"#, "only one of"),
             (r#"{"if": [{"lease": ["a", "=", "x"]}]}"#, "quicraft lease list"),
             ("{", "line 1 column 1"),
         ] {

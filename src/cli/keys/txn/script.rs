@@ -164,6 +164,7 @@ impl Script {
             b"else" if section != Section::Else && self.open.len() > 1 => {
                 self.start_branch(Section::Else, rest())?
             }
+            b"end" if words.len() > 1 => return Err("`end` must be alone on its line".to_owned()),
             b"end" if self.open.len() > 1 => self.end(),
             b"and" | b"then" | b"else" | b"end" => {
                 return Err(format!("`{}` needs an `if` before it", first.to_string_lossy()));

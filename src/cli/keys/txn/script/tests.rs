@@ -61,6 +61,8 @@ fn errors_include_the_line_number() {
         ("if exists a b", "line 1: unexpected `b` after the condition"),
         ("if exists", "line 1: the condition needs a key"),
         ("put a 'b", "line 1: missing closing quote (')"),
+        ("if exists a\nend put b 1", "line 2: `end` must be alone"),
+        ("put cfg {\"a\":1}", "line 1: ambiguous quotes"),
         ("put a", "line 1: the following required arguments"),
         ("scan --local", "line 1: --local"),
         ("get a --limit 3", "line 1: unexpected argument"),

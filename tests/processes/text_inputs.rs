@@ -1,0 +1,88 @@
+//! Every text input is read the same way, however an editor or shell has saved it.
+
+use std::fs::{self, File};
+use std::process::Command;
+
+use crate::harness::web::{free_address, send_head};
+use crate::harness::{Cluster, QUICRAFT, clear_env};
+
+/// The text with CRLF line endings and a byte order mark, in UTF-8 and in both kinds of UTF-16.
+fn windows_variants(text: &str) -> [Vec<u8>; 3] {
+    let text = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let utf16 = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect();
+    [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), text.clone().into_bytes()]
+}
+
+/// Runs a command with `input` on standard input. Returns its exit code and its standard error.
+fn run_with_input(cluster: &Cluster, args: &[&str], input: &[u8]) -> (Option<i32>, String) {
+    fs::write(cluster.path("input"), input).unwrap();
+    let mut command = Command::new(QUICRAFT);
+    clear_env(&mut command);
+    command.args(args).current_dir(cluster.path(""));
+    let output = command.stdin(File::open(cluster.path("input")).unwrap()).output().unwrap();
+    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+}
+
+#[tokio::test]
+async fn scripts_and_imports_are_decoded() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await;
+    for (args, text) in [
+        (&["txn"][..], "if missing k\nthen\nput k grüße\n"),
+        (&["txn"], "{\"then\":\n[{\"put\": {\"key\": \"k\", \"value\": \"grüße\"}}]}\n"),
+        (&["shell"], "put k grü\ntxn\nappend k ße\ncommit\n"),
+        (&["import", "-"], "{\"key\": \"k\", \"value\": \"grüße\"}\n"),
+    ] {
+        for input in windows_variants(text) {
+            assert_eq!(run_with_input(&cluster, args, &input), (Some(0), String::new()), "{text}");
+            assert_eq!(client.get("k").await.unwrap().unwrap().bytes, "grüße");
+            client.delete("k").await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_value_is_stored_as_typed_or_rejected_with_the_right_quoting() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await;
+    for command in ["txn", "shell"] {
+        for value in [r#"{"a":1}"#, r"C:\temp\new"] {
+            let put =
+                |value| run_with_input(&cluster, &[command], format!("put k {value}\n").as_bytes());
+            let (code, error) = put(value);
+            assert_eq!((code, client.get("k").await.unwrap()), (Some(2), None), "{error}");
+            assert_eq!(put(error.trim_end().rsplit_once("write ").unwrap().1).0, Some(0));
+            assert_eq!(client.get("k").await.unwrap().unwrap().bytes, value);
+            client.delete("k").await.unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn settings_certificates_and_tokens_are_decoded() {
+    for variant in 0..3 {
+        let address = free_address();
+        let extra = format!("http_listen = \"{address}\"\nmetrics_token = \"token\"\n");
+        let mut cluster = Cluster::prepare_empty(1, &extra);
+        let token = "0123456789abcdef".repeat(4);
+        // Start from a key file, whose mode is private.
+        fs::copy(cluster.path("certs/n1.key"), cluster.path("token")).unwrap();
+        fs::write(cluster.path("token"), format!("{token}\n")).unwrap();
+        let certs = fs::read_dir(cluster.path("certs")).unwrap().map(|file| file.unwrap().path());
+        for path in certs.chain(["n1.toml", "token"].map(|name| cluster.path(name))) {
+            let text = fs::read_to_string(&path).unwrap();
+            fs::write(path, &windows_variants(&text)[variant]).unwrap();
+        }
+        assert!(cluster.node_command(0).arg("--init").status().unwrap().success());
+        cluster.spawn(0);
+        cluster.leader().await;
+        for args in [&["put", "k", "v"][..], &["cert", "show"], &["cert", "client", "ann"]] {
+            let output = cluster.cli(args);
+            assert!(output.status.success(), "{args:?}: {output:?}");
+        }
+        let head = format!(
+            "GET /metrics HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n"
+        );
+        assert_eq!(send_head(address, &head).unwrap().code, 200);
+    }
+}
