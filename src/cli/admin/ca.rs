@@ -48,7 +48,7 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
     flags.with_client(false, async |client, output| {
         let members = members(client).await?;
         let certs = &*flags.certs;
-        let name = &*flags.name;
+        let name = &*flags.name()?;
         if matches!(command, CaCommand::Add | CaCommand::Drop(_)) && pki::has_next(certs) {
             let (next, _) = pki::next_authority(certs)?;
             if members.iter().all(|(_, state)| state.own == next) {

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use super::cert::Dir;
-use crate::cli::console::{Failure, Result, client_file, eprint_line, print_line, runtime};
+use crate::cli::console::{
+    Failure, Result, client_file, client_name, eprint_line, print_line, runtime,
+};
 use crate::enrollment::{EnrollResponse, Request, enroll};
 use crate::pki::{JoinKind, JoinToken, NewKey};
 
@@ -36,7 +38,7 @@ pub(crate) fn run(args: &LoginArgs) -> Result {
     let name = &files.name;
     let path = dir.join(format!("{name}.crt"));
     print_line(path.display().to_string()).map_err(Failure::after_change)?;
-    if name != "client" {
+    if client_name::select(dir).ok().as_ref() != Some(name) {
         eprint_line(format_args!(
             "To use this certificate, pass --name {name} or set QUICRAFT_CLIENT={name}."
         ));

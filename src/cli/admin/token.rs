@@ -20,7 +20,7 @@ pub(crate) enum TokenCommand {
     },
     /// Create a join token for a client, and print the command to run on its machine
     Client {
-        /// Name of the client; commands use "client" unless --name selects another one
+        /// Name of the client and of its certificate
         #[arg(default_value = "client")]
         name: String,
         /// Role that determines the client's permissions

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use clap::{Arg, Args, Command};
 
-use super::client_file;
 use super::failure::{Failure, Result};
 use super::output::{Format, Output};
 use super::stderr;
 use super::tasks::runtime;
+use super::{client_file, client_name};
 use crate::client::{Builder, Client, Options};
 use crate::config::TIMEOUT;
 use crate::task::LocalBoxed;
@@ -28,16 +28,11 @@ pub(crate) struct ClientFlags {
     /// Directory that contains ca.crt and the client's NAME.crt and NAME.key
     #[arg(long, env = "QUICRAFT_CERTS", value_name = "DIR", default_value = "certs")]
     pub(crate) certs: PathBuf,
-    /// Client name; selects the certificate DIR/NAME.crt
+    /// Client name; selects the certificate DIR/NAME.crt [default: client, or the only certificate
+    /// in DIR]
     // The explicit ID avoids a clash with commands that have their own `name` argument.
-    #[arg(
-        id = "client_name",
-        long = "name",
-        env = "QUICRAFT_CLIENT",
-        value_name = "NAME",
-        default_value = "client"
-    )]
-    pub(crate) name: String,
+    #[arg(id = "client_name", long = "name", env = "QUICRAFT_CLIENT", value_name = "NAME")]
+    name: Option<String>,
     /// Timeout for each operation, such as 500ms or 5s
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = TIMEOUT)]
     pub(crate) timeout: Duration,
@@ -85,20 +80,25 @@ impl ClientFlags {
     /// Builds the client options from the flags. Fails if `client.toml` is invalid or a certificate
     /// is missing.
     pub(crate) fn options(&self) -> Result<Options> {
-        self.check_certs()?;
+        let name = self.name()?;
+        self.check_certs(&name)?;
         Ok(Options {
             endpoints: self.endpoints()?,
             certs: self.certs.clone(),
-            name: self.name.clone(),
+            name,
             timeout: self.timeout,
         })
     }
 
+    /// The name of the certificate to use.
+    pub(crate) fn name(&self) -> Result<String> {
+        self.name.clone().map_or_else(|| client_name::select(&self.certs), Ok)
+    }
+
     /// Checks that the CA and client certificates exist. The error must not suggest `cert init`,
     /// which would create a new CA that the cluster does not trust.
-    fn check_certs(&self) -> Result {
+    fn check_certs(&self, name: &str) -> Result {
         let dir = self.certs.display();
-        let name = &self.name;
         let is_missing = |file: &str| matches!(self.certs.join(file).try_exists(), Ok(false));
         if is_missing("ca.crt") {
             return Err(Failure::usage(format!(
@@ -152,7 +152,7 @@ mod tests {
         let flags = ClientFlags {
             endpoints: vec!["a:1".into()],
             certs: dir.path().into(),
-            name: "alice".into(),
+            name: Some("alice".into()),
             timeout: Duration::from_secs(1),
             output: Format::Text,
             json: false,
