@@ -253,6 +253,7 @@ impl Client {
 
     fn survey(&self, limit: Duration, wants_facts: bool) -> Boxed<'_, Vec<NodeReport>> {
         Box::pin(async move {
+            let _ = timeout(limit / 4, self.inner.routes.refresh_members(&|| true)).await;
             let deadline = Instant::now() + limit;
             let mut pending = JoinSet::new();
             for member in self.members() {

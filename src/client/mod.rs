@@ -275,7 +275,8 @@ impl Client {
         self.snapshot().await
     }
 
-    /// The cluster's members, as last reported by its nodes.
+    /// The cluster's members, as last reported by its nodes. The client refreshes the list every 10
+    /// seconds, and whenever a request shows that it is outdated.
     pub fn members(&self) -> Vec<MemberInfo> {
         self.inner.routes.members()
     }

@@ -13,3 +13,4 @@ mod restart;
 mod rpc;
 #[allow(dead_code, reason = "shared with main.rs")]
 mod server;
+mod stale;

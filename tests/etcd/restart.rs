@@ -9,7 +9,7 @@ use crate::server::free_address;
 const READ: &str = "key: \"k\" serializable: true";
 
 /// Parses the revision from a response header.
-fn revision(response: &str) -> u64 {
+pub(crate) fn revision(response: &str) -> u64 {
     let found = response.split_once("header{revision:").expect("no revision in the header").1;
     let end = found.find(|c: char| !c.is_ascii_digit()).unwrap();
     found[..end].parse().unwrap()

@@ -67,12 +67,11 @@ async fn a_new_node_at_the_same_address_is_not_mistaken_for_the_old_one() {
     })
     .await;
 
-    let errors = request_errors(&client).await;
-    assert_eq!(errors.len(), 4, "{errors:?}");
-    for error in errors {
-        assert!(matches!(error, Error::WrongNode { .. }), "{error:?}");
+    for error in request_errors(&client).await {
+        // The client learns at some point that node 4 is no longer a member.
         let text = error.to_string();
-        assert!(text.contains("node n5") && text.contains("node n4"), "{text}");
+        let is_wrong_node = text.contains("node n5") && text.contains("node n4");
+        assert!(is_wrong_node || error == Error::NoSuchNode { node_id: 4 }, "{error:?}");
     }
     // Requests that do not target a specific node still succeed.
     client.put("key", "value").await.unwrap();
@@ -92,11 +91,6 @@ async fn a_rejoined_node_with_the_same_name_is_not_mistaken_for_the_old_one() {
     })
     .await;
 
-    // The first connection to the successor shows that node 4 is no longer a member.
-    let error = client.get_local("key", Some(4)).await.expect_err("node 4 is gone");
-    assert!(matches!(error, Error::WrongNode { .. }), "{error:?}");
-    let text = error.to_string();
-    assert!(text.contains("node 5 (n4)") && text.contains("node 4 (n4)"), "{text}");
     for error in request_errors(&client).await {
         let text = error.to_string();
         assert!(text.contains("node 5 (n4)") || text.contains("no node 4"), "{error:?}");

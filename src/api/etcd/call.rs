@@ -126,12 +126,21 @@ impl Call {
     }
 
     /// Returns the header for a response that has no revision of its own. Its revision covers every
-    /// write acknowledged before the call; on the leader this needs no quorum read.
+    /// write acknowledged before the call; even the leader needs a linearizable read for that,
+    /// because it may have been replaced without knowing.
     pub(super) async fn header(&self) -> Result<ResponseHeader> {
-        if self.service().position().leader == Some(self.service().node_id()) {
-            return Ok(self.shared.current_header());
-        }
         Ok(self.shared.header(self.read_view(&[], false).await?.at))
+    }
+
+    /// Waits briefly until the local store has every write acknowledged before the call. For
+    /// methods that describe this member, and so must respond even if it has no quorum or lags.
+    pub(super) async fn try_catch_up(&self) {
+        let service = self.service();
+        // Do not delay every call on a node that has been without a leader for some time.
+        if service.read_changes().is_ok() {
+            let read = || service.read(&self.shared.frontend, &[], Consistency::Linearizable);
+            let _ = retry_until(Instant::now() + CATCH_UP_TIMEOUT, read).await;
+        }
     }
 
     /// Applies an operation exactly once, and waits until the local store has applied it.
@@ -361,6 +370,8 @@ pub(super) fn revision(view: &ReadView, wanted: i64) -> Result<Revision> {
 
 /// How long a request waits for a leader or a quorum, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// How long [`Call::try_catch_up`] waits.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request waits for a newly started node to find a leader. Shorter than the 5-second
 /// timeout of `etcdctl`, so that the client sees the error.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);

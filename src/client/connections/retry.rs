@@ -253,6 +253,8 @@ async fn on_refusal(
 /// tasks wait until a leader is found or the maximum backoff elapses.
 async fn pause(routes: &Routes, to: Target, attempts: &mut Attempts) {
     attempts.redirects = 0;
+    // The leader may be a new member, or the node may have a new address.
+    routes.is_outdated.notify_one();
     let wait = attempts.backoff.next();
     if to != Target::Leader || routes.is_pinned {
         sleep(wait).await;

@@ -7,13 +7,15 @@
 //!
 //! Waiting for a leader is handled by `retry`.
 
+mod members;
 mod watchdog;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
+use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
 
 use super::connection::{Link, TaskGuard};
@@ -45,6 +47,10 @@ pub(in crate::client) struct Routes {
     pub(in crate::client) leader: watch::Sender<Option<u64>>,
     /// A single permit, held by the one request that is searching for the leader.
     pub(in crate::client) leader_search: Semaphore,
+    /// Notified when a request fails in a way that an outdated member list would explain.
+    pub(in crate::client) is_outdated: Arc<Notify>,
+    /// The task that keeps the member list current.
+    refresher: AbortHandle,
     state: Mutex<State>,
 }
 
@@ -57,7 +63,12 @@ impl Routes {
         let state = Mutex::new(State { endpoints, ..State::default() });
         let leader = watch::Sender::new(None);
         let leader_search = Semaphore::new(1);
-        Arc::new(Routes { transport, is_pinned, leader, leader_search, state })
+        let is_outdated = Arc::new(Notify::new());
+        Arc::new_cyclic(|routes| {
+            let refresh = members::keep_current(routes.clone(), Arc::clone(&is_outdated));
+            let refresher = task::spawn(refresh).abort_handle();
+            Routes { transport, is_pinned, leader, leader_search, is_outdated, refresher, state }
+        })
     }
 
     /// Returns a connection to a node that can serve a request for this target.
@@ -66,10 +77,7 @@ impl Routes {
         to: Target,
     ) -> Result<Arc<Link>, DialError> {
         if let Target::Node(node) = to {
-            let member = self.state.lock().members.get(&node).cloned();
-            let member = member.ok_or_else(|| DialError::no_member(node))?;
-            let linked = timeout(DIAL_TIMEOUT, self.link_to_member(&member)).await;
-            return linked.unwrap_or_else(|_| Err(DialError::silent(&member.client_address)));
+            return Box::pin(self.link_to_node(node)).await;
         }
         // A pinned client uses only its configured endpoints, whichever node is the leader.
         let needs_leader = to == Target::Leader && !self.is_pinned;
@@ -91,6 +99,26 @@ impl Routes {
             self.forget_leader(leader);
         }
         result
+    }
+
+    /// Returns a connection to the member with this ID, which may have joined or moved recently.
+    async fn link_to_node(self: &Arc<Self>, node: u64) -> Result<Arc<Link>, DialError> {
+        let known = || self.state.lock().members.get(&node).cloned();
+        if known().is_none() {
+            self.refresh_members(&|| known().is_some()).await;
+        }
+        let member = known().ok_or_else(|| DialError::no_member(node))?;
+        let address = &member.client_address;
+        let linked = timeout(DIAL_TIMEOUT, self.link_to_member(&member)).await;
+        match linked.unwrap_or_else(|_| Err(DialError::silent(address))) {
+            // Another node has this address now, which is final unless the member has moved.
+            Err(error) if error.is_permanent() => {
+                let has_moved = || known().is_some_and(|now| now.client_address != *address);
+                self.refresh_members(&has_moved).await;
+                Err(if has_moved() { DialError::unreachable(address, error.reason) } else { error })
+            }
+            linked => linked,
+        }
     }
 
     /// Returns any open connection to the leader, whose advertised address may be unreachable from
@@ -290,6 +318,7 @@ impl Routes {
     }
 
     fn close_links(&self) {
+        self.refresher.abort();
         let slots = {
             let mut state = self.state.lock();
             state.closed = true;

@@ -15,11 +15,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_core::Stream;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::pending_read::PendingRead;
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::{Replies, Response, ScanEnd};
+use crate::client::connections::retry::Backoff;
 use crate::client::{Client, Error, Row, ScanMode, Sort, prefix_end};
 use crate::proto::client::{Consistency, Scan};
 use crate::proto::frame::FrameKind;
@@ -365,7 +366,24 @@ impl Source {
                 self.end = Some(ScanEnd { rows: self.received, revision, more: false });
                 return Ok(());
             }
-            outcome = self.send().await?;
+            outcome = self.send_again().await?;
+        }
+    }
+
+    /// Sends the narrowed request. It was valid before, so a node that rejects it as invalid has
+    /// not applied the scan's revision yet: that node has just restarted, or lags the first one.
+    async fn send_again(&mut self) -> Result<Result<(), Interruption>, Error> {
+        let deadline = Instant::now() + self.client.timeout;
+        let mut backoff = Backoff::default();
+        loop {
+            match self.send().await {
+                Err(Error::Invalid { reason }) if Instant::now() >= deadline => {
+                    return Err(broken(&format!("the node has not caught up: {reason}")));
+                }
+                Err(Error::Invalid { .. }) => self.client.inner.routes.rotate(),
+                sent => return sent,
+            }
+            sleep(backoff.next()).await;
         }
     }
 

@@ -4,6 +4,7 @@ mod clusters;
 #[allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
 mod fake;
 mod leases;
+mod members;
 mod names;
 mod scans;
 mod unsent;

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::fake::Cluster;
+use super::fake::{Act, Cluster};
 use crate::client::{Client, Error, ScanMode, ScanRequest};
+use crate::proto::client::{Consistency, Refusal};
 
 #[allow(clippy::unwrap_used, reason = "test code, though not in a test function")]
 async fn all_rows(client: &Client, request: ScanRequest) -> Vec<String> {
@@ -120,4 +121,22 @@ async fn a_scan_is_a_stream() {
     }
     assert_eq!(keys, (0..25).map(|i| format!("k{i:02}")).collect::<Vec<_>>());
     assert_eq!(stream.end().unwrap().rows, 25);
+}
+
+#[tokio::test]
+async fn a_local_scan_waits_until_its_restarted_node_has_caught_up() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client().await;
+    for i in 0..25 {
+        client.put(format!("k{i:02}"), "v").await.unwrap();
+    }
+    cluster.with(|shared| shared.pages_max = Some(2));
+    let behind = Act::Refuse(Refusal::Invalid { reason: "in the future".into() });
+    cluster.act(1, std::iter::once(Act::Serve).chain(vec![behind.clone(); 5]));
+    let local =
+        ScanRequest { consistency: Consistency::Local, node: Some(1), ..ScanRequest::default() };
+    assert_eq!(all_rows(&client, local.clone()).await.len(), 25);
+    // A rejection of the first request is final.
+    cluster.act(1, [behind]);
+    assert!(matches!(client.scan(local).await, Err(Error::Invalid { .. })));
 }

@@ -27,12 +27,11 @@ pub(crate) async fn grant(
     if ttl_s > LEASE_TTL_S_MAX {
         return Err(errors::LEASE_TTL.into());
     }
-    let before = call.header().await?;
+    let header = Some(call.header().await?);
     loop {
         let id = if request.id == 0 { random_id()? } else { request.id };
         match call.apply(&Op::GrantLease { id: LeaseId(id as u64), ttl_s }).await? {
             Outcome::LeaseGranted { ttl_s } => {
-                let header = Some(newest_header(&call, before));
                 let ttl = ttl_s as i64;
                 return Ok(pb::LeaseGrantResponse { header, id, ttl, error: String::new() });
             }
@@ -59,9 +58,8 @@ pub(crate) async fn time_to_live(
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse> {
     let id = LeaseId(request.id as u64);
-    let before = call.header().await?;
-    let reply = query(&call, LeaseRequest::Show { id }).await?;
-    let header = Some(newest_header(&call, before));
+    let (header, reply) = tokio::try_join!(call.header(), query(&call, LeaseRequest::Show { id }))?;
+    let header = Some(header);
     let LeaseReply::Lease(lease) = reply else {
         let unknown =
             pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() };
@@ -84,7 +82,7 @@ pub(crate) async fn leases(
     call: Call,
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse> {
-    let before = call.header().await?;
+    let header = Some(call.header().await?);
     let mut all = if call.caller.user().is_none_or(Permissions::is_root) {
         all(&call).await?
     } else {
@@ -98,7 +96,7 @@ pub(crate) async fn leases(
     };
     all.sort_by_key(|lease| lease.left_ms);
     let leases = all.into_iter().map(|lease| pb::LeaseStatus { id: lease.id.0 as i64 }).collect();
-    Ok(pb::LeaseLeasesResponse { header: Some(newest_header(&call, before)), leases })
+    Ok(pb::LeaseLeasesResponse { header, leases })
 }
 
 /// Returns all leases, ordered by ID.
@@ -141,9 +139,9 @@ pub(crate) async fn keep_alive(
             call.shared.tokens.refresh(token);
         }
         check_revoke(&call, LeaseId(id as u64)).await?;
-        let ttl = renew(&call, LeaseId(id as u64)).await?;
-        // As in etcd, the header has this node's revision, which may lag the leader's.
-        let header = Some(call.shared.current_header());
+        // The renewal does not wait for the header, so a lagging node cannot let the lease expire.
+        let (ttl, header) = tokio::join!(renew(&call, LeaseId(id as u64)), call.header());
+        let (ttl, header) = (ttl?, Some(header?));
         responses.send(pb::LeaseKeepAliveResponse { header, id, ttl }).await;
     }
     Ok(())
@@ -159,13 +157,6 @@ pub(crate) async fn renew(call: &Call, id: LeaseId) -> Result<i64> {
         Response::Applied(Outcome::LeaseUnknown) => Ok(0),
         other => Err(Status::internal(format!("unexpected response: {other:?}"))),
     }
-}
-
-/// Returns whichever has the higher revision: `before` or this node's current header. `before` can
-/// be stale, because a new leader might apply acknowledged writes as late as during the call.
-fn newest_header(call: &Call, before: pb::ResponseHeader) -> pb::ResponseHeader {
-    let now = call.shared.current_header();
-    if now.revision > before.revision { now } else { before }
 }
 
 /// Sends a lease query to the leader.

@@ -28,6 +28,7 @@ use crate::store::Range;
 /// Returns the status of this node.
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
     call.authorize(Verb::Status)?;
+    call.try_catch_up().await;
     let status = call.service().status();
     let mut errors: Vec<String> = alarms(&call).iter().map(text).collect();
     if status.leader.is_none() {
@@ -75,7 +76,7 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
     let kind = match request.alarm() {
         pb::AlarmType::Nospace => AlarmKind::NoSpace,
         pb::AlarmType::Corrupt => AlarmKind::Corrupt,
-        pb::AlarmType::None => return Ok(respond(Vec::new())),
+        pb::AlarmType::None => return call.catch_up_all().await.map(|()| respond(Vec::new())),
     };
     let alarm = Alarm { member: member_id, kind };
     let was_on = call.users().await?.alarms.contains(&alarm);
@@ -156,7 +157,7 @@ pub(crate) async fn downgrade(
     call.authorize(Verb::Manage)?;
     match request.action() {
         DowngradeAction::Cancel => {
-            let header = Some(call.shared.current_header());
+            let header = Some(call.header().await?);
             Ok(pb::DowngradeResponse { header, version: minor(CLUSTER_VERSION).to_owned() })
         }
         DowngradeAction::Validate | DowngradeAction::Enable if is_version(&request.version) => {
@@ -179,7 +180,7 @@ fn is_version(text: &str) -> bool {
 
 /// Hashes all keys at a revision. The hash is equal on all members, but differs from etcd's.
 pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb::HashKvResponse> {
-    let view = read_view(&call)?;
+    let view = read_view(&call).await?;
     let at = revision(&view, request.revision)?;
     let compacted = match view.reader.oldest() {
         oldest if oldest == Revision::default() => -1,
@@ -192,14 +193,15 @@ pub(crate) async fn hash_kv(call: Call, request: pb::HashKvRequest) -> Result<pb
 
 /// Hashes all keys at the latest revision.
 pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashResponse> {
-    let view = read_view(&call)?;
+    let view = read_view(&call).await?;
     let at = view.at;
     let header = Some(call.shared.header(view.at));
     Ok(pb::HashResponse { header, hash: hash_at(view, at).await? })
 }
 
-fn read_view(call: &Call) -> Result<ReadView> {
+async fn read_view(call: &Call) -> Result<ReadView> {
     call.authorize_snapshot()?;
+    call.try_catch_up().await;
     call.service().read_now().map_err(errors::of_read)
 }
 

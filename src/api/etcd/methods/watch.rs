@@ -92,6 +92,8 @@ impl Stream {
     }
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
+        // Clients resume from the revision in the response, so it must not be stale.
+        self.call.try_catch_up().await;
         // The user may have gained permissions since the stream was opened.
         self.call.recheck_auth()?;
         let id = match request.watch_id {

@@ -1,0 +1,72 @@
+//! Keeps the client's member list current.
+//!
+//! A node reports the members when a connection is opened. A long-lived client asks again at
+//! regular intervals, so that it still knows a node after all original members have been replaced,
+//! and whenever a request shows that the list may be outdated.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::Routes;
+use crate::client::connections::dial_error::Target;
+use crate::client::connections::response::Response;
+use crate::proto::encode;
+use crate::proto::frame::FrameKind;
+use crate::proto::handshake::Hello;
+use crate::task::Boxed;
+
+/// The interval between refreshes while no request fails.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The minimum time between refreshes that failing requests cause.
+const INTERVAL_MIN: Duration = Duration::from_millis(200);
+/// How long a refresh waits for the nodes.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Refreshes the member list periodically, and when `is_outdated` is notified.
+pub(super) async fn keep_current(routes: Weak<Routes>, is_outdated: Arc<Notify>) {
+    loop {
+        let _ = timeout(INTERVAL, is_outdated.notified()).await;
+        let Some(routes) = routes.upgrade().filter(|routes| !routes.is_closed()) else { return };
+        routes.refresh_members(&|| false).await;
+        drop(routes);
+        sleep(INTERVAL_MIN).await;
+    }
+}
+
+impl Routes {
+    /// Requests the member list from all connected nodes, because any one of them may lag. Returns
+    /// early if `is_enough` holds after a response.
+    pub(in crate::client) fn refresh_members<'a>(
+        self: &'a Arc<Self>,
+        is_enough: &'a (dyn Fn() -> bool + Sync),
+    ) -> Boxed<'a, ()> {
+        let refresh = async move {
+            let links: Vec<_> = self.state.lock().open_links().cloned().collect();
+            if links.is_empty() {
+                // The handshake of a new connection includes the member list.
+                return drop(self.link(Target::Any).await);
+            }
+            let mut responses = JoinSet::new();
+            for link in links {
+                responses.spawn(async move {
+                    let hello = |body: &mut Vec<u8>| encode(&Hello::OWN, body);
+                    let frame = link.call(FrameKind::Hello, &hello, &mut false).await.ok()?;
+                    Response::from_frame(&frame).ok()
+                });
+            }
+            while let Some(response) = responses.join_next().await {
+                let Ok(Some(Response::Hello(hello))) = response else { continue };
+                let foreign_links = self.state.lock().learn("", &hello);
+                self.close_foreign(foreign_links.unwrap_or_default());
+                if is_enough() {
+                    return;
+                }
+            }
+        };
+        Box::pin(async move { timeout(TIMEOUT, refresh).await.unwrap_or_default() })
+    }
+}
