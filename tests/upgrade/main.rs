@@ -1,0 +1,98 @@
+//! A rolling upgrade from the previous release (`docs/upgrade.md`) fails no request.
+//!
+//! `PREVIOUS_BINARY` is the path of that release's `quicraft`. `.ci/upgrade` builds it and runs
+//! these tests.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+#[path = "../harness/mod.rs"]
+mod harness;
+mod load;
+#[allow(dead_code, reason = "shared with the etcd tests")]
+#[path = "../etcd/rpc.rs"]
+mod rpc;
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use quicraft::proto::command::Level;
+use quicraft::proto::level::Levels;
+
+use crate::harness::web::free_address;
+use crate::harness::{Bootstrap, Cluster, QUICRAFT, until};
+use crate::load::Load;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_hand_configured_cluster_is_upgraded_under_load() {
+    upgrade(Bootstrap::Configuration).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_created_with_tokens_is_upgraded_under_load() {
+    upgrade(Bootstrap::Tokens).await;
+}
+
+async fn upgrade(bootstrap: Bootstrap) {
+    let (mut cluster, etcd) = start_previous_release(bootstrap).await;
+    let supported = cluster.statuses().await[0].level_supported;
+    until_level(&mut cluster, supported).await;
+    let load = Load::start(&cluster, &etcd).await;
+    load.until_progress().await;
+
+    cluster.binary = QUICRAFT.into();
+    let mut remaining = vec![0, 1, 2];
+    while !remaining.is_empty() {
+        let leader = cluster.leader().await;
+        let node = remaining.remove(remaining.iter().position(|i| *i != leader).unwrap_or(0));
+        if node == leader {
+            let successor = format!("n{}", (node + 1) % 3 + 1);
+            let transfer = || cluster.cli(&["transfer", &successor]).status.success();
+            until("a leadership transfer", async || transfer().then_some(())).await;
+            load.until_progress().await;
+        }
+        let levels: Vec<Level> = cluster.statuses().await.iter().map(|it| it.level).collect();
+        assert!(levels.iter().all(|level| *level == supported), "raised too early: {levels:?}");
+        load.drain(node, async {
+            assert!(cluster.term(node).await.success());
+            cluster.spawn(node);
+            let check = || cluster.cli(&["status", "--check"]).status.success();
+            until("a healthy cluster", async || check().then_some(())).await;
+        })
+        .await;
+        load.until_progress().await;
+    }
+
+    until_level(&mut cluster, Levels::OWN.highest).await;
+    load.until_progress().await;
+    let requests = load.finish(&cluster).await;
+    cluster.converge().await;
+    println!("{bootstrap:?}: level {supported} to {}, {requests}", Levels::OWN.highest);
+}
+
+/// Starts three nodes of the previous release. Also returns the addresses of their etcd ports.
+async fn start_previous_release(bootstrap: Bootstrap) -> (Cluster, [SocketAddr; 3]) {
+    let previous = std::env::var_os("PREVIOUS_BINARY").expect("PREVIOUS_BINARY is not set");
+    let extra = "etcd_tls = \"off\"\nsegment = \"256KiB\"\nsnapshot_after = \"512KiB\"\n";
+    let mut cluster = Cluster::without_files(bootstrap, 3, extra);
+    cluster.binary = PathBuf::from(previous).canonicalize().unwrap();
+    cluster.create().await;
+    let etcd = [free_address(), free_address(), free_address()];
+    for (i, address) in etcd.iter().enumerate() {
+        assert!(cluster.term(i).await.success());
+        let path = cluster.path(&format!("n{}.toml", i + 1));
+        let config = fs::read_to_string(&path).unwrap();
+        fs::write(path, format!("etcd_listen = \"{address}\"\n{config}")).unwrap();
+        cluster.spawn(i);
+        cluster.converge().await;
+    }
+    (cluster, etcd)
+}
+
+async fn until_level(cluster: &mut Cluster, level: Level) {
+    until(&format!("feature level {level}"), async || {
+        let all = cluster.statuses().await;
+        (all.len() == 3 && all.iter().all(|status| status.level == level)).then_some(())
+    })
+    .await;
+}
