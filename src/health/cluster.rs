@@ -273,6 +273,10 @@ pub(super) fn healthy(facts: &ClusterState, quorum: &Quorum<'_>) -> Finding {
             let found =
                 good(format!("Healthy: {all} of {all} nodes up{leads}. Tolerates no failures"));
             match leader.filter(|_| quorum.voters.len() == 2) {
+                Some(_) if facts.responding().any(|(_, report)| report.accepts_tokens) => {
+                    let location = "as an admin; run the command that it prints on a third machine";
+                    with_command(found, "quicraft token node", location)
+                }
                 Some(leader) => {
                     let command = format!(
                         "quicraft node --join {}",

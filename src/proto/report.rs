@@ -51,6 +51,8 @@ pub struct Report {
     pub waits_for_room: Option<bool>,
     /// Whether the node's state differs from another node's, or a `CORRUPT` alarm is raised.
     pub is_corrupt: bool,
+    /// Whether machines can enroll at this node with a join token.
+    pub accepts_tokens: bool,
     /// Set while the node's snapshots are failing.
     pub snapshot_failure: Option<Failure>,
     /// The node's view of the other members; `None` from older versions.

@@ -116,7 +116,7 @@ impl Deployment {
         deployment
     }
 
-    fn new(cluster: Cluster, extra: &str) -> Deployment {
+    pub(crate) fn new(cluster: Cluster, extra: &str) -> Deployment {
         let deployment = Deployment {
             http: (0..cluster.len()).map(|_| free_address()).collect(),
             extra: extra.to_owned(),

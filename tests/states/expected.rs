@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use crate::deployment::Deployment;
 use crate::sources::{self, Finding, Report};
-use crate::suggestions::starts_node;
 
 /// The expected health of a cluster in one state.
 #[derive(Clone, Copy)]
@@ -70,9 +69,7 @@ impl Deployment {
         };
         let settled = start.elapsed();
         for finding in &findings {
-            if finding.command.as_deref().is_some_and(|command| !starts_node(command)) {
-                self.run_suggestion(finding);
-            }
+            self.check_suggestion(finding);
         }
         if let Err(mismatches) = self.try_put(&endpoints, state.put) {
             self.record_mismatch(&state, &mismatches);
@@ -244,7 +241,7 @@ fn all_expected(actual: &[String], expected: &[&str], matches: fn(&str, &str) ->
 }
 
 /// Whether a line matches the expected pattern, in which `…` matches any text.
-fn matches_pattern(line: &str, expected: &str) -> bool {
+pub(crate) fn matches_pattern(line: &str, expected: &str) -> bool {
     match expected.split_once('…') {
         None => line == expected,
         Some((prefix, suffix)) => {

@@ -13,13 +13,20 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 
+#[allow(dead_code, reason = "shared with the tidy tests")]
+#[path = "../harness/files.rs"]
+mod files;
+
 mod certificates;
+mod coverage;
 mod deployment;
 mod disks;
 mod down;
+mod errors;
 mod expected;
 mod members;
 mod network;
+mod simulated;
 mod single_node;
 mod sources;
 mod suggestions;

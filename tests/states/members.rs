@@ -29,15 +29,25 @@ async fn members_are_added_and_removed(bootstrap: Bootstrap) {
         format!("quicraft member add n4 --learner --peer {}", deployment.cluster.peer_endpoint(3));
     let add = format!("{add} --client {}", deployment.cluster.endpoint(3));
     assert!(deployment.exec(&dir, &add).status.success());
-    deployment
-        .start_node_with(3, &format!("quicraft node --join {}", deployment.cluster.endpoint(0)));
+    let join = match bootstrap {
+        Bootstrap::Configuration => {
+            format!("quicraft node --join {}", deployment.cluster.endpoint(0))
+        }
+        Bootstrap::Tokens => deployment.printed_by("quicraft token node n4"),
+    };
+    deployment.start_node_with(3, &join);
     let four = ["healthy: Healthy: 4 of 4 nodes up, leader n1. Tolerates 1 failure"];
     deployment.expect_state(State { name: "a learner joins", findings: &four, ..HEALTHY }).await;
     deployment.cluster.kill9(3);
     let down = ["learner_down: non-voting members down: n4; writes succeed"];
-    deployment
+    let findings = deployment
         .expect_state(State { name: "the learner is down", findings: &down, ..HEALTHY })
         .await;
+    deployment.start_as_suggested(&findings);
+    deployment
+        .expect_state(State { name: "the learner is back", findings: &four, ..HEALTHY })
+        .await;
+    deployment.cluster.kill9(3);
     assert!(deployment.exec(&dir, "quicraft member remove n4").status.success());
     deployment.expect_state(State { name: "the learner is removed", ..HEALTHY }).await;
     assert!(deployment.exec(&dir, "quicraft member remove n3").status.success());

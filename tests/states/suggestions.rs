@@ -5,7 +5,24 @@ use std::path::PathBuf;
 use crate::deployment::Deployment;
 use crate::sources::Finding;
 
+/// The findings that never suggest a command, and so need no test of one.
+pub(crate) const WITHOUT_COMMAND: &[&str] = &["no_reserve", "clock_wrong", "turned_away"];
+/// The findings for which a test calls [`Deployment::start_as_suggested`].
+const STARTING_A_NODE: &[&str] = &["healthy", "voter_down", "majority_down", "learner_down"];
+
 impl Deployment {
+    /// Runs the command of an expected finding, unless it starts a node and so would end the state.
+    pub(crate) fn check_suggestion(&mut self, finding: &Finding) {
+        let (Some(command), name) = (&finding.command, &*finding.name) else { return };
+        if WITHOUT_COMMAND.contains(&name) {
+            self.mismatches.push(format!("{name} has a command: remove it from WITHOUT_COMMAND"));
+        } else if !starts_node(command) {
+            self.run_suggestion(finding);
+        } else if !STARTING_A_NODE.contains(&name) {
+            self.mismatches.push(format!("no test runs `{command}`, which {name} suggests"));
+        }
+    }
+
     /// Starts a node with the first suggested command in the findings, on the machine that the
     /// finding specifies.
     pub(crate) fn start_as_suggested(&mut self, findings: &[Finding]) {
@@ -14,6 +31,11 @@ impl Deployment {
         let Some((command, location)) = suggestion else {
             self.mismatches.push("no finding suggests a command".to_owned());
             return;
+        };
+        // This command prints the command that starts the node.
+        let command = match command.starts_with("quicraft token node") {
+            true => self.printed_by(&command),
+            false => command,
         };
         // For `on a third machine`, use the first node that is not running.
         let free = (0..self.cluster.len()).find(|&i| !self.cluster.is_running(i));
@@ -38,6 +60,13 @@ impl Deployment {
         }
     }
 
+    /// Runs a command as the administrator, and returns the line that it prints.
+    pub(crate) fn printed_by(&self, command: &str) -> String {
+        let output = self.exec(&self.cluster.path(""), command);
+        assert!(output.status.success(), "{command}: {output:?}");
+        String::from_utf8(output.stdout).unwrap().trim().to_owned()
+    }
+
     /// The directory in which an operator would run a command, given the finding's `place` text.
     fn working_dir(&self, location: &str) -> PathBuf {
         node_index(location).map_or_else(|| self.cluster.path(""), |i| self.node_dir(i))
@@ -52,6 +81,22 @@ fn node_index(location: &str) -> Option<usize> {
 }
 
 /// Whether a command starts a node, and so keeps running until it is stopped.
-pub(crate) fn starts_node(command: &str) -> bool {
+fn starts_node(command: &str) -> bool {
     ["quicraft node", "quicraft cluster", "sudo systemctl"].iter().any(|it| command.starts_with(it))
+}
+
+/// The commands that a message quotes in backticks.
+pub(crate) fn commands_in(message: &str) -> impl Iterator<Item = &str> {
+    message.split('`').skip(1).step_by(2).filter(|quoted| quoted.starts_with("quicraft "))
+}
+
+/// Reduces a command to its subcommands and flags: `quicraft node --join HOST:PORT` has the form
+/// `node --join`.
+pub(crate) fn form(command: &str) -> String {
+    let groups = ["ca", "cert", "cluster", "lease", "log", "member", "snapshot", "token"];
+    let words: Vec<&str> = command.split(' ').skip(1).collect();
+    let (names, arguments) =
+        words.split_at(words.len().min(1 + groups.contains(&words[0]) as usize));
+    let flags = arguments.iter().filter(|word| word.starts_with("--"));
+    names.iter().chain(flags).copied().collect::<Vec<_>>().join(" ")
 }

@@ -120,6 +120,7 @@ impl Service {
             is_store_full: Some(numbers.is_store_full),
             waits_for_room: Some(numbers.waits_for_space),
             is_corrupt: self.alarms().corrupt,
+            accepts_tokens: self.keyring.current().signer().is_some(),
             snapshot_failure,
             peers: Some(self.peers(steady_ms)),
             findings: self.monitoring.findings.newest().findings,

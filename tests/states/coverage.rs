@@ -1,0 +1,82 @@
+//! Checks that a test runs each command that a finding or a startup, repair or join error suggests.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use quicraft::health::Name;
+
+use crate::files::files;
+use crate::suggestions::{WITHOUT_COMMAND, commands_in, form};
+
+/// The source directories that contain the messages of a node that starts, repairs itself or joins.
+const ERROR_SOURCES: &[&str] =
+    &["cli/host", "enrollment", "node", "pki", "raft", "server", "store", "wal"];
+/// Files in these directories that belong to other commands, or that are tests.
+const EXCLUDED: &[&str] = &["cli/host/cluster/", "cli/host/plan.rs", "tests"];
+
+/// A state that expects a finding also runs its command, so it is enough to find such a state.
+#[test]
+fn every_finding_with_a_command_is_expected_in_some_state() {
+    let literals: Vec<String> =
+        files(Path::new("tests/states"), "rs").iter().flat_map(|path| literals(path)).collect();
+    let is_expected =
+        |name: &&str| literals.iter().any(|literal| literal.starts_with(&format!("{name}: ")));
+    let names = Name::all().map(Name::as_str).filter(|name| !WITHOUT_COMMAND.contains(name));
+    let untested: Vec<_> = names.filter(|name| !is_expected(name)).collect();
+    assert!(untested.is_empty(), "add a state, or a row in simulated.rs, for {untested:?}");
+}
+
+#[test]
+fn every_command_in_an_error_is_run_by_a_test() {
+    let tested = literals(Path::new("tests/states/errors.rs"));
+    let mut found = 0;
+    let mut untested = BTreeSet::new();
+    for path in ERROR_SOURCES.iter().flat_map(|dir| files(&Path::new("src").join(dir), "rs")) {
+        if EXCLUDED.iter().any(|part| path.to_string_lossy().contains(part)) {
+            continue;
+        }
+        // A literal that starts with `#` is a comment in a generated file.
+        for literal in literals(&path).iter().filter(|literal| !literal.starts_with('#')) {
+            for command in commands_in(literal) {
+                found += 1;
+                if !tested.contains(&form(command)) {
+                    untested.insert(format!("{}: {}", path.display(), form(command)));
+                }
+            }
+        }
+    }
+    assert!(found > 20, "the search found only {found} commands");
+    assert!(untested.is_empty(), "errors.rs must run these commands: {untested:#?}");
+}
+
+/// The string literals of a source file, including those in macros and attributes, but without
+/// documentation and unit tests.
+fn literals(path: &Path) -> Vec<String> {
+    let source = fs::read_to_string(path).unwrap();
+    let code = source.split("\n#[cfg(test)]\nmod tests {").next().unwrap();
+    let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+    let code = lines.collect::<Vec<_>>().join("\n");
+    let mut found = Vec::new();
+    let collect = |input: syn::parse::ParseStream<'_>| {
+        input.step(|cursor| Ok(((), collect_literals(*cursor, &mut found))))
+    };
+    syn::parse::Parser::parse_str(collect, &code).unwrap();
+    found
+}
+
+/// Adds the string literals from `cursor` to the end of its group, and returns that end.
+fn collect_literals<'a>(
+    mut cursor: syn::buffer::Cursor<'a>,
+    found: &mut Vec<String>,
+) -> syn::buffer::Cursor<'a> {
+    while let Some((token, next)) = cursor.token_tree() {
+        if let Some((inside, ..)) = cursor.any_group() {
+            collect_literals(inside, found);
+        } else if let Ok(literal) = syn::parse2::<syn::LitStr>(token.into()) {
+            found.push(literal.value());
+        }
+        cursor = next;
+    }
+    cursor
+}

@@ -1,0 +1,205 @@
+//! Provokes startup, repair and join errors, runs the commands that they print, and checks that the
+//! commands help. `coverage` requires the form of every such command to appear in this file.
+
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use crate::deployment::Deployment;
+use crate::harness::joiner::run_until_exit;
+use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
+use crate::suggestions::{commands_in, form};
+
+test_each_bootstrap! {
+    a_node_that_lost_its_data_rejoins,
+    a_removed_node_is_added_again,
+    a_single_node_is_salvaged,
+}
+
+/// Returns the command of this form in an error message.
+fn suggested(message: &str, wanted: &str) -> String {
+    let found = commands_in(message).find(|command| form(command) == wanted);
+    found.unwrap_or_else(|| panic!("no `quicraft {wanted}` in: {message}")).to_owned()
+}
+
+impl Deployment {
+    /// Runs a command that must fail on the machine of node `i`, and returns its standard error.
+    fn error_of(&self, i: usize, line: &str) -> String {
+        let output = run_until_exit(&mut self.command(&self.node_dir(i), line));
+        assert!(output.status.code().is_some_and(|code| code != 0), "{line}: {output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    /// Runs a command that must succeed on the machine of node `i`.
+    fn run_on(&self, i: usize, line: &str) {
+        let output = self.exec(&self.node_dir(i), line);
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+
+    /// Waits until node `i` has the key that [`with_a_key`] wrote.
+    async fn until_key_on(&self, i: usize) {
+        let get = format!("quicraft get key --local --endpoints {}", self.cluster.endpoint(i));
+        let has_key = || self.exec(&self.cluster.path(""), &get).status.success();
+        until(&get, async || has_key().then_some(())).await;
+    }
+}
+
+async fn with_a_key(bootstrap: Bootstrap, members: usize) -> Deployment {
+    let deployment = Deployment::start_by(bootstrap, members, "").await;
+    deployment.run_on(0, "quicraft put key value --timeout 30s");
+    deployment
+}
+
+async fn a_node_that_lost_its_data_rejoins(bootstrap: Bootstrap) {
+    let mut deployment = with_a_key(bootstrap, 3).await;
+    for (i, start) in [(0, "quicraft node --init"), (2, "quicraft node")] {
+        deployment.cluster.kill9(i);
+        fs::remove_dir_all(deployment.node_dir(i).join("data")).unwrap();
+        let rejoin = suggested(&deployment.error_of(i, start), "node --rejoin");
+        deployment.start_node_with(i, &rejoin);
+        deployment.until_key_on(i).await;
+        deployment.cluster.until_voters(3).await;
+    }
+}
+
+async fn a_removed_node_is_added_again(bootstrap: Bootstrap) {
+    let mut deployment = with_a_key(bootstrap, 3).await;
+    deployment.run_on(0, "quicraft member remove n3 --timeout 30s");
+    deployment.cluster.exit(2).await;
+    fs::remove_dir_all(deployment.node_dir(2).join("data")).unwrap();
+    let join = suggested(&deployment.error_of(2, "quicraft node"), "node --join");
+    let join = join.replace("HOST:PORT", &deployment.cluster.endpoint(0));
+    let add = suggested(&deployment.error_of(2, &join), "member add --peer");
+    let add = add.replace("HOST:PORT", &deployment.cluster.peer_endpoint(2));
+    deployment.run_on(0, &add);
+    deployment.start_node_with(2, &join);
+    deployment.until_key_on(2).await;
+}
+
+async fn a_single_node_is_salvaged(bootstrap: Bootstrap) {
+    let mut deployment = with_a_key(bootstrap, 1).await;
+    for value in ["first-to-be-lost", "second", "third"] {
+        deployment.run_on(0, &format!("quicraft put later {value} --timeout 30s"));
+    }
+    deployment.cluster.term(0).await;
+    corrupt(&deployment.node_dir(0).join("data/wal"), b"first-to-be-lost");
+    let salvage = suggested(&deployment.error_of(0, "quicraft node"), "log salvage");
+    // The flag answers the confirmation prompt.
+    deployment.run_on(0, &format!("{salvage} --yes"));
+    deployment.start_node(0);
+    deployment.until_key_on(0).await;
+}
+
+/// Overwrites `text` in the WAL segments in `dir`.
+fn corrupt(dir: &Path, text: &[u8]) {
+    for path in crate::files::files(dir, "wal") {
+        let bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
+            let file = fs::File::options().write(true).open(path).unwrap();
+            file.write_all_at(&vec![0xa5; text.len()], at as u64).unwrap();
+        }
+    }
+}
+
+/// A machine with an empty directory, whose `quicraft node` uses free ports.
+fn empty_machine() -> Deployment {
+    let cluster = Cluster::without_files(Bootstrap::Configuration, 1, "");
+    let deployment = Deployment::new(cluster, "");
+    fs::create_dir(deployment.node_dir(0)).unwrap();
+    let [client, peer] = [deployment.cluster.endpoint(0), deployment.cluster.peer_endpoint(0)];
+    let config = format!(
+        "name = \"n1\"\ndata = \"data\"\nsegment = \"1MiB\"\nclient_listen = \"{client}\"\n\
+         peer_listen = \"{peer}\"\n"
+    );
+    fs::write(deployment.node_dir(0).join("node.toml"), config).unwrap();
+    std::os::unix::fs::symlink("n1/certs", deployment.cluster.path("certs")).unwrap();
+    deployment
+}
+
+#[tokio::test]
+async fn the_errors_lead_from_an_empty_directory_to_a_running_node() {
+    let mut deployment = empty_machine();
+    deployment.run_on(0, &suggested(&deployment.error_of(0, "quicraft node"), "cert init"));
+    let error = deployment.error_of(0, "quicraft node");
+    deployment.run_on(0, &suggested(&error, "cert node --host").replace("HOST", "127.0.0.1"));
+    deployment.run_on(0, &suggested(&error, "cert client").replace("n1", "client"));
+    let init = suggested(&deployment.error_of(0, "quicraft node"), "node --init");
+    deployment.run_on(0, &init);
+    let start = suggested(&deployment.error_of(0, &init), "node");
+
+    let certs = deployment.node_dir(0).join("certs");
+    crate::harness::short_lived::shorten(&certs, "n1", std::time::Duration::ZERO);
+    let check = || deployment.exec(&deployment.node_dir(0), "quicraft node --check").status;
+    until("the certificate's expiry", async || (!check().success()).then_some(())).await;
+    deployment.run_on(0, &suggested(&deployment.error_of(0, &start), "cert renew"));
+    deployment.start_node_with(0, &start);
+    deployment.cluster.leader().await;
+}
+
+#[tokio::test]
+async fn data_in_an_old_format_is_restored() {
+    let mut deployment = empty_machine();
+    let old = Path::new("tests/golden/data-v1").canonicalize().unwrap();
+    deployment.run_on(0, &format!("cp -r {} data", old.display()));
+    for line in ["cert init", "cert node n1 --host 127.0.0.1", "cert client"] {
+        deployment.run_on(0, &format!("quicraft {line}"));
+    }
+    let restore = suggested(&deployment.error_of(0, "quicraft node"), "snapshot restore");
+    deployment.run_on(0, &restore);
+    deployment.start_node(0);
+    deployment.cluster.leader().await;
+}
+
+#[tokio::test]
+async fn a_node_that_bootstrapped_by_mistake_saves_its_keys_and_joins() {
+    let mut deployment = Deployment::prepare(1, 1, "");
+    let path = deployment.node_dir(1).join("node.toml");
+    fs::write(&path, fs::read_to_string(&path).unwrap().replace("id = 2", "id = 1")).unwrap();
+    fs::remove_file(deployment.cluster.path("certs/client.toml")).unwrap();
+    deployment.run_on(1, "quicraft node --init");
+    let [first, second] = [0, 1].map(|i| deployment.cluster.endpoint(i));
+    deployment.start_node(0);
+    let put = format!("quicraft put key value --endpoints {first}");
+    let is_written = || deployment.exec(&deployment.node_dir(0), &put).status.success();
+    until(&put, async || is_written().then_some(())).await;
+
+    let error = deployment.error_of(1, &format!("quicraft node --join {first}"));
+    deployment.start_node(1);
+    let export = format!("{} --endpoints {second}", suggested(&error, "export"));
+    let is_saved = || deployment.exec(&deployment.node_dir(1), &export).status.success();
+    until(&export, async || is_saved().then_some(())).await;
+    deployment.cluster.kill9(1);
+    deployment.start_node_with(1, &suggested(&error, "node --join --rejoin"));
+    deployment.until_key_on(1).await;
+}
+
+#[tokio::test]
+async fn a_used_token_is_replaced_and_commands_work_on_every_machine() {
+    let mut deployment = Deployment::prepare_by(Bootstrap::Tokens, 1, 2, "").await;
+    deployment.start_node(0);
+    let join = format!("quicraft node {}", deployment.cluster.token().await.join(" "));
+    deployment.start_node_with(1, &join);
+    deployment.cluster.until_voters(2).await;
+    let flags = deployment.cluster.first_start_flags(2, "").join(" ");
+    let token = suggested(&deployment.error_of(2, &format!("{join} {flags}")), "token node");
+    deployment.start_node_with(2, &deployment.printed_by(&token));
+    deployment.cluster.until_voters(3).await;
+
+    let laptop = deployment.cluster.path("laptop");
+    fs::create_dir(&laptop).unwrap();
+    let login = deployment.printed_by("quicraft token client ann");
+    assert!(deployment.exec(&laptop, &login).status.success());
+    let token = suggested(&deployment.error_of(1, &login), "token client");
+    deployment.run_on(1, &deployment.printed_by(&token.replace("NAME", "bob")));
+    // Neither a login nor a join leaves a certificate with the default name.
+    deployment.cluster.kill9(0);
+    for (dir, line) in [
+        (laptop, "quicraft put key value --timeout 30s"),
+        (deployment.node_dir(1), "quicraft get key --timeout 30s"),
+        (deployment.node_dir(2), "quicraft member list --timeout 30s"),
+        (deployment.node_dir(2), "quicraft status"),
+    ] {
+        let works = || deployment.exec(&dir, line).status.success();
+        until(line, async || works().then_some(())).await;
+    }
+}

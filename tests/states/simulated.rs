@@ -1,0 +1,67 @@
+//! Runs the commands of findings whose cause is slow or hard to produce. Each finding is evaluated
+//! from the reports of a real cluster, after a change to one report.
+
+use quicraft::health::{ClusterState, MemberView, Unreachable, evaluate};
+use quicraft::proto::report::{Failure, Report};
+
+use crate::deployment::Deployment;
+use crate::expected::matches_pattern;
+use crate::harness::{Bootstrap, test_each_bootstrap, until};
+
+test_each_bootstrap! {
+    the_commands_of_rare_findings_work,
+}
+
+/// The expected finding, and the change to the last member's view that causes it.
+type Case = (&'static str, fn(&mut MemberView));
+
+const CASES: &[Case] = &[
+    ("unreachable: n3 cannot be reached from here…", |n3| {
+        n3.report = Err(Unreachable::timed_out("n3"));
+    }),
+    ("hangs: n3 has been stalled…", |n3| report(n3).silent_ms = Some(60_000)),
+    ("disk_full: 1 disk is full (n3)…", |n3| report(n3).status.is_disk_full = true),
+    ("disk_nearly_full: n3's disk…", |n3| report(n3).disk_free_bytes = Some(1 << 20)),
+    ("store_nearly_full: n3's store…", |n3| {
+        report(n3).status.store_bytes = report(n3).store_bytes_max / 100 * 95;
+    }),
+    ("snapshot_fails: n3's snapshots…", |n3| {
+        report(n3).snapshot_failure = Some(Failure::default());
+    }),
+    ("data_differs: n3's data…", |n3| report(n3).is_corrupt = true),
+    ("certificate_expired: the CA's certificate…", |n3| {
+        report(n3).status.certificates.iter_mut().for_each(|it| it.days_left = -1);
+    }),
+    ("certificate_expiring: the CA's certificate…", |n3| {
+        report(n3).status.certificates.iter_mut().for_each(|it| it.days_left = 1);
+    }),
+];
+
+fn report(view: &mut MemberView) -> &mut Report {
+    view.report.as_mut().unwrap()
+}
+
+async fn the_commands_of_rare_findings_work(bootstrap: Bootstrap) {
+    let mut deployment = Deployment::start_by(bootstrap, 3, "").await;
+    let client = deployment.cluster.client().await;
+    let healthy = until("the reports of a healthy cluster", async || {
+        let members = client.inspect_all().await.into_iter().map(|node| {
+            let report = Ok(serde_json::from_slice(&node.facts?).unwrap());
+            Some(MemberView { member: node.status.member, report, round_trip: None })
+        });
+        let state = ClusterState { observer: None, members: members.collect::<Option<_>>()? };
+        (evaluate(&state).tolerance == 1).then_some(state)
+    })
+    .await;
+    for (expected, change) in CASES {
+        let mut state = healthy.clone();
+        change(&mut state.members[2]);
+        let findings = evaluate(&state).findings;
+        let found = findings.iter().find(|it| {
+            it.command.is_some() && matches_pattern(&format!("{}: {}", it.name, it.text), expected)
+        });
+        let found = found.unwrap_or_else(|| panic!("expected {expected}: {findings:#?}"));
+        deployment.run_suggestion(&serde_json::from_value(serde_json::json!(found)).unwrap());
+    }
+    deployment.finish();
+}
