@@ -34,6 +34,8 @@ pub trait ValueFormat: Sync {
 pub struct Bounds<T> {
     /// The kind of value, as a phrase that completes "a …".
     what: &'static str,
+    /// Candidates for the example in an error. The first that is within the bounds is shown.
+    examples: &'static [&'static str],
     min: T,
     max: T,
     read: fn(&str) -> Option<T>,
@@ -42,13 +44,21 @@ pub struct Bounds<T> {
 
 /// The format of a plain number.
 pub const fn count<T: FromStr + ToString + Copy>(min: T, max: T) -> Bounds<T> {
-    Bounds { what: "number", min, max, read: |text| text.parse().ok(), show: T::to_string }
+    Bounds {
+        what: "number",
+        examples: &[],
+        min,
+        max,
+        read: |text| text.parse().ok(),
+        show: T::to_string,
+    }
 }
 
 /// The format of a size in bytes, with an optional unit.
 pub const fn size<T: TryFrom<u64> + TryInto<u64> + Copy>(min: T, max: T) -> Bounds<T> {
     Bounds {
-        what: "size, such as \"512KiB\" or a number of bytes,",
+        what: "size",
+        examples: &["512KiB", "64MiB", "4GiB"],
         min,
         max,
         read: |text| T::try_from(parse_size(text)?).ok(),
@@ -59,7 +69,7 @@ pub const fn size<T: TryFrom<u64> + TryInto<u64> + Copy>(min: T, max: T) -> Boun
 /// The format of a size that must be a multiple of [`BLOCK_BYTES`].
 pub(super) const fn blocks(min: u64, max: u64) -> Bounds<u64> {
     Bounds {
-        what: "size, such as \"512KiB\", that is a multiple of 4KiB,",
+        what: "size that is a multiple of 4KiB",
         read: |text| parse_size(text).filter(|bytes| bytes.is_multiple_of(BLOCK_BYTES)),
         ..size(min, max)
     }
@@ -68,7 +78,8 @@ pub(super) const fn blocks(min: u64, max: u64) -> Bounds<u64> {
 /// The format of a duration, which requires a unit.
 pub(super) const fn time(min: Duration, max: Duration) -> Bounds<Duration> {
     Bounds {
-        what: "duration with a unit, such as \"50ms\" or \"1s\",",
+        what: "duration with a unit",
+        examples: &["30s", "50ms", "1h"],
         min,
         max,
         read: parse_time,
@@ -89,7 +100,10 @@ impl<T: PartialOrd + Sync> ValueFormat for Bounds<T> {
     }
 
     fn allowed(&self) -> String {
-        format!("a {} from {} to {}", self.what, self.show(&self.min), self.show(&self.max))
+        let example = self.examples.iter().find(|example| self.read(example).is_some());
+        let example = example.map(|example| format!(", such as {example:?},")).unwrap_or_default();
+        let [min, max] = [&self.min, &self.max].map(|bound| self.show(bound));
+        format!("a {}{example} from {min} to {max}", self.what)
     }
 }
 

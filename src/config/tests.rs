@@ -297,3 +297,16 @@ fn peers_find_ports_whatever_ports_a_conf_file_has() {
         assert!(all.iter().all(|(_, _, peer)| !clients.contains(peer)), "{all:?}");
     }
 }
+
+#[test]
+fn every_example_in_an_error_is_a_valid_value() {
+    let example =
+        |allowed: &str| Some(allowed.split_once("such as \"")?.1.split('"').next()?.into());
+    let ttl: String = example(&LEASE_TTL.allowed()).unwrap();
+    assert!(LEASE_TTL.read(&ttl).is_some(), "{ttl}");
+    for key in &KEYS {
+        let Some(text) = example(&key.field.allowed()) else { continue };
+        let mut config = Config::load(None, |_| None, &[], None).unwrap();
+        assert!(key.field.set(&mut config, &text).is_some(), "{}: {text}", key.name);
+    }
+}

@@ -56,8 +56,7 @@ async fn upgrade(bootstrap: Bootstrap) {
         load.drain(node, async {
             assert!(cluster.term(node).await.success());
             cluster.spawn(node);
-            let check = || cluster.cli(&["status", "--check"]).status.success();
-            until("a healthy cluster", async || check().then_some(())).await;
+            until_healthy(&cluster).await;
         })
         .await;
         load.until_progress().await;
@@ -87,6 +86,20 @@ async fn start_previous_release(bootstrap: Bootstrap) -> (Cluster, [SocketAddr; 
         cluster.converge().await;
     }
     (cluster, etcd)
+}
+
+/// Waits until `quicraft status --check` succeeds, and prints why it does not yet.
+async fn until_healthy(cluster: &Cluster) {
+    let mut reported = Vec::new();
+    until("a healthy cluster", async || {
+        let check = cluster.cli(&["status", "--check"]);
+        if check.stderr != reported {
+            print!("{}", String::from_utf8_lossy(&check.stderr));
+            reported = check.stderr;
+        }
+        check.status.success().then_some(())
+    })
+    .await;
 }
 
 async fn until_level(cluster: &mut Cluster, level: Level) {
