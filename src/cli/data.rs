@@ -133,10 +133,10 @@ pub(super) enum DataCommand {
     /// Manage cluster members
     #[command(subcommand, alias = "members")]
     Member(member::MemberCommand),
-    /// Create a join token for a new node or client
+    /// Create, list and revoke join tokens for new nodes and clients
     ///
-    /// Prints the command to run on the other machine. The token is single-use and expires after 1
-    /// hour. Requires the admin role and a cluster bootstrapped with `quicraft node --new`.
+    /// A token is single-use and expires after 1 hour, or when its creator is revoked. Requires the
+    /// admin role and a cluster bootstrapped with `quicraft node --new`.
     #[command(subcommand, alias = "tokens")]
     Token(token::TokenCommand),
     /// Transfer leadership to another node

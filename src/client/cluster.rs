@@ -26,10 +26,12 @@ use crate::task::Boxed;
 
 #[cfg(feature = "server")]
 use crate::proto::{
-    certificates::{Authorities, AuthorityStep, CertificateRequest},
+    certificates::{CertificateRequest, TokenInfo},
     client::ClusterFingerprint,
     users::CertificateOwner,
 };
+#[cfg(feature = "server")]
+use serde::de::DeserializeOwned;
 
 const LEADER_POLL: Duration = Duration::from_millis(20);
 /// The "no leader" error text. It cites the recovery guide, because quorum may be lost for good.
@@ -327,6 +329,8 @@ impl Client {
             match inspect_once(&self.inner.routes, &address, request, self.timeout).await {
                 Ok((_, Response::Pass(pass))) => return Ok((pass, address)),
                 Ok((node_id, _)) => return Err(unexpected(node_id, "a token request")),
+                // The other nodes would deny the request too, unless they are unreachable.
+                Err(error @ Error::Denied { .. }) => return Err(error),
                 Err(error) => last = error,
             }
         }
@@ -394,6 +398,12 @@ fn browser_host(listens: &str, endpoint: &str) -> (String, bool) {
     }
 }
 
+/// Decodes a report that consists of one JSON file.
+#[cfg(feature = "server")]
+fn json_file<T: DeserializeOwned>(response: Response) -> Option<T> {
+    serde_json::from_slice(&response.only_file()?).ok()
+}
+
 /// The certificate and join requests that only the command-line tool sends.
 #[cfg(feature = "server")]
 impl Client {
@@ -408,18 +418,47 @@ impl Client {
         self.request(FrameKind::Inspect, Target::Leader, &request, what, done).await
     }
 
-    /// Runs one CA rotation step on one node, and returns the CAs that the node then trusts.
+    /// Lists the unexpired join tokens.
     ///
     /// # Errors
-    /// As [`Client::status`]; [`Error::Invalid`] with the reason if the node rejects the step.
-    pub(crate) async fn rotate_ca(
+    /// As [`Client::manage`].
+    pub(crate) async fn join_tokens(&self) -> Result<Vec<TokenInfo>, Error> {
+        let request = Inspect::Certificates(CertificateRequest::ListTokens);
+        self.request(FrameKind::Inspect, Target::Leader, &request, "a token list", json_file).await
+    }
+
+    /// Revokes an unused join token.
+    ///
+    /// # Errors
+    /// As [`Client::manage`].
+    pub(crate) async fn revoke_token(&self, id: String) -> Result<(), Error> {
+        let done = |response| matches!(response, Response::Managed(_)).then_some(());
+        let request = Inspect::Certificates(CertificateRequest::RevokeToken { id });
+        self.request(FrameKind::Inspect, Target::Leader, &request, "a revocation", done).await
+    }
+
+    /// Sends a request whose reply is a JSON file to all `members` concurrently, and waits at most
+    /// `limit` for them. Returns the results in the order of `members`.
+    pub(crate) async fn query_members<T: DeserializeOwned + Send + 'static>(
         &self,
-        node_id: u64,
-        step: AuthorityStep,
-    ) -> Result<Authorities, Error> {
-        let request = Inspect::Certificates(CertificateRequest::Authority(step));
-        let state = |response: Response| serde_json::from_slice(&response.only_file()?).ok();
-        self.inspect(node_id, &request, "a CA rotation request", state).await
+        members: &[MemberInfo],
+        request: &CertificateRequest,
+        limit: Duration,
+    ) -> Vec<Result<T, Error>> {
+        let mut pending = JoinSet::new();
+        for (index, member) in members.iter().enumerate() {
+            let client = self.clone();
+            let id = member.id;
+            let request = Inspect::Certificates(request.clone());
+            pending.spawn(async move {
+                let response = timeout(limit, client.inspect(id, &request, INSPECT, json_file));
+                let timed_out = Error::Timeout { may_have_happened: false, last: None };
+                (index, response.await.unwrap_or(Err(timed_out)))
+            });
+        }
+        let mut all = pending.join_all().await;
+        all.sort_by_key(|(index, _)| *index);
+        all.into_iter().map(|(_, result)| result).collect()
     }
 
     /// Renews this client's certificate. Returns the trusted CAs and the new certificate.

@@ -21,10 +21,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
             rejected(&name, &report.status.doors),
         ];
         found.extend(of_one.into_iter().flatten());
-        // If both expire on the same day, report the CA: renewing the certificate would not help.
-        let by_end = |one: &&CertificateStatus| (one.days_left, one.name != AUTHORITY);
-        let soonest = report.status.certificates.iter().min_by_key(by_end);
-        found.extend(soonest.and_then(|soonest| certificate(&name, soonest, quorum)));
+        found.extend(certificate(&name, report, quorum));
     }
     found.extend(clocks(facts));
     found
@@ -131,11 +128,22 @@ fn diverged(name: &str, report: &Report) -> Option<Finding> {
     })
 }
 
-fn certificate(name: &str, soonest: &CertificateStatus, quorum: &Quorum<'_>) -> Option<Finding> {
+/// The finding for the certificate that expires first. A certificate that the node renews itself is
+/// reported only if its renewal is overdue.
+fn certificate(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> {
+    let renewal_ms = report.certificate_renewal_ms;
+    let will_renew = renewal_ms.is_some_and(|at| report.now_ms < at.saturating_add(RENEWAL_MS));
+    let all = report.status.certificates.iter();
+    let all = all.filter(|one| one.name == AUTHORITY || one.days_left < 0 || !will_renew);
+    // If both expire on the same day, report the CA: renewing the certificate would not help.
+    let by_end = |one: &&CertificateStatus| (one.days_left, one.name != AUTHORITY);
+    let soonest = all.min_by_key(by_end)?;
     let is_ca = soonest.name == AUTHORITY;
+    let renews = renewal_ms.is_some() && !is_ca;
     let of = if is_ca { "the CA" } else { name };
     let expires = |when: String| {
-        let text = format!("{of}'s certificate expires {when}");
+        let cause = if renews { ", and its automatic renewal is failing: see its log" } else { "" };
+        let text = format!("{of}'s certificate expires {when}{cause}");
         (Name::CertificateExpiring, Severity::Notice, text)
     };
     let (kind, severity, text) = match soonest.days_left {
@@ -152,7 +160,9 @@ fn certificate(name: &str, soonest: &CertificateStatus, quorum: &Quorum<'_>) -> 
     // Use the member's name in the command, because a reported certificate name is untrusted.
     let command =
         if is_ca { "quicraft cert show".to_owned() } else { format!("quicraft cert renew {name}") };
-    Some(with_command(found, command, "where ca.key is stored"))
+    // Such a node has the key of the intermediate CA.
+    let own_machine = renews.then(|| format!("on the machine of {name}"));
+    Some(with_command(found, command, own_machine.as_deref().unwrap_or("where ca.key is stored")))
 }
 
 /// The finding for connections and requests rejected since the node started. Handshake timeouts are
@@ -211,3 +221,5 @@ const DAYS_MIN: i64 = 31;
 const AUTHORITY: &str = "ca";
 /// Clock skew at which a finding is reported.
 const CLOCK_MS: u64 = 60_000;
+/// The time that a node may take to renew its certificate and load the new one.
+const RENEWAL_MS: u64 = 30_000;

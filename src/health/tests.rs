@@ -245,6 +245,26 @@ fn full_disks_are_reported_with_their_effect() {
 }
 
 #[test]
+fn a_certificate_that_renews_itself_is_reported_only_if_renewal_fails() {
+    let finding = |renewal_in_ms: i64, ca_days| {
+        let facts =
+            healthy(3).with(2, |report| {
+                report.now_ms += 100_000;
+                report.certificate_renewal_ms = report.now_ms.checked_add_signed(renewal_in_ms);
+                let each = [("n2", 5), ("ca", ca_days)].map(|(name, days_left)| {
+                    CertificateStatus { name: name.to_owned(), not_after_s: 0, days_left }
+                });
+                report.status.certificates = each.to_vec();
+            });
+        let mut all = evaluate(&facts).findings.into_iter();
+        all.find(|it| it.name == Name::CertificateExpiring.as_str()).map(|it| it.text)
+    };
+    assert_eq!((finding(1000, 999), finding(-1000, 999)), (None, None));
+    assert!(finding(-60_000, 999).unwrap().contains("in 5 days, and its automatic renewal is"));
+    assert_eq!(finding(1000, 9).unwrap(), "the CA's certificate expires in 9 days");
+}
+
+#[test]
 fn each_resource_problem_has_a_finding() {
     let certificate = |name: &str, days_left| {
         vec![CertificateStatus { name: name.to_owned(), not_after_s: 0, days_left }]

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Responder;
 use super::divergence::Divergence;
+use super::{ClientIdentity, Responder};
 use crate::proto::client::Manage;
-use crate::proto::command::{Level, Principal};
+use crate::proto::command::Level;
 use crate::proto::lease::LeaseRequest;
 use crate::proto::peer::{FetchEntries, StateHash};
 use crate::raft::{
@@ -84,20 +84,19 @@ pub struct Request {
 pub enum RequestBody {
     /// Replicate a command.
     Write {
-        /// The owner of the command, from the client's certificate.
-        owner: Principal,
+        client: Arc<ClientIdentity>,
         /// The encoded command.
         command: Bytes,
     },
     /// Like `Write`, but forwarded to the leader if this node is a follower.
     WriteAnywhere {
-        /// The owner of the command, from the client's certificate.
-        owner: Principal,
+        client: Arc<ClientIdentity>,
         /// The encoded command.
         command: Bytes,
-        /// The client's identity, for the leader.
-        client: Arc<str>,
     },
+    /// Checks that the client has not been revoked, for an action that does not go through the log.
+    /// A follower asks the leader.
+    Authorize(Arc<ClientIdentity>),
     /// Requests a read view that includes every write acknowledged so far.
     Read,
     /// Like `Read`, but from a health probe, which does not count as client activity.
@@ -107,16 +106,18 @@ pub enum RequestBody {
     /// Changes the membership or transfers leadership.
     Manage {
         manage: Manage,
-        /// The client's identity, if a follower may forward the request.
-        client: Option<Arc<str>>,
+        /// `None` for a change that the node makes itself.
+        client: Option<Arc<ClientIdentity>>,
     },
+    /// Like `Manage`, but forwarded to the leader if this node is a follower.
+    ManageAnywhere { manage: Manage, client: Arc<ClientIdentity> },
     /// Requests entries to repair a peer's corrupt WAL.
     Fetch(FetchEntries),
     /// A lease query or keep-alive. A follower forwards it to the leader.
     Lease {
         request: LeaseRequest,
-        /// The client's identity, for the leader; `None` if a node has forwarded it already.
-        client: Option<Arc<str>>,
+        /// `None` for a request that needs no authorization and is not forwarded.
+        client: Option<Arc<ClientIdentity>>,
     },
 }
 
@@ -146,8 +147,10 @@ pub struct Forward {
     /// The leader.
     pub to: NodeId,
     pub responder: Responder,
-    pub client: Arc<str>,
+    pub client: Arc<ClientIdentity>,
     pub what: Forwarded,
+    /// Whether the leader's version accepts only the identity URI of `client`.
+    pub is_legacy: bool,
 }
 
 /// A request that only the leader can handle.
@@ -159,6 +162,8 @@ pub enum Forwarded {
     Lease(LeaseRequest),
     /// A membership change or leadership transfer.
     Manage(Manage),
+    /// A check that the client has not been revoked. Never sent to a legacy leader.
+    Authorize,
 }
 
 /// The I/O and background work that one event-loop iteration asks its caller to perform.

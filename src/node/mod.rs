@@ -15,6 +15,7 @@
 
 mod admission;
 mod apply;
+mod authorization;
 mod checkpoints;
 mod divergence;
 mod error;
@@ -36,6 +37,7 @@ mod wire;
 use std::collections::{BTreeMap, VecDeque};
 
 pub use admission::{Admission, PeerRejection};
+pub use authorization::{ClientIdentity, Origin, permissions_of};
 pub use divergence::Divergence;
 pub use error::Error;
 pub use io::{
@@ -64,6 +66,7 @@ use crate::raft::{
 use crate::store::{Reader, Store};
 use crate::wal::{self, Batch, BatchBuilder, DiskSpace, Entry, Log, Ordinal};
 use apply::CommitMarks;
+use authorization::Restrictions;
 use checkpoints::Snapshots;
 use divergence::StateComparison;
 use lessor::Lessor;
@@ -84,6 +87,7 @@ pub struct Node {
     proposals: VecDeque<Proposal>,
     /// The store capacity reserved for `proposals`.
     growth: Growth,
+    restrictions: Restrictions,
     reads: Reads,
     /// Membership changes in progress.
     changes: Vec<WaitingChange>,

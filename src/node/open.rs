@@ -280,6 +280,7 @@ fn assemble(
         writes: VecDeque::new(),
         proposals: VecDeque::new(),
         growth: Growth::default(),
+        restrictions: super::Restrictions::default(),
         reads: Reads::new(next_read),
         changes: Vec::new(),
         announced: BTreeMap::new(),

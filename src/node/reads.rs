@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Node, ReadView, Responder, Response};
+use super::{ClientIdentity, Node, ReadView, Responder, Response};
+use crate::proto::command::Outcome;
 use crate::proto::lease::LeaseRequest;
 use crate::raft::{Event, Index, ReadId};
 use crate::store::Users;
@@ -29,6 +30,8 @@ pub(super) enum ReadKind {
     Snapshot,
     /// A lease query or keep-alive, which the leader handles once its leadership is confirmed.
     Lease(LeaseRequest),
+    /// A check that the client has not been revoked.
+    Authorize(Arc<ClientIdentity>),
 }
 
 #[derive(Debug)]
@@ -125,6 +128,10 @@ impl Node {
                 ReadKind::Probe => responder.respond(Response::ReadView(view.clone())),
                 ReadKind::Snapshot => self.snapshots.request(responder, applied),
                 ReadKind::Lease(request) => self.handle_lease_request(responder, request),
+                ReadKind::Authorize(client) => match self.authorize(&client, Vec::new) {
+                    Ok(()) => responder.respond(Response::Applied(Outcome::Done)),
+                    Err(refusal) => responder.refuse(refusal),
+                },
             }
         }
     }

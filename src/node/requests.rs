@@ -7,7 +7,11 @@
 use bytes::Bytes;
 
 use super::reads::{ReadKind, WaitingRead};
-use super::{Forward, Forwarded, Input, Node, Output, Request, RequestBody, Responder, Response};
+use super::{
+    ClientIdentity, Forward, Forwarded, Input, Node, Origin, Output, Request, RequestBody,
+    Responder, Response,
+};
+use crate::auth::{Access, Verb, accesses};
 use crate::proto;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Op, Principal};
@@ -91,20 +95,24 @@ impl Node {
         let mut writes = Vec::new();
         let mut reads = Vec::new();
         let mut read = |responder, kind| reads.push(WaitingRead { responder, kind });
+        if !input.requests.is_empty() {
+            self.update_restrictions();
+        }
         for Request { responder, body } in input.requests.drain(..) {
+            let Some((responder, body)) = self.maybe_forward(responder, body, output) else {
+                continue;
+            };
+            if let Err(refusal) = self.authorize_request(&body) {
+                responder.refuse(refusal);
+                continue;
+            }
             match body {
-                RequestBody::WriteAnywhere { command, client, .. }
-                    if self.remote_leader().is_some() =>
-                {
-                    let to = self.remote_leader().expect("the match guard found a remote leader");
-                    let what = Forwarded::Write(command);
-                    output.forwards.push(Forward { to, responder, client, what });
-                }
-                RequestBody::Write { owner, command }
-                | RequestBody::WriteAnywhere { owner, command, .. } => {
-                    match self.check_command(&command) {
+                RequestBody::Write { client, command }
+                | RequestBody::WriteAnywhere { client, command } => {
+                    match self.check_command(&client, &command) {
                         Ok((growth, grants)) => {
                             self.growth.add(growth);
+                            let owner = client.principal;
                             writes.push(PendingWrite { responder, owner, command, growth, grants });
                         }
                         Err(refusal) => {
@@ -113,24 +121,15 @@ impl Node {
                         }
                     }
                 }
-                RequestBody::Manage { manage, client } => match (self.remote_leader(), client) {
-                    (Some(to), Some(client)) => {
-                        let what = Forwarded::Manage(manage);
-                        output.forwards.push(Forward { to, responder, client, what });
-                    }
-                    _ => self.manage(responder, manage, output),
-                },
+                RequestBody::Manage { manage, .. } | RequestBody::ManageAnywhere { manage, .. } => {
+                    self.manage(responder, manage, output);
+                }
                 RequestBody::Fetch(want) => responder.respond(Response::Fetched(self.fetch(&want))),
-                RequestBody::Lease { request, client } => match (self.remote_leader(), client) {
-                    (Some(to), Some(client)) => {
-                        let what = Forwarded::Lease(request);
-                        output.forwards.push(Forward { to, responder, client, what });
-                    }
-                    (Some(NodeId(id)), None) => {
-                        responder.refuse(Refusal::NotLeader { leader: Some(id) });
-                    }
-                    (None, _) => read(responder, ReadKind::Lease(request)),
-                },
+                RequestBody::Lease { .. } if self.remote_leader().is_some() => {
+                    responder.refuse(self.not_leader());
+                }
+                RequestBody::Lease { request, .. } => read(responder, ReadKind::Lease(request)),
+                RequestBody::Authorize(client) => read(responder, ReadKind::Authorize(client)),
                 RequestBody::Read => read(responder, ReadKind::ReadView),
                 RequestBody::Probe => read(responder, ReadKind::Probe),
                 RequestBody::Snapshot => read(responder, ReadKind::Snapshot),
@@ -144,7 +143,48 @@ impl Node {
         if !writes.is_empty() || has_internal {
             self.propose(writes, input.now_ms, output);
         }
+        self.restrictions.proposed(self.raft.last_index());
         self.start_reads(reads, output);
+    }
+
+    /// Forwards a request to the leader if it must and may be forwarded, and otherwise returns it.
+    fn maybe_forward(
+        &self,
+        responder: Responder,
+        body: RequestBody,
+        output: &mut Output,
+    ) -> Option<(Responder, RequestBody)> {
+        let Some(to) = self.remote_leader() else { return Some((responder, body)) };
+        let is_legacy = !self.leader_authorizes(to);
+        let (client, what) = match body {
+            RequestBody::WriteAnywhere { client, command } => (client, Forwarded::Write(command)),
+            RequestBody::ManageAnywhere { client, manage } => (client, Forwarded::Manage(manage)),
+            RequestBody::Lease { request, client: Some(client) }
+                if client.origin == Origin::Direct =>
+            {
+                (client, Forwarded::Lease(request))
+            }
+            RequestBody::Authorize(client) if client.origin == Origin::Direct && !is_legacy => {
+                (client, Forwarded::Authorize)
+            }
+            body => return Some((responder, body)),
+        };
+        output.forwards.push(Forward { to, responder, client, what, is_legacy });
+        None
+    }
+
+    /// Authorizes a request other than a write that can make the leader append an entry.
+    fn authorize_request(&self, body: &RequestBody) -> Result<(), Refusal> {
+        match body {
+            RequestBody::Manage { client: Some(client), .. }
+            | RequestBody::ManageAnywhere { client, .. } => {
+                self.authorize(client, || vec![Access::all(Verb::Manage)])
+            }
+            RequestBody::Lease { request, client: Some(client) } => {
+                self.authorize(client, || vec![accesses::of_lease(request)])
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Turns the keep-alives that need a log entry into `RenewLease` commands.
@@ -255,14 +295,19 @@ impl Node {
         }
     }
 
-    /// Validates a command. Returns the store capacity that it may need, and the leases that it may
-    /// grant.
-    fn check_command(&mut self, bytes: &[u8]) -> Result<(Growth, Vec<LeaseId>), Refusal> {
+    /// Validates and authorizes a command. Returns the store capacity that it may need, and the
+    /// leases that it may grant.
+    fn check_command(
+        &mut self,
+        client: &ClientIdentity,
+        bytes: &[u8],
+    ) -> Result<(Growth, Vec<LeaseId>), Refusal> {
         let command: Command<'_> =
             proto::decode(bytes, "command").map_err(|error| invalid(&error.to_string()))?;
         if command.is_internal() {
             return Err(invalid("this command is internal to the cluster"));
         }
+        self.authorize(client, || accesses::of_command(&command))?;
         self.check_level(&command)?;
         let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = &command else {
             return Ok(Default::default());
@@ -273,7 +318,9 @@ impl Node {
             _ => Vec::new(),
         };
         let need = self.need_of(op)?;
-        Ok((self.check_capacity(need)?, grants))
+        let growth = self.check_capacity(need)?;
+        self.restrictions.record(&command);
+        Ok((growth, grants))
     }
 
     fn need_of(&self, op: &Op<'_>) -> Result<RequiredCapacity, Refusal> {

@@ -5,7 +5,7 @@
 //! implementation supports and verifies quickly.
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, Write};
 use std::net::IpAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -19,10 +19,11 @@ use rcgen::{
 };
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use x509_parser::prelude::{FromDer, X509Certificate};
+use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
 use super::certificate::{SERIAL_BYTES, SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES};
-use super::files::{check_private, read, read_certificates};
+use super::credentials::check_validity;
+use super::files::{certificates_in, check_private, inherit_access, read, read_certificates};
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
 use super::{Certificate, Error, Identity, Problem, Role, Subject};
 use crate::proto::address::is_host_name;
@@ -47,7 +48,9 @@ pub const LEAF_DAYS_DEFAULT: u32 = 365;
 pub struct Authority {
     dir: PathBuf,
     cluster: String,
-    not_after: SystemTime,
+    /// The file that contains this CA's certificate.
+    path: PathBuf,
+    parsed: Certificate,
     issuer: Issuer<'static, KeyPair>,
     /// The PEM appended to each issued certificate: this CA's own, if it is an intermediate CA.
     chain: String,
@@ -140,17 +143,17 @@ impl Authority {
             return Err(Error::KeyMismatch { certificate: certificate_path, key: key_path });
         };
         let certificate = Certificate::parse(der).map_err(at)?;
-        let Subject::Authority { cluster } = certificate.subject else {
+        let Subject::Authority { cluster } = certificate.subject.clone() else {
             let found = "a node or client certificate";
             return Err(at(Problem::Kind { expected: "a CA certificate", found }));
         };
         let allows_signer = !forbids_intermediates(der);
         let issuer = Issuer::from_ca_cert_der(der, key).map_err(issue_error)?;
         let dir = dir.to_owned();
-        let not_after = certificate.not_after;
+        let (path, parsed) = (certificate_path, certificate);
         let chain = String::new();
         let certificate = der.clone();
-        Ok(Authority { dir, cluster, not_after, issuer, chain, certificate, allows_signer })
+        Ok(Authority { dir, cluster, path, parsed, issuer, chain, certificate, allows_signer })
     }
 
     /// The cluster's full name, including its random suffix.
@@ -198,11 +201,46 @@ impl Authority {
         }
         let key = new_key()?;
         let certificate = self.sign(identity, hosts, terms, &key)?;
+        self.check_trusted()?;
         let write = if overwrite { replace_file } else { create_file };
         write(&key_path, 0o600, key.serialize_pem().as_bytes())?;
         write(&certificate_path, 0o644, certificate.as_bytes())?;
         sync_dir(&self.dir)?;
         Ok(certificate_path)
+    }
+
+    /// Checks that an intermediate CA belongs to a CA in `ca.crt`. After a rotation, a directory
+    /// may still contain the old intermediate CA, whose certificates nobody accepts.
+    fn check_trusted(&self) -> Result<(), Error> {
+        let issuer_of = |der: &[u8]| {
+            let (_, x509) = X509Certificate::from_der(der).ok()?;
+            x509.iter_extensions().find_map(|extension| match extension.parsed_extension() {
+                ParsedExtension::AuthorityKeyIdentifier(it) => {
+                    Some(it.key_identifier.as_ref()?.0.to_vec())
+                }
+                _ => None,
+            })
+        };
+        let Some(root) = issuer_of(&self.certificate).filter(|_| !self.chain.is_empty()) else {
+            return Ok(());
+        };
+        let is_root = |der: &CertificateDer<'_>| {
+            X509Certificate::from_der(der).is_ok_and(|(_, x509)| {
+                x509.iter_extensions().any(|extension| {
+                    matches!(extension.parsed_extension(),
+                        ParsedExtension::SubjectKeyIdentifier(it) if it.0 == root)
+                })
+            })
+        };
+        let authorities = read(&self.dir.join("ca.crt"), HINT)?;
+        if certificates_in(&authorities).iter().flatten().any(is_root) {
+            return Ok(());
+        }
+        let path = self.path.display();
+        Err(Error::Make(format!(
+            "{path} belongs to a CA that is no longer in ca.crt: delete it and its key, and issue \
+             the certificate on the machine that has ca.key"
+        )))
     }
 
     /// Signs a certificate for a public key and returns it as PEM. A node's certificate also gets
@@ -215,11 +253,13 @@ impl Authority {
         key: &impl PublicKeyData,
     ) -> Result<String, Error> {
         check_hosts(hosts)?;
+        // Nobody would accept the certificate.
+        check_validity(&self.parsed, &self.path)?;
         let own = identity.is_node().then(|| node_dns_name(&self.cluster, identity.name()));
         let others = hosts.iter().filter(|host| own.as_ref() != Some(host)).cloned();
         let names = own.iter().cloned().chain(others).collect();
         let mut params = params(names, &identity.to_string(), identity.name())?;
-        set_validity(&mut params, (terms.issued_at + terms.lifetime).min(self.not_after));
+        set_validity(&mut params, (terms.issued_at + terms.lifetime).min(self.parsed.not_after));
         params.serial_number = Some(serial_number(terms.issued_at, terms.renews)?);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = if identity.is_node() {
@@ -260,9 +300,9 @@ impl Authority {
             return Err(Error::Make(reason.to_owned()));
         }
         let key = new_key()?;
-        let title = format!("{} signer", self.cluster());
+        let title = format!("{} signer {}", self.cluster(), random_suffix()?);
         let mut params = params(vec![], &authority_uri(self.cluster()), &title)?;
-        set_validity(&mut params, self.not_after);
+        set_validity(&mut params, self.parsed.not_after);
         params.serial_number = Some(serial_number(SystemTime::now(), false)?);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = AUTHORITY_USAGES.to_vec();
@@ -337,6 +377,7 @@ impl Authority {
             let authority = self.dir.join("ca.crt");
             return Err(Error::Foreign { path, authority, left_out: String::new() });
         }
+        self.check_trusted()?;
         let key_path = self.dir.join(format!("{name}.key"));
         let certificate = if with_new_key {
             let key = new_key()?;
@@ -362,7 +403,9 @@ impl Authority {
 pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
     let key = new_key()?;
     let key_pem = key.serialize_pem();
-    let mut params = params(vec![], &authority_uri(cluster), &format!("{cluster} authority"))?;
+    // Verifiers match revocation lists to a CA by its subject, so each CA needs its own.
+    let title = format!("{cluster} authority {}", random_suffix()?);
+    let mut params = params(vec![], &authority_uri(cluster), &title)?;
     set_validity(&mut params, SystemTime::now() + days(AUTHORITY_DAYS));
     params.serial_number = Some(serial_number(SystemTime::now(), false)?);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
@@ -482,9 +525,28 @@ pub(super) fn create_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), 
     })
 }
 
-/// Atomically creates or replaces a file.
+/// Atomically creates a file with `mode`, or replaces it and keeps its owner and mode.
 pub(super) fn replace_file(path: &Path, mode: u32, content: &[u8]) -> Result<(), Error> {
-    disk::write_new(path, mode, true, content).map_err(Error::io("replace", path))
+    replace_file_like(path, path, mode, content)
+}
+
+/// Like [`replace_file`], with the owner and mode of the file `model`. A private file never becomes
+/// readable by all users.
+pub(super) fn replace_file_like(
+    path: &Path,
+    model: &Path,
+    mode: u32,
+    content: &[u8],
+) -> Result<(), Error> {
+    let mode_max = if mode & 0o077 == 0 { 0o640 } else { 0o777 };
+    let write = || {
+        let at = disk::resolve_links(path).unwrap_or_else(|| path.to_owned());
+        let new = disk::NewFile::create(at, mode, true)?;
+        inherit_access(new.file(), model, mode_max)?;
+        new.file().write_all(content)?;
+        new.publish()
+    };
+    write().map_err(Error::io("replace", path))
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), Error> {
@@ -509,7 +571,8 @@ pub(super) fn back_up(path: &Path, mode: u32) -> Result<(), Error> {
     if fs::exists(path).unwrap_or(true) {
         let mut old = path.as_os_str().to_owned();
         old.push(".old");
-        replace_file(Path::new(&old), mode, &read(path, "the file was deleted while in use")?)?;
+        let content = read(path, "the file was deleted while in use")?;
+        replace_file_like(Path::new(&old), path, mode, &content)?;
     }
     Ok(())
 }

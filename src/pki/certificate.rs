@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use super::identity::parse_authority_uri;
-use super::{Identity, Problem};
+use super::{Identity, IdentityKind, Problem};
 use crate::proto::users::CertificateOwner;
 use crate::text;
 
@@ -77,16 +77,32 @@ impl Certificate {
         issued_at.filter(is_plausible).unwrap_or(self.not_before)
     }
 
-    /// Whether the certificate was issued before a revocation at `moment`. For a certificate issued
-    /// by a node, allows for that node's clock being ahead.
-    pub(crate) fn is_issued_before(&self, moment: SystemTime) -> bool {
+    /// The earliest time at which the certificate may have been issued, in Unix milliseconds. A
+    /// later revocation covers it. Allows for the clock of an issuing node being ahead.
+    pub(crate) fn earliest_issue_ms(&self) -> u64 {
         let margin = if self.is_auto_renewed() { CLOCK_SKEW_MAX } else { Duration::ZERO };
-        self.issued_at() < moment + margin
+        let issued_at = self.issued_at().duration_since(UNIX_EPOCH).unwrap_or_default();
+        u64::try_from(issued_at.saturating_sub(margin).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Whether nodes renew this certificate automatically. Manually issued ones are not renewed.
     pub(crate) fn is_auto_renewed(&self) -> bool {
         self.serial.len() / 2 == SERIAL_BYTES_RENEWING && self.issued_at() != self.not_before
+    }
+
+    /// How to replace this certificate before or after it expires. The holder of a certificate that
+    /// was issued for a join token does not have the CA key.
+    pub(crate) fn renewal_advice(&self) -> String {
+        let Subject::Leaf(identity) = &self.subject else {
+            return "rotate the CA with `quicraft ca`".to_owned();
+        };
+        match &identity.who {
+            IdentityKind::Client { name, role } if self.is_auto_renewed() => format!(
+                "ask an administrator to run `quicraft token client {name} --role {role}`, then \
+                 run the command that it prints"
+            ),
+            _ => format!("renew it with `quicraft cert renew {}`", identity.name()),
+        }
     }
 
     /// When automatic renewal is due: after 55% to 65% of the lifetime, with jitter so that
@@ -118,7 +134,7 @@ impl Certificate {
     /// The node or client that the certificate identifies; `None` for a CA.
     pub(crate) fn owner(&self) -> Option<CertificateOwner> {
         let Subject::Leaf(identity) = &self.subject else { return None };
-        Some(CertificateOwner { is_node: identity.is_node(), name: identity.name().to_owned() })
+        Some(identity.owner())
     }
 
     /// Parses a DER-encoded certificate.

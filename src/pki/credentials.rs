@@ -22,7 +22,8 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use x509_parser::time::ASN1Time;
 
 use super::files::{
-    REVOCATION_LISTS, certificates_in, check_key_mode, parse_certificates, parse_lists, read,
+    REVOCATION_LISTS, certificates_in, check_key_mode, inherit_access, parse_certificates,
+    parse_lists, read,
 };
 use super::{Certificate, Error, Identity, Problem, Subject, Trust};
 use crate::text;
@@ -154,7 +155,7 @@ impl Credentials {
     }
 
     /// A warning for each certificate in the CA bundle that was ignored because it has expired, is
-    /// not yet valid, or is not a CA certificate.
+    /// not yet valid, or is not a CA certificate, and for each ignored revocation list.
     pub fn ignored_authorities(&self) -> &[String] {
         &self.left_out
     }
@@ -249,8 +250,10 @@ impl Files<'_> {
         let certificate = Certificate::parse(chain.first().ok_or_else(|| at(Problem::Encoding))?);
         let certificate = certificate.map_err(at)?;
         certificate.identity().map_err(at)?;
-        check_validity(&certificate, self.certificate)?;
-        let (roots, left_out) = self.trusted(authorities)?;
+        // Check the CAs first: if they have expired, renewing the certificate would not help.
+        let (roots, mut left_out) = self.trusted(authorities)?;
+        check_validity(&certificate, self.certificate)
+            .map_err(|error| self.explain_expiry(error, &certificate))?;
         let mut credentials =
             Credentials::assemble(&roots, chain, key).map_err(|error| match error {
                 rustls::Error::InconsistentKeys(_) => Error::KeyMismatch {
@@ -261,9 +264,18 @@ impl Files<'_> {
             })?;
         if !lists.is_empty() {
             let mut store = RootCertStore::empty();
+            let is_rotating = roots.len() > 1;
             store.add_parsable_certificates(roots);
             let bad = |_| Error::Pem { path: self.lists.to_owned(), what: "revocation list" };
             credentials.trust = Trust::new(store, lists).map_err(bad)?;
+            // During a rotation, a list may belong to the other CA.
+            let foreign = credentials.trust.lists.foreign_to(&credentials.key.cert);
+            left_out.extend(foreign.filter(|_| !is_rotating).map(|position| {
+                let path = self.lists.display();
+                format!(
+                    "revocation list {position} in {path} is not signed by the CA: it is ignored"
+                )
+            }));
         }
         credentials.verify_chain(&credentials.key.cert).map_err(|error| match error {
             rustls::Error::InvalidCertificate(CertificateError::Revoked) => {
@@ -276,6 +288,21 @@ impl Files<'_> {
             },
         })?;
         Ok(Credentials { left_out, ..credentials })
+    }
+
+    /// Replaces the advice to renew an expired client certificate if that needs a key that its
+    /// holder does not have.
+    fn explain_expiry(&self, error: Error, certificate: &Certificate) -> Error {
+        let is_client = certificate.owner().is_some_and(|owner| !owner.is_node);
+        let has = |key| self.certificate.with_file_name(key).exists();
+        match error {
+            Error::Expired { path, not_after }
+                if is_client && certificate.is_auto_renewed() && !has("signer.ca.key") =>
+            {
+                Error::EnrollmentExpired { path, not_after, advice: certificate.renewal_advice() }
+            }
+            error => error,
+        }
     }
 
     /// Returns the currently valid CAs (at least one), and a warning for each ignored certificate.
@@ -331,7 +358,7 @@ pub(super) fn check_authority(der: &[u8], path: &Path) -> Result<(), Error> {
     }
 }
 
-fn check_validity(certificate: &Certificate, path: &Path) -> Result<(), Error> {
+pub(super) fn check_validity(certificate: &Certificate, path: &Path) -> Result<(), Error> {
     let now = SystemTime::now();
     if now > certificate.not_after {
         let not_after = date(certificate.not_after);
@@ -376,6 +403,7 @@ pub(crate) fn replace(
             let number = WRITTEN.fetch_add(1, Ordering::Relaxed);
             let new = path.with_extension(format!("crt.{}-{number}", std::process::id()));
             let written = File::create(&new).and_then(|mut file| {
+                inherit_access(&file, &path, 0o777)?;
                 file.write_all(content)?;
                 // Without this fsync, a power loss could persist the rename but not the contents.
                 file.sync_all()?;

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use rustls::pki_types::pem::PemObject;
@@ -75,6 +75,19 @@ pub(super) fn check_private(path: &Path, hint: &str) -> Result<(), Error> {
         mode if mode & 0o077 != 0 => Err(Error::Exposed { path: path.to_owned(), mode }),
         _ => Ok(()),
     }
+}
+
+/// Gives a new file the owner, group and mode of the file `old` that it replaces, if there is one.
+/// Only the permission bits in `mode_max` are kept.
+pub(super) fn inherit_access(new: &fs::File, old: &Path, mode_max: u32) -> io::Result<()> {
+    let Ok(old) = fs::metadata(old) else { return Ok(()) };
+    // Only root may give a file away, and other users only to a group that they belong to.
+    let has_group = fchown(new, Some(old.uid()), Some(old.gid()))
+        .or_else(|_| fchown(new, None, Some(old.gid())))
+        .is_ok();
+    // Never give a different group more access than all users had.
+    let group = if has_group { 0o070 } else { (old.mode() & 0o007) << 3 };
+    new.set_permissions(fs::Permissions::from_mode(old.mode() & mode_max & (0o707 | group)))
 }
 
 /// The permission bits of a file, and its owner.

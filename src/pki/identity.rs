@@ -11,6 +11,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use super::Problem;
 use crate::proto::address::is_name;
 use crate::proto::command::Principal;
+use crate::proto::users::CertificateOwner;
 
 const SCHEME: &str = "quicraft://";
 /// The number of random hex digits appended to a cluster's name.
@@ -86,6 +87,11 @@ impl Identity {
         let mut first = [0; 8];
         first.copy_from_slice(&hash.as_ref()[..8]);
         Principal(u64::from_le_bytes(first).max(1))
+    }
+
+    /// The name under which this identity's certificates are revoked.
+    pub(crate) fn owner(&self) -> CertificateOwner {
+        CertificateOwner { is_node: self.is_node(), name: self.name().to_owned() }
     }
 
     /// Whether this is a node.

@@ -23,6 +23,7 @@
 //!
 //! - A client certificate is never accepted as a node's, and each identity has one canonical URI.
 //! - Private keys are created with mode 0600, fsynced, and overwritten only on request.
+//! - A replaced file keeps its owner and mode.
 //! - A world-readable key is rejected, and a group-readable key causes a warning. The key file's
 //!   owner is not checked.
 
@@ -39,6 +40,7 @@ mod former_names;
 mod identity;
 #[cfg(feature = "server")]
 mod join_token;
+mod revocation_lists;
 #[cfg(feature = "server")]
 mod rotation;
 #[cfg(test)]
@@ -203,12 +205,23 @@ pub enum Error {
         key: PathBuf,
     },
     /// The certificate has expired.
-    #[error("the certificate {path} expired on {not_after}: renew it with `quicraft cert renew`")]
+    #[error("the certificate {path} expired on {not_after}: {}", expiry_advice(path))]
     Expired {
         /// The certificate file.
         path: PathBuf,
         /// The expiry time.
         not_after: String,
+    },
+    /// A certificate that was issued for a join token has expired, and its directory has no CA key
+    /// with which to renew it.
+    #[error("the certificate {path} expired on {not_after}: {advice}")]
+    EnrollmentExpired {
+        /// The certificate file.
+        path: PathBuf,
+        /// The expiry time.
+        not_after: String,
+        /// How to obtain a new certificate.
+        advice: String,
     },
     /// The CA has revoked the certificate.
     #[error("the certificate {path} was revoked by its CA: request a new one")]
@@ -242,6 +255,27 @@ pub enum Error {
     /// Certificate generation or the system's random number generator failed.
     #[error("cannot issue the certificate: {0}")]
     Make(String),
+}
+
+/// What to do about the expired certificate in this file.
+fn expiry_advice(path: &std::path::Path) -> String {
+    let is_file = path.extension().is_some_and(|extension| extension == "crt");
+    let name = path.file_stem().and_then(|stem| stem.to_str()).filter(|_| is_file);
+    match name {
+        Some(name) if name == "ca" || name.ends_with(".ca") => {
+            "an expired CA cannot issue or renew certificates. If this machine's clock is correct, \
+             see docs/recover.md#certificates-have-expired"
+                .to_owned()
+        }
+        Some(name) => match path.parent().filter(|dir| !matches!(dir.to_str(), Some("" | "certs")))
+        {
+            Some(dir) => {
+                format!("renew it with `quicraft cert renew {name} --certs {}`", dir.display())
+            }
+            None => format!("renew it with `quicraft cert renew {name}`"),
+        },
+        None => "renew it with `quicraft cert renew`".to_owned(),
+    }
 }
 
 impl Error {

@@ -17,7 +17,8 @@ use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::authority::{
-    IssueParams, SIGNER_CERTIFICATE, SIGNER_KEY, generate_root, replace_file, sync_dir,
+    IssueParams, SIGNER_CERTIFICATE, SIGNER_KEY, generate_root, replace_file, replace_file_like,
+    sync_dir,
 };
 use super::credentials::check_authority;
 use super::files::{certificates_in, parse_certificates, read, read_certificates};
@@ -131,8 +132,13 @@ pub(crate) fn use_signer(
     lifetime: Duration,
 ) -> Result<(), Error> {
     let [next, next_key] = NEXT_SIGNER;
-    replace_file(&dir.join(next), 0o644, certificate.as_bytes())?;
-    replace_file(&dir.join(next_key), 0o600, key.as_bytes())?;
+    replace_file_like(
+        &dir.join(next),
+        &dir.join(SIGNER_CERTIFICATE),
+        0o644,
+        certificate.as_bytes(),
+    )?;
+    replace_file_like(&dir.join(next_key), &dir.join(SIGNER_KEY), 0o600, key.as_bytes())?;
     let signer = Authority::load_signer_from(dir, next, next_key)?;
     let old = Credentials::load(dir, name)?;
     let hosts = &old.certificate().hosts;

@@ -294,41 +294,132 @@ where
     fs::set_permissions(&key_path, fs::Permissions::from_mode(0o600)).unwrap();
 }
 
-#[test]
-fn a_certificate_on_a_revocation_list_is_rejected() {
-    let (dir, _) = cluster();
-    let other = Credentials::load(dir.path(), "alice").unwrap();
-    let read = |file: &str| fs::read_to_string(dir.path().join(file)).unwrap();
+/// A revocation list with these certificates, signed by the root CA in `dir`.
+fn revocation_list(dir: &Path, revoked: &[&Credentials]) -> String {
+    let read = |file: &str| fs::read_to_string(dir.join(file)).unwrap();
     let key = rcgen::KeyPair::from_pem(&read("ca.key")).unwrap();
     let issuer = rcgen::Issuer::from_ca_cert_pem(&read("ca.crt"), key).unwrap();
-    let digits = &other.certificate().serial;
-    let serial: Vec<u8> = (0..digits.len())
-        .step_by(2)
-        .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap())
-        .collect();
-    let params = rcgen::CertificateRevocationListParams {
-        this_update: rcgen::date_time_ymd(2026, 1, 1),
-        next_update: rcgen::date_time_ymd(2026, 2, 1),
-        crl_number: rcgen::SerialNumber::from(1),
-        issuing_distribution_point: None,
-        revoked_certs: vec![rcgen::RevokedCertParams {
+    let entry = |credentials: &&Credentials| {
+        let digits = &credentials.certificate().serial;
+        let serial: Vec<u8> = (0..digits.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap())
+            .collect();
+        rcgen::RevokedCertParams {
             serial_number: rcgen::SerialNumber::from_slice(&serial),
             revocation_time: rcgen::date_time_ymd(2026, 1, 1),
             reason_code: None,
             invalidity_date: None,
-        }],
+        }
+    };
+    let params = rcgen::CertificateRevocationListParams {
+        this_update: rcgen::date_time_ymd(2026, 1, 1),
+        next_update: rcgen::date_time_ymd(2026, 2, 1),
+        crl_number: rcgen::SerialNumber::from(revoked.len() as u64),
+        issuing_distribution_point: None,
+        revoked_certs: revoked.iter().map(entry).collect(),
         key_identifier_method: rcgen::KeyIdMethod::Sha256,
     };
-    fs::write(dir.path().join("crl.pem"), params.signed_by(&issuer).unwrap().pem().unwrap())
-        .unwrap();
-    let node = Credentials::load(dir.path(), "n1").unwrap();
-    assert!(node.verify_chain(&node.key.cert).is_ok());
-    let revoked = rustls::Error::InvalidCertificate(rustls::CertificateError::Revoked);
-    assert_eq!(node.verify_chain(&other.key.cert), Err(revoked));
-    assert!(message(dir.path(), "alice").contains("was revoked by its CA"));
+    params.signed_by(&issuer).unwrap().pem().unwrap()
+}
 
-    fs::write(dir.path().join("crl.pem"), "no list").unwrap();
-    assert!(message(dir.path(), "n1").contains("crl.pem"));
+/// Writes a root CA with a fixed subject, as earlier versions and external CAs create them.
+fn write_root(dir: &Path, valid_until_year: i32) -> Authority {
+    let mut params = rcgen::CertificateParams::new(vec![]).unwrap();
+    let uri = "quicraft://demo-00c0ffee/ca".try_into().unwrap();
+    params.subject_alt_names.push(rcgen::SanType::URI(uri));
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(valid_until_year, 1, 1);
+    let key = rcgen::KeyPair::generate().unwrap();
+    fs::write(dir.join("ca.crt"), params.self_signed(&key).unwrap().pem()).unwrap();
+    fs::write(dir.join("ca.key"), key.serialize_pem()).unwrap();
+    fs::set_permissions(dir.join("ca.key"), fs::Permissions::from_mode(0o600)).unwrap();
+    Authority::load_root(dir).unwrap()
+}
+
+const REVOKED: Result<(), rustls::Error> =
+    Err(rustls::Error::InvalidCertificate(rustls::CertificateError::Revoked));
+
+#[test]
+fn a_certificate_on_any_revocation_list_is_rejected() {
+    let (dir, _) = cluster();
+    let dir = dir.path();
+    let other = Credentials::load(dir, "alice").unwrap();
+    let (older, newer) = (revocation_list(dir, &[]), revocation_list(dir, &[&other]));
+    for lists in [newer.clone(), format!("{older}{newer}"), format!("{newer}{older}")] {
+        fs::write(dir.join("crl.pem"), lists).unwrap();
+        let node = Credentials::load(dir, "n1").unwrap();
+        assert!(node.ignored_authorities().is_empty());
+        assert_eq!(node.verify_chain(&other.key.cert), REVOKED);
+        assert!(message(dir, "alice").contains("was revoked by its CA"));
+    }
+    fs::write(dir.join("crl.pem"), "no list").unwrap();
+    assert!(message(dir, "n1").contains("crl.pem"));
+}
+
+#[test]
+fn a_revocation_list_applies_only_to_the_ca_that_signed_it() {
+    let dirs = [tempdir().unwrap(), tempdir().unwrap()];
+    let [old, new] = dirs.each_ref().map(TempDir::path);
+    let [old_app, new_app] = [old, new].map(|dir| {
+        let authority = write_root(dir, 2500);
+        authority.issue_node("n1", &[], Issue::default()).unwrap();
+        authority.issue_client("app", Role::Admin, Issue::default()).unwrap();
+        Credentials::load(dir, "app").unwrap()
+    });
+    fs::write(new.join("crl.pem"), revocation_list(old, &[&old_app, &new_app])).unwrap();
+    let node = Credentials::load(new, "n1").unwrap();
+    assert!(node.ignored_authorities()[0].contains("revocation list 1"));
+    assert_eq!(node.verify_chain(&new_app.key.cert), Ok(()));
+    trust(new, &fs::read_to_string(old.join("ca.crt")).unwrap()).unwrap();
+    let node = Credentials::load(new, "n1").unwrap();
+    assert_eq!(node.verify_chain(&new_app.key.cert), Ok(()));
+    assert_eq!(node.verify_chain(&old_app.key.cert), REVOKED);
+}
+
+#[test]
+fn an_expired_or_dropped_ca_issues_nothing() {
+    let dir = tempdir().unwrap();
+    let dir = dir.path();
+    let authority = write_root(dir, 2500);
+    authority.issue_node("n1", &[], Issue::default()).unwrap();
+    authority.create_signer().unwrap();
+    let before = fs::read(dir.join("n1.crt")).unwrap();
+    let expired = write_root(dir, 2001);
+    let dropped = Authority::load_signer(dir).unwrap();
+    for (authority, text) in [(expired, "an expired CA cannot"), (dropped, "no longer in ca.crt")] {
+        let renewed = authority.renew("n1", 30, false);
+        for result in [renewed, authority.issue_node("n2", &[], Issue::default())] {
+            let error = result.unwrap_err().to_string();
+            assert!(error.contains(text), "{error}");
+        }
+    }
+    assert_eq!(fs::read(dir.join("n1.crt")).unwrap(), before);
+    assert!(message(dir, "n1").contains("an expired CA cannot"));
+}
+
+#[test]
+fn renewed_files_keep_their_owner_and_mode() {
+    let (dir, authority) = cluster();
+    let path = |file: &str| dir.path().join(file);
+    let access = |file: &str| {
+        let found = fs::metadata(path(file)).unwrap();
+        (found.uid(), found.gid(), found.mode() & 0o777)
+    };
+    for file in ["alice.crt", "alice.key"] {
+        fs::set_permissions(path(file), fs::Permissions::from_mode(0o640)).unwrap();
+        // Only root may do this. For other users, the test covers the mode alone.
+        let _ = std::os::unix::fs::chown(path(file), Some(12), Some(34));
+    }
+    let before = access("alice.crt");
+    authority.renew("alice", 30, true).unwrap();
+    let read = |file: &str| fs::read(path(file)).unwrap();
+    let earlier = read("alice.crt");
+    authority.renew("alice", 30, false).unwrap();
+    replace(dir.path(), "alice", &read("ca.crt"), &earlier).unwrap();
+    for file in ["alice.crt", "alice.key", "alice.crt.old", "alice.key.old"] {
+        assert_eq!(access(file), before, "{file}");
+    }
 }
 
 #[test]

@@ -4,7 +4,6 @@
 //! revocation list, and the cluster has not revoked it.
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
 
 use rustls::RootCertStore;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -13,14 +12,14 @@ use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
 use super::Certificate;
+use super::revocation_lists::RevocationLists;
 use crate::proto::users::Revocations;
 
 /// The trusted CAs with their revocation lists, and the cluster's own revocations.
 #[derive(Clone, Debug)]
 pub(crate) struct Trust {
     pub(crate) authorities: Arc<dyn ClientCertVerifier>,
-    /// The raw revocation lists, kept to detect changes.
-    pub(super) lists: Arc<Vec<CertificateRevocationListDer<'static>>>,
+    pub(super) lists: Arc<RevocationLists>,
     pub(super) revocations: Arc<Revocations>,
 }
 
@@ -35,12 +34,16 @@ impl Trust {
     ) -> Result<Trust, rustls::Error> {
         let authorities = Arc::new(authorities);
         let provider = Arc::new(default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(authorities, provider)
-            .with_crls(lists.clone())
-            // A CA need not have a revocation list.
-            .allow_unknown_revocation_status();
-        let verifier = verifier.build().map_err(|error| rustls::Error::General(error.to_string()));
-        Ok(Trust { authorities: verifier?, lists: Arc::new(lists), revocations: Arc::default() })
+        let verifier = |list: Option<CertificateRevocationListDer<'static>>| {
+            WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone())
+                .with_crls(list)
+                // A CA need not have a revocation list.
+                .allow_unknown_revocation_status()
+                .build()
+                .map_err(|error| rustls::Error::General(error.to_string()))
+        };
+        let lists = Arc::new(RevocationLists::new(lists, |list| verifier(Some(list)))?);
+        Ok(Trust { authorities: verifier(None)?, lists, revocations: Arc::default() })
     }
 
     /// Verifies a certificate chain as a TLS client, which both nodes and clients may be. A node's
@@ -51,7 +54,11 @@ impl Trust {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
-        self.authorities.verify_client_cert(end_entity, intermediates, now).map(drop)
+        self.authorities.verify_client_cert(end_entity, intermediates, now)?;
+        if self.lists.revoke(end_entity, intermediates, now) {
+            return Err(rustls::CertificateError::Revoked.into());
+        }
+        Ok(())
     }
 
     /// Whether both trust stores share the same CA verifier.
@@ -63,8 +70,6 @@ impl Trust {
     pub(crate) fn has_revoked(&self, certificate: &Certificate) -> bool {
         let revocation =
             certificate.owner().and_then(|owner| self.revocations.get(&owner).copied());
-        let before =
-            revocation.map(|it| SystemTime::UNIX_EPOCH + Duration::from_millis(it.before_ms));
-        before.is_some_and(|before| certificate.is_issued_before(before))
+        revocation.is_some_and(|it| certificate.earliest_issue_ms() < it.before_ms)
     }
 }

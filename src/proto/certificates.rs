@@ -24,6 +24,48 @@ pub enum CertificateRequest {
     /// Performs a CA rotation step (admin only). The reply is a report of one file, which contains
     /// the node's resulting [`Authorities`] as JSON.
     Authority(AuthorityStep),
+    /// Lists the unexpired join tokens (admin only). The reply is a report of one file, which
+    /// contains a list of [`TokenInfo`] as JSON.
+    ListTokens,
+    /// Revokes an unused join token (admin only). The reply is as for `Revoke`.
+    RevokeToken {
+        /// The token's [`TokenInfo::id`].
+        id: String,
+    },
+    /// Lists the clients and nodes that the node knows from connections and join tokens (admin
+    /// only). The reply is a report of one file, which contains [`KnownOwners`] as JSON.
+    ListOwners,
+}
+
+/// A join token, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenInfo {
+    /// See [`token_id`].
+    pub id: String,
+    /// The name that the token grants; `None` lets a node use any free name.
+    pub name: Option<String>,
+    /// The role of a client; `None` for a node.
+    pub role: Option<String>,
+    /// Who created the token; `None` if it was created below feature level 8.
+    pub creator: Option<CertificateOwner>,
+    /// When the token expires, in Unix milliseconds.
+    pub until_ms: u64,
+    /// The name of the node or client that redeemed the token.
+    pub used_by: Option<String>,
+}
+
+/// The ID of a join token: the first 16 hex digits of the digest of its secret.
+pub fn token_id(digest: &[u8; 32]) -> String {
+    digest[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// One node's knowledge of who has, or can obtain, a certificate.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownOwners {
+    /// The owners that have connected since the node started, or that have a join token.
+    pub owners: Vec<CertificateOwner>,
+    /// The unexpired join tokens.
+    pub tokens: Vec<TokenInfo>,
 }
 
 /// One step of a CA rotation on one node.

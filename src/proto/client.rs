@@ -444,4 +444,8 @@ pub enum Refusal {
 impl Refusal {
     /// The rejection for a brief overload.
     pub const BUSY: Refusal = Refusal::Busy { retry_after_ms: 20 };
+    /// The role in [`Refusal::Denied`] if the client's certificate has been revoked.
+    pub const ROLE_REVOKED: &str = "revoked";
+    /// The role in [`Refusal::Denied`] if an etcd client must authenticate again.
+    pub const ROLE_UNAUTHENTICATED: &str = "unauthenticated";
 }

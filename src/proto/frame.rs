@@ -100,6 +100,9 @@ pub enum FrameKind {
     FetchKeys = 34,
     /// [`super::peer::FetchedKeys`].
     FetchedKeys = 35,
+    /// A client's request, forwarded with all that the leader needs to authorize it: a
+    /// [`super::peer::ForwardKind`], a [`super::peer::ForwardedClient`], and the request.
+    ForwardRequest = 36,
 }
 
 impl FrameKind {
@@ -235,7 +238,7 @@ mod tests {
     fn each_kind_is_read_by_the_number_that_it_is_written_with() {
         let kinds: Vec<u8> =
             (0..=u8::MAX).filter_map(FrameKind::from_u8).map(|it| it as u8).collect();
-        let last = FrameKind::FetchedKeys as u8;
+        let last = FrameKind::ForwardRequest as u8;
         assert_eq!(kinds, (1..=last).collect::<Vec<_>>());
     }
 

@@ -20,6 +20,9 @@ pub const SHARDS: Level = Level(6);
 /// The first level at which snapshots also share key files. Transfers skip files that the receiver
 /// has, and nodes fetch corrupt shards from each other.
 pub const CHUNKS: Level = Level(7);
+/// The first level at which a forwarded request carries the client's certificate and etcd user, and
+/// join tokens record their creator and can be revoked.
+pub const AUTHORIZATION: Level = Level(8);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
@@ -61,6 +64,7 @@ pub fn needed(command: &Command<'_>) -> Level {
             Op::Users(
                 UsersOp::RevokeCertificates { .. } | UsersOp::Invite { .. } | UsersOp::Admit { .. },
             ) => Level(3),
+            Op::Users(UsersOp::InviteBy { .. } | UsersOp::RevokeInvitation { .. }) => AUTHORIZATION,
             Op::Users(_) => Level(1),
             Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),

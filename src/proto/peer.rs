@@ -9,8 +9,9 @@
 //!   response. Since feature level 7, a [`SnapshotSkip`] may precede it.
 //! - Each node periodically sends a [`StateHash`] to all other nodes.
 //! - After a slow fsync, a follower sends a [`SyncTime`] just before its `Appended`.
-//! - A follower forwards client writes to the leader on one shared bidirectional stream. A
-//!   `Forward` frame contains the client's certificate identity and the encoded
+//! - A follower forwards client requests to the leader on one shared bidirectional stream. A
+//!   `ForwardRequest` frame contains a [`ForwardKind`], a [`ForwardedClient`] and the request.
+//!   Below feature level 8, a `Forward` frame contains only the client's identity and the encoded
 //!   [`super::command::Command`] (see [`split_forward`]). The leader responds with the client's
 //!   `Reply` under the same request ID, in any order.
 //! - A node without a leader may have an outdated membership. It sends an empty `GetMembers` frame
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::Malformed;
 use super::command::Level;
 use super::handshake::{TailWith, Versions};
+use super::users::Login;
 use crate::raft::{Bootstrap, DataId, Index, Message, NodeId, Term};
 
 /// The hello message on a peer connection. The sender's name comes from its certificate. The format
@@ -250,6 +252,31 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 64 << 10;
 pub fn split_chunk(body: &[u8]) -> Result<(u64, &[u8]), Malformed> {
     let (offset, bytes) = body.split_first_chunk().ok_or(Malformed("snapshot chunk"))?;
     Ok((u64::from_le_bytes(*offset), bytes))
+}
+
+/// The type of the request in a `ForwardRequest` frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ForwardKind {
+    /// A [`super::command::Command`].
+    Write,
+    /// A [`super::lease::LeaseRequest`].
+    Lease,
+    /// A [`super::client::Manage`].
+    Manage,
+    /// An empty request, which succeeds unless the client is revoked.
+    Authorize,
+}
+
+/// The sender of a forwarded request, as authenticated by the follower.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ForwardedClient<'a> {
+    /// The identity URI, which contains the name and the role.
+    pub uri: &'a str,
+    /// The earliest time at which the client's certificate may have been issued, in Unix
+    /// milliseconds; `None` if there is no certificate.
+    pub issued_ms: Option<u64>,
+    /// The client's etcd user.
+    pub login: Login,
 }
 
 /// Splits a forwarded write into the client identity and the command.

@@ -55,6 +55,8 @@ pub struct Report {
     pub accepts_tokens: bool,
     /// Set while the node's snapshots are failing.
     pub snapshot_failure: Option<Failure>,
+    /// When the node is due to renew its certificate; `None` unless it does so automatically.
+    pub certificate_renewal_ms: Option<u64>,
     /// The node's view of the other members; `None` from older versions.
     pub peers: Option<Vec<Peer>>,
     /// The node's evaluation of cluster health, most urgent first.

@@ -123,6 +123,20 @@ pub enum UsersOp {
         /// The current time in Unix milliseconds.
         now_ms: u64,
     },
+    /// Like [`UsersOp::Invite`], for a token that is revoked together with its creator.
+    InviteBy {
+        /// The SHA-256 digest of the token's secret.
+        digest: [u8; 32],
+        /// What the token grants.
+        invitation: Box<Invitation>,
+        /// The administrator or node that created the token.
+        creator: Box<CertificateOwner>,
+    },
+    /// Revokes a join token that has not been redeemed.
+    RevokeInvitation {
+        /// The SHA-256 digest of the token's secret.
+        digest: [u8; 32],
+    },
 }
 
 /// The replicated state of a join token.
@@ -163,6 +177,8 @@ impl UsersOp {
                 | UsersOp::RevokeCertificates { .. }
                 | UsersOp::Invite { .. }
                 | UsersOp::Admit { .. }
+                | UsersOp::InviteBy { .. }
+                | UsersOp::RevokeInvitation { .. }
         )
     }
 }
@@ -187,6 +203,25 @@ pub struct Revocation {
 
 /// All revocations of a cluster.
 pub type Revocations = BTreeMap<CertificateOwner, Revocation>;
+
+/// How a request on the etcd port was authenticated by the node that received it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Login {
+    /// etcd users do not apply: the request did not come from an etcd client.
+    #[default]
+    Exempt,
+    /// etcd authentication was disabled.
+    Anonymous,
+    /// The request was authorized for an etcd user.
+    User {
+        /// The user name.
+        name: String,
+        /// The digest of the auth token, unless the certificate identified the user.
+        token: Option<[u8; 32]>,
+        /// The auth revision at which the request was authorized.
+        auth_revision: u64,
+    },
+}
 
 /// An alarm raised by a client, which restricts all writes through the etcd API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

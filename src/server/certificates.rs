@@ -98,7 +98,11 @@ impl CertificateWatcher {
         self.next_renewal = Instant::now() + current.certificate().renewal_retry_delay();
         let settings = Arc::clone(&self.settings);
         match task::spawn_blocking(move || renew(&settings)).await {
-            Ok(Ok(path)) => tracing::info!("renewed {}", path.display()),
+            Ok(Ok(path)) => {
+                tracing::info!("renewed {}", path.display());
+                // If the clock was wrong, the new certificate needs renewal once it is corrected.
+                self.next_renewal = self.next_renewal.min(Instant::now() + RENEWAL_PAUSE);
+            }
             Ok(Err(error)) => tracing::warn!("cannot renew the certificate: {error}"),
             Err(_) => {}
         }
@@ -182,6 +186,13 @@ pub(super) fn status(credentials: &Credentials) -> Vec<CertificateStatus> {
     each.collect()
 }
 
+/// When the node is due to renew its certificate (Unix milliseconds), if it does so automatically.
+pub(super) fn renewal_ms(credentials: &Credentials) -> Option<u64> {
+    let certificate = Some(credentials.certificate()).filter(|it| it.is_auto_renewed())?;
+    let since_1970 = certificate.renewal_at().duration_since(SystemTime::UNIX_EPOCH).ok()?;
+    u64::try_from(since_1970.as_millis()).ok()
+}
+
 /// The node's certificate and the CA certificates, each with its file stem.
 fn certificates(credentials: &Credentials) -> impl Iterator<Item = (String, &Certificate)> {
     let own = (credentials.identity().name().to_owned(), credentials.certificate());
@@ -209,6 +220,8 @@ pub(super) fn load(settings: &Settings) -> Result<(Keyring, Stamp), Error> {
 
 /// Interval between polls of the certificate files. A change seen by two polls triggers a reload.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum delay after a successful renewal before the next one is allowed.
+const RENEWAL_PAUSE: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {

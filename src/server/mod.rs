@@ -64,6 +64,7 @@ pub use monitoring::findings::Findings;
 pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
 pub use settings::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, Settings};
+pub use setup::renew_if_invalid;
 
 pub(crate) use self::{
     clients::{

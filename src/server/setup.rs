@@ -25,24 +25,43 @@ pub(super) fn own_member(settings: &Settings) -> Result<&Member, Error> {
     own.ok_or_else(|| Error::NotAMember(settings.name.clone()))
 }
 
-/// Loads the node's certificate and key. A certificate that expired while the node was down is
-/// renewed if the intermediate CA's key is available.
+/// Loads the node's certificate and key, after [`renew_if_invalid`].
 ///
 /// # Errors
 /// If the files are unusable or belong to another node.
 pub(super) fn load_credentials(settings: &Settings) -> Result<Credentials, Error> {
+    renew_if_invalid(settings)?;
     let Settings { certs, name, .. } = settings;
-    let mut loaded = Credentials::load(certs, name);
-    if matches!(loaded, Err(pki::Error::Expired { .. })) && pki::has_signer(certs) {
-        renew(settings)?;
-        loaded = Credentials::load(certs, name);
-    }
-    let credentials = loaded?;
+    let credentials = Credentials::load(certs, name)?;
     let identity = credentials.identity();
     if identity.is_node() && identity.name() == name {
         return Ok(credentials);
     }
     Err(Error::WrongCertificate { certificate: identity.to_string(), name: name.clone() })
+}
+
+/// Renews the node's certificate if [`needs_renewal`], as a running node would.
+///
+/// # Errors
+/// If the certificate cannot be renewed.
+pub fn renew_if_invalid(settings: &Settings) -> Result<(), Error> {
+    if needs_renewal(settings) {
+        let path = renew(settings)?;
+        tracing::info!("renewed {}, which was not valid at the current time", path.display());
+    }
+    Ok(())
+}
+
+/// Whether the node has the intermediate CA's key, and its certificate has expired or was issued
+/// while the clock was ahead. False if the CA itself is not valid at the current time.
+pub(super) fn needs_renewal(settings: &Settings) -> bool {
+    let Settings { certs, name, .. } = settings;
+    pki::has_signer(certs)
+        && matches!(
+            Credentials::load(certs, name),
+            Err(pki::Error::Expired { path, .. } | pki::Error::NotYetValid { path, .. })
+                if path == certs.join(format!("{name}.crt"))
+        )
 }
 
 /// Issues a new node certificate with the local intermediate CA, and returns its path.

@@ -39,8 +39,8 @@ impl Keyring {
 /// Why the peer certificate of an established connection is no longer valid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateInvalid {
-    /// The peer's certificate has expired.
-    Expired { name: String },
+    /// The peer's certificate has expired. `advice` says how to replace it.
+    Expired { name: String, advice: String },
     /// The peer's certificate was revoked.
     Revoked { name: String },
     /// The CA that issued the peer's certificate is no longer trusted.
@@ -50,8 +50,8 @@ pub enum CertificateInvalid {
 impl fmt::Display for CertificateInvalid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            CertificateInvalid::Expired { name } => {
-                write!(f, "the certificate of {name} has expired: quicraft cert renew {name}")
+            CertificateInvalid::Expired { name, advice } => {
+                write!(f, "the certificate of {name} has expired: {advice}")
             }
             CertificateInvalid::Revoked { name } => {
                 write!(f, "the certificate of {name} was revoked")
@@ -101,7 +101,7 @@ fn expired_or_revoked(
     name: String,
 ) -> Option<CertificateInvalid> {
     if SystemTime::now() >= certificate.not_after + LAST_SECOND {
-        return Some(CertificateInvalid::Expired { name });
+        return Some(CertificateInvalid::Expired { name, advice: certificate.renewal_advice() });
     }
     credentials.trust.has_revoked(certificate).then_some(CertificateInvalid::Revoked { name })
 }

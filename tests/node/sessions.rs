@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use quicraft::node::RequestBody;
+use quicraft::node::{ClientIdentity, RequestBody};
 use quicraft::proto;
 use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId, decode_entry};
 use quicraft::proto::limits::SESSION_IDLE_MS_MAX;
@@ -26,7 +26,13 @@ impl Cluster {
     ) -> u64 {
         let mut bytes = Vec::new();
         proto::encode(command, &mut bytes);
-        self.send(node, RequestBody::Write { owner, command: bytes.into() })
+        self.send(
+            node,
+            RequestBody::Write {
+                client: ClientIdentity::unrestricted(owner),
+                command: bytes.into(),
+            },
+        )
     }
 
     fn write_as(&mut self, node: usize, owner: Principal, command: &Command<'_>) -> Outcome {

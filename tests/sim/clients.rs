@@ -396,7 +396,11 @@ fn run_query(txn: &Txn<'_>, view: &ReadView) -> Reply {
 pub(crate) fn encoded(number: usize, command: &Command<'_>) -> RequestBody {
     let mut bytes = Vec::new();
     proto::encode(command, &mut bytes);
-    RequestBody::Write { owner: Principal(number as u64 + 1), command: bytes.into() }
+    RequestBody::Write { client: identity(number), command: bytes.into() }
+}
+
+pub(crate) fn identity(number: usize) -> std::sync::Arc<quicraft::node::ClientIdentity> {
+    quicraft::node::ClientIdentity::unrestricted(Principal(number as u64 + 1))
 }
 
 /// The number of attempts after which a client may give up.

@@ -2,10 +2,12 @@
 //! When the leader changes, all outstanding writes get the response `Unknown`, as in the real
 //! server's forwarder.
 
-use quicraft::node::{Forward, Forwarded, RequestBody, Response};
-use quicraft::proto::command::Principal;
+use std::sync::Arc;
+
+use quicraft::node::{ClientIdentity, Forward, Forwarded, Origin, RequestBody, Response};
 use quicraft::raft::NodeId;
 
+use crate::clients::identity;
 use crate::event::Event;
 use crate::host::Process;
 use crate::world::World;
@@ -14,11 +16,11 @@ impl World {
     /// Randomly allows a request to be forwarded to the leader by whichever node receives it.
     pub(crate) fn anywhere(&mut self, client: usize, body: RequestBody) -> RequestBody {
         match body {
-            RequestBody::Write { owner, command } if self.rng.permille(400) => {
-                RequestBody::WriteAnywhere { owner, command, client: client.to_string().into() }
+            RequestBody::Write { client, command } if self.rng.permille(400) => {
+                RequestBody::WriteAnywhere { client, command }
             }
             RequestBody::Lease { request, .. } if self.rng.permille(400) => {
-                RequestBody::Lease { request, client: Some(client.to_string().into()) }
+                RequestBody::Lease { request, client: Some(identity(client)) }
             }
             body => body,
         }
@@ -26,7 +28,7 @@ impl World {
 
     /// Sends a node's forwarded requests to the leader.
     pub(crate) fn forward(&mut self, from: usize, forwards: Vec<Forward>) {
-        for Forward { to, responder, client, what } in forwards {
+        for Forward { to, responder, client, what, .. } in forwards {
             self.coverage.count("forward: write forwarded");
             self.next_request += 1;
             let number = self.next_request;
@@ -34,12 +36,13 @@ impl World {
             if let Some(process) = &mut self.hosts[from].process {
                 process.forwarded.insert(number, (to, responder));
             }
-            // The leader derives the owner from the client's identity, not the forwarding node's.
-            let owner = Principal(client.parse::<u64>().expect("a client's number") + 1);
+            let client =
+                Arc::new(ClientIdentity { origin: Origin::Forwarded, ..(*client).clone() });
             let body = match what {
-                Forwarded::Write(command) => RequestBody::Write { owner, command },
-                Forwarded::Lease(request) => RequestBody::Lease { request, client: None },
-                Forwarded::Manage(manage) => RequestBody::Manage { manage, client: None },
+                Forwarded::Write(command) => RequestBody::Write { client, command },
+                Forwarded::Lease(request) => RequestBody::Lease { request, client: Some(client) },
+                Forwarded::Manage(manage) => RequestBody::Manage { manage, client: Some(client) },
+                Forwarded::Authorize => RequestBody::Authorize(client),
             };
             if let Some(at) = self.arrival(from, to_node) {
                 self.schedule_at(at, Event::Forwarded { from, to: to_node, number, body });

@@ -33,6 +33,7 @@ mod oracle;
 mod process;
 mod repair;
 mod requests;
+mod revocation;
 mod rng;
 mod run;
 mod state;

@@ -37,6 +37,7 @@ pub(crate) struct Oracle {
     pub(crate) clock: LogClock,
     pub(crate) lifetimes: Lifetimes,
     pub(crate) level: LogLevel,
+    pub(crate) revocations: crate::revocation::RevocationLog,
     /// A logical clock that orders requests and responses.
     pub(crate) moment: u64,
 }
@@ -219,6 +220,7 @@ impl Oracle {
             self.check_leases((index, term), &command, coverage)?;
             let by = Committed { index, moment: self.moment };
             self.model.apply(by, owner, &command, coverage);
+            self.revocations.committed(index, owner, &command, &self.model, coverage)?;
         }
         Ok(())
     }

@@ -18,6 +18,7 @@ impl World {
             return;
         }
         self.maybe_send_hostile(number);
+        self.maybe_exercise_revocation();
         let client = &mut self.clients[number];
         if request > 0 && request == client.first_request && !client.is_idle() {
             // The previous attempt timed out.

@@ -160,6 +160,8 @@ impl State {
                     _ => UsersRefusal::InvitationUnknown,
                 }
             }
+            // The oracle tracks revocations, and they concern no token.
+            UsersOp::RevokeCertificates { .. } => return Outcome::Done,
             other => panic!("no simulated client sends this: {other:?}"),
         };
         Outcome::UsersRefused(refusal)

@@ -229,7 +229,10 @@ fn burst(world: &mut World, node: usize, session: SessionId) -> Result<u64, Viol
 fn write(command: &Command<'_>) -> RequestBody {
     let mut bytes = Vec::new();
     proto::encode(command, &mut bytes);
-    RequestBody::Write { owner: Principal(1), command: bytes.into() }
+    RequestBody::Write {
+        client: quicraft::node::ClientIdentity::unrestricted(Principal(1)),
+        command: bytes.into(),
+    }
 }
 
 fn put(session: SessionId, seq: u64) -> RequestBody {

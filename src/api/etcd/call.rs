@@ -11,8 +11,8 @@ use super::long_reads;
 use super::messages::etcdserverpb::ResponseHeader;
 use super::shared::Shared;
 use super::wire::open_requests::ConnectionBudget;
-use crate::auth::{Access, Permissions, Verb, accesses};
-use crate::node::ReadView;
+use crate::auth::{Access, Verb, accesses};
+use crate::node::{ReadView, permissions_of};
 use crate::proto::client::Consistency;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::txn::{Select, Step, Txn};
@@ -347,14 +347,6 @@ impl Call {
         let caught_up =
             retry_until(self.deadline, || self.service().read_from(&self.caller, revision));
         caught_up.await.map_err(|_| errors::UNKNOWN_OUTCOME.into())
-    }
-}
-
-pub(super) fn permissions_of(users: &Users, name: &str) -> Permissions {
-    if users.is_root(name) {
-        Permissions::root()
-    } else {
-        Permissions::of(users.permissions_of(name).collect::<Vec<_>>().into_iter())
     }
 }
 

@@ -119,6 +119,7 @@ pub(super) fn of_write(refusal: Refusal) -> Status {
         Refusal::TooLarge { .. } => TOO_LARGE,
         Refusal::NoSpace => NO_SPACE,
         Refusal::Compacted { .. } => COMPACTED,
+        Refusal::Denied { role } if role == Refusal::ROLE_UNAUTHENTICATED => AUTH_OLD_REVISION,
         Refusal::Denied { .. } => DENIED,
         Refusal::Invalid { reason } => {
             return Status::invalid_argument(format!("etcdserver: {reason}"));

@@ -10,10 +10,12 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use tokio::time::timeout_at;
 
-use super::call::{Call, User, permissions_of};
+use super::call::{Call, User};
 use super::errors::{self, Result};
 use crate::auth::Permissions;
+use crate::node::permissions_of;
 use crate::pki::token_digest;
+use crate::proto::users::Login;
 use crate::store::Users;
 
 /// Gives the call its user's permissions. If authentication fails, [`Call::user`] holds the error.
@@ -32,7 +34,12 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
         Ok((user, permissions)) => (Ok(Some(user)), permissions),
         Err(status) => (Err(status), Permissions::default()),
     };
-    call.caller = Arc::new(call.caller.on_behalf_of(Arc::new(permissions)));
+    let login = match user.clone() {
+        Ok(Some(User { name, token, auth_revision })) => Login::User { name, token, auth_revision },
+        // The call has no permissions that could be withdrawn.
+        Ok(None) | Err(_) => Login::Exempt,
+    };
+    call.caller = Arc::new(call.caller.on_behalf_of(login, Some(Arc::new(permissions))));
     call.user = user;
 }
 

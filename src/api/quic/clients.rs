@@ -6,7 +6,6 @@ use quinn::{Connection, Endpoint, SendStream};
 
 use super::requests;
 use super::streams::{Stream, StreamLimits, Streams, send_replies};
-use crate::pki::Identity;
 use crate::proto::closing::Closing;
 use crate::proto::handshake::VERSIONS;
 use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
@@ -21,18 +20,19 @@ pub(super) async fn accept(streams: Arc<Streams>, endpoint: Endpoint, keyring: K
         let streams = Arc::clone(&streams);
         let keyring = keyring.clone();
         task::spawn(async move {
-            if let Some((connection, identity, _permit)) = admitted.accept().await {
-                let served = serve(&streams, connection.clone(), identity);
+            if let Some((connection, _, _permit)) = admitted.accept().await {
+                let served = serve(&streams, connection.clone());
                 quic::while_valid(&connection, &keyring, served).await;
             }
         });
     }
 }
 
-async fn serve(streams: &Arc<Streams>, connection: Connection, identity: Identity) {
+async fn serve(streams: &Arc<Streams>, connection: Connection) {
     let service = &streams.service;
-    let mut caller = service.caller(identity);
-    caller.certificate = quic::certificate_of(&connection).ok();
+    // The handshake has verified the certificate and its identity.
+    let Ok(certificate) = quic::certificate_of(&connection) else { return };
+    let Ok(caller) = service.certified_caller(certificate) else { return };
     let caller = Arc::new(caller);
     let _connected = ConnectionGuard::new(&caller.account);
     let limits = StreamLimits::new(connection.clone());

@@ -9,7 +9,7 @@ use super::streams::Stream;
 use crate::api::metrics;
 use crate::auth::accesses;
 use crate::diagnostics::{self, BundleFile, Diagnostics};
-use crate::proto::certificates::CertificateRequest;
+use crate::proto::certificates::{AuthorityStep, CertificateRequest};
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::inspect::{Finding, Inspect, ReportFile};
 use crate::proto::limits::WAIT_MAX;
@@ -25,25 +25,26 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
     let caller = Arc::clone(&stream.caller);
     let service = Arc::clone(&stream.service);
     caller.authorize(&[accesses::of_inspect(&request)])?;
-    let done = Reply::Managed { id: service.node_id() };
     match request {
         Inspect::Health => reply_later(number, stream, async move {
             Ok(Reply::Health(findings(&service.facts().await)))
         }),
-        Inspect::Pass => {
-            stream.reply_directly(number, &Reply::Pass(service.issue_ui_token(&caller)?))
-        }
-        Inspect::Invite { name, role } => reply_later(number, stream, async move {
-            service.invite(name, role.as_deref()).await.map(Reply::Pass)
+        Inspect::Pass => reply_later(number, stream, async move {
+            service.confirm_access_if_possible(&caller).await?;
+            service.issue_ui_token(&caller).map(Reply::Pass)
         }),
-        Inspect::LogLevel { target, level, for_ms } => {
+        Inspect::Invite { name, role } => reply_later(number, stream, async move {
+            service.invite(Some(&caller), name, role.as_deref()).await.map(Reply::Pass)
+        }),
+        Inspect::LogLevel { target, level, for_ms } => reply_later(number, stream, async move {
+            service.confirm_access_if_possible(&caller).await?;
             let time = Duration::from_millis(for_ms).min(WAIT_MAX);
             let level = level.to_string().parse().expect("tracing must parse every log level");
             let client = caller.identity.name();
             let changed = own_diagnostics()?.set_level(client, target.as_deref(), level, time);
             changed.map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
-            stream.reply_directly(number, &done);
-        }
+            Ok(Reply::Managed { id: service.node_id() })
+        }),
         Inspect::DialBack { name, peer_address: peer, client_address: client, nonce } => {
             let who = &caller.identity.who;
             let checked = check_joining(&name, [&peer, &client], who);
@@ -67,28 +68,49 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
         }
         Inspect::Report => {
             let diagnostics = own_diagnostics()?;
-            send_later(number, stream, blocking(move || diagnostics.report().ok_or(Refusal::BUSY)));
-        }
-        Inspect::Certificates(CertificateRequest::Renew { public_key }) => {
             send_later(number, stream, async move {
-                let [authorities, certificate] = service.renew(&caller, public_key).await?;
-                let authorities = BundleFile { name: "ca.crt", content: authorities.into_bytes() };
-                let content = certificate.into_bytes();
-                Ok(vec![authorities, BundleFile { name: "client.crt", content }])
+                service.confirm_access_if_possible(&caller).await?;
+                blocking(move || diagnostics.report().ok_or(Refusal::BUSY)).await
             });
         }
-        Inspect::Certificates(CertificateRequest::Authority(step)) => {
-            let change = move || service.change_authority(&step);
-            let work = move || Ok(vec![json("authorities.json", &change()?)]);
-            send_later(number, stream, blocking(work));
-        }
-        Inspect::Certificates(CertificateRequest::Revoke { owner }) => {
-            reply_later(number, stream, async move {
-                service.revoke(&caller, owner).await.map(|()| done)
-            });
-        }
+        Inspect::Certificates(request) => respond_to_certificates(number, request, stream),
     }
     Ok(())
+}
+
+/// Handles a certificate request whose caller has the required role.
+fn respond_to_certificates(number: u64, request: CertificateRequest, stream: &Arc<Stream>) {
+    let caller = Arc::clone(&stream.caller);
+    let service = Arc::clone(&stream.service);
+    let done = Reply::Managed { id: service.node_id() };
+    match request {
+        CertificateRequest::Renew { public_key } => send_later(number, stream, async move {
+            let [authorities, certificate] = service.renew(&caller, public_key).await?;
+            let authorities = BundleFile { name: "ca.crt", content: authorities.into_bytes() };
+            let content = certificate.into_bytes();
+            Ok(vec![authorities, BundleFile { name: "client.crt", content }])
+        }),
+        CertificateRequest::Authority(step) => send_later(number, stream, async move {
+            if step != AuthorityStep::Status {
+                service.confirm_access(&caller).await?;
+            }
+            let state = blocking(move || service.change_authority(&step)).await?;
+            Ok(vec![json("authorities.json", &state)])
+        }),
+        CertificateRequest::Revoke { owner } => reply_later(number, stream, async move {
+            service.revoke(&caller, owner).await.map(|()| done)
+        }),
+        CertificateRequest::ListTokens => send_later(number, stream, async move {
+            Ok(vec![json("tokens.json", &service.list_tokens(&caller).await?)])
+        }),
+        CertificateRequest::RevokeToken { id } => reply_later(number, stream, async move {
+            service.revoke_token(&caller, &id).await.map(|()| done)
+        }),
+        CertificateRequest::ListOwners => send_later(number, stream, async move {
+            service.confirm_access(&caller).await?;
+            Ok(vec![json("owners.json", &service.known_owners())])
+        }),
+    }
 }
 
 /// Spawns a task that awaits the reply and sends it.

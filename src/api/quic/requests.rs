@@ -142,7 +142,7 @@ impl Dispatcher {
             FrameKind::Lease => {
                 let request = decode(&frame, "lease request")?;
                 let responder = stream.mailbox.responder(number);
-                self.requests.add_lease(caller, responder, request, false);
+                self.requests.add_lease(caller, responder, request);
             }
             FrameKind::Hello => {
                 let theirs = Versions::at_start_of(&frame.body);
@@ -173,7 +173,7 @@ impl Dispatcher {
                 let is_join = matches!(manage, Manage::Add { .. });
                 let access = Access::all(if is_join { Verb::Join } else { Verb::Manage });
                 let responder = stream.mailbox.responder(number);
-                let body = RequestBody::Manage { manage, client: None };
+                let body = RequestBody::Manage { manage, client: Some(caller.client()) };
                 self.requests.add(caller, &[access], Request { responder, body });
             }
             _ => return Err(invalid("not a request")),

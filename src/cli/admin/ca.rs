@@ -16,9 +16,11 @@ use serde_json::json;
 use crate::cli::console::{
     ClientFlags, Column, Failure, Output, Result, eprint_line, print_line, table, terminal_width,
 };
-use crate::client::Client;
+use crate::client::{self, Client};
 use crate::pki::{self, Credentials};
-use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
+use crate::proto::certificates::{
+    Authorities, AuthorityStep, CertificateRequest, TrustedAuthority,
+};
 
 /// Subcommands of `quicraft ca`.
 #[derive(Clone, Debug, Subcommand)]
@@ -46,7 +48,11 @@ pub(crate) struct StepArgs {
 
 pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
     flags.with_client(false, async |client, output| {
-        let members = members(client).await?;
+        let limit = flags.timeout;
+        if matches!(command, CaCommand::Status) {
+            return status(&survey(client, limit).await, output);
+        }
+        let members = members(client, limit).await?;
         let certs = &*flags.certs;
         let name = &*flags.name()?;
         if matches!(command, CaCommand::Add | CaCommand::Drop(_)) && pki::has_next(certs) {
@@ -56,9 +62,9 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
                 pki::promote_next(certs)?;
             }
         }
-        let rotation = Rotation { client, members, certs, name };
+        let rotation = Rotation { client, limit, members, certs, name };
         let done = match command {
-            CaCommand::Status => return status(&rotation.members, output),
+            CaCommand::Status => unreachable!("`ca status` has returned above"),
             CaCommand::Add => rotation.add().await?,
             CaCommand::Use(args) => rotation.use_next(args.now).await?,
             CaCommand::Drop(args) => rotation.drop_old(args.now).await?,
@@ -70,6 +76,8 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
 /// The state needed to run one step of a CA rotation.
 struct Rotation<'a> {
     client: &'a Client,
+    /// How long to wait for a member's response.
+    limit: Duration,
     members: Members,
     /// The operator's certificate directory.
     certs: &'a Path,
@@ -79,46 +87,81 @@ struct Rotation<'a> {
 /// Each member's name, with the CAs that it trusts and the CA that issued its certificate.
 type Members = Vec<(String, Authorities)>;
 
-async fn members(client: &Client) -> Result<Members> {
-    let mut found = Vec::new();
-    for member in client.current_members().await? {
-        let state = client.rotate_ca(member.id, AuthorityStep::Status).await;
-        found.push((member.name, state?));
-    }
-    Ok(found)
+/// Each member's name, with its CAs or the reason why it did not report them.
+type Survey = Vec<(String, Result<Authorities, client::Error>)>;
+
+async fn survey(client: &Client, limit: Duration) -> Survey {
+    // Without a leader, use the last known members, so that those that are down can be named.
+    let members = client.current_members().await.unwrap_or_else(|_| client.members());
+    let request = CertificateRequest::Authority(AuthorityStep::Status);
+    let states = client.query_members(&members, &request, limit).await;
+    members.into_iter().map(|member| member.name).zip(states).collect()
 }
 
-/// Sends a rotation step to every member, and waits until `is_done` holds for all of them.
-async fn apply_step(
-    client: &Client,
-    step: &AuthorityStep,
-    is_done: impl Fn(&Authorities) -> bool,
-) -> Result {
-    for member in client.current_members().await? {
-        client.rotate_ca(member.id, step.clone()).await?;
-    }
-    let deadline = Instant::now() + RELOAD_TIMEOUT;
-    loop {
-        let members = members(client).await?;
-        let Some((name, _)) = members.iter().find(|(_, state)| !is_done(state)) else {
-            return Ok(());
-        };
-        if Instant::now() >= deadline {
-            let text = format!(
-                "{name} has not loaded its new certificates yet: run the same command again"
-            );
-            return Err(Failure::refused(text));
+/// Fails unless all members have responded.
+fn check_complete(survey: &Survey) -> Result {
+    let mut down = Vec::new();
+    for (name, state) in survey {
+        match state {
+            Ok(_) => {}
+            Err(error @ (client::Error::Denied { .. } | client::Error::Invalid { .. })) => {
+                return Err(Failure::refused(format!("{name}: {error}")));
+            }
+            Err(_) => down.push(&**name),
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
+    if down.is_empty() {
+        return Ok(());
+    }
+    let removals = down.iter().map(|name| format!("`quicraft member remove {name}`"));
+    let removals = removals.collect::<Vec<_>>().join(" and ");
+    let (is, it) = if down.len() == 1 { ("is", "it") } else { ("are", "them") };
+    Err(Failure::unavailable(format!(
+        "{} {is} not reachable, and each step of a CA rotation needs all members: start {it}, or \
+         remove {it} permanently with {removals}, then run this command again",
+        down.join(", ")
+    )))
+}
+
+async fn members(client: &Client, limit: Duration) -> Result<Members> {
+    let survey = survey(client, limit).await;
+    check_complete(&survey)?;
+    Ok(survey.into_iter().filter_map(|(name, state)| Some((name, state.ok()?))).collect())
 }
 
 impl Rotation<'_> {
+    /// Sends a rotation step to every member, and waits until `is_done` holds for all of them.
+    async fn apply_step(
+        &self,
+        step: &AuthorityStep,
+        is_done: impl Fn(&Authorities) -> bool,
+    ) -> Result {
+        let Rotation { client, limit, .. } = *self;
+        let current = client.current_members().await?;
+        let request = CertificateRequest::Authority(step.clone());
+        let states = client.query_members(&current, &request, limit).await;
+        check_complete(&current.into_iter().map(|member| member.name).zip(states).collect())?;
+        let deadline = Instant::now() + RELOAD_TIMEOUT;
+        loop {
+            let members = members(client, limit).await?;
+            let Some((name, _)) = members.iter().find(|(_, state)| !is_done(state)) else {
+                return Ok(());
+            };
+            if Instant::now() >= deadline {
+                return Err(Failure::refused(format!(
+                    "{name} has not loaded its new certificates yet: check its log, and run the \
+                     same command again"
+                )));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     async fn add(&self) -> Result<String> {
-        let Rotation { client, certs, .. } = *self;
+        let certs = self.certs;
         let (id, certificate) = pki::next_authority(certs)?;
         let step = AuthorityStep::Trust { certificate: certificate.clone() };
-        apply_step(client, &step, |state| find(state, &id).is_some()).await?;
+        self.apply_step(&step, |state| find(state, &id).is_some()).await?;
         pki::trust(certs, &certificate)?;
         eprint_line(format_args!(
             "Clients that enrolled with a token receive the new CA when they renew their \
@@ -130,7 +173,7 @@ impl Rotation<'_> {
     }
 
     async fn use_next(&self, skip_wait: bool) -> Result<String> {
-        let Rotation { client, ref members, certs, .. } = *self;
+        let Rotation { ref members, certs, .. } = *self;
         let (id, [certificate, key]) = pki::newest_signer(certs)?;
         let is_done = members.iter().all(|(_, state)| state.own == id);
         if is_done && !pki::has_next(certs) {
@@ -157,7 +200,7 @@ impl Rotation<'_> {
         // Skip switching the nodes to the new CA if an interrupted earlier run already did so.
         if !is_done {
             let step = AuthorityStep::Sign { certificate, key };
-            apply_step(client, &step, |state| state.own == id).await?;
+            self.apply_step(&step, |state| state.own == id).await?;
         }
         self.renew().await?;
         pki::promote_next(certs)?;
@@ -170,7 +213,7 @@ impl Rotation<'_> {
     }
 
     async fn drop_old(&self, skip_wait: bool) -> Result<String> {
-        let Rotation { client, ref members, certs, name } = *self;
+        let Rotation { ref members, certs, name, .. } = *self;
         let own = members.first().map_or("", |(_, state)| &state.own);
         let mut old: Vec<&str> = Vec::new();
         for (member, state) in members {
@@ -210,7 +253,7 @@ impl Rotation<'_> {
         }
         for id in old {
             let step = AuthorityStep::Drop { id: id.to_owned() };
-            apply_step(client, &step, |state| find(state, id).is_none()).await?;
+            self.apply_step(&step, |state| find(state, id).is_none()).await?;
         }
         // Always remove old CAs from the local ca.crt: an interrupted run may have left them there.
         let credentials = Credentials::load(certs, name)?;
@@ -255,14 +298,25 @@ fn date(time: SystemTime) -> String {
 
 const COLUMNS: [Column; 4] = [("NODE", 0), ("TRUSTS", 0), ("ISSUED BY", 0), ("SIGNS SINCE", 1)];
 
-fn status(members: &Members, output: &Output) -> Result {
+/// Prints the state of the members that responded, and then fails if any did not.
+fn status(survey: &Survey, output: &Output) -> Result {
     if output.is_json() {
-        let each = members.iter().map(|(name, state)| json!({"name": name, "authorities": state}));
-        return print_line(output.json(&json!({"nodes": each.collect::<Vec<_>>()})));
+        let each = survey.iter().map(|(name, state)| match state {
+            Ok(state) => json!({"name": name, "authorities": state}),
+            Err(error) => json!({"name": name, "authorities": null, "error": error.to_string()}),
+        });
+        print_line(output.json(&json!({"nodes": each.collect::<Vec<_>>()})))?;
+    } else {
+        print_status(survey)?;
     }
-    let rows: Vec<Vec<String>> = members
+    check_complete(survey)
+}
+
+fn print_status(survey: &Survey) -> Result {
+    let rows: Vec<Vec<String>> = survey
         .iter()
         .map(|(name, state)| {
+            let Ok(state) = state else { return vec![name.clone(), "unreachable".to_owned()] };
             let trusted: Vec<&str> = state.trusted.iter().map(|it| &*it.id).collect();
             let since =
                 state.signs_since_s.map(|it| SystemTime::UNIX_EPOCH + Duration::from_secs(it));
@@ -271,7 +325,8 @@ fn status(members: &Members, output: &Output) -> Result {
         })
         .collect();
     print_line(table(&COLUMNS, COLUMNS.len(), &rows, terminal_width()).trim_end())?;
-    let revoked = members.first().map_or(&[][..], |(_, state)| &state.revoked);
+    let first = survey.iter().find_map(|(_, state)| state.as_ref().ok());
+    let revoked = first.map_or(&[][..], |state| &state.revoked);
     revoked.iter().try_for_each(|it| {
         let kind = if it.owner.is_node { "node" } else { "client" };
         let before = SystemTime::UNIX_EPOCH + Duration::from_millis(it.before_ms);

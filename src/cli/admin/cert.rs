@@ -3,6 +3,8 @@
 //! [`crate::pki`] describes the files. Standard output carries results for scripts: the cluster
 //! name, the path of a new certificate, or the table of `show`. Hints go to standard error.
 
+mod revoke;
+
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -13,18 +15,15 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use serde_json::json;
 
 use crate::cli::console::{
-    ClientFlags, Column, Failure, Result, eprint_line, print_line, table, terminal_text,
-    terminal_width,
+    Column, Failure, Result, eprint_line, print_line, table, terminal_text, terminal_width,
 };
 use crate::config::count;
 use crate::pki::{
     self, AUTHORITY_DAYS, Authority, Certificate, Error, Identity, IdentityKind, Issue,
     LEAF_DAYS_DEFAULT, Role, Subject,
 };
-use crate::proto::users::CertificateOwner;
 
 /// Subcommands of `quicraft cert`.
 #[derive(Clone, Debug, Subcommand)]
@@ -33,17 +32,13 @@ pub(crate) enum CertCommand {
     OfFiles(FileCommand),
     /// Revoke a client's certificates, for example after its key was compromised
     ///
-    /// All nodes reject the certificates issued to NAME so far and close its connections. To admit
-    /// the client again, run `quicraft token client NAME`. Requires the admin role.
-    Revoke {
-        /// Name of the client
-        name: String,
-        /// NAME is a node that never joined; for a member, use `quicraft member remove` instead
-        #[arg(long)]
-        node: bool,
-        #[command(flatten)]
-        cluster: ClientFlags,
-    },
+    /// All nodes reject the certificates issued to NAME so far and close its connections, and the
+    /// join tokens that it created are revoked. To admit the client again, run `quicraft token
+    /// client NAME`. Requires the admin role.
+    ///
+    /// If no certificate with this name is known, the command says so but still succeeds, because
+    /// the cluster does not know the certificates that were issued offline.
+    Revoke(revoke::RevokeArgs),
 }
 
 /// The `quicraft cert` subcommands that work on local files and need no running cluster.
@@ -173,7 +168,7 @@ struct CertOutput {
 pub(crate) fn run(command: CertCommand) -> Result {
     let command = match command {
         CertCommand::OfFiles(command) => command,
-        CertCommand::Revoke { name, node, cluster } => return revoke(name, node, &cluster),
+        CertCommand::Revoke(args) => return revoke::run(&args),
     };
     let changes = !matches!(command, FileCommand::Show { .. });
     let output = execute(command, terminal_width())?;
@@ -187,16 +182,6 @@ pub(crate) fn run(command: CertCommand) -> Result {
     } else {
         Err(Failure::usage(output.errors.join("\nerror: ")))
     }
-}
-
-fn revoke(name: String, is_node: bool, cluster: &ClientFlags) -> Result {
-    cluster.with_client(false, async |client, output| {
-        client.revoke(CertificateOwner { is_node, name: name.clone() }).await?;
-        output.line(
-            || format!("revoked all existing certificates of {name}"),
-            || json!({"name": name}),
-        )
-    })
 }
 
 /// Executes a subcommand on local files. `width` is the terminal width, if there is a terminal.

@@ -68,6 +68,8 @@ const EXAMPLES: &[&str] = &[
     "quicraft member remove n2 --name operator",
     "quicraft token node",
     "quicraft token client app --role readonly",
+    "quicraft token list",
+    "quicraft token revoke 5f1c0e05694d7ebf",
     "quicraft login 10.0.0.1:7001 --token qcc_1f0c",
     "quicraft transfer n2",
     "quicraft ca status",

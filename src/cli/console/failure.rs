@@ -340,6 +340,9 @@ fn client_text(error: &Error) -> String {
                 format!("{error}: {hint}")
             }
         }
+        Error::Denied { role } if role == crate::proto::client::Refusal::ROLE_REVOKED => {
+            format!("{error}: ask an administrator to run `quicraft token client NAME`")
+        }
         Error::Denied { role } => {
             let more = if role == "readonly" { "readwrite" } else { "admin" };
             format!(

@@ -185,7 +185,15 @@ pub(crate) async fn print_join_command(overview: Arc<Overview>) {
         if leader.is_none() || members.iter().all(|member| member.id != service.node_id()) {
             continue;
         }
-        let pass = match service.invite(None, None).await {
+        if crate::diagnostics::is_journal_stream(io::stdout()) {
+            // Anyone who can read the journal could use a token to obtain the intermediate CA key.
+            return tracing::info!(
+                target: LOG_TARGET,
+                "to add a node, run `quicraft token node` with an admin certificate; join tokens \
+                 are not written to the journal"
+            );
+        }
+        let pass = match service.invite(None, None, None).await {
             Ok(pass) => pass,
             Err(Refusal::Invalid { reason }) => {
                 return tracing::warn!(

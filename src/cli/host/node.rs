@@ -170,6 +170,8 @@ fn serve(args: NodeArgs) -> Result {
     let shutdown = stop::shutdown(args.stop_on_stdin_eof).map_err(runtime_failure)?;
     config.notes.iter().for_each(|note| info!(target: LOG_TARGET, "{note}"));
     config.warnings.iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
+    // Joining and the checks before it connect to other nodes with the certificate.
+    server::renew_if_invalid(&config.settings)?;
     let ended = run_with_restarts(&runtime, &config, is_first, &args, shutdown);
     // Do not wait for blocking tasks: a DNS lookup may still be in progress.
     runtime.shutdown_background();

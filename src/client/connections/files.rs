@@ -57,6 +57,7 @@ pub(in crate::client) fn log_warnings(credentials: &Credentials) {
     }
     if let Some(days) = credentials.certificate().expires_in_days() {
         let who = credentials.identity().name();
-        tracing::warn!("the certificate of {who} expires in {days} days: `quicraft cert renew`");
+        let advice = credentials.certificate().renewal_advice();
+        tracing::warn!("the certificate of {who} expires in {days} days: {advice}");
     }
 }

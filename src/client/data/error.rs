@@ -74,9 +74,9 @@ pub enum Error {
     #[error("the cluster is out of space")]
     NoSpace,
     /// The certificate's role does not allow the request.
-    #[error("permission denied for a certificate with role {role:?}")]
+    #[error("{}", denial_text(role))]
     Denied {
-        /// The role of the certificate.
+        /// The role of the certificate, or `revoked` if the certificate has been revoked.
         role: String,
     },
     /// The request was rejected as invalid.
@@ -260,6 +260,13 @@ impl Error {
             Refusal::Denied { role } => Error::Denied { role: text::sanitize_fragment(role) },
             Refusal::Invalid { reason } => Error::Invalid { reason: text::sanitize_line(reason) },
         })
+    }
+}
+
+fn denial_text(role: &str) -> String {
+    match role {
+        Refusal::ROLE_REVOKED => "permission denied: the certificate was revoked".to_owned(),
+        role => format!("permission denied for a certificate with role {role:?}"),
     }
 }
 

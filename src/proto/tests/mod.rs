@@ -16,8 +16,8 @@ use super::handshake::{Hello, TailWith, VERSIONS, Versions};
 use super::inspect::Inspect;
 use super::lease::{LeaseId, LeaseRequest};
 use super::peer::{
-    FetchEntries, FetchKeys, Fetched, FetchedKeys, PeerHello, SnapshotDone, SnapshotHeader,
-    SnapshotSkip, SnapshotWanted, StateHash, SyncTime,
+    FetchEntries, FetchKeys, Fetched, FetchedKeys, ForwardKind, ForwardedClient, PeerHello,
+    SnapshotDone, SnapshotHeader, SnapshotSkip, SnapshotWanted, StateHash, SyncTime,
 };
 use super::{Malformed, decode, encode};
 use crate::raft::{MembershipAt, Message};
@@ -95,6 +95,7 @@ fn golden(kind: FrameKind) -> String {
         FrameKind::Forward => frames::<(&str, Command<'_>)>(kind),
         FrameKind::ForwardLease => frames::<(&str, LeaseRequest)>(kind),
         FrameKind::ForwardManage => frames::<(&str, Manage)>(kind),
+        FrameKind::ForwardRequest => frames::<(ForwardKind, ForwardedClient<'_>)>(kind),
         FrameKind::Fetch => frames::<FetchEntries>(kind),
         FrameKind::Fetched => frames::<Fetched<'_>>(kind),
         FrameKind::SnapshotWanted => frames::<SnapshotWanted>(kind),

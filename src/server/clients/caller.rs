@@ -1,17 +1,19 @@
 //! The sender of a request, and the batch that its authorized requests are added to.
 //!
-//! A request is added to a batch only if its caller has the required permissions.
+//! A request is added to a batch only if its caller has the required permissions. The leader
+//! then checks that the log has not withdrawn them.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::auth::{self, Access, Permissions, Verb, accesses, authorize};
-use crate::node::{Request, RequestBody, Responder};
+use crate::node::{ClientIdentity, Origin, Request, RequestBody, Responder};
 use crate::pki::{Certificate, Identity, IdentityKind, Role};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Principal};
 use crate::proto::lease::LeaseRequest;
+use crate::proto::users::Login;
 use crate::server::{Account, Accounts};
 
 /// An authenticated client or node.
@@ -21,15 +23,27 @@ pub struct Caller {
     pub certificate: Option<Certificate>,
     /// The account that tracks the caller's resource usage.
     pub account: Arc<Account>,
-    /// The identity URI from the certificate.
-    uri: Arc<str>,
-    /// The principal that owns the caller's sessions.
-    owner: Principal,
+    /// What the leader needs to authorize the caller's requests.
+    client: Arc<ClientIdentity>,
     principal: auth::Principal,
 }
 
+/// How a [`Caller`] was authenticated.
+pub(crate) struct Authentication {
+    /// See [`ClientIdentity::issued_ms`].
+    pub(crate) issued_ms: Option<u64>,
+    pub(crate) login: Login,
+    pub(crate) origin: Origin,
+}
+
+impl Authentication {
+    /// A caller without a certificate, which cannot be revoked.
+    pub(crate) const NONE: Authentication =
+        Authentication { issued_ms: None, login: Login::Exempt, origin: Origin::Direct };
+}
+
 impl Caller {
-    pub(super) fn new(identity: Identity, accounts: &Accounts) -> Caller {
+    pub(crate) fn new(identity: Identity, how: Authentication, accounts: &Accounts) -> Caller {
         let principal = match &identity.who {
             IdentityKind::Node { .. } => auth::Principal::NODE,
             IdentityKind::Client { role: Role::Admin, .. } => auth::Principal::ADMIN,
@@ -38,16 +52,25 @@ impl Caller {
         };
         let uri: Arc<str> = identity.to_string().into();
         let account = accounts.of(&uri);
-        let owner = identity.principal();
-        Caller { identity, certificate: None, account, uri, owner, principal }
+        let Authentication { issued_ms, login, origin } = how;
+        let client = Arc::new(ClientIdentity {
+            principal: identity.principal(),
+            uri,
+            owner: identity.owner(),
+            issued_ms,
+            login,
+            origin,
+        });
+        Caller { identity, certificate: None, account, client, principal }
     }
 
+    /// The principal that owns the caller's sessions.
     pub(crate) fn owner(&self) -> Principal {
-        self.owner
+        self.client.principal
     }
 
-    pub(crate) fn uri(&self) -> Arc<str> {
-        Arc::clone(&self.uri)
+    pub(crate) fn client(&self) -> Arc<ClientIdentity> {
+        Arc::clone(&self.client)
     }
 
     /// Checks that the caller is authorized for all of these accesses.
@@ -59,15 +82,15 @@ impl Caller {
         authorize(&self.principal, accesses).map_err(denied)
     }
 
-    /// Returns this caller restricted to the permissions that both it and the etcd user have.
-    pub fn on_behalf_of(&self, user: Arc<Permissions>) -> Caller {
+    /// Returns this caller as an etcd client. With `user`, it is restricted to the permissions that
+    /// both it and that etcd user have.
+    pub fn on_behalf_of(&self, login: Login, user: Option<Arc<Permissions>>) -> Caller {
         Caller {
             identity: self.identity.clone(),
             certificate: None,
             account: Arc::clone(&self.account),
-            uri: Arc::clone(&self.uri),
-            owner: self.owner,
-            principal: auth::Principal { user: Some(user), ..self.principal.clone() },
+            client: Arc::new(ClientIdentity { login, ..(*self.client).clone() }),
+            principal: auth::Principal { user, ..self.principal.clone() },
         }
     }
 
@@ -103,27 +126,20 @@ impl RequestBatch {
         anywhere: bool,
     ) {
         let authorized = authorize_command(caller, &command);
-        let owner = caller.owner();
+        let client = caller.client();
         let bytes = command.len();
         let body = if anywhere {
-            RequestBody::WriteAnywhere { owner, command, client: caller.uri() }
+            RequestBody::WriteAnywhere { client, command }
         } else {
-            RequestBody::Write { owner, command }
+            RequestBody::Write { client, command }
         };
         self.add_authorized(authorized, Request { responder, body }, bytes);
     }
 
-    /// Adds a lease request, which is always handled by the leader. `forwarded` is set if the
-    /// request came from another node.
-    pub fn add_lease(
-        &mut self,
-        caller: &Caller,
-        responder: Responder,
-        request: LeaseRequest,
-        forwarded: bool,
-    ) {
+    /// Adds a lease request, which is always handled by the leader.
+    pub fn add_lease(&mut self, caller: &Caller, responder: Responder, request: LeaseRequest) {
         let access = accesses::of_lease(&request);
-        let client = (!forwarded).then(|| caller.uri());
+        let client = Some(caller.client());
         let body = RequestBody::Lease { request, client };
         self.add(caller, &[access], Request { responder, body });
     }

@@ -7,10 +7,12 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 use super::caller::{Caller, invalid};
+use super::retry::retry_until;
 use super::service::Service;
 use crate::auth::{Access, Verb};
+use crate::node::{RequestBody, Response};
 use crate::pki::{Identity, IdentityKind, Role, check_name};
-use crate::proto::certificates::{Authorities, AuthorityStep, Revoked};
+use crate::proto::certificates::{Authorities, AuthorityStep, KnownOwners, Revoked};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
@@ -20,10 +22,55 @@ use crate::store::Users;
 use crate::task;
 
 impl Service {
+    /// Confirms with the leader that the caller has not been revoked. This precedes every action
+    /// that does not go through the log, because this node may not have applied the revocation.
+    ///
+    /// # Errors
+    /// [`Refusal::Denied`] if the caller is revoked, or another refusal if there is no quorum.
+    pub async fn confirm_access(&self, caller: &Caller) -> Result<(), Refusal> {
+        self.confirm_access_until(caller, Instant::now() + TIMEOUT).await
+    }
+
+    /// Like [`Service::confirm_access`], for diagnostics, which must also work without a quorum.
+    ///
+    /// # Errors
+    /// [`Refusal::Denied`] if the leader reports that the caller is revoked.
+    pub async fn confirm_access_if_possible(&self, caller: &Caller) -> Result<(), Refusal> {
+        if self.position().leader.is_none() {
+            return Ok(());
+        }
+        match self.confirm_access_until(caller, Instant::now() + DIAGNOSTICS_TIMEOUT).await {
+            Err(denied @ Refusal::Denied { .. }) => Err(denied),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    async fn confirm_access_until(&self, caller: &Caller, until: Instant) -> Result<(), Refusal> {
+        let confirm = || async {
+            match self.request(caller, &[], RequestBody::Authorize(caller.client())).await {
+                Response::Applied(_) => Ok(()),
+                Response::Refused(refusal) => Err(refusal),
+                _ => Err(Refusal::Unknown),
+            }
+        };
+        retry_until(until, confirm).await
+    }
+
+    /// The clients and nodes that this node knows to have a certificate or a join token.
+    pub fn known_owners(&self) -> KnownOwners {
+        let mut owners = self.enrollment.seen.owners();
+        let tokens = self.join_tokens();
+        owners.extend(tokens.iter().filter_map(|token| {
+            let name = token.used_by.clone().or_else(|| token.name.clone())?;
+            Some(CertificateOwner { is_node: token.role.is_none(), name })
+        }));
+        KnownOwners { owners, tokens }
+    }
+
     /// Renews the caller's client certificate. Returns the trusted CAs and the new certificate.
     ///
     /// # Errors
-    /// If the certificate is revoked or not renewable, or the node cannot catch up in time.
+    /// If the certificate is revoked or not renewable, or there is no quorum.
     pub async fn renew(
         self: &Arc<Self>,
         caller: &Caller,
@@ -35,11 +82,7 @@ impl Service {
         })?;
         // Take the issue time first, so that a concurrent revocation covers the new certificate.
         let issued_at = SystemTime::now().max(presented.issued_at());
-        self.catch_up(&self.registrar(), Instant::now() + TIMEOUT).await?;
-        let revoked = self.revoked_before(&caller.identity.who);
-        if revoked.is_some_and(|before| presented.is_issued_before(before)) {
-            return Err(invalid("the certificate has been revoked"));
-        }
+        self.confirm_access(caller).await?;
         let service = Arc::clone(self);
         let who = caller.identity.who.clone();
         let new = task::spawn_blocking(move || {
@@ -94,7 +137,9 @@ impl Service {
             let known = self.users().and_then(|users| {
                 users.enrollment.revocations.get(&owner).map(|known| known.before_ms + 1)
             });
-            let before_ms = milliseconds(SystemTime::now()).max(known.unwrap_or_default());
+            // Also cover a certificate from a machine with a fast clock, if this node has seen it.
+            let seen = self.enrollment.seen.newest_ms(&owner).map(|issued_ms| issued_ms + 1);
+            let before_ms = milliseconds(SystemTime::now()).max(known.max(seen).unwrap_or(0));
             let owner = owner.clone();
             let revocation = Revocation { before_ms, until_ms };
             let op = Op::Users(UsersOp::RevokeCertificates { owner, revocation });
@@ -185,3 +230,5 @@ fn milliseconds(moment: SystemTime) -> u64 {
 
 /// Timeout for each step that needs a quorum.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a diagnostics request waits for the leader before it is served regardless.
+const DIAGNOSTICS_TIMEOUT: Duration = Duration::from_secs(2);

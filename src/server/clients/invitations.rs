@@ -1,4 +1,4 @@
-//! Issues and redeems join tokens for new nodes and clients.
+//! Issues, lists, revokes and redeems join tokens for new nodes and clients.
 //!
 //! Tokens are replicated through the Raft log, keyed by the digest of their secret. Every node that
 //! can issue certificates therefore knows them, and no two joining nodes get the same name.
@@ -14,20 +14,30 @@ use crate::enrollment::{EnrollResponse, Request, check_clock, name_for};
 use crate::pki::{
     CLOCK_SKEW_MAX, Identity, IdentityKind, JoinKind, Role, check_leaf_name, token_digest,
 };
+use crate::proto::certificates::{TokenInfo, token_id};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
 use crate::proto::limits::INVITATION_MS;
-use crate::proto::users::{Invitation, Joiner, UsersOp, UsersRefusal};
+use crate::proto::users::{CertificateOwner, Invitation, Joiner, UsersOp, UsersRefusal};
 use crate::server::activity::wall_clock_ms;
 
 impl Service {
     /// Creates a join token for a client with this role, or for a node if there is no role. The
-    /// caller must already be authorized.
+    /// token is revoked together with `creator`, or belongs to this node if there is none.
     ///
     /// # Errors
     /// If the name or role is invalid, or the token cannot be created or committed.
-    pub async fn invite(&self, name: Option<String>, role: Option<&str>) -> Result<Pass, Refusal> {
+    pub async fn invite(
+        &self,
+        creator: Option<&Caller>,
+        name: Option<String>,
+        role: Option<&str>,
+    ) -> Result<Pass, Refusal> {
+        if let Some(creator) = creator {
+            // A leader of an older version does not authorize the write below.
+            self.confirm_access(creator).await?;
+        }
         let id = self.node_id();
         let own = self.members().into_iter().find(|member| member.id == id);
         let own = own.ok_or_else(|| invalid("this node is not a member yet"))?;
@@ -45,12 +55,7 @@ impl Service {
         let role = role.map(|role| role.to_string());
         let until_ms = wall_clock_ms() + INVITATION_MS;
         let invitation = Invitation { name, role, signer, until_ms, joiner: None };
-        let op = UsersOp::Invite {
-            digest: token_digest(token.secret()),
-            invitation: Box::new(invitation),
-        };
-        let until = Instant::now() + TIMEOUT;
-        match self.apply(&self.registrar(), &Op::Users(op), until).await? {
+        match self.record_token(creator, token_digest(token.secret()), invitation).await? {
             Outcome::UsersRefused(_) => {
                 Err(invalid("too many outstanding tokens (each expires after 1 hour)"))
             }
@@ -60,6 +65,92 @@ impl Service {
                 token: token.to_string(),
                 ttl_s: u32::try_from(INVITATION_MS / 1000).unwrap_or(u32::MAX),
             }),
+        }
+    }
+
+    /// Writes a join token to the log, with its creator if the feature level allows that.
+    async fn record_token(
+        &self,
+        creator: Option<&Caller>,
+        digest: [u8; 32],
+        invitation: Invitation,
+    ) -> Result<Outcome, Refusal> {
+        let until = Instant::now() + TIMEOUT;
+        let registrar = self.registrar();
+        let writer = creator.unwrap_or(&registrar);
+        let credentials = self.credentials();
+        let creator = Box::new(creator.map_or(credentials.identity(), |it| &it.identity).owner());
+        let invitation = Box::new(invitation);
+        let op = UsersOp::InviteBy { digest, invitation: invitation.clone(), creator };
+        match self.apply(writer, &Op::Users(op), until).await {
+            // A leader of an older version cannot decode the command, and rejects it as invalid.
+            Err(Refusal::LevelTooLow { .. } | Refusal::Invalid { .. }) => {
+                self.apply(writer, &Op::Users(UsersOp::Invite { digest, invitation }), until).await
+            }
+            applied => applied,
+        }
+    }
+
+    /// Lists the unexpired join tokens, including all that were acknowledged before the call.
+    ///
+    /// # Errors
+    /// If the caller is revoked, or the node cannot catch up in time.
+    pub async fn list_tokens(&self, caller: &Caller) -> Result<Vec<TokenInfo>, Refusal> {
+        self.confirm_access(caller).await?;
+        self.catch_up(caller, Instant::now() + TIMEOUT).await?;
+        Ok(self.join_tokens())
+    }
+
+    /// The unexpired join tokens that this node has applied, oldest first.
+    pub(super) fn join_tokens(&self) -> Vec<TokenInfo> {
+        let Some(users) = self.users() else { return Vec::new() };
+        let now_ms = wall_clock_ms();
+        let unexpired = users.enrollment.invitations.iter().filter(|(_, it)| now_ms < it.until_ms);
+        let mut tokens: Vec<TokenInfo> = unexpired
+            .map(|(digest, it)| TokenInfo {
+                id: token_id(digest),
+                name: it.name.clone(),
+                role: it.role.clone(),
+                creator: users.enrollment.creators.get(digest).cloned(),
+                until_ms: it.until_ms,
+                used_by: it.joiner.as_ref().map(|joiner| joiner.name.clone()),
+            })
+            .collect();
+        tokens.sort_by_key(|token| token.until_ms);
+        tokens
+    }
+
+    /// Revokes an unused join token.
+    ///
+    /// # Errors
+    /// If the token is unknown or used, or its revocation cannot be committed.
+    pub async fn revoke_token(&self, caller: &Caller, id: &str) -> Result<(), Refusal> {
+        let until = Instant::now() + TIMEOUT;
+        loop {
+            self.confirm_access(caller).await?;
+            self.catch_up(caller, until).await?;
+            let users = self.users().ok_or(Refusal::BUSY)?;
+            let mut all = users.enrollment.invitations.iter();
+            let (digest, invitation) = all
+                .find(|(digest, _)| token_id(digest) == id)
+                .ok_or_else(|| invalid(NO_SUCH_ID))?;
+            if let Some(Joiner { name, .. }) = &invitation.joiner {
+                let is_member = self.members().iter().any(|member| member.name == *name);
+                let command = match invitation.role {
+                    Some(_) => format!("cert revoke {name}"),
+                    None if is_member => format!("member remove {name}"),
+                    None => format!("cert revoke {name} --node"),
+                };
+                return Err(invalid(format!(
+                    "{name} has already used the token: revoke its certificate with `quicraft \
+                     {command}`"
+                )));
+            }
+            let op = Op::Users(UsersOp::RevokeInvitation { digest: *digest });
+            // If the token was redeemed or revoked meanwhile, the next iteration reports which.
+            if self.apply(caller, &op, until).await? == Outcome::Done {
+                return Ok(());
+            }
         }
     }
 
@@ -74,7 +165,9 @@ impl Service {
         let (who, revoked) = self.redeem(request, Instant::now() + TIMEOUT).await?;
         // Date the certificate after any earlier revocation, regardless of clock skew.
         let issued_at = revoked.map_or(started, |before| started.max(before + CLOCK_SKEW_MAX));
+        let is_node = matches!(who, IdentityKind::Node { .. });
         let files = self.enrollment.issuer.issue_files(request, who, issued_at)?;
+        self.enrollment.seen.record(CertificateOwner { is_node, name: files.name.clone() }, 0);
         let members = self.members();
         let endpoints = members.into_iter().map(|member| member.client_address).collect();
         Ok(EnrollResponse { files, endpoints })
@@ -137,14 +230,17 @@ impl Service {
         }
     }
 
-    /// The internal identity that writes join tokens to the Raft log.
-    pub(super) fn registrar(&self) -> Caller {
+    /// The internal identity that redeems join tokens, and writes this node's own.
+    fn registrar(&self) -> Caller {
         let credentials = self.credentials();
         self.caller(Identity::client(&credentials.identity().cluster, "tokens", Role::Admin))
     }
 }
 
-const UNKNOWN: &str = "unknown token: create a new one with `quicraft token`";
+const UNKNOWN: &str =
+    "unknown token (it may have been revoked): create a new one with `quicraft token`";
+const NO_SUCH_ID: &str =
+    "no such token: it may have expired or been revoked. `quicraft token list` shows all tokens";
 const EXPIRED: &str =
     "the token has expired (tokens are valid for 1 hour): create a new one with `quicraft token`";
 const CA_ROTATED: &str =

@@ -3,14 +3,15 @@
 //!
 //! `caller` identifies the sender and authorizes its requests, and `inbox` queues them for the next
 //! turn. `session_pool` serves clients whose protocol has no sessions, and `watches` has the state
-//! that watches share. `certificates` and `invitations` issue credentials. `retry` retries a
-//! request while the cluster has no leader.
+//! that watches share. `certificates` and `invitations` issue credentials, and `seen` records who
+//! has them. `retry` retries a request while the cluster has no leader.
 
 pub(super) mod caller;
 pub(super) mod certificates;
 pub(super) mod inbox;
 mod invitations;
 pub(super) mod retry;
+mod seen;
 pub(super) mod service;
 pub(super) mod session_pool;
 pub(super) mod snapshot_source;

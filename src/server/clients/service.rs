@@ -1,10 +1,10 @@
 //! The service that all frontends call. It hides leadership and the event loop from them.
 //!
 //! A frontend supplies the caller, the keys that a request accesses, and the request.
-//! [`Service::caller`] turns an identity into a [`Caller`]. Requests are submitted in batches
-//! ([`RequestBatch`]), and each response goes to the request's [`Responder`]. The read view,
-//! members and status are published after each turn, so reading them does not involve the event
-//! loop.
+//! [`Service::certified_caller`] turns a certificate into a [`Caller`]. Requests are submitted in
+//! batches ([`RequestBatch`]), and each response goes to the request's [`Responder`]. The read
+//! view, members and status are published after each turn, so reading them does not involve the
+//! event loop.
 //!
 //! A request reaches the node only if its caller is authorized.
 
@@ -15,9 +15,10 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use super::caller::{Caller, RequestBatch, invalid};
+use super::caller::{Authentication, Caller, RequestBatch, invalid};
 use super::inbox::Inbox;
 use super::retry::{Backoff, is_transient, retry_until};
+use super::seen::SeenCertificates;
 use super::session_pool::{SequenceGuard, SessionPool};
 use super::snapshot_source::SnapshotSource;
 use super::watches::{ActiveWatch, Watches};
@@ -27,7 +28,7 @@ use crate::enrollment::Issuer;
 use crate::lock::Mutex;
 use crate::metrics::Metrics;
 use crate::node::{Opening, ReadView, Request, RequestBody, Responder, Response, Stats};
-use crate::pki::{Credentials, Identity};
+use crate::pki::{Certificate, Credentials, Identity, Problem};
 use crate::proto;
 use crate::proto::client::{
     Consistency, FrontendStats, Manage, MemberInfo, Refusal, Status, Watch,
@@ -86,6 +87,7 @@ pub struct EnrollmentServices {
     pub issuer: Issuer,
     /// Verifies the addresses of joining nodes.
     pub dial_back: DialBack,
+    pub(crate) seen: SeenCertificates,
 }
 
 /// The port and the tokens with which browsers access the status page.
@@ -112,9 +114,23 @@ impl Drop for FlushGuard<'_> {
 }
 
 impl Service {
-    /// Creates the [`Caller`] for an authenticated identity, attached to its account.
+    /// Creates the [`Caller`] for an identity without a certificate, which cannot be revoked.
     pub fn caller(&self, identity: Identity) -> Caller {
-        Caller::new(identity, &self.limits.accounts)
+        Caller::new(identity, Authentication::NONE, &self.limits.accounts)
+    }
+
+    /// Creates the [`Caller`] for a connection with this verified certificate.
+    ///
+    /// # Errors
+    /// If the certificate does not identify a node or client.
+    pub fn certified_caller(&self, certificate: Certificate) -> Result<Caller, Problem> {
+        let identity = certificate.identity()?.clone();
+        let issued_ms = certificate.earliest_issue_ms();
+        self.enrollment.seen.record(identity.owner(), issued_ms);
+        let how = Authentication { issued_ms: Some(issued_ms), ..Authentication::NONE };
+        let mut caller = Caller::new(identity, how, &self.limits.accounts);
+        caller.certificate = Some(certificate);
+        Ok(caller)
     }
 
     /// Queues the requests for the node's event loop, or rejects them if the queue is full.
@@ -461,7 +477,7 @@ impl Service {
     /// # Errors
     /// The refusal, if the request is rejected.
     pub async fn lease(&self, caller: &Caller, request: LeaseRequest) -> Result<Response, Refusal> {
-        let add = |batch: &mut RequestBatch, to| batch.add_lease(caller, to, request, false);
+        let add = |batch: &mut RequestBatch, to| batch.add_lease(caller, to, request);
         match self.request_with(add).await {
             Response::Refused(refusal) => Err(refusal),
             response => Ok(response),
@@ -474,7 +490,7 @@ impl Service {
     /// The refusal, if the request is rejected.
     pub async fn manage(&self, caller: &Caller, manage: Manage) -> Result<NodeId, Refusal> {
         let accesses = [Access::all(Verb::Manage)];
-        let body = RequestBody::Manage { manage, client: Some(caller.uri()) };
+        let body = RequestBody::ManageAnywhere { manage, client: caller.client() };
         match self.request(caller, &accesses, body).await {
             Response::Managed(id) => Ok(id),
             Response::Refused(refusal) => Err(refusal),

@@ -1,12 +1,16 @@
 //! Checks whether a node could start, without starting it.
 
-use crate::server::setup::{load_credentials, open_options};
+use crate::server::setup::{load_credentials, needs_renewal, open_options};
 use crate::server::{Error, Settings};
 use crate::{node, quic, wal};
 
 /// Checks each startup precondition without changing anything, and returns one result for each. If
 /// `must_exist` is set, a missing data directory is an error.
 pub fn check(settings: &Settings, must_exist: bool) -> Vec<Result<String, Error>> {
+    if needs_renewal(settings) {
+        let found = Ok("the certificate is not valid now, and is renewed at startup".to_owned());
+        return [found].into_iter().chain(ports(settings)).collect();
+    }
     let credentials = match load_credentials(settings) {
         Ok(credentials) => credentials,
         // The data directory cannot be verified without the identity in the certificates.

@@ -63,6 +63,7 @@ impl Service {
         let enrollment = EnrollmentServices {
             issuer: Issuer::new(settings.certs.clone(), settings.certificate_life),
             dial_back: DialBack::new(peer_endpoint, &settings.members),
+            seen: Default::default(),
         };
         Service {
             inbox: Inbox::new(settings.memory.queued_request_bytes()),

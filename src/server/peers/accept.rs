@@ -185,9 +185,10 @@ impl PeerListener {
             Err(error) => return tracing::debug!("stream from {from} failed: {error}"),
         };
         let kind = match first.kind {
-            FrameKind::Forward | FrameKind::ForwardLease | FrameKind::ForwardManage => {
-                PeerMessage::Forward
-            }
+            FrameKind::ForwardRequest
+            | FrameKind::Forward
+            | FrameKind::ForwardLease
+            | FrameKind::ForwardManage => PeerMessage::Forward,
             FrameKind::Fetch | FrameKind::FetchKeys => PeerMessage::Fetch,
             FrameKind::GetMembers => PeerMessage::GetMembers,
             FrameKind::GetReport => PeerMessage::GetReport,
@@ -200,7 +201,8 @@ impl PeerListener {
         match (kind, &self.receiver) {
             (PeerMessage::Forward, _) => {
                 let is_allowed = || self.is_allowed(kind, peer);
-                forwarded::receive(first, frames, send, from, &self.service, is_allowed).await;
+                let follower = (peer.hello.from, &**from);
+                forwarded::receive(first, frames, send, follower, &self.service, is_allowed).await;
             }
             (PeerMessage::Fetch, _) if first.kind == FrameKind::FetchKeys => {
                 fetch::receive_keys(&first, send, from, &self.service).await;

@@ -23,6 +23,7 @@ use crate::node::{Forward, Forwarded, Responder, Response};
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, HEADER_BYTES, encode_header};
 use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
+use crate::proto::peer::ForwardKind;
 use crate::proto::{self, Malformed};
 use crate::quic::{self, FrameReader, FrameWriter, IdMap, PushError, WriterDriver};
 use crate::raft::NodeId;
@@ -86,11 +87,16 @@ impl ForwardStream {
     }
 
     fn send(&mut self, forward: Forward) {
-        let Forward { responder, client, what, .. } = forward;
-        let (kind, body) = match what {
-            Forwarded::Write(command) => (FrameKind::Forward, command),
-            Forwarded::Lease(request) => (FrameKind::ForwardLease, encoded(&request)),
-            Forwarded::Manage(manage) => (FrameKind::ForwardManage, encoded(&manage)),
+        let Forward { responder, client, what, is_legacy, .. } = forward;
+        let (kind, legacy_kind, body) = match what {
+            Forwarded::Write(command) => (ForwardKind::Write, Some(FrameKind::Forward), command),
+            Forwarded::Lease(it) => {
+                (ForwardKind::Lease, Some(FrameKind::ForwardLease), encoded(&it))
+            }
+            Forwarded::Manage(it) => {
+                (ForwardKind::Manage, Some(FrameKind::ForwardManage), encoded(&it))
+            }
+            Forwarded::Authorize => (ForwardKind::Authorize, None, Bytes::new()),
         };
         // Hold the lock while queuing the frame, so that an early response finds its responder.
         let mut open = self.open.0.lock();
@@ -100,7 +106,15 @@ impl ForwardStream {
         self.next += 1;
         self.head.clear();
         self.head.resize(HEADER_BYTES, 0);
-        proto::encode(&&*client, &mut self.head);
+        let kind = if let Some(legacy_kind) = legacy_kind.filter(|_| is_legacy) {
+            proto::encode(&&*client.uri, &mut self.head);
+            legacy_kind
+        } else {
+            // The tuple after the kind is encoded like a `ForwardedClient`, without a copy.
+            let client = (&*client.uri, client.issued_ms, &client.login);
+            proto::encode(&(kind, client), &mut self.head);
+            FrameKind::ForwardRequest
+        };
         let body_bytes = self.head.len() - HEADER_BYTES + body.len();
         let header = encode_header(kind, self.next, body_bytes);
         self.head[..HEADER_BYTES].copy_from_slice(&header);

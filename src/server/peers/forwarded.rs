@@ -4,7 +4,9 @@
 //! as one buffer.
 //!
 //! The client's identity determines a write's permissions and owns its session; the follower's own
-//! identity cannot write. Pending writes and unread responses are charged to the follower. At its
+//! identity cannot write. Its role is checked here, and its certificate and etcd user by the node.
+//!
+//! Pending writes and unread responses are charged to the follower. At its
 //! limits, it gets `Busy` or its stream is not read. The stream is closed if the follower reads no
 //! responses for [`TIMEOUT`].
 
@@ -13,19 +15,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::SendStream;
+use serde::Deserialize;
 use tokio::time::timeout;
 
 use super::streams::Frames;
 use crate::auth::{Access, Verb};
-use crate::node::{Mailbox, Request, RequestBody, Response};
+use crate::node::{Mailbox, Origin, Request, RequestBody, Response};
 use crate::pki::Identity;
 use crate::proto::client::{Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::lease::LeaseRequest;
-use crate::proto::peer::split_forward;
-use crate::proto::{self, STREAM_REPLIES_UNREAD};
+use crate::proto::peer::{ForwardKind, ForwardedClient, split_forward};
+use crate::proto::{self, Malformed, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, PushError};
 use crate::raft::NodeId;
+use crate::server::clients::caller::Authentication;
 use crate::server::{Account, Caller, RequestBatch, Service};
 
 /// Handles forwarded requests until the stream ends or `is_allowed` no longer authorizes the peer.
@@ -33,7 +37,7 @@ pub(crate) async fn receive(
     first: Frame,
     mut frames: Frames,
     send: SendStream,
-    from: &str,
+    (follower, from): (NodeId, &str),
     service: &Service,
     is_allowed: impl Fn() -> bool,
 ) {
@@ -42,6 +46,7 @@ pub(crate) async fn receive(
     let mut writing = std::pin::pin!(driver.drive(send));
     let mut inbound = Inbound {
         service,
+        follower,
         from,
         account: &account,
         mailbox: Arc::default(),
@@ -92,17 +97,21 @@ enum ClientRequest<'a> {
     Lease(LeaseRequest),
     /// A membership change or leadership transfer.
     Manage(Manage),
+    /// A check that the client has not been revoked.
+    Authorize,
 }
 
 /// The state of one incoming forwarding stream.
 struct Inbound<'a> {
     service: &'a Service,
+    follower: NodeId,
+    /// The follower's name.
     from: &'a str,
     /// The account of the forwarding node.
     account: &'a Account,
     mailbox: Arc<Mailbox>,
-    /// Cache of recent callers, keyed by identity URI.
-    callers: HashMap<String, Caller>,
+    /// Cache of recent callers, keyed by their encoding in the frame.
+    callers: HashMap<Vec<u8>, Caller>,
     requests: RequestBatch,
     /// Number of requests awaiting a response.
     open: usize,
@@ -127,13 +136,18 @@ impl Inbound<'_> {
                     self.requests.add_write(&self.callers[client], responder, command, false);
                 }
                 Ok((client, ClientRequest::Lease(request))) => {
-                    self.requests.add_lease(&self.callers[client], responder, request, true);
+                    self.requests.add_lease(&self.callers[client], responder, request);
                 }
                 Ok((client, ClientRequest::Manage(manage))) => {
-                    let body = RequestBody::Manage { manage, client: None };
+                    let caller = &self.callers[client];
+                    let body = RequestBody::Manage { manage, client: Some(caller.client()) };
                     let accesses = [Access::all(Verb::Manage)];
-                    let request = Request { responder, body };
-                    self.requests.add(&self.callers[client], &accesses, request);
+                    self.requests.add(caller, &accesses, Request { responder, body });
+                }
+                Ok((client, ClientRequest::Authorize)) => {
+                    let caller = &self.callers[client];
+                    let body = RequestBody::Authorize(caller.client());
+                    self.requests.add(caller, &[], Request { responder, body });
                 }
                 Err(reason) => {
                     let from = self.from;
@@ -147,32 +161,51 @@ impl Inbound<'_> {
         self.service.submit(&mut self.requests);
     }
 
-    /// Decodes a frame into the client's identity and request, and adds the client to `callers`.
-    fn decode<'a>(&mut self, frame: &'a Frame) -> Result<(&'a str, ClientRequest<'a>), String> {
-        let (client, rest) = split_forward(&frame.body).map_err(|error| error.to_string())?;
-        let decoded = match frame.kind {
-            FrameKind::Forward => ClientRequest::Write(rest),
-            FrameKind::ForwardLease => {
-                let request = proto::decode(rest, "lease request");
-                ClientRequest::Lease(request.map_err(|error| error.to_string())?)
-            }
-            FrameKind::ForwardManage => {
-                let manage = proto::decode(rest, "membership change");
-                ClientRequest::Manage(manage.map_err(|error| error.to_string())?)
-            }
+    /// Decodes a frame into the encoded client and its request, and adds the client to `callers`.
+    fn decode<'a>(&mut self, frame: &'a Frame) -> Result<(&'a [u8], ClientRequest<'a>), String> {
+        let malformed = |error: Malformed| error.to_string();
+        let (kind, body) = match frame.kind {
+            FrameKind::ForwardRequest => take(&frame.body).map_err(malformed)?,
+            FrameKind::Forward => (ForwardKind::Write, &frame.body[..]),
+            FrameKind::ForwardLease => (ForwardKind::Lease, &frame.body[..]),
+            FrameKind::ForwardManage => (ForwardKind::Manage, &frame.body[..]),
             other => return Err(format!("unexpected frame kind {other:?}")),
         };
+        let (uri, how, rest) = if frame.kind == FrameKind::ForwardRequest {
+            let (ForwardedClient { uri, issued_ms, login }, rest) =
+                take(body).map_err(malformed)?;
+            (uri, Authentication { issued_ms, login, origin: Origin::Forwarded }, rest)
+        } else {
+            let (uri, rest) = split_forward(body).map_err(malformed)?;
+            let origin = Origin::Legacy(self.follower);
+            (uri, Authentication { origin, ..Authentication::NONE }, rest)
+        };
+        let request = match kind {
+            ForwardKind::Write => ClientRequest::Write(rest),
+            ForwardKind::Lease => {
+                ClientRequest::Lease(proto::decode(rest, "lease request").map_err(malformed)?)
+            }
+            ForwardKind::Manage => {
+                ClientRequest::Manage(proto::decode(rest, "membership change").map_err(malformed)?)
+            }
+            ForwardKind::Authorize => ClientRequest::Authorize,
+        };
+        let client = &body[..body.len() - rest.len()];
         if !self.callers.contains_key(client) {
-            let identity: Identity = client.parse().map_err(|_| "invalid identity".to_owned())?;
+            let identity: Identity = uri.parse().map_err(|_| "invalid identity".to_owned())?;
             if identity.is_node() {
                 return Err("a node may forward client requests only, not its own".to_owned());
+            }
+            if client.len() > CLIENT_BYTES_MAX {
+                return Err("the client's identity is too long".to_owned());
             }
             if self.callers.len() >= CALLERS_MAX {
                 self.callers.clear();
             }
-            self.callers.insert(client.to_owned(), self.service.caller(identity));
+            let caller = Caller::new(identity, how, &self.service.limits.accounts);
+            self.callers.insert(client.to_owned(), caller);
         }
-        Ok((client, decoded))
+        Ok((client, request))
     }
 
     /// Sends the node's responses back to the follower.
@@ -201,6 +234,11 @@ impl Inbound<'_> {
     }
 }
 
+/// Decodes a value from the start of `bytes`, and returns the rest.
+fn take<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), Malformed> {
+    postcard::take_from_bytes(bytes).map_err(|_| Malformed("forwarded request"))
+}
+
 /// Unsent response bytes above which the stream is no longer read.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Hard limit on unsent response bytes, including for requests already read. Closes the stream.
@@ -209,3 +247,5 @@ const QUEUE_BYTES_MAX: usize = 16 << 20;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of cached callers per stream.
 const CALLERS_MAX: usize = 1024;
+/// Maximum size of a client's identity and etcd user, which bounds the cache of callers.
+const CLIENT_BYTES_MAX: usize = 16 << 10;

@@ -122,6 +122,7 @@ impl Service {
             is_corrupt: self.alarms().corrupt,
             accepts_tokens: self.keyring.current().signer().is_some(),
             snapshot_failure,
+            certificate_renewal_ms: crate::server::certificates::renewal_ms(&self.credentials()),
             peers: Some(self.peers(steady_ms)),
             findings: self.monitoring.findings.newest().findings,
         }

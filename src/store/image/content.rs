@@ -197,6 +197,9 @@ pub(crate) fn state(
     if users.enrollment != Enrollment::default() {
         state.push((Tag::ENROLLMENT, encode(&users.enrollment)));
     }
+    if !users.enrollment.creators.is_empty() {
+        state.push((Tag::TOKEN_CREATORS, encode(&users.enrollment.creators)));
+    }
     state.push((Tag::HISTORY, encode(history)));
     state
 }

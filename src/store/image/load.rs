@@ -272,7 +272,11 @@ impl LoadedSnapshot {
             Some(leases) => Leases::decode(leases, self.section(Tag::IMPLICIT_LEASES))?,
             None => Leases::default(),
         };
-        let users = Users::decode(self.section(Tag::USERS), self.section(Tag::ENROLLMENT))?;
+        let users = Users::decode(
+            self.section(Tag::USERS),
+            self.section(Tag::ENROLLMENT),
+            self.section(Tag::TOKEN_CREATORS),
+        )?;
         let level = self.section(Tag::LEVEL).map_or(Some(Level::FIRST), format::decode_level)?;
         let history = self.section(Tag::HISTORY)?;
         let history = History::decode(history, header.revision, header.oldest)?;

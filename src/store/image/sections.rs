@@ -19,6 +19,7 @@
 //! | `OWNL` | IDs of the implicit leases, which are removed with their last key, in postcard; omitted if empty |
 //! | `USER` | users and roles, in postcard; omitted if empty |
 //! | `NEWC` | certificate revocations and join tokens, in postcard; omitted if empty |
+//! | `TOKC` | the creators of the join tokens, in postcard; omitted if empty, as before feature level 8 |
 //! | `HIST` | the marks that map times to revisions, in postcard |
 //! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
 //! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](super::shared::FileList) |
@@ -58,6 +59,7 @@ impl Tag {
     pub(crate) const IMPLICIT_LEASES: Tag = Tag(*b"OWNL");
     pub(crate) const USERS: Tag = Tag(*b"USER");
     pub(crate) const ENROLLMENT: Tag = Tag(*b"NEWC");
+    pub(crate) const TOKEN_CREATORS: Tag = Tag(*b"TOKC");
     pub(crate) const HISTORY: Tag = Tag(*b"HIST");
     pub(crate) const DEAD: Tag = Tag(*b"DEAD");
     pub(crate) const EXTENTS: Tag = Tag(*b"EXTE");
@@ -69,7 +71,8 @@ impl Tag {
 
     fn is_known(self) -> bool {
         let state = [Tag::LEVEL, Tag::SESSIONS, Tag::ONCE, Tag::USERS, Tag::HISTORY];
-        let others = [Tag::LEASES, Tag::IMPLICIT_LEASES, Tag::ENROLLMENT, Tag::DEAD];
+        let others =
+            [Tag::LEASES, Tag::IMPLICIT_LEASES, Tag::ENROLLMENT, Tag::TOKEN_CREATORS, Tag::DEAD];
         let keys = [Tag::SHARDS, Tag::CHUNKS, Tag::RETAINED, Tag::EXTENTS, Tag::IMAGE, Tag::VALUES];
         state.contains(&self) || others.contains(&self) || keys.contains(&self)
     }

@@ -1,5 +1,6 @@
 //! Replicated enrollment state: certificate revocations and join tokens.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -17,13 +18,24 @@ pub struct Enrollment {
     pub revocations: Arc<Revocations>,
     /// The join tokens issued within the last hour.
     pub invitations: Invitations,
+    /// The creator of each join token, if it is known. Snapshots store it in a separate section.
+    #[serde(skip)]
+    pub creators: BTreeMap<[u8; 32], CertificateOwner>,
 }
 
 impl Enrollment {
     pub(super) fn change(&mut self, op: &UsersOp) -> Result<(), UsersRefusal> {
+        let changed = self.apply(op);
+        self.creators.retain(|digest, _| self.invitations.contains_key(digest));
+        changed
+    }
+
+    fn apply(&mut self, op: &UsersOp) -> Result<(), UsersRefusal> {
         match op {
             UsersOp::RevokeCertificates { owner, revocation } => {
-                // Drop the owner's join tokens, which could be used to obtain a new certificate.
+                // Drop the join tokens for the owner and by the owner, with which it could obtain a
+                // new certificate. A redeemed token is included, because its joiner may retry.
+                self.invitations.retain(|digest, _| self.creators.get(digest) != Some(owner));
                 self.invitations.retain(|_, it| {
                     let joiner = it.joiner.as_ref().map(|joiner| &joiner.name);
                     let is_for = |name: Option<&String>| name == Some(&owner.name);
@@ -35,6 +47,19 @@ impl Enrollment {
             UsersOp::Invite { digest, invitation } => {
                 add_invitation(&mut self.invitations, *digest, invitation)
             }
+            UsersOp::InviteBy { digest, invitation, creator } => {
+                add_invitation(&mut self.invitations, *digest, invitation)?;
+                self.creators.entry(*digest).or_insert_with(|| (**creator).clone());
+                Ok(())
+            }
+            UsersOp::RevokeInvitation { digest } => match self.invitations.get(digest) {
+                None => Err(UsersRefusal::InvitationUnknown),
+                Some(Invitation { joiner: Some(_), .. }) => Err(UsersRefusal::InvitationTaken),
+                Some(_) => {
+                    self.invitations.remove(digest);
+                    Ok(())
+                }
+            },
             UsersOp::Admit { digest, joiner, now_ms } => {
                 redeem(&mut self.invitations, digest, joiner, *now_ms)
             }
@@ -147,6 +172,33 @@ mod tests {
         }
         assert_eq!(add_invitation(&mut all, [4; 32], &invite(None, 2 * INVITATION_MS + 5)), Ok(()));
         assert_eq!(all.len(), 1, "the other tokens have expired");
+    }
+
+    #[test]
+    fn a_join_token_is_revoked_by_itself_or_with_its_creator() {
+        let owner = |is_node, name: &str| CertificateOwner { is_node, name: name.to_owned() };
+        let mut state = Enrollment::default();
+        for (token, is_node, name) in
+            [(1, false, "ann"), (2, false, "ann"), (3, true, "ann"), (4, false, "bob")]
+        {
+            let invitation = Box::new(Invitation { until_ms: 9, ..Invitation::default() });
+            let creator = Box::new(owner(is_node, name));
+            state.change(&UsersOp::InviteBy { digest: [token; 32], invitation, creator }).unwrap();
+        }
+        let joiner = Box::new(Joiner { key: [0; 32], name: "n2".to_owned() });
+        state.change(&UsersOp::Admit { digest: [2; 32], joiner, now_ms: 1 }).unwrap();
+        for (token, outcome) in [
+            (2, Err(UsersRefusal::InvitationTaken)),
+            (4, Ok(())),
+            (4, Err(UsersRefusal::InvitationUnknown)),
+        ] {
+            assert_eq!(state.change(&UsersOp::RevokeInvitation { digest: [token; 32] }), outcome);
+        }
+        let revocation = Revocation { before_ms: 1, until_ms: 2 };
+        let owner = owner(false, "ann");
+        state.change(&UsersOp::RevokeCertificates { owner, revocation }).unwrap();
+        assert_eq!(state.invitations.keys().collect::<Vec<_>>(), [&[3; 32]], "the node's token");
+        assert_eq!(state.creators.len(), 1);
     }
 
     #[test]

@@ -82,10 +82,15 @@ impl Default for Users {
 
 impl Users {
     /// Decodes the user and enrollment sections of a snapshot. A missing section means empty state.
-    pub(crate) fn decode(users: Option<&[u8]>, enrollment: Option<&[u8]>) -> Option<Users> {
+    pub(crate) fn decode(
+        users: Option<&[u8]>,
+        enrollment: Option<&[u8]>,
+        creators: Option<&[u8]>,
+    ) -> Option<Users> {
         let users: Users = users.map_or(Some(Users::default()), decode_exact)?;
         let enrollment = enrollment.map_or(Some(Enrollment::default()), decode_exact)?;
-        Some(Users { enrollment, ..users })
+        let creators = creators.map_or(Some(BTreeMap::new()), decode_exact)?;
+        Some(Users { enrollment: Enrollment { creators, ..enrollment }, ..users })
     }
 
     /// Applies an operation, and increments the auth revision if permissions changed.
@@ -175,9 +180,11 @@ impl Users {
             UsersOp::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on)?,
             UsersOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
             UsersOp::AddToken { user, digest } => self.add_token(user, *digest)?,
-            UsersOp::RevokeCertificates { .. } | UsersOp::Invite { .. } | UsersOp::Admit { .. } => {
-                self.enrollment.change(op)?;
-            }
+            UsersOp::RevokeCertificates { .. }
+            | UsersOp::Invite { .. }
+            | UsersOp::InviteBy { .. }
+            | UsersOp::RevokeInvitation { .. }
+            | UsersOp::Admit { .. } => self.enrollment.change(op)?,
         }
         Ok(op.changes_permissions())
     }

@@ -39,6 +39,7 @@ use crate::api::http::BusyBody;
 use crate::api::http2::{self, LongLived, Quota};
 use crate::api::tls::reject_plaintext;
 use crate::pki::{Identity, Role};
+use crate::proto::users::Login;
 use crate::quic;
 use crate::server::{Caller, ConnectionGuard, Phase, Service, TcpPermit};
 
@@ -62,8 +63,8 @@ pub(crate) async fn serve(
     let Some(chain) = chain else {
         return serve_http(stream, &permit, anonymous(service), &shared).await;
     };
-    let identity = crate::tls::certificate(&chain).and_then(|found| Ok(found.identity()?.clone()));
-    let caller = service.caller(identity.map_err(io::Error::other)?);
+    let caller = crate::tls::certificate(&chain).and_then(|found| service.certified_caller(found));
+    let caller = caller.map_err(io::Error::other)?;
     if !permit.assign_to(&caller.account) {
         let text =
             format!("refused on the etcd port: {} has too many connections", caller.identity);
@@ -108,7 +109,7 @@ async fn serve_http(
         is_for_probes: permit.is_for_probes(),
     };
     let mut counted = CountedStream::new(stream, Arc::clone(&shared.calls));
-    let caller = Arc::new(caller);
+    let caller = Arc::new(caller.on_behalf_of(Login::Anonymous, None));
     let handler = |request: Request<Body>| {
         let call = Call::new(Arc::clone(shared), Arc::clone(&caller), Arc::clone(&budget));
         let busy = permit.start_request();

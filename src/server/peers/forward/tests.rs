@@ -8,11 +8,12 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::*;
-use crate::node::{Input, Mailbox, Request, RequestBody};
+use crate::node::{ClientIdentity, Input, Mailbox, Origin, Request, RequestBody};
 use crate::pki::{Authority, Credentials, Identity, Issue, Role};
 use crate::proto::command::{Command, Outcome};
 use crate::proto::frame::encode_frame;
 use crate::proto::limits::FRAME_BYTES_MAX;
+use crate::proto::users::Login;
 use crate::quic::{Keyring, PortKind, accept, client_endpoint, dial, server_endpoint};
 use crate::server::Service;
 use crate::server::peers::forwarded;
@@ -71,7 +72,7 @@ async fn serve(port: Endpoint, service: Arc<Service>) {
         tokio::spawn(async move {
             let mut frames = Frames::of(receive, FRAME_BYTES_MAX);
             let Ok(first) = frames.next().await else { return };
-            forwarded::receive(first, frames, send, "n2", &service, || true).await;
+            forwarded::receive(first, frames, send, (NodeId(2), "n2"), &service, || true).await;
         });
     }
 }
@@ -83,8 +84,20 @@ fn client(role: Role) -> Identity {
 fn write(responder: Responder) -> Forward {
     let mut command = Vec::new();
     proto::encode(&Command::OpenSession, &mut command);
-    let client = client(Role::ReadWrite).to_string().into();
-    Forward { to: NodeId(1), responder, client, what: Forwarded::Write(command.into()) }
+    let what = Forwarded::Write(command.into());
+    Forward { to: NodeId(1), responder, client: Arc::new(sender()), what, is_legacy: false }
+}
+
+fn sender() -> ClientIdentity {
+    let identity = client(Role::ReadWrite);
+    ClientIdentity {
+        principal: identity.principal(),
+        uri: identity.to_string().into(),
+        owner: identity.owner(),
+        issued_ms: Some(7),
+        login: Login::User { name: "app".to_owned(), token: Some([3; 32]), auth_revision: 5 },
+        origin: Origin::Direct,
+    }
 }
 
 fn frame(kind: FrameKind, number: u64, client: &str, command: &[u8]) -> Vec<u8> {
@@ -130,10 +143,9 @@ async fn writes_arrive_as_a_batch_and_responses_reach_their_senders() {
     (0..100).for_each(|number| stream.send(write(mailbox.responder(number))));
     let requests = leader.turn().await;
     assert_eq!(requests.len(), 100);
-    let owner = client(Role::ReadWrite).principal();
     for (revision, request) in requests.into_iter().enumerate().rev() {
-        let RequestBody::Write { owner: named, .. } = request.body else { panic!("not a write") };
-        assert_eq!(named, owner, "the client owns the session");
+        let RequestBody::Write { client, .. } = request.body else { panic!("not a write") };
+        assert_eq!(*client, ClientIdentity { origin: Origin::Forwarded, ..sender() });
         request.responder.respond(written(revision as u64));
     }
     for (number, response) in responses(&mailbox, 100).await {
@@ -142,6 +154,21 @@ async fn writes_arrive_as_a_batch_and_responses_reach_their_senders() {
         };
         assert_eq!(revision, number);
     }
+}
+
+#[tokio::test]
+async fn a_legacy_frame_carries_only_the_identity() {
+    let leader = Leader::start().await;
+    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone());
+    stream.send(Forward { is_legacy: true, ..write(Responder::oneshot().0) });
+    let RequestBody::Write { client, .. } = leader.turn().await.remove(0).body else {
+        panic!("not a write")
+    };
+    let origin = Origin::Legacy(NodeId(2));
+    assert_eq!(
+        *client,
+        ClientIdentity { issued_ms: None, login: Login::Exempt, origin, ..sender() }
+    );
 }
 
 #[tokio::test]

@@ -1,0 +1,157 @@
+//! `quicraft cert revoke`: revokes the certificates with a name, and reports the effect.
+//!
+//! The cluster has no list of certificates, because they can be issued offline. A name is *known*
+//! if a member has seen it in a connection or a join token, or if the local certificate directory
+//! contains it. An unknown name is revoked too, but with a warning.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use super::{certificates_in, read};
+use crate::cli::console::{ClientFlags, Failure, Result, counted, eprint_line};
+use crate::client::Client;
+use crate::proto::certificates::{CertificateRequest, KnownOwners, TokenInfo};
+use crate::proto::users::CertificateOwner;
+use crate::text::sanitize_fragment;
+
+/// Arguments of `quicraft cert revoke`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct RevokeArgs {
+    /// Name of the client
+    #[arg(id = "revoked", value_name = "NAME")]
+    name: String,
+    /// NAME is a node that never joined; for a member, use `quicraft member remove` instead
+    #[arg(long)]
+    node: bool,
+    /// NAME is a client, even though a node has the same name
+    #[arg(long = "client", id = "is_client", conflicts_with = "node")]
+    is_client: bool,
+    #[command(flatten)]
+    cluster: ClientFlags,
+}
+
+/// What the members and the local files show about the certificates in use.
+#[derive(Default)]
+struct Evidence {
+    members: Vec<String>,
+    owners: BTreeSet<CertificateOwner>,
+    tokens: Vec<TokenInfo>,
+    /// The members that did not respond.
+    silent: Vec<String>,
+}
+
+pub(super) fn run(args: &RevokeArgs) -> Result {
+    let name = &args.name;
+    let owner = CertificateOwner { is_node: args.node, name: name.clone() };
+    args.cluster.with_client(false, async |client, output| {
+        let evidence = Evidence::collect(client, &args.cluster).await?;
+        let is_known = evidence.owners.contains(&owner);
+        if !is_known && !args.node && !args.is_client {
+            evidence.check_not_a_node(name)?;
+        }
+        client.revoke(owner.clone()).await?;
+        let kind = if args.node { "node" } else { "client" };
+        let text = || match is_known {
+            true => format!("revoked all existing certificates of {name}"),
+            false => format!("no {kind} named {name} is known"),
+        };
+        output.line(text, || json!({"name": name, "known": is_known}))?;
+        evidence.notes(&owner).iter().for_each(eprint_line);
+        Ok(())
+    })
+}
+
+impl Evidence {
+    async fn collect(client: &Client, flags: &ClientFlags) -> Result<Evidence> {
+        let mut evidence = Evidence::default();
+        let files = certificates_in(&flags.certs).unwrap_or_default();
+        let local = files.iter().filter_map(|file| read(file).ok()).flatten();
+        evidence.owners.extend(local.filter_map(|certificate| certificate.owner()));
+        let members = client.current_members().await?;
+        let request = CertificateRequest::ListOwners;
+        let responses = client.query_members::<KnownOwners>(&members, &request, TIMEOUT).await;
+        for (member, response) in members.into_iter().zip(responses) {
+            match response {
+                Ok(KnownOwners { owners, mut tokens }) => {
+                    evidence.owners.extend(owners);
+                    tokens.retain(|token| evidence.tokens.iter().all(|it| it.id != token.id));
+                    evidence.tokens.extend(tokens);
+                }
+                // A member of an older version rejects the request.
+                Err(crate::client::Error::Invalid { .. }) => {}
+                Err(_) => evidence.silent.push(member.name.clone()),
+            }
+            evidence.members.push(member.name);
+        }
+        Ok(evidence)
+    }
+
+    /// Fails if `name` is a node's, because revoking a client of that name does not affect it.
+    fn check_not_a_node(&self, name: &str) -> Result {
+        let node = CertificateOwner { is_node: true, name: name.to_owned() };
+        let (kind, command) = if self.members.contains(&node.name) {
+            ("a member", format!("member remove {name}"))
+        } else if self.owners.contains(&node) {
+            ("a node", format!("cert revoke {name} --node"))
+        } else {
+            return Ok(());
+        };
+        Err(Failure::refused(format!(
+            "nothing was revoked, because {name} is {kind}: use `quicraft {command}` to revoke its \
+             access. To revoke a client with the same name, add --client"
+        )))
+    }
+
+    /// Describes what the revocation of `owner` did and did not achieve.
+    fn notes(&self, owner: &CertificateOwner) -> Vec<String> {
+        let name = &owner.name;
+        let mut notes = Vec::new();
+        if !self.owners.contains(owner) {
+            let similar = self.similar_to(owner).map(|it| format!(" Did you mean {it}?"));
+            notes.push(format!(
+                "warning: {name} has not connected since the nodes started, and has no join token \
+                 and no local certificate file. If certificates with exactly this name exist, they \
+                 are revoked now; otherwise nobody has lost access.{}",
+                similar.unwrap_or_default()
+            ));
+        }
+        if !owner.is_node && self.members.contains(name) {
+            notes.push(format!(
+                "The member {name} is not affected. To revoke its access, run `quicraft member \
+                 remove {name}`."
+            ));
+        }
+        let created = self.tokens.iter().filter(|token| token.creator.as_ref() == Some(owner));
+        let (used, unused): (Vec<_>, Vec<_>) = created.partition(|token| token.used_by.is_some());
+        if !unused.is_empty() {
+            let tokens = counted(unused.len() as u64, "unused join token");
+            notes.push(format!("Also revoked {tokens} that {name} created."));
+        }
+        notes.extend(used.iter().filter_map(|token| token.used_by.as_deref()).map(|joiner| {
+            let joiner = sanitize_fragment(joiner);
+            format!("warning: {joiner} enrolled with a token from {name}, and keeps its access.")
+        }));
+        if !self.silent.is_empty() {
+            notes.push(format!(
+                "warning: no response from {}. A member serves local reads to {name} until it has \
+                 received the revocation.",
+                self.silent.join(", ")
+            ));
+        }
+        notes
+    }
+
+    /// The known name of the same kind that differs least from the owner's, if any is similar.
+    fn similar_to(&self, owner: &CertificateOwner) -> Option<String> {
+        let same_kind = self.owners.iter().filter(|it| it.is_node == owner.is_node);
+        let distances = same_kind.map(|it| (strsim::osa_distance(&it.name, &owner.name), &it.name));
+        let (_, name) = distances.filter(|(distance, _)| *distance <= 2).min()?;
+        Some(sanitize_fragment(name))
+    }
+}
+
+/// How long the revocation waits for a member's list of known names.
+const TIMEOUT: Duration = Duration::from_secs(2);

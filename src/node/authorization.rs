@@ -1,0 +1,274 @@
+//! The leader's authorization of client requests against its own log.
+//!
+//! The node that receives a request checks it against its local state, which may be stale. The
+//! leader therefore checks again everything that the log can withdraw: the client's certificate,
+//! and the permissions of its etcd user. Applying an entry never authorizes.
+//!
+//! # Invariants
+//!
+//! - No write by a client follows the revocation of its certificate in the log.
+//! - A *restriction* is an entry that may withdraw access. It takes effect when it is appended, not
+//!   when it is applied. In between, the affected clients get `Busy`, because the entry may still
+//!   be discarded or fail.
+//! - A new leader first reads the entries that it has not applied, to find their restrictions.
+
+use std::sync::Arc;
+
+use super::Node;
+use crate::auth::{self, Access, Permissions};
+use crate::proto::client::Refusal;
+use crate::proto::command::{Command, Op, Principal, decode_entry};
+use crate::proto::level;
+use crate::proto::users::{CertificateOwner, Login, UsersOp};
+use crate::raft::{EntryKind, Index, NodeId, RoleKind, Term};
+use crate::store::Users;
+use crate::wal::Batch;
+
+/// The authenticated sender of a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientIdentity {
+    /// The principal that owns the client's log entries and sessions.
+    pub principal: Principal,
+    /// The identity URI, which contains the name and the role.
+    pub uri: Arc<str>,
+    /// The name under which the client's certificates are revoked.
+    pub owner: CertificateOwner,
+    /// The earliest time at which the client's certificate may have been issued, in Unix
+    /// milliseconds; `None` without a certificate, as for a node's own writes.
+    pub issued_ms: Option<u64>,
+    pub login: Login,
+    pub origin: Origin,
+}
+
+/// How a request reached this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Origin {
+    /// From the client itself.
+    Direct,
+    /// From a follower.
+    Forwarded,
+    /// From this follower, whose version forwards neither the issue time nor the etcd user.
+    Legacy(NodeId),
+}
+
+impl ClientIdentity {
+    /// A client without a certificate or an etcd user, whose access cannot be withdrawn.
+    pub fn unrestricted(principal: Principal) -> Arc<ClientIdentity> {
+        Arc::new(ClientIdentity {
+            principal,
+            uri: "".into(),
+            owner: CertificateOwner { is_node: false, name: String::new() },
+            issued_ms: None,
+            login: Login::Exempt,
+            origin: Origin::Direct,
+        })
+    }
+
+    fn is_revoked_by(&self, before_ms: u64) -> bool {
+        self.issued_ms.is_some_and(|issued_ms| issued_ms < before_ms)
+    }
+}
+
+/// A log entry that may withdraw access.
+#[derive(Debug)]
+enum Restriction {
+    Certificates {
+        owner: CertificateOwner,
+        before_ms: u64,
+    },
+    /// etcd authentication is enabled.
+    Authentication,
+    /// An etcd user may lose a permission or its auth tokens.
+    Permissions,
+}
+
+impl Restriction {
+    fn of(command: &Command<'_>) -> Option<Restriction> {
+        let (Command::Write { op: Op::Users(op), .. }
+        | Command::WriteOnce { op: Op::Users(op), .. }) = command
+        else {
+            return None;
+        };
+        match op {
+            UsersOp::RevokeCertificates { owner, revocation } => {
+                let before_ms = revocation.before_ms;
+                Some(Restriction::Certificates { owner: owner.clone(), before_ms })
+            }
+            UsersOp::Enable => Some(Restriction::Authentication),
+            // Granting a permission replaces any other on the same range.
+            UsersOp::DeleteUser { .. }
+            | UsersOp::ChangePassword { .. }
+            | UsersOp::RevokeRole { .. }
+            | UsersOp::DeleteRole { .. }
+            | UsersOp::GrantPermission { .. }
+            | UsersOp::RevokePermission { .. } => Some(Restriction::Permissions),
+            UsersOp::Disable
+            | UsersOp::AddUser { .. }
+            | UsersOp::GrantRole { .. }
+            | UsersOp::AddRole { .. }
+            | UsersOp::SetAlarm { .. }
+            | UsersOp::AddToken { .. }
+            | UsersOp::SetUrl { .. }
+            | UsersOp::Invite { .. }
+            | UsersOp::InviteBy { .. }
+            | UsersOp::RevokeInvitation { .. }
+            | UsersOp::Admit { .. } => None,
+        }
+    }
+
+    fn affects(&self, client: &ClientIdentity) -> bool {
+        match self {
+            Restriction::Certificates { owner, before_ms } => {
+                let is_legacy = matches!(client.origin, Origin::Legacy(_));
+                *owner == client.owner && (is_legacy || client.is_revoked_by(*before_ms))
+            }
+            Restriction::Authentication => client.login != Login::Exempt,
+            Restriction::Permissions => matches!(client.login, Login::User { .. }),
+        }
+    }
+}
+
+/// The restrictions in a leader's log that are not applied yet.
+#[derive(Debug, Default)]
+pub(super) struct Restrictions {
+    /// The term of leadership that the other fields describe.
+    term: Term,
+    /// Each restriction with an index at or after its entry; `None` until it has been proposed.
+    pending: Vec<(Option<Index>, Restriction)>,
+    /// The log has been searched for restrictions up to this index.
+    searched: Index,
+    /// The last entry that must be searched. Later ones were recorded when they were proposed.
+    inherited: Index,
+    /// An index at or after the last restriction in the log, applied or not.
+    last: Index,
+}
+
+impl Restrictions {
+    /// Records a command that is about to be proposed.
+    pub(super) fn record(&mut self, command: &Command<'_>) {
+        self.pending.extend(Restriction::of(command).map(|restriction| (None, restriction)));
+    }
+
+    /// Notes that the recorded commands were rejected, or appended at or before `last_index`.
+    pub(super) fn proposed(&mut self, last_index: Index) {
+        for (index, _) in self.pending.iter_mut().filter(|(index, _)| index.is_none()) {
+            *index = Some(last_index);
+            self.last = last_index;
+        }
+    }
+}
+
+impl Node {
+    /// Forgets the restrictions that have been applied. A new leader also searches a bounded number
+    /// of the entries that it has not applied.
+    pub(super) fn update_restrictions(&mut self) {
+        let term = self.term();
+        let applied = self.store.applied_index();
+        let known = &mut self.restrictions;
+        known.pending.retain(|(index, _)| *index > Some(applied));
+        if self.raft.role() != RoleKind::Leader {
+            return;
+        }
+        if known.term != term {
+            let last = self.raft.last_index();
+            *known = Restrictions { term, inherited: last, last, ..Restrictions::default() };
+        }
+        known.searched = known.searched.max(applied);
+        if known.searched >= known.inherited {
+            return;
+        }
+        // If the entries cannot be read, clients get `Busy` until applying them stops the node.
+        let read = self.log.read(known.searched.next(), known.inherited, SEARCH_BYTES_MAX);
+        for (entry, body) in read.unwrap_or_default().iter().flat_map(Batch::borrowed) {
+            if entry.kind == EntryKind::Command
+                && let Ok((_, command)) = decode_entry(body)
+            {
+                known.pending.extend(Restriction::of(&command).map(|it| (Some(entry.index), it)));
+            }
+            known.searched = entry.index;
+        }
+    }
+
+    /// Checks that the client still has access. `accesses` is called only if its etcd user must be
+    /// authorized again. A node that is not the leader considers only the applied revocations.
+    ///
+    /// # Errors
+    /// [`Refusal::Denied`] if the client's access was withdrawn, and `Busy` if it may have been.
+    pub(super) fn authorize<'a>(
+        &self,
+        client: &ClientIdentity,
+        accesses: impl FnOnce() -> Vec<Access<'a>>,
+    ) -> Result<(), Refusal> {
+        let users = self.store.users();
+        let revocation = users.enrollment.revocations.get(&client.owner);
+        if revocation.is_some_and(|revocation| client.is_revoked_by(revocation.before_ms)) {
+            return Err(denied(Refusal::ROLE_REVOKED));
+        }
+        if self.raft.role() != RoleKind::Leader {
+            return Ok(());
+        }
+        let known = &self.restrictions;
+        let is_complete = known.term == self.term() && known.searched >= known.inherited;
+        if !is_complete || known.pending.iter().any(|(_, it)| it.affects(client)) {
+            return Err(Refusal::BUSY);
+        }
+        if let Origin::Legacy(follower) = client.origin
+            && (revocation.is_some() || users.is_enabled)
+        {
+            // Only the follower can decide, so it must at least have received all restrictions.
+            let followers = self.raft.followers();
+            let has_all =
+                followers.iter().any(|it| it.id == follower && it.match_index >= known.last);
+            return if has_all { Ok(()) } else { Err(Refusal::BUSY) };
+        }
+        if users.is_enabled { authorize_login(users, &client.login, accesses) } else { Ok(()) }
+    }
+
+    /// Whether the leader accepts `ForwardRequest` frames. The level that it advertised is used
+    /// too, because a lagging follower may not know the cluster's level.
+    pub(super) fn leader_authorizes(&self, leader: NodeId) -> bool {
+        self.store.level() >= level::AUTHORIZATION
+            || self.levels.get(&leader).is_some_and(|level| *level >= level::AUTHORIZATION)
+    }
+}
+
+/// Authorizes an etcd user again if the users or roles have changed since the request arrived.
+fn authorize_login<'a>(
+    users: &Users,
+    login: &Login,
+    accesses: impl FnOnce() -> Vec<Access<'a>>,
+) -> Result<(), Refusal> {
+    let (name, token) = match login {
+        Login::Exempt => return Ok(()),
+        Login::Anonymous => return Err(denied(Refusal::ROLE_UNAUTHENTICATED)),
+        Login::User { auth_revision, .. } if *auth_revision == users.revision => return Ok(()),
+        // The follower has applied a change before the leader.
+        Login::User { auth_revision, .. } if *auth_revision > users.revision => {
+            return Err(Refusal::BUSY);
+        }
+        Login::User { name, token, .. } => (name, token),
+    };
+    if token.is_some_and(|token| users.user_of(&token) != Some(&**name)) {
+        return Err(denied(Refusal::ROLE_UNAUTHENTICATED));
+    }
+    // The role in the certificate cannot change, and has been checked already.
+    let user = Some(Arc::new(permissions_of(users, name)));
+    let principal = auth::Principal { user, ..auth::Principal::ADMIN };
+    auth::authorize(&principal, &accesses()).map_err(|auth::Denied { role }| denied(role))
+}
+
+/// The effective permissions of an etcd user.
+pub fn permissions_of(users: &Users, name: &str) -> Permissions {
+    if users.is_root(name) {
+        Permissions::root()
+    } else {
+        Permissions::of(users.permissions_of(name).collect::<Vec<_>>().into_iter())
+    }
+}
+
+fn denied(role: &str) -> Refusal {
+    Refusal::Denied { role: role.to_owned() }
+}
+
+/// Approximate maximum number of bytes that a new leader searches per event-loop iteration.
+const SEARCH_BYTES_MAX: usize = 8 << 20;

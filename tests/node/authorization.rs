@@ -1,0 +1,190 @@
+//! The leader authorizes requests against its own log, including the entries not yet applied.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::sync::Arc;
+
+use quicraft::node::{ClientIdentity, Origin, RequestBody};
+use quicraft::proto;
+use quicraft::proto::client::{Manage, Refusal};
+use quicraft::proto::command::{Command, Level, Op, Outcome, Principal};
+use quicraft::proto::lease::{LeaseId, LeaseRequest};
+use quicraft::proto::level::Levels;
+use quicraft::proto::range::KeyRange;
+use quicraft::proto::users::{
+    CertificateOwner, Invitation, Login, Permission, ROOT, Revocation, UsersOp,
+};
+use quicraft::raft::NodeId;
+
+use crate::cluster::Cluster;
+use crate::responses::Response;
+
+const BUSY: Response = Response::Refused(Refusal::BUSY);
+
+fn denied(role: &str) -> Response {
+    Response::Refused(Refusal::Denied { role: role.to_owned() })
+}
+
+fn ann(issued_ms: u64) -> ClientIdentity {
+    ClientIdentity {
+        principal: Principal(7),
+        uri: "".into(),
+        owner: CertificateOwner { is_node: false, name: "ann".to_owned() },
+        issued_ms: Some(issued_ms),
+        login: Login::Exempt,
+        origin: Origin::Forwarded,
+    }
+}
+
+fn revoke_ann() -> UsersOp {
+    let revocation = Revocation { before_ms: 100, until_ms: u64::MAX };
+    UsersOp::RevokeCertificates { owner: ann(0).owner, revocation }
+}
+
+fn is_applied(response: &Response) -> bool {
+    matches!(response, Response::Outcome(Outcome::Written { .. } | Outcome::Done))
+}
+
+/// Elects a leader, and raises the feature level.
+fn start(cluster: &mut Cluster) -> usize {
+    let leader = cluster.elect();
+    let highest: Level = Levels::OWN.highest;
+    let levels = (1..=cluster.cells.len() as u64).map(|id| (NodeId(id), highest));
+    let levels: Vec<_> = levels.collect();
+    cluster.cells[leader].input.levels.extend(levels);
+    cluster.run(10);
+    leader
+}
+
+impl Cluster {
+    fn send_op(&mut self, node: usize, client: ClientIdentity, op: Op<'_>) -> u64 {
+        let status = self.status(node);
+        let id = status.last_log_index << 8 | self.cells[node].input.requests.len() as u64;
+        let mut command = Vec::new();
+        let since_index = status.applied_index;
+        proto::encode(&Command::WriteOnce { id, since_index, op }, &mut command);
+        self.send(node, RequestBody::Write { client: Arc::new(client), command: command.into() })
+    }
+
+    fn send_change(&mut self, node: usize, op: UsersOp) -> u64 {
+        self.send_op(node, (*ClientIdentity::unrestricted(Principal(1))).clone(), Op::Users(op))
+    }
+
+    fn change(&mut self, node: usize, op: UsersOp) {
+        let request = self.send_change(node, op);
+        assert_eq!(self.wait(node, request), Response::Outcome(Outcome::Done));
+    }
+
+    fn put_as(&mut self, node: usize, client: ClientIdentity) -> Response {
+        let request = self.send_op(node, client, Op::Put { key: b"k", value: b"v" });
+        self.wait(node, request)
+    }
+}
+
+#[test]
+fn a_revocation_takes_effect_when_it_is_appended() {
+    let mut cluster = Cluster::new(3);
+    let leader = start(&mut cluster);
+    assert!(is_applied(&cluster.put_as(leader, ann(99))));
+    cluster.isolate(leader);
+    cluster.send_change(leader, revoke_ann());
+    assert_eq!(cluster.put_as(leader, ann(99)), BUSY, "in the same turn");
+    assert_eq!(cluster.put_as(leader, ann(99)), BUSY, "while it is not committed");
+    cluster.heal();
+    cluster.run(20);
+    assert_eq!(cluster.put_as(leader, ann(99)), denied(Refusal::ROLE_REVOKED));
+    assert!(is_applied(&cluster.put_as(leader, ann(100))), "a newer certificate");
+}
+
+#[test]
+fn a_revoked_client_gets_nothing_else_from_the_leader() {
+    let mut cluster = Cluster::new(3);
+    let leader = start(&mut cluster);
+    cluster.change(leader, revoke_ann());
+    for (issued_ms, is_revoked) in [(99, true), (100, false)] {
+        let client = Arc::new(ann(issued_ms));
+        let manage = Manage::Transfer { to: leader as u64 + 1 };
+        let request = LeaseRequest::KeepAlive { id: LeaseId(1) };
+        for body in [
+            RequestBody::Manage { manage, client: Some(Arc::clone(&client)) },
+            RequestBody::Lease { request, client: Some(Arc::clone(&client)) },
+            RequestBody::Authorize(client),
+        ] {
+            let request = cluster.send(leader, body);
+            let response = cluster.wait(leader, request);
+            assert_eq!(response == denied(Refusal::ROLE_REVOKED), is_revoked, "{response:?}");
+            assert_eq!(matches!(response, Response::Refused(_)), is_revoked, "{response:?}");
+        }
+    }
+}
+
+#[test]
+fn a_follower_of_an_older_version_must_have_the_revocation() {
+    let mut cluster = Cluster::new(3);
+    let leader = start(&mut cluster);
+    let [lagging, current] = [(leader + 1) % 3, (leader + 2) % 3];
+    cluster.isolate(lagging);
+    cluster.change(leader, revoke_ann());
+    let through = |node: usize| {
+        let origin = Origin::Legacy(NodeId(node as u64 + 1));
+        ClientIdentity { issued_ms: None, origin, ..ann(0) }
+    };
+    assert_eq!(cluster.put_as(leader, through(lagging)), BUSY);
+    assert!(is_applied(&cluster.put_as(leader, through(current))));
+}
+
+#[test]
+fn an_etcd_user_is_authorized_against_the_users_of_the_leader() {
+    let mut cluster = Cluster::new(3);
+    let leader = start(&mut cluster);
+    let (root, app) = (|| ROOT.to_owned(), || "app".to_owned());
+    let permission = Permission { reads: true, writes: true, keys: KeyRange::ALL.into() };
+    for op in [
+        UsersOp::AddUser { name: root(), password: None },
+        UsersOp::GrantRole { user: root(), role: root() },
+        UsersOp::AddUser { name: app(), password: None },
+        UsersOp::AddRole { name: app() },
+        UsersOp::GrantPermission { role: app(), permission },
+        UsersOp::GrantRole { user: app(), role: app() },
+    ] {
+        cluster.change(leader, op);
+    }
+    let anonymous = ClientIdentity { login: Login::Anonymous, ..ann(0) };
+    let user = |token| ClientIdentity {
+        login: Login::User { name: app(), token, auth_revision: 1 },
+        ..ann(0)
+    };
+    assert!(is_applied(&cluster.put_as(leader, anonymous.clone())));
+    cluster.change(leader, UsersOp::Enable);
+    assert_eq!(cluster.put_as(leader, anonymous), denied(Refusal::ROLE_UNAUTHENTICATED));
+    assert_eq!(cluster.put_as(leader, user(Some([1; 32]))), denied(Refusal::ROLE_UNAUTHENTICATED));
+    assert!(is_applied(&cluster.put_as(leader, user(None))), "unrelated changes do not matter");
+    cluster.send_change(leader, UsersOp::RevokeRole { user: app(), role: app() });
+    assert_eq!(cluster.put_as(leader, user(None)), BUSY);
+    cluster.run(5);
+    assert_eq!(cluster.put_as(leader, user(None)), denied("admin"));
+    assert!(is_applied(&cluster.put_as(leader, ann(0))), "a native client");
+}
+
+#[test]
+fn a_snapshot_keeps_the_creator_of_a_join_token() {
+    let mut cluster = Cluster::with_snapshots_every(1, 1);
+    let leader = start(&mut cluster);
+    let invitation = Box::new(Invitation { until_ms: 1, ..Invitation::default() });
+    let creator = Box::new(ann(0).owner);
+    cluster.change(leader, UsersOp::InviteBy { digest: [1; 32], invitation, creator });
+    let created = cluster.status(leader).applied_index;
+    while cluster.status(leader).snapshot_index < created {
+        assert!(is_applied(&cluster.put_as(leader, ann(0))));
+        assert!(cluster.status(leader).applied_index < 1000, "no snapshot was taken");
+    }
+    cluster.crash(leader);
+    cluster.start(leader);
+    cluster.elect();
+    let tokens = |cluster: &Cluster| {
+        cluster.cells[leader].running.as_ref().unwrap().0.users().enrollment.invitations.len()
+    };
+    assert_eq!(tokens(&cluster), 1);
+    cluster.change(leader, revoke_ann());
+    assert_eq!(tokens(&cluster), 0);
+}
