@@ -99,7 +99,8 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     };
     let found = finding(name, severity(quorum), names(missing.iter().copied()), text);
     let found = reasons(found, &missing);
-    let down = missing.iter().find(|voter| voter.report.is_err());
+    // Restarting does not help a member that must rejoin.
+    let down = missing.iter().find(|voter| voter.report.is_err() && !facts.has_lost_entries(voter));
     Some(match down {
         Some(down) => start(facts, down, found),
         None => with_command(found, "quicraft status --watch", "anywhere"),
@@ -222,10 +223,11 @@ fn partitioned(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
 fn behind(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let late = facts.members.iter().filter_map(|seen| {
         seen.active_status()?;
-        Some((text::sanitize_fragment(&seen.member.name), facts.behind(seen.member.id)?))
+        let behind = facts.behind(seen.member.id)?;
+        Some((text::sanitize_fragment(&seen.member.name), behind, facts.lacking(seen, behind)))
     });
-    let found = late.filter_map(|(name, behind)| {
-        let lacks = match behind.entries {
+    let found = late.filter_map(|(name, behind, entries)| {
+        let lacks = match entries {
             Some(1) => format!("{name} is 1 entry behind"),
             Some(entries) => format!("{name} is {} entries behind", grouped(entries)),
             None => format!("{name} is behind"),

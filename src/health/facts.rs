@@ -112,6 +112,22 @@ impl ClusterState {
         self.members.iter().filter(leads).find_map(|leader| leader.peer(id)?.behind.as_ref())
     }
 
+    /// Whether a leader has found that this member lost entries which it acknowledged.
+    pub(super) fn has_lost_entries(&self, view: &MemberView) -> bool {
+        let mut peers = self.members.iter().filter_map(|other| other.peer(view.member.id));
+        peers.any(|peer| peer.has_lost_entries)
+    }
+
+    /// The number of entries that a lagging member lacks. The leader's count is too low if the
+    /// member has lost entries since it acknowledged them.
+    pub(super) fn lacking(&self, view: &MemberView, behind: &Behind) -> Option<u64> {
+        let all = self.members.iter().filter_map(MemberView::status);
+        let commit = all.map(|status| status.commit_index).max().unwrap_or(0);
+        let last = view.status().map(|status| status.last_log_index).filter(|last| *last > 0);
+        let reported = last.map_or(0, |last| commit.saturating_sub(last));
+        behind.entries.map(|entries| entries.max(reported))
+    }
+
     /// The members that responded, with their reports.
     pub(super) fn responding(&self) -> impl Iterator<Item = (&MemberView, &Report)> {
         self.members.iter().filter_map(|view| Some((view, view.report.as_ref().ok()?)))

@@ -51,6 +51,10 @@ pub enum Name {
     Diverged,
     /// A member has rejected connections or requests because of its limits.
     Rejected,
+    /// Two members are leaders of separate clusters, or have different histories.
+    SplitBrain,
+    /// A member has lost entries that it acknowledged, and must be replaced.
+    LostEntries,
 }
 
 impl Name {
@@ -87,6 +91,8 @@ impl Name {
             }
             Name::ClockSkew => ("clock_wrong", "recover.md#nodes-cannot-reach-each-other"),
             Name::Diverged => ("data_differs", "alerts/Corruption.md"),
+            Name::SplitBrain => ("split_brain", "recover.md#split-brain"),
+            Name::LostEntries => ("lost_entries", "recover.md#a-node-lost-its-data"),
             Name::Rejected => ("turned_away", "tune.md"),
         }
     }

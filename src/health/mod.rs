@@ -27,6 +27,7 @@
 mod cluster;
 mod facts;
 mod finding;
+mod history;
 mod quorum;
 mod resources;
 mod restart_hint;
@@ -60,7 +61,8 @@ pub struct Evaluation {
 /// Evaluates cluster health from the members' reports.
 pub fn evaluate(facts: &ClusterState) -> Evaluation {
     let quorum = Quorum::of(facts);
-    let mut findings = cluster::findings(facts, &quorum);
+    let mut findings = history::findings(facts, &quorum);
+    findings.extend(cluster::findings(facts, &quorum));
     findings.extend(resources::findings(facts, &quorum));
     findings.extend(cluster::symptoms(facts, &quorum));
     if findings.iter().all(|finding| finding.severity >= Severity::Notice) {

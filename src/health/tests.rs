@@ -388,3 +388,43 @@ fn all_findings_are_documented() {
         assert!(std::path::Path::new(&path).is_file(), "{path}");
     }
 }
+
+#[test]
+fn two_leaders_or_two_histories_are_critical_but_a_handover_is_not() {
+    let second_leader = |term, peers| {
+        healthy(3).with(2, |report| {
+            let status = &mut report.status;
+            (status.role, status.term, status.peers) = (RoleName::Leader, term, peers);
+        })
+    };
+    let is_split = |facts: &ClusterState| {
+        let first = &evaluate(facts).findings[0];
+        (first.name.as_str(), first.severity) == ("split_brain", Severity::Bad)
+    };
+    let mut peers = healthy(3).report(1).status.peers.clone();
+    peers[0].id = 1;
+    assert!(is_split(&second_leader(2, Vec::new())), "n2 leads a cluster of its own");
+    assert!(is_split(&second_leader(3, peers.clone())), "two leaders in one term");
+    assert!(!is_split(&second_leader(2, peers)), "n2 has not noticed its successor");
+    let at = |revision| {
+        move |report: &mut Report| {
+            (report.status.applied_index, report.status.revision) = (100, revision);
+        }
+    };
+    assert!(is_split(&healthy(3).with(1, at(7)).with(3, at(8))));
+    assert!(!is_split(&healthy(3).with(1, at(7)).with(3, at(7))));
+}
+
+#[test]
+fn a_member_that_lost_entries_must_rejoin_and_shows_its_real_lag() {
+    let lost = healthy(3).dies(3).with(1, |report| {
+        report.peers.iter_mut().flatten().for_each(|peer| peer.has_lost_entries = peer.id == 3);
+    });
+    let text = render(&lost);
+    assert!(text.starts_with("Succeed 4\nWarning lost_entries: n3 has lost entries"), "{text}");
+    assert!(text.contains("> quicraft node --rejoin (on the machine of n3)"), "{text}");
+    let mut lagging = healthy(3).lags(3, None).with(3, |report| report.status.last_log_index = 46);
+    let mut peers = lagging.report(1).peers.iter_mut().flatten();
+    peers.find_map(|peer| peer.behind.as_mut()).unwrap().entries = Some(1);
+    assert!(render(&lagging).contains("n3 is 54 entries behind"));
+}

@@ -43,6 +43,9 @@ pub enum PeerRejection {
          data, start it with --rejoin; a copied or recreated directory must not replace it"
     )]
     OtherData,
+    /// The peer joined this node's cluster later than this node's data was written.
+    #[error("it joined a cluster of which this data directory is an outdated copy")]
+    Outgrown,
     /// The nodes belong to different clusters.
     #[error("it was bootstrapped with {theirs}; this node was bootstrapped with {own}")]
     BootstrapMismatch {
@@ -163,6 +166,7 @@ impl Admission {
         }
         match state {
             PeerState::Removed => Err(PeerRejection::Removed),
+            PeerState::Unknown if self.is_outgrown_by(hello) => Err(PeerRejection::Outgrown),
             PeerState::Unknown => Err(PeerRejection::Unknown),
             PeerState::DataDirMismatch => Err(PeerRejection::OtherData),
             PeerState::Voter
@@ -181,6 +185,13 @@ impl Admission {
                 }
             }
         }
+    }
+
+    /// Whether the sender knows this data directory from a membership that this node does not have,
+    /// although it is the only voter and so must have written every membership itself.
+    fn is_outgrown_by(&self, hello: &PeerHello) -> bool {
+        let knows_directory = hello.to_data == Some(self.data) && hello.bootstrap.is_some();
+        knows_directory && self.latest.is_outgrown(self.own, hello.from)
     }
 
     /// Whether a peer may send this non-Raft message. `is_leader`: the peer is the current leader.

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::proto::command::Level;
 use crate::raft::{INDEX_MAX, Index};
-use crate::{store, wal};
+use crate::{disk, store, wal};
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -77,6 +77,39 @@ pub enum Error {
         corruption: wal::Corruption,
         dir: PathBuf,
     },
+    /// The node has lost entries that it acknowledged.
+    #[error(
+        "{0} lacks entries that this member has acknowledged: it was probably restored from an \
+         older copy or disk image. Run `quicraft node --rejoin` to replace it with a new member"
+    )]
+    Outdated(PathBuf),
+    /// Truncating the WAL would discard a membership change.
+    #[error(
+        "truncating the WAL would discard the current membership ({members}), and this node could \
+         then form a second cluster. Nothing was changed. If another member is running, start this \
+         node and it will repair its WAL. Otherwise, run `quicraft log salvage {} --keys \
+         keys.json`, and import the keys into a new cluster",
+        dir.display()
+    )]
+    MembershipLost {
+        dir: PathBuf,
+        /// The names of the members.
+        members: String,
+    },
+    /// The directory has lost its WAL, but is known to belong to a larger cluster.
+    #[error(
+        "refusing to bootstrap a new cluster, because {} belongs to a member of an existing one \
+         ({members}): run `quicraft node --rejoin`, or use an empty directory",
+        dir.display()
+    )]
+    WasMember {
+        dir: PathBuf,
+        /// The names of the members.
+        members: String,
+    },
+    /// The repaired WAL or snapshot does not fit on the disk. The repair can be repeated.
+    #[error("the repair is waiting for disk space: {0}")]
+    RepairNeedsSpace(Box<Error>),
     /// There is a gap between the newest readable snapshot and the start of the WAL.
     #[error(
         "the WAL in {dir} starts after index {log_base}, but the newest readable snapshot ends at \
@@ -98,6 +131,16 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether the disk is full.
+    pub fn is_no_space(&self) -> bool {
+        matches!(
+            self,
+            Error::RepairNeedsSpace(_)
+                | Error::Log(wal::Error::NoSpace { .. })
+                | Error::Snapshot(store::Error::Disk(disk::Error::NoSpace { .. }))
+        )
+    }
+
     /// Whether the data requires a newer binary.
     pub fn needs_newer(&self) -> bool {
         match self {

@@ -195,6 +195,9 @@ pub struct Output {
     pub divergences: Vec<Divergence>,
     /// Peers that sent entries conflicting with committed entries, each with the conflicting index.
     pub conflicts: Vec<(NodeId, Index)>,
+    /// A leader, and the index of an entry that this node acknowledged to it and has since lost.
+    /// The caller must stop the node and call [`mark_outdated`](super::mark_outdated).
+    pub lost: Option<(NodeId, Index)>,
     /// Whether work remains, so that another turn should run immediately.
     pub has_more_work: bool,
     /// Set if committed entries cannot be read from the WAL. The node must stop serving.

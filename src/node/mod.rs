@@ -20,12 +20,14 @@ mod checkpoints;
 mod divergence;
 mod error;
 mod io;
+mod layout;
 mod lessor;
 mod log_time;
 mod members;
 mod open;
 mod promise;
 mod reads;
+mod recorded;
 mod requests;
 mod response;
 pub mod run;
@@ -44,12 +46,15 @@ pub use io::{
     CheckpointJob, CompactionJob, Forward, Forwarded, Input, Output, ReceivedSnapshot, Request,
     RequestBody, SendResult, SnapshotAt,
 };
+pub use layout::snapshots_dir;
 pub use members::{MembersVersion, Peer};
 pub use open::create::{admission_of, check, init, init_learner, is_superseded, restore};
+pub use open::outdated::mark_outdated;
 pub use open::repair::{Repair, RepairRequest, RepairStatus};
-pub use open::salvage::{Salvaged, salvage};
-pub use open::{OpenOptions, Opened, Opening, data_id, holds_data, open, snapshots_dir};
+pub use open::salvage::{Salvaged, check_truncation, salvage, salvage_intact, truncate_log};
+pub use open::{OpenOptions, Opened, Opening, data_id, holds_data, open};
 pub use promise::Promise;
+pub use recorded::known_membership;
 pub use response::{Mailbox, ReadView, Responder, Response, Slot};
 pub use settings::{LogMemory, Retention, Settings};
 pub use status::{Outcomes, Stats};
@@ -59,6 +64,7 @@ pub use wire::{check_membership, decode_message};
 use crate::proto::client::Refusal;
 use crate::proto::command::Level;
 use crate::proto::lease::LeaseId;
+use crate::proto::level;
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
 use crate::raft::{
     self, Contact, Effects, Event, Index, Message, NodeId, Raft, RoleKind, Term, Write, WriteId,
@@ -91,6 +97,8 @@ pub struct Node {
     reads: Reads,
     /// Membership changes in progress.
     changes: Vec<WaitingChange>,
+    /// The value of [`Raft::membership_changes`] when the membership was last recorded.
+    recorded_changes: u64,
     /// Addresses that members announced on their own connections.
     announced: BTreeMap<NodeId, Contact>,
     /// The number of changes to `announced`, so that callers can detect them cheaply.
@@ -198,11 +206,17 @@ impl Node {
         self.raft.step(event);
         let mut effects = self.raft.take_effects();
         let mut batch = batch;
+        if self.recorded_changes != self.raft.membership_changes() {
+            self.record_membership(None);
+        }
         for (id, write) in effects.writes.drain(..) {
             let ordinal = self.write(write, &mut batch);
             self.writes.push_back((id, ordinal));
         }
         for message in effects.messages.drain(..) {
+            if matches!(message.body, raft::Body::Verify { .. }) && self.level() < level::VERIFY {
+                continue;
+            }
             match self.entries_of(&message) {
                 Ok(batches) => output.messages.push((message, batches)),
                 // A leader that cannot read its WAL must stop, so that another node takes over.
@@ -211,6 +225,7 @@ impl Node {
         }
         output.send_snapshots.append(&mut effects.send_snapshots);
         output.conflicts.append(&mut effects.conflicts);
+        output.lost = output.lost.or(effects.lost);
         for (id, index) in effects.reads.drain(..) {
             self.reads.confirmed(id, index);
         }
@@ -314,19 +329,7 @@ impl Node {
 
     /// The entries that a peer requested to repair its WAL, if this node has them.
     pub fn fetch(&self, want: &FetchEntries) -> Option<Batch> {
-        let FetchEntries { first, last, anchor } = *want;
-        let log = &self.log;
-        let is_here = log.term(anchor.0) == Some(anchor.1) && first >= log.first_index();
-        if !is_here || first > last || last > anchor.0 {
-            return None;
-        }
-        // Entries that cannot be read here may be readable on another node.
-        let batches = log.read(first, last, FETCH_BYTES_MAX).ok()?;
-        let mut builder = BatchBuilder::new(first);
-        for (meta, body) in batches.iter().flat_map(Batch::borrowed) {
-            builder.push(meta.term, meta.kind, body);
-        }
-        Some(builder.finish())
+        fetch(&self.log, want)
     }
 
     pub fn leader(&self) -> Option<raft::NodeId> {
@@ -386,4 +389,20 @@ impl Node {
         let read = self.reads.first_ready();
         assert!(read.is_none_or(|index| index > applied), "a ready read was not served");
     }
+}
+
+/// Reads the entries that a peer requested from an intact WAL.
+fn fetch(log: &Log, want: &FetchEntries) -> Option<Batch> {
+    let FetchEntries { first, last, anchor } = *want;
+    let is_here = log.term(anchor.0) == Some(anchor.1) && first >= log.first_index();
+    if !is_here || first > last || last > anchor.0 {
+        return None;
+    }
+    // Entries that cannot be read here may be readable on another node.
+    let batches = log.read(first, last, FETCH_BYTES_MAX).ok()?;
+    let mut builder = BatchBuilder::new(first);
+    for (meta, body) in batches.iter().flat_map(Batch::borrowed) {
+        builder.push(meta.term, meta.kind, body);
+    }
+    Some(builder.finish())
 }

@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `wal/` | the write-ahead log, see [`crate::wal`] |
 //! | `snapshots/` | the two newest snapshots, see [`crate::store::snapshot`] |
+//! | `membership` | a copy of the latest membership, see [`crate::wal::read_membership`] |
 //!
 //! A directory is created once, by [`init`](super::init), and [`open`] rejects an empty one. A node
 //! that lost its directory has forgotten its vote and the entries that it acknowledged, so under
 //! its old identity it could cause acknowledged writes to be lost.
 
 pub(super) mod create;
+pub(super) mod outdated;
 pub(super) mod repair;
 pub(super) mod salvage;
 
@@ -21,7 +23,9 @@ use self::create::is_blank;
 use self::repair::Repair;
 use super::divergence::StateComparison;
 use super::error::Error;
+use super::layout::snapshots_dir;
 use super::reads::Reads;
+use super::recorded::{self, Recorded};
 use super::{
     CommitMarks, Growth, LeaderTransfer, Lessor, LogTime, Node, Outcomes, Promise, Settings,
     SnapshotAt, Snapshots, wire,
@@ -51,7 +55,7 @@ pub struct OpenOptions {
     pub settings: Settings,
     /// The initial members from the configuration, by ID, for a node that cannot read its own WAL.
     pub initial_members: BTreeMap<NodeId, String>,
-    /// Whether there are other nodes that could supply entries to repair a corrupt WAL.
+    /// Whether the configuration lists other nodes. Members may have been added since.
     pub has_peers: bool,
 }
 
@@ -82,6 +86,7 @@ pub fn open(mut options: OpenOptions) -> Result<Opening, Error> {
     }
     options.identity = identity(&options)?;
     check_format(&options, options.identity.data)?;
+    outdated::check(&*options.disk, &options.dir, options.identity.data)?;
     options.raft.data = options.identity.data;
     let dir = snapshots_dir(&options.disk, &options.dir);
     let snapshots = match dir.list() {
@@ -128,14 +133,37 @@ fn open_above(options: OpenOptions, covered: Index) -> Result<Opening, Error> {
             match covers(&options.dir, reached, &found.corrupt, log_base) {
                 Err(gap) => {
                     drop(found);
-                    repair::start_snapshot(options, &opened, gap)
+                    repair::start_snapshot(options, *opened, gap)
                 }
-                Ok(()) => {
-                    ready(options, *opened, found).map(|opened| Opening::Ready(Box::new(opened)))
-                }
+                Ok(()) => open_intact(options, *opened, found),
             }
         }
     }
+}
+
+/// Opens a node whose WAL and snapshot are intact, unless they end before a membership that the
+/// node has recorded as committed.
+fn open_intact(
+    options: OpenOptions,
+    opened: wal::OpenedLog,
+    found: snapshot::Recovery,
+) -> Result<Opening, Error> {
+    let stored = Recorded::read(&*options.disk, &options.dir, options.identity)?;
+    let stored = stored.filter(|(_, data)| *data == options.identity.data).map(|(it, _)| it);
+    let last = opened.log.last_index().max(covered(&found).0);
+    if let Some(Recorded { latest, committed }) = &stored
+        && *committed > last
+        && latest.membership.members().len() > 1
+    {
+        let why = format!(
+            "the log ends at entry {last}, before the membership ({}) that this node has recorded",
+            recorded::names(&latest.membership)
+        );
+        return Ok(repair::lost(options, why, &latest.membership));
+    }
+    let mut opened = ready(options, opened, found)?;
+    opened.node.record_membership(stored.as_ref().map(|stored| &stored.latest.membership));
+    Ok(Opening::Ready(Box::new(opened)))
 }
 
 /// Loads the newest valid snapshot, and checks that this binary supports its feature level.
@@ -270,6 +298,7 @@ fn assemble(
 ) -> Node {
     Node {
         settings,
+        recorded_changes: raft.membership_changes(),
         commit_marks: CommitMarks::recovered(raft.hard_state().commit_index),
         raft,
         log,
@@ -311,10 +340,6 @@ fn check_terms(dir: &Path, term: Term, entries: &[wal::EntryMeta]) -> Result<(),
 /// The ID of the data directory, generated when it was created.
 pub fn data_id(options: &OpenOptions) -> Result<DataId, Error> {
     Ok(identity(options)?.data)
-}
-
-pub fn snapshots_dir(disk: &Arc<dyn Disk>, data: &Path) -> snapshot::Dir {
-    snapshot::Dir::new(Arc::clone(disk), data.join("snapshots")).sharing_files()
 }
 
 /// The first read ID, which differs on each start. Otherwise a late response meant for the previous

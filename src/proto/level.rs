@@ -23,6 +23,8 @@ pub const CHUNKS: Level = Level(7);
 /// The first level at which a forwarded request carries the client's certificate and etcd user, and
 /// join tokens record their creator and can be revoked.
 pub const AUTHORIZATION: Level = Level(8);
+/// The first level at which a leader verifies that a follower still has its acknowledged entries.
+pub const VERIFY: Level = Level(8);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]

@@ -101,6 +101,8 @@ pub struct Peer {
     pub start: Option<Start>,
     /// The member's replication lag. Set only by the leader, and only for a lagging member.
     pub behind: Option<Behind>,
+    /// Whether the member has lost entries that it acknowledged. Set only by the leader.
+    pub has_lost_entries: bool,
 }
 
 /// The lag of a follower that is further behind than normal replication delay explains.

@@ -25,6 +25,8 @@ pub struct Effects {
     pub install_snapshot: bool,
     /// Peers that sent entries conflicting with committed entries, each with the conflicting index.
     pub conflicts: Vec<(NodeId, Index)>,
+    /// A leader, and the index of an entry that this node acknowledged to it and has since lost.
+    pub lost: Option<(NodeId, Index)>,
     /// Role changes, oldest first, with the term in which they happened.
     pub roles: Vec<(Term, RoleKind)>,
 }

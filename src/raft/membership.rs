@@ -156,6 +156,12 @@ impl Membership {
         id.0 <= self.last_id && !self.is_member(id)
     }
 
+    /// Whether the existence of the member `other` proves that this membership, the latest in the
+    /// log of `own`, was restored from an old copy: no member can be added without the only voter.
+    pub fn is_outgrown(&self, own: NodeId, other: NodeId) -> bool {
+        self.voters.iter().eq([&own]) && !self.is_joint() && other.0 > self.last_id
+    }
+
     /// All voters and learners.
     pub fn members(&self) -> BTreeSet<NodeId> {
         let learners = self.learners.keys().copied();

@@ -9,7 +9,7 @@
 //! same effects.
 //!
 //! Each RPC has one file that contains both the sender and the receiver: `election`, `replication`,
-//! `read` and `snapshot`. `membership` defines the members, `change` changes them, and
+//! `read`, `snapshot` and `rollback`. `membership` defines the members, `change` changes them, and
 //! `permissions` decides which messages each may send. They build on `log` (terms by index),
 //! `progress` (the leader's view of a follower), `durability` and `quorum`.
 //!
@@ -39,6 +39,7 @@ mod receive;
 mod refusal;
 mod replication;
 mod role;
+mod rollback;
 mod snapshot;
 mod types;
 
@@ -242,6 +243,16 @@ impl Raft {
     /// The effective membership: the latest in the log, committed or not.
     pub fn membership(&self) -> &Membership {
         self.log.membership()
+    }
+
+    /// The effective membership, with the index of its entry.
+    pub fn latest_membership(&self) -> &MembershipAt {
+        self.log.latest_membership()
+    }
+
+    /// A counter that increases whenever the effective membership changes.
+    pub fn membership_changes(&self) -> u64 {
+        self.log.membership_changes()
     }
 
     /// A value that changes whenever the effective, committed or reported membership changes.

@@ -44,6 +44,8 @@ pub(super) enum State {
     Replicate,
     /// The entries that the follower needs are compacted, so it is being sent a snapshot.
     Snapshot,
+    /// The follower lost the entry at `index`, which it had acknowledged, and must be replaced.
+    Lost { index: Index },
 }
 
 impl Progress {
@@ -64,6 +66,10 @@ impl Progress {
         }
     }
 
+    pub(super) fn is_lost(&self) -> bool {
+        matches!(self.state, State::Lost { .. })
+    }
+
     /// Whether another message may be sent now.
     pub(super) fn may_send(&self, window_bytes: u64) -> bool {
         match self.state {
@@ -71,7 +77,7 @@ impl Progress {
             State::Replicate => {
                 self.in_flight_bytes < window_bytes && self.in_flight.len() < IN_FLIGHT_MAX
             }
-            State::Snapshot => false,
+            State::Snapshot | State::Lost { .. } => false,
         }
     }
 
@@ -81,8 +87,8 @@ impl Progress {
         match self.state {
             State::Probe { .. } => self.state = State::Probe { sent: true },
             State::Replicate => self.next_index = last.next(),
-            State::Snapshot => {
-                unreachable!("no entries are sent to a peer that is waiting for a snapshot")
+            State::Snapshot | State::Lost { .. } => {
+                unreachable!("no entries are sent to a peer that needs a snapshot or is lost")
             }
         }
     }

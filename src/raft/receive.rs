@@ -23,6 +23,9 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(&message.from)
         {
+            if peer.is_lost() {
+                return;
+            }
             peer.on_heard(self.config.election_ticks);
         }
         let from = message.from;
@@ -51,6 +54,17 @@ impl Raft {
             Body::TimeoutNow => self.on_timeout_now(term),
             Body::ReadIndex { id } => self.on_read_index(from, id),
             Body::ReadIndexReply { id, index } => self.on_read_index_reply(from, id, index),
+            Body::Verify { index, term: entry_term } => {
+                if self.follow(term, from) {
+                    self.on_verify(from, index, entry_term);
+                }
+            }
+            Body::Missing { index } => self.on_missing(from, index),
+            Body::Rejoin { index } => {
+                if self.follow(term, from) {
+                    self.effects.lost = Some((from, index));
+                }
+            }
         }
     }
 
@@ -70,7 +84,10 @@ impl Raft {
             | Body::Promised { .. }
             | Body::TimeoutNow
             | Body::ReadIndex { .. }
-            | Body::ReadIndexReply { .. } => {}
+            | Body::ReadIndexReply { .. }
+            | Body::Verify { .. }
+            | Body::Missing { .. }
+            | Body::Rejoin { .. } => {}
         }
     }
 
@@ -117,7 +134,10 @@ impl Raft {
             | Body::Promised { .. }
             | Body::TimeoutNow
             | Body::ReadIndex { .. }
-            | Body::ReadIndexReply { .. } => true,
+            | Body::ReadIndexReply { .. }
+            | Body::Verify { .. }
+            | Body::Missing { .. }
+            | Body::Rejoin { .. } => true,
         };
         let kind = message.body.kind();
         self.is_allowed(kind, message.from, message.data, message.term) && addressed && body_fits
@@ -144,10 +164,14 @@ impl Body {
         match self {
             Body::RequestVote { .. } => PeerMessage::RequestVote,
             Body::VoteReply { .. } => PeerMessage::VoteReply,
-            Body::AppendEntries { .. } | Body::Heartbeat { .. } => PeerMessage::AppendEntries,
+            Body::AppendEntries { .. }
+            | Body::Heartbeat { .. }
+            | Body::Verify { .. }
+            | Body::Rejoin { .. } => PeerMessage::AppendEntries,
             Body::Appended { .. }
             | Body::AppendRejected { .. }
             | Body::HeartbeatReply { .. }
+            | Body::Missing { .. }
             | Body::Promised { .. } => PeerMessage::Appended,
             Body::TimeoutNow => PeerMessage::TimeoutNow,
             Body::ReadIndex { .. } => PeerMessage::ReadIndex,

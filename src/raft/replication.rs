@@ -90,12 +90,13 @@ impl Raft {
     }
 
     pub(super) fn on_append_rejected(&mut self, from: NodeId, prev: Index, hint: (Index, Term)) {
+        self.maybe_verify(from, prev, hint.0);
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         let is_stale = match peer.state {
             State::Probe { .. } => prev != peer.next_index.previous(),
             State::Replicate => prev <= peer.match_index,
-            State::Snapshot => true,
+            State::Snapshot | State::Lost { .. } => true,
         };
         if is_stale {
             return;
@@ -146,6 +147,9 @@ impl Raft {
             .peers
             .iter()
             .map(|(&to, peer)| {
+                if let State::Lost { index } = peer.state {
+                    return (to, Body::Rejoin { index });
+                }
                 let commit_index = commit_index.min(peer.match_index);
                 (to, Body::Heartbeat { commit_index, round })
             })
@@ -338,8 +342,14 @@ impl Raft {
     pub(super) fn on_heartbeat(&mut self, from: NodeId, commit_index: Index, round: u64) {
         // The leader caps a heartbeat's commit index at what this node has acknowledged, so the log
         // matches the leader's up to that index. Record that, because after this node restarts an
-        // idle leader sends no `AppendEntries` that would establish it.
-        let has_it = commit_index <= self.durability.index();
+        // idle leader sends no `AppendEntries` that would establish it. Only an entry of this term
+        // is proof: a disk that was rolled back may hold another entry at that index.
+        let is_own_term = self.log.term_at(commit_index) == Some(self.hard.term);
+        let has_it = is_own_term && commit_index <= self.durability.index();
+        if commit_index > self.log.last_index() {
+            // Acknowledged entries are missing, which an idle leader would not notice.
+            self.reject_append(from, commit_index, self.hard.term);
+        }
         if let Role::Follower(follower) = &mut self.role {
             if has_it {
                 follower.verified_index = follower.verified_index.max(commit_index);

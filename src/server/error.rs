@@ -62,6 +62,24 @@ pub enum Error {
          --rejoin` to replace it with a new member"
     )]
     Superseded { by: String },
+    /// The leader has proof that this node lost entries which it acknowledged.
+    #[error(
+        "this node has lost entry {index}, which it acknowledged to {by}: its data directory was \
+         probably restored from an older copy or disk image. Run `quicraft node --rejoin` to \
+         replace it with a new member"
+    )]
+    LostEntries { by: String, index: Index },
+    /// The node is the only voter according to its data, but other nodes have joined since.
+    #[error(
+        "this data directory is a copy or disk image from before {by} joined the cluster, and must \
+         not form a second cluster. Run `quicraft node --join {at} --rejoin` to replace it with a \
+         new member"
+    )]
+    Outgrown {
+        by: String,
+        /// The client address of the node `by`.
+        at: String,
+    },
     /// A committed entry in this node's Raft log conflicts with another member's log.
     #[error(
         "{by} conflicts with the entry committed here at index {index}: one of the two nodes has \

@@ -55,7 +55,7 @@ pub use limits::tcp::{RequestGuard, TcpLimiter, TcpPermit};
 pub use members::dial_back::{DialBack, JoinListener, has_free_ports};
 pub use members::joining::{
     JoinFn, JoinFuture, JoinResponse, Joiner, init, init_joined, is_foreign, local_member,
-    prepare_join, restore,
+    other_endpoints, prepare_join, restore,
 };
 pub use membership::check_joining;
 pub use memory::MemoryBudget;

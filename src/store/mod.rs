@@ -35,7 +35,7 @@ pub use self::image::files::Pace;
 pub use self::image::incoming::Incoming;
 pub use self::image::legacy::LegacySnapshot;
 pub use self::image::outgoing::Outgoing;
-pub use self::image::repair::SnapshotRepair;
+pub use self::image::repair::{IntactShards, SnapshotRepair};
 pub use self::image::snapshot;
 use self::keys::arena::Arena;
 pub use self::keys::changes::{Change, Changes};

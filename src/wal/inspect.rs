@@ -73,6 +73,8 @@ pub struct Report {
     pub gaps: Vec<Gap>,
     /// Whether data beyond `gaps` was lost: the mark file, or the start or end of the WAL.
     pub has_unknown_loss: bool,
+    /// The index and body of each intact membership entry.
+    pub memberships: Vec<(Index, Vec<u8>)>,
 }
 
 /// Visits all segments, records and corrupt ranges of the WAL in order.
@@ -194,7 +196,7 @@ fn examine(
     scan.run(known.first_seq, last_seq)?;
     scan.apply_tail();
     covered.into_iter().for_each(|at| scan.replay.discard_through(at));
-    let Scan { replay, corruptions, torn, .. } = &mut scan;
+    let Scan { replay, corruptions, torn, segments, .. } = &mut scan;
     let commit_index = replay.committed(mark.as_ref().and_then(MarkFile::committed));
     let is_corrupt = !corruptions.is_empty();
     let report = Report {
@@ -207,6 +209,7 @@ fn examine(
         has_unknown_loss: is_corrupt
             && (mark.is_none() || replay.has_lost_end() || replay.has_lost_start),
         gaps: replay.gaps.clone(),
+        memberships: replay.memberships(segments),
     };
     Ok((report, scan))
 }

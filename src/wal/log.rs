@@ -84,6 +84,11 @@ impl Log {
         self.push(Record::Hard(hard))
     }
 
+    /// Replaces the body of the membership file; see [`super::read_membership`].
+    pub fn save_membership(&mut self, body: Vec<u8>) {
+        self.push(Record::Membership(body));
+    }
+
     /// Drops the entries at and after index `from`.
     ///
     /// # Panics

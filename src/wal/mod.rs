@@ -14,9 +14,10 @@
 //! The caller passes records and reports between the halves, which share no lock. [`Log`] accepts
 //! [`Batch`]es in wire format, and [`Writer`] encodes them as records in segment files.
 //!
-//! `format.rs`, `segment.rs` and `mark.rs` define the on-disk formats; `scan.rs`, `replay.rs` and
-//! `repair.rs` define recovery. Fetching lost entries from peers and taking snapshots are up to the
-//! caller. The WAL's only long-running thread preallocates the next segment.
+//! `format.rs`, `segment.rs`, `mark.rs` and `membership.rs` define the on-disk formats; `scan.rs`,
+//! `replay.rs` and `repair.rs` define recovery. Fetching lost entries from peers and taking
+//! snapshots are up to the caller. The WAL's only long-running thread preallocates the next
+//! segment.
 //!
 //! # Invariants
 //!
@@ -50,6 +51,7 @@ mod inspect;
 mod loaded;
 mod log;
 mod mark;
+mod membership;
 mod next_segment;
 mod recovery;
 mod repair;
@@ -70,6 +72,7 @@ pub use batch::{
 };
 pub use inspect::{Item, RecordContent, Report, dump, identity, read, segment_headers, verify};
 pub use log::{Log, MEMORY_BYTES};
+pub use membership::{membership_path, read_membership};
 pub use recovery::{OpenOutcome, open, open_above};
 pub use repair::{CorruptLog, UnexpectedEntries};
 pub use replay::Gap;
@@ -192,6 +195,9 @@ pub enum Record {
         /// The first index that must be retained.
         below: Index,
     },
+    /// A new body for the membership file, which is durable before any later record unless the
+    /// disk is full.
+    Membership(Vec<u8>),
     /// A commit hint for the next recovery. It does not trigger an fsync.
     Committed {
         /// The index of the last committed entry.

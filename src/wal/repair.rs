@@ -27,6 +27,8 @@ pub struct CorruptLog {
     options: Options,
     mark: Option<MarkFile>,
     replay: Replay,
+    /// The log before [`CorruptLog::discard_through`]. A peer may need the discarded entries.
+    undiscarded: Option<Replay>,
     segments: BTreeMap<u32, SegmentMap>,
     supplied: BTreeMap<Index, Batch>,
     corruptions: Vec<Corruption>,
@@ -69,6 +71,7 @@ impl CorruptLog {
             options,
             mark,
             replay,
+            undiscarded: None,
             segments,
             supplied: BTreeMap::new(),
             corruptions,
@@ -94,7 +97,15 @@ impl CorruptLog {
 
     /// Discards the entries up to `at`, intact or missing, because a valid snapshot covers them.
     pub fn discard_through(&mut self, at: (Index, Term)) {
+        if at.0 > self.replay.base.0 {
+            self.undiscarded.get_or_insert_with(|| self.replay.clone());
+        }
         self.replay.discard_through(at);
+    }
+
+    /// The index and body of each intact membership entry.
+    pub fn memberships(&self) -> Vec<(Index, Vec<u8>)> {
+        self.replay.memberships(&self.segments)
     }
 
     /// Whether it is known exactly which entries are missing. If not, there is no way to know which
@@ -159,14 +170,26 @@ impl CorruptLog {
         last: Index,
         bytes_max: usize,
     ) -> Option<Batch> {
-        let term = match self.slot(anchor.0)? {
+        let mut replays = std::iter::once(&self.replay).chain(&self.undiscarded);
+        replays.find_map(|replay| self.read_from(replay, anchor, first, last, bytes_max))
+    }
+
+    fn read_from(
+        &self,
+        replay: &Replay,
+        anchor: (Index, Term),
+        first: Index,
+        last: Index,
+        bytes_max: usize,
+    ) -> Option<Batch> {
+        let term = match replay.slot(anchor.0)? {
             Slot::Intact(meta, _) => Some(meta.term),
             Slot::Lost(term) => term,
         };
         let is_trusted =
-            |index| !self.replay.gaps.iter().any(|gap| gap.first <= index && index <= gap.last);
+            |index| !replay.gaps.iter().any(|gap| gap.first <= index && index <= gap.last);
         let is_ours = term == Some(anchor.1)
-            && (is_trusted(anchor.0) || self.replay.gaps.iter().any(|gap| gap.anchor == anchor));
+            && (is_trusted(anchor.0) || replay.gaps.iter().any(|gap| gap.anchor == anchor));
         if !is_ours || !is_trusted(first) {
             return None;
         }
@@ -176,7 +199,7 @@ impl CorruptLog {
             && is_trusted(index)
             && (builder.is_empty() || builder.byte_len() < bytes_max)
         {
-            let Ok(()) = self.copy(index, &mut builder) else { break };
+            let Ok(()) = self.copy(replay, index, &mut builder) else { break };
             index = index.next();
         }
         (!builder.is_empty()).then(|| builder.finish())
@@ -204,7 +227,7 @@ impl CorruptLog {
         while index <= last {
             let mut builder = BatchBuilder::new(index);
             while index <= last && builder.byte_len() < COPY_BYTES {
-                self.copy(index, &mut builder)?;
+                self.copy(&self.replay, index, &mut builder)?;
                 index = index.next();
             }
             ordinal.0 += 1;
@@ -266,13 +289,8 @@ impl CorruptLog {
         Ok(self.log_dir.disk.sync_dir(&self.log_dir.dir)?)
     }
 
-    fn slot(&self, index: Index) -> Option<Slot> {
-        let position = index.0.checked_sub(self.replay.base.0.0 + 1)?;
-        self.replay.slots.get(position as usize).copied()
-    }
-
     /// Copies the entry at `index` into `builder`, from the supplied entries or from disk.
-    fn copy(&self, index: Index, builder: &mut BatchBuilder) -> Result<(), Error> {
+    fn copy(&self, replay: &Replay, index: Index, builder: &mut BatchBuilder) -> Result<(), Error> {
         let supplied = self.supplied.range(..=index).next_back();
         if let Some((first, batch)) = supplied
             && index <= batch.last_index()
@@ -282,7 +300,7 @@ impl CorruptLog {
             builder.push(meta.term, meta.kind, body);
             return Ok(());
         }
-        let Some(Slot::Intact(_, location)) = self.slot(index) else { return Err(self.error()) };
+        let Some(Slot::Intact(_, location)) = replay.slot(index) else { return Err(self.error()) };
         let Some(segment) = self.segments.get(&location.segment) else { return Err(self.error()) };
         let mut body = Vec::new();
         let read = segment.read_entry(location.offset, index, usize::MAX, &mut body)?;

@@ -6,15 +6,15 @@
 //! [`Gap`], which any node that has the anchor can fill. If more records than entries are missing,
 //! a truncation may have been lost, and then no entry before the anchor can be trusted.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::format::{Kind, RecordHeader, decode_hard};
 use super::terms::Terms;
-use super::{EntryLocation, EntryMeta};
+use super::{EntryLocation, EntryMeta, SegmentMap};
 use crate::raft::{EntryKind, HardState, Index, Term};
 
 /// The log state after the records replayed so far.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Replay {
     pub(super) hard: HardState,
     pub(super) snapshot: Option<(Index, Term)>,
@@ -87,6 +87,29 @@ impl Replay {
             Slot::Intact(meta, location) => (*meta, *location),
             Slot::Lost(_) => unreachable!("a log with lost entries is never opened"),
         })
+    }
+
+    /// What is known about the entry at `index`; `None` if the index is outside the log.
+    pub(super) fn slot(&self, index: Index) -> Option<Slot> {
+        let position = index.0.checked_sub(self.base.0.0 + 1)?;
+        self.slots.get(position as usize).copied()
+    }
+
+    /// The index and body of each readable membership entry, including those after lost entries.
+    pub(super) fn memberships(
+        &self,
+        segments: &BTreeMap<u32, SegmentMap>,
+    ) -> Vec<(Index, Vec<u8>)> {
+        let read = |slot: &Slot| match slot {
+            Slot::Intact(meta, location) if meta.kind == EntryKind::Membership => {
+                let segment = segments.get(&location.segment)?;
+                let mut body = Vec::new();
+                segment.read_entry(location.offset, meta.index, usize::MAX, &mut body).ok()?;
+                Some((meta.index, body))
+            }
+            Slot::Intact(..) | Slot::Lost(_) => None,
+        };
+        self.slots.iter().filter_map(read).collect()
     }
 
     /// The terms of the log.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::active::{ActiveSegment, BUFFER_BYTES_RETAINED};
 use super::format::{Codec, HARD_BYTES, Kind, RecordHeader, encode_vote, mix, record_bytes};
 use super::mark::{Mark, MarkFile};
+use super::membership;
 use super::next_segment::{BlankSegment, NextSegment, SegmentSpec};
 use super::scan::TailRecord;
 use super::segment::{
@@ -89,6 +90,8 @@ pub struct Writer {
     partial: Vec<EntryLocation>,
     /// The disk space state and oldest segment that were last reported to the `Log`.
     reported: (DiskSpace, u32),
+    /// The body of the membership file, if the disk was too full for it.
+    unwritten_membership: Option<Vec<u8>>,
     failure: Option<Error>,
     _lock: Box<dyn Lock>,
 }
@@ -168,6 +171,7 @@ impl Writer {
             backlog: VecDeque::new(),
             partial: Vec::new(),
             reported: (DiskSpace::Available, 0),
+            unwritten_membership: None,
             failure: None,
             _lock: lock,
         })
@@ -194,6 +198,11 @@ impl Writer {
     pub fn idle(&mut self) -> Result<Option<Persisted>, Error> {
         self.latched(|writer| {
             writer.sync_mark()?;
+            if let Some(body) = &writer.unwritten_membership
+                && membership::write(&writer.log_dir, body)?
+            {
+                writer.unwritten_membership = None;
+            }
             writer.next_segment.poll();
             if writer.next_segment.needs_retry() {
                 writer.prepare_next();
@@ -348,6 +357,7 @@ impl Writer {
             Record::Purge { below } => {
                 self.unsynced.purge_below = self.unsynced.purge_below.max(Some(below));
             }
+            Record::Membership(ref body) => self.write_membership(body)?,
             // The commit hint is written after all other records, and never waits for space.
             Record::Committed { .. } => {}
         }
@@ -426,6 +436,7 @@ impl Writer {
                 Record::Entries(_)
                 | Record::Hard(_)
                 | Record::Truncate { .. }
+                | Record::Membership(_)
                 | Record::Committed { .. } => {}
             }
         }
@@ -485,6 +496,16 @@ impl Writer {
         Ok(self.mark.update(disk, dir, change)?
             || self.reserve.spend(MARK_BYTES.min(self.reserve.reserved_bytes()), 0)
                 && self.mark.update(disk, dir, change)?)
+    }
+
+    /// Replaces the membership file, using reserved disk space if necessary. If there is still no
+    /// space, [`Writer::idle`] retries: waiting here would block `member remove` on a full disk.
+    fn write_membership(&mut self, body: &[u8]) -> Result<(), Error> {
+        let is_written = membership::write(&self.log_dir, body)?
+            || self.reserve.spend(membership::file_bytes(body), self.reserve.bytes() / 2)
+                && membership::write(&self.log_dir, body)?;
+        self.unwritten_membership = (!is_written).then(|| body.to_vec());
+        Ok(())
     }
 
     /// Writes a changed term or vote to the mark file. Returns false if the disk is full.

@@ -3,6 +3,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -50,6 +51,10 @@ pub(crate) struct Cluster {
     pub(crate) level: Option<Level>,
     /// The feature levels that each node knows.
     pub(crate) levels: Vec<Levels>,
+    /// The store options for nodes that start from now on.
+    pub(crate) store: store::Options,
+    /// The nodes that a leader has found to have lost acknowledged entries.
+    pub(crate) outdated: BTreeSet<usize>,
     /// The IDs of all read index requests that followers sent.
     pub(crate) read_ids: Vec<ReadId>,
 }
@@ -102,6 +107,8 @@ impl Cluster {
             unknown: None,
             level: None,
             levels: vec![Levels::OWN; size],
+            store: STORE,
+            outdated: BTreeSet::new(),
             read_ids: Vec::new(),
         };
         for node in 0..size {
@@ -130,7 +137,7 @@ impl Cluster {
                 salt_seed: self.starts,
                 entries_retained: 8,
             },
-            store: STORE,
+            store: self.store,
             raft: Config {
                 id: NodeId(node as u64 + 1),
                 data: DataId(0),
@@ -214,6 +221,14 @@ impl Cluster {
         broke
     }
 
+    /// Advertises each node's feature level to the leader, and waits until the level is raised.
+    pub(crate) fn raise_level(&mut self, leader: usize) {
+        let all = (1..).map(NodeId).zip(self.levels.iter().map(|levels| levels.highest));
+        self.cells[leader].input.levels.extend(all);
+        self.run(10);
+        assert_eq!(self.status(leader).level, self.levels[leader].highest);
+    }
+
     pub(crate) fn hang_disk(&mut self, node: usize) {
         self.hung = Some(node);
     }
@@ -279,6 +294,7 @@ impl Cluster {
         node.step_out(&mut output);
         cell.responses.collect();
         assert!(output.failure.is_none() && output.conflicts.is_empty());
+        self.outdated.extend(output.lost.map(|_| at));
         self.unknown = output.unknown.or(self.unknown);
         self.level = output.level.or(self.level);
         if let Some(shard) = output.catch_up.take() {

@@ -8,8 +8,10 @@ mod leases;
 mod maintenance;
 mod newer;
 mod open_errors;
+mod repair;
 mod responses;
 mod restore;
+mod rollback;
 mod sessions;
 mod snapshots;
 

@@ -17,6 +17,7 @@ mod cli_fuzz;
 mod corruption;
 mod deployment;
 mod diagnostics;
+mod disk_images;
 mod divergence;
 mod examples;
 mod exit_codes;

@@ -41,6 +41,9 @@ fn body(body: &Body) -> String {
         Body::Promised { round, promise_ms } => {
             format!("alive round={round} promise={promise_ms}")
         }
+        Body::Verify { index, .. } => format!("verify {index}"),
+        Body::Missing { index } => format!("missing {index}"),
+        Body::Rejoin { index } => format!("rejoin, lost {index}"),
         Body::TimeoutNow => "run-now".to_owned(),
         Body::ReadIndex { id } => format!("read? {}", id.0),
         Body::ReadIndexReply { id, index } => format!("read {} at={index}", id.0),

@@ -261,13 +261,18 @@ fn server_code(error: &server::Error) -> u8 {
             | Data::Log(wal::Error::Foreign { .. } | wal::Error::Version { .. }),
         ) => 2,
         Server::Joining(_)
-        | Server::Data(Data::NotEmpty(_) | Data::Log(wal::Error::Locked { .. })) => 4,
+        | Server::Data(
+            Data::NotEmpty(_) | Data::WasMember { .. } | Data::Log(wal::Error::Locked { .. }),
+        ) => 4,
         Server::Log(wal::Error::Disk(_)) | Server::Data(Data::Log(wal::Error::Disk(_))) => {
             EXIT_DISK
         }
         Server::Diverged { .. }
         | Server::Contradicted { .. }
         | Server::Superseded { .. }
+        | Server::LostEntries { .. }
+        | Server::Outgrown { .. }
+        | Server::Data(Data::Outdated(_))
         | Server::Removed { .. } => EXIT_DATA_REJECTED,
         _ => 1,
     }

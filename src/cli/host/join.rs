@@ -31,7 +31,7 @@ pub(crate) fn join(
     rejoins: bool,
 ) -> LocalBoxed<'_, Result> {
     Box::pin(async move {
-        let endpoints = via.map_or_else(|| others(settings), |via| vec![via]);
+        let endpoints = via.map_or_else(|| server::other_endpoints(settings), |via| vec![via]);
         let is_foreign = has_foreign_data(settings, &endpoints).await?;
         if is_foreign && !rejoins {
             let at = endpoints.concat();
@@ -270,6 +270,9 @@ pub(crate) async fn join_late(settings: &Settings, ended: server::Error) -> Resu
     }
     match ended {
         server::Error::Data(node::Error::Empty(_)) => Ok(server::init(settings)?),
+        server::Error::LostEntries { .. } | server::Error::Data(node::Error::Outdated(_)) => {
+            Err(Failure::new(1, format!("{ended}; there is no leader to admit it yet")))
+        }
         server::Error::Superseded { .. } => Err(Failure::new(
             1,
             "this member is registered with a different data directory, and there is no leader to \

@@ -27,7 +27,7 @@ use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{NewValue, Step};
 use crate::raft::{EntryKind, Index, Term};
 use crate::store::{self, Range};
-use crate::wal::{self, Item, OpenOutcome, RecordContent, Report};
+use crate::wal::{self, Item, RecordContent, Report};
 
 /// Subcommands of `quicraft log`.
 #[derive(Clone, Debug, Subcommand)]
@@ -48,7 +48,8 @@ pub(crate) enum LogCommand {
     /// that may be uncommitted. The data directory is not modified.
     ///
     /// With --yes, discards everything from the first lost entry onwards. Warning: this can lose
-    /// acknowledged writes. With neither flag, only reports what would be lost.
+    /// acknowledged writes. It is refused if it would discard a membership change. With neither
+    /// flag, only reports what would be lost.
     Salvage {
         #[command(flatten)]
         which: LogArgs,
@@ -257,31 +258,25 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
             || json!({"whole": true}),
         );
     }
-    let snapshots = node::snapshots_dir(&read_only_disk(), data);
-    let covered = snapshots.newest_intact().map_err(Failure::refused)?;
     if !yes {
         output.line(|| report_text(&report), || report_json(&report))?;
+        let (covered, _) =
+            node::check_truncation(&read_only_disk(), data).map_err(Failure::refused)?;
         return Err(Failure::refused(format!(
             "nothing was changed. If another node has this data, start this node and it will \
              repair its WAL automatically. Otherwise, add --yes to discard everything from the \
              first lost entry onwards, including acknowledged writes (a snapshot covers entries \
              up to {}); the corrupt files are kept as *.damaged",
-            covered.map_or(0, |at| at.0.0)
+            covered.0
         )));
     }
     let options = wal::Options::new(wal::LogIo::Write);
-    let opening =
-        wal::open(Arc::new(OsDisk), log, report.identity, options).map_err(Failure::refused)?;
-    let OpenOutcome::Corrupt(mut damaged) = opening else {
-        return Err(Failure::refused("the WAL is no longer corrupt"));
-    };
-    damaged.discard_through(covered.unwrap_or_default());
-    let Some(last) = damaged.salvage().map_err(Failure::refused)? else {
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+    let Some(last) = node::truncate_log(&disk, data, options).map_err(Failure::refused)? else {
         return Err(Failure::refused(
             "nothing can be salvaged: the start of the WAL is lost, and no snapshot covers it",
         ));
     };
-    damaged.repair().map_err(Failure::refused)?;
     output
         .line(
             || format!("salvaged everything up to entry {last}; later entries were discarded"),
@@ -290,11 +285,11 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
         .map_err(Failure::after_change)
 }
 
-/// Exports the keys to `file`. If part of the WAL is lost, exports the state before the loss and
-/// then fails with a partial success.
+/// Exports the keys to `file`. If part of the WAL or of the snapshots is lost, exports what is
+/// intact and then fails with a partial success.
 fn export_keys(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Result {
     let target = Target::open(file, overwrite)?;
-    let found = node::salvage(&read_only_disk(), data).map_err(Failure::refused)?;
+    let found = node::salvage_intact(&read_only_disk(), data).map_err(Failure::refused)?;
     let staged = target.staging_file()?;
     let mut lines = BufWriter::new(staged);
     let (mut count, mut uncommitted) = (0_u64, 0_u64);
@@ -312,7 +307,7 @@ fn export_keys(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Re
     }
     let staged = lines.into_inner().map_err(|error| error.into_error());
     let staged = staged.map_err(|error| target.staging_failure(Failure::Output(error)))?;
-    let Salvaged { last: (index, term), committed, corruption: damage, .. } = found;
+    let Salvaged { last: (index, term), committed, corruption, loss, .. } = found;
     let text = format!("{} at revision {at}, up to entry {index} of term {term}", keys(count));
     let json = || {
         json!({
@@ -331,12 +326,14 @@ fn export_keys(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Re
             keys(uncommitted)
         ));
     }
-    match damage {
-        Some(damage) => Err(Failure::Partial(format!(
-            "{damage}; entries after {index} may be lost and were not exported"
-        ))),
-        None => Ok(()),
+    let causes: Vec<String> = loss.into_iter().chain(corruption.map(|it| it.to_string())).collect();
+    if causes.is_empty() {
+        return Ok(());
     }
+    let causes = causes.join("; ");
+    Err(Failure::Partial(format!(
+        "{causes}; entries after {index} may be lost and were not exported"
+    )))
 }
 
 fn owned_row(row: &store::Row<'_>) -> Row {

@@ -257,8 +257,8 @@ fn run_with_restarts(
             let may_join = args.init_or_join && restarts == 0 && !is_stopping;
             match ended {
                 Ok(RunOutcome::Stopped) => return Ok(()),
-                Ok(RunOutcome::Restart | RunOutcome::WithSnapshot) if is_stopping => return Ok(()),
-                Ok(RunOutcome::WithSnapshot) => {
+                Ok(_) if is_stopping => return Ok(()),
+                Ok(RunOutcome::WithSnapshot | RunOutcome::RetryRepair) => {
                     (restarts, port_tries) = (restarts.max(1), PORT_TRIES)
                 }
                 Ok(RunOutcome::Restart) => (restarts, port_tries) = (restarts + 1, PORT_TRIES),
@@ -297,7 +297,8 @@ fn can_rejoin(error: &server::Error) -> bool {
         error,
         server::Error::Superseded { .. }
             | server::Error::Removed { .. }
-            | server::Error::Data(crate::node::Error::Empty(_))
+            | server::Error::LostEntries { .. }
+            | server::Error::Data(crate::node::Error::Empty(_) | crate::node::Error::Outdated(_))
     )
 }
 

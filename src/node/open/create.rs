@@ -8,8 +8,9 @@ use std::path::Path;
 
 use super::{
     OpenOptions, Opening, check_format, check_level, holds_data, identity, open, open_log,
-    snapshots_dir,
+    outdated, snapshots_dir,
 };
+use crate::node::recorded::{self, Recorded};
 use crate::node::{Admission, Error};
 use crate::proto;
 use crate::proto::command::Revision;
@@ -24,6 +25,7 @@ use crate::wal::{self, BatchBuilder};
 /// # Errors
 /// [`Error::NotEmpty`] if the directory already holds a node's data, and I/O errors.
 pub fn init(options: &OpenOptions, bootstrap: Bootstrap) -> Result<(), Error> {
+    check_no_other_members(options, &bootstrap)?;
     let membership = Membership::initial(bootstrap);
     let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
     let mut body = Vec::new();
@@ -34,6 +36,20 @@ pub fn init(options: &OpenOptions, bootstrap: Bootstrap) -> Result<(), Error> {
     log.append(builder.finish());
     writer.write_and_sync(log.take_pending())?;
     Ok(())
+}
+
+/// Rejects a bootstrap without the members that this directory knew before it lost its WAL.
+fn check_no_other_members(options: &OpenOptions, bootstrap: &Bootstrap) -> Result<(), Error> {
+    if holds_data(&*options.disk, &options.dir)? {
+        return Ok(());
+    }
+    let found = Recorded::read(&*options.disk, &options.dir, options.identity)?;
+    let known = found.map(|(recorded, _)| recorded.latest.membership).unwrap_or_default();
+    let is_listed = |name: &str| bootstrap.members.values().any(|listed| listed == name);
+    if known.members().into_iter().filter_map(|id| known.name_of(id)).all(is_listed) {
+        return Ok(());
+    }
+    Err(Error::WasMember { dir: options.dir.clone(), members: recorded::names(&known) })
 }
 
 /// Creates the data directory of a new cluster's node from another cluster's snapshot. The new
@@ -103,6 +119,10 @@ fn create_directory(options: &OpenOptions) -> Result<wal::OpenedLog, Error> {
     if !is_blank(&opened.recovered) {
         return Err(Error::NotEmpty(options.dir.clone()));
     }
+    match options.disk.remove(&wal::membership_path(&options.dir.join("wal"))) {
+        Err(error) if !error.is_not_found() => return Err(wal::Error::from(error).into()),
+        Ok(()) | Err(_) => {}
+    }
     snapshots_dir(&options.disk, &options.dir).create()?;
     Ok(opened)
 }
@@ -129,6 +149,7 @@ pub fn check(options: &OpenOptions) -> Result<(), Error> {
     check_format(options, found.data)?;
     wal::Identity { data: found.data, ..options.identity }.check(&log, found)?;
     options.disk.lock(&log.join("LOCK")).map_err(wal::Error::from)?;
+    outdated::check(&*options.disk, &options.dir, found.data)?;
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     // Ignore corruption, which can be repaired later.
     let newest = snapshots.list().ok().and_then(|all| all.into_iter().next());
@@ -144,22 +165,23 @@ pub fn check(options: &OpenOptions) -> Result<(), Error> {
 /// # Errors
 /// As [`open`].
 pub fn admission_of(options: OpenOptions) -> Result<Option<Admission>, Error> {
-    Ok(match open(options)? {
-        Opening::Ready(opened) => Some(Admission::of(&opened.node)),
-        Opening::Repair(_) => None,
-    })
+    match open(options) {
+        Ok(Opening::Ready(opened)) => Ok(Some(Admission::of(&opened.node))),
+        Ok(Opening::Repair(_)) | Err(Error::Outdated(_)) => Ok(None),
+        Err(error) => Err(error),
+    }
 }
 
 /// Whether this directory is not bound to a member of a running cluster: it was created for a
-/// bootstrap that never completed with it, its member ID is bound to another directory, or the
-/// member was removed.
+/// bootstrap that never completed with it, its member ID is bound to another directory, it has
+/// lost acknowledged entries, or the member was removed.
 ///
 /// # Errors
 /// As [`open`].
 pub fn is_superseded(options: OpenOptions) -> Result<bool, Error> {
     let opening = match open(options) {
-        // The directory's creation was interrupted before anything was logged.
-        Err(Error::Empty(_)) => return Ok(true),
+        // An empty directory's creation was interrupted before anything was logged.
+        Err(Error::Empty(_) | Error::Outdated(_)) => return Ok(true),
         opened => opened?,
     };
     match opening {

@@ -5,21 +5,18 @@
 //! either that [`Repair::finish`] can complete the repair, or that no peer has the missing data.
 //!
 //! During repair the node does not vote, acknowledge entries or serve reads, so a lost vote or
-//! acknowledgment does no harm. It serves only peers that are repairing their own WAL
-//! ([`Repair::fetch`]), and only with entries that are verified locally. If an entry cannot be
+//! acknowledgment does no harm. It serves only peers that are also under repair, with its intact
+//! entries ([`Repair::fetch`]) and shards ([`Repair::intact_shards`]). If an entry cannot be
 //! restored with certainty, the node must rejoin as a new member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{
-    Error, OpenOptions, Opening, covered, load_newest, memberships, open, snapshot_membership,
-    snapshots_dir,
-};
-use crate::node::{Admission, Peer, status};
+use super::{Error, OpenOptions, Opening, covered, load_newest, open, snapshots_dir};
+use crate::node::{self, Admission, Peer, recorded, status};
 use crate::proto::client::{MemberInfo, MemberKind, Status};
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchedKeys};
-use crate::raft::{Bootstrap, Contact, Membership, NodeId, Payload};
-use crate::store::SnapshotRepair;
+use crate::raft::{Bootstrap, Contact, EntryKind, Index, Membership, NodeId};
+use crate::store::{IntactShards, SnapshotRepair};
 use crate::wal::{self, Batch, CorruptLog};
 
 /// A repair in progress. Nothing on disk is changed until it finishes.
@@ -29,9 +26,13 @@ pub struct Repair {
     log: Option<CorruptLog>,
     /// The corrupt snapshot, if only some of its shards are affected.
     snapshot: Option<SnapshotRepair>,
+    /// The WAL if it is intact, to serve peers from.
+    intact_log: Option<wal::Log>,
+    /// The snapshot's shards during a WAL repair, to serve peers from.
+    intact: IntactShards,
     /// Why repair is impossible, if that is already known.
     lost: Option<String>,
-    /// The membership from the WAL if intact, else the newest snapshot, else the configuration.
+    /// The newest membership in the data directory, or else the one in the configuration.
     membership: Membership,
     contacts: BTreeMap<NodeId, Contact>,
     /// Peers that do not have the data currently being requested.
@@ -74,10 +75,6 @@ pub(super) fn start(
 ) -> Result<Opening, Error> {
     let found = load_newest(&options)?;
     log.discard_through(covered(&found));
-    let membership = match &found.loaded {
-        Some((_, meta)) => snapshot_membership(&options, meta)?,
-        None => Membership::default(),
-    };
     let is_repairable = log.is_repairable();
     if is_repairable && log.missing().is_empty() {
         notes.extend(log.corruptions().iter().map(|corruption| {
@@ -86,14 +83,19 @@ pub(super) fn start(
         drop(found);
         return rewrite_log(log, options, notes);
     }
-    // Check the membership too: other nodes may have joined a single-node cluster.
-    if !options.has_peers && membership.members().len() <= 1 {
+    let membership = newest_membership(&options, &log.memberships())?;
+    if !has_peers(&options, &membership) {
         let corruption = log.corruptions()[0].clone();
         return Err(Error::Corrupt { corruption, dir: options.dir });
     }
     let lost = (!is_repairable)
         .then(|| format!("{}; the extent of the loss is unknown", log.corruptions()[0]));
-    Ok(Opening::Repair(Box::new(Repair::new(options, Some(log), lost, &membership))))
+    let intact = match found.loaded {
+        Some((store, _)) => IntactShards::of(store.reader()),
+        None => open_partial(&options, Index(0))?.map(|it| it.intact()).unwrap_or_default(),
+    };
+    let repair = Repair::new(options, Some(log), lost, &membership);
+    Ok(Opening::Repair(Box::new(Repair { intact, ..repair })))
 }
 
 /// Decides how to repair a node with an intact WAL but no valid snapshot that reaches its start.
@@ -102,33 +104,54 @@ pub(super) fn start(
 /// The error `gap` if there is no other node to repair from, and I/O errors.
 pub(super) fn start_snapshot(
     options: OpenOptions,
-    opened: &wal::OpenedLog,
+    opened: wal::OpenedLog,
     gap: Error,
 ) -> Result<Opening, Error> {
-    let dir = snapshots_dir(&options.disk, &options.dir);
-    let log_base = opened.recovered.base.0;
-    let logged = memberships(&options.dir, &opened.log, &opened.recovered)?.pop_last();
-    // Listing can fail here only if the directory is missing: other errors were reported earlier.
-    let all = dir.list().unwrap_or_default();
-    for (_, path) in all.iter().filter(|(index, _)| *index >= log_base) {
-        let snapshot = match SnapshotRepair::open(&dir, path, options.store) {
-            Err(error) if error.is_lost() => continue,
-            snapshot => snapshot?,
-        };
-        let membership = match &logged {
-            Some((at, Payload::Membership(newer))) if *at > snapshot.meta().index => newer.clone(),
-            _ => snapshot_membership(&options, snapshot.meta())?,
-        };
-        if membership.members().len() > 1 && snapshot.wanted().is_some() {
-            let repair = Repair::new(options, None, None, &membership);
-            return Ok(Opening::Repair(Box::new(Repair { snapshot: Some(snapshot), ..repair })));
-        }
-    }
-    if !options.has_peers {
+    let wal::OpenedLog { log, recovered, .. } = opened;
+    let logged = recovered.entries.iter().filter(|entry| entry.kind == EntryKind::Membership);
+    let logged = logged.map(|entry| Ok((entry.index, log.entry(entry.index)?.body.to_vec())));
+    let logged = logged.collect::<Result<Vec<_>, Error>>()?;
+    let membership = newest_membership(&options, &logged)?;
+    if !has_peers(&options, &membership) {
         return Err(gap);
     }
-    let repair = Repair::new(options, None, Some(gap.to_string()), &Membership::default());
-    Ok(Opening::Repair(Box::new(repair)))
+    let snapshot = open_partial(&options, recovered.base.0)?;
+    let snapshot = snapshot.filter(|it| membership.members().len() > 1 && it.wanted().is_some());
+    let lost = snapshot.is_none().then(|| gap.to_string());
+    let repair = Repair::new(options, None, lost, &membership);
+    Ok(Opening::Repair(Box::new(Repair { snapshot, intact_log: Some(log), ..repair })))
+}
+
+/// A node that cannot be repaired for the reason `why`, and must rejoin as a new member.
+pub(super) fn lost(options: OpenOptions, why: String, membership: &Membership) -> Opening {
+    Opening::Repair(Box::new(Repair::new(options, None, Some(why), membership)))
+}
+
+fn newest_membership(
+    options: &OpenOptions,
+    logged: &[(Index, Vec<u8>)],
+) -> Result<Membership, Error> {
+    recorded::newest(&options.disk, &options.dir, options.identity, logged)
+}
+
+/// Whether there are other nodes. They may have joined a cluster that was configured with one node.
+fn has_peers(options: &OpenOptions, membership: &Membership) -> bool {
+    options.has_peers || membership.members().iter().any(|id| *id != options.raft.id)
+}
+
+fn open_partial(options: &OpenOptions, from: Index) -> Result<Option<SnapshotRepair>, Error> {
+    let dir = snapshots_dir(&options.disk, &options.dir);
+    Ok(SnapshotRepair::open_newest(&dir, from, options.store)?)
+}
+
+/// Distinguishes a full disk during a repair, after which the node waits instead of exiting.
+fn needs_space(error: Error) -> Error {
+    match error {
+        Error::Log(_) | Error::Snapshot(_) if error.is_no_space() => {
+            Error::RepairNeedsSpace(Box::new(error))
+        }
+        error => error,
+    }
 }
 
 /// Rewrites the WAL and opens the node.
@@ -137,13 +160,13 @@ fn rewrite_log(
     options: OpenOptions,
     notes: Vec<String>,
 ) -> Result<Opening, Error> {
-    log.repair()?;
+    log.repair().map_err(Error::from).map_err(needs_space)?;
     open_with(options, notes)
 }
 
 /// Opens the node, and prepends `notes` to its recovery messages.
 fn open_with(options: OpenOptions, notes: Vec<String>) -> Result<Opening, Error> {
-    let mut opening = open(options)?;
+    let mut opening = open(options).map_err(needs_space)?;
     if let Opening::Ready(opened) = &mut opening {
         opened.notes.splice(0..0, notes);
     }
@@ -164,7 +187,7 @@ impl Repair {
         };
         let contact = |id: NodeId| {
             let configured = options.settings.configured.get(membership.name_of(id)?);
-            Some((id, configured.or_else(|| membership.contacts.get(&id))?.clone()))
+            Some((id, membership.contacts.get(&id).or(configured)?.clone()))
         };
         let contacts = membership.members().into_iter().filter_map(contact).collect();
         let last_peer = options.raft.id;
@@ -172,6 +195,8 @@ impl Repair {
             options,
             log,
             snapshot: None,
+            intact_log: None,
+            intact: IntactShards::default(),
             lost,
             membership,
             contacts,
@@ -197,7 +222,10 @@ impl Repair {
         let peer = |(id, contact): (NodeId, &Contact)| {
             let data = self.membership.data.get(&id).copied();
             let name = contact.name.clone();
-            let addresses = vec![contact.peer_address.clone()];
+            let known = [Some(contact), self.options.settings.configured.get(&name)];
+            let mut addresses: Vec<String> =
+                known.into_iter().flatten().map(|known| known.peer_address.clone()).collect();
+            addresses.dedup();
             (id, Peer { name, data, addresses })
         };
         self.others().map(peer).collect()
@@ -272,7 +300,7 @@ impl Repair {
                         format!("{all} are lost here, and the other nodes no longer have them")
                     }
                     None => {
-                        format!("{all} are lost here, and no intact snapshot lists the members")
+                        format!("{all} are lost here, and no intact file lists the members")
                     }
                 })
             }
@@ -343,24 +371,34 @@ impl Repair {
         is_taken
     }
 
-    /// The entries that a peer requested, if they are verified in this node's corrupt WAL.
+    /// The entries that a peer requested, if they are intact here.
     pub fn fetch(&self, want: &FetchEntries) -> Option<Batch> {
-        self.log.as_ref()?.read(want.anchor, want.first, want.last, FETCH_BYTES_MAX)
+        match &self.log {
+            Some(log) => log.read(want.anchor, want.first, want.last, FETCH_BYTES_MAX),
+            None => node::fetch(self.intact_log.as_ref()?, want),
+        }
+    }
+
+    /// The shards that this node can supply to a peer. They pin the snapshot's memory.
+    pub fn intact_shards(&self) -> IntactShards {
+        self.snapshot.as_ref().map_or_else(|| self.intact.clone(), SnapshotRepair::intact)
     }
 
     /// Rewrites the WAL or the snapshot and opens the node. Call this once the outcome is
     /// [`RepairStatus::Repairable`].
     ///
     /// # Errors
-    /// [`crate::wal::Error::NoSpace`] and other I/O errors. The corrupt files are then unchanged.
+    /// [`Error::RepairNeedsSpace`] and other I/O errors. The corrupt files are then unchanged.
     ///
     /// # Panics
     /// If entries are still missing.
     pub fn finish(self) -> Result<Opening, Error> {
+        drop((self.intact, self.intact_log));
         if let Some(snapshot) = self.snapshot {
             let index = snapshot.meta().index;
             let all = snapshot.shards().1;
-            snapshot.write(&snapshots_dir(&self.options.disk, &self.options.dir))?;
+            let dir = snapshots_dir(&self.options.disk, &self.options.dir);
+            snapshot.write(&dir).map_err(Error::from).map_err(needs_space)?;
             let note = format!(
                 "the snapshot at index {index} was repaired: {} of its {all} shards were fetched \
                  from other nodes",

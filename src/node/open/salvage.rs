@@ -1,20 +1,24 @@
-//! Rebuilds the store from a stopped node's data directory, including uncommitted entries.
+//! Salvages a stopped node's data: rebuilds its store, or truncates its corrupt WAL.
 //!
 //! If the quorum is permanently lost, it is unknown which of a surviving node's last entries were
 //! committed. They may contain acknowledged writes, so a new cluster must include all of them.
-//! Entries after a lost entry are omitted. The directory is not modified.
+//! Entries after a lost entry are omitted. Only [`truncate_log`] modifies the directory, and it
+//! never changes the members or their roles.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use super::{covers, snapshots_dir};
 use crate::disk::Disk;
-use crate::node::Error;
 use crate::node::apply::{DecodedEntry, decode_for_store};
-use crate::proto::command::Revision;
+use crate::node::{Error, recorded};
+use crate::proto::command::{Command, Op, Revision};
 use crate::proto::level::Levels;
-use crate::raft::{DataId, Index, Term};
-use crate::store::{self, Store};
+use crate::proto::range::KeyRange;
+use crate::proto::txn::{NewLease, NewValue, Step};
+use crate::raft::{DataId, Index, Membership, Term};
+use crate::store::snapshot::SnapshotMeta;
+use crate::store::{self, IntactShards, SnapshotRepair, Store};
 use crate::wal::{self, Corruption};
 
 /// The state recovered from a data directory.
@@ -30,6 +34,8 @@ pub struct Salvaged {
     pub committed_revision: Revision,
     /// The first corruption in the WAL. Entries after the first lost entry are not applied.
     pub corruption: Option<Corruption>,
+    /// What is missing if only the intact parts of a snapshot were used; see [`salvage_intact`].
+    pub loss: Option<String>,
 }
 
 /// Replays a data directory into a new store.
@@ -42,19 +48,84 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
         return Err(Error::Older(dir.to_owned()));
     }
     let found = snapshots_dir(disk, dir).newest(STORE)?;
-    let covered = found.loaded.as_ref().map(|(_, meta)| (meta.index, meta.term));
-    let at = covered.unwrap_or_default();
-    let corrupt = &found.corrupt[..];
-    let mut store = match found.loaded {
-        Some((store, _)) => store,
-        None => Store::new(STORE)?,
+    let (store, covered) = match found.loaded {
+        Some((store, meta)) => (store, Some((meta.index, meta.term))),
+        None => (Store::new(STORE)?, None),
     };
+    let (salvaged, base) = replay(disk, dir, store, covered, |_| true)?;
+    covers(dir, covered.unwrap_or_default().0, &found.corrupt, base).map(|()| salvaged)
+}
+
+/// Like [`salvage`], but if no intact snapshot reaches the WAL, uses the intact shards of the
+/// newest snapshot. The WAL is then replayed until a command depends on a lost key.
+///
+/// # Errors
+/// As [`salvage`], but [`Error::Gap`] only if no snapshot has an intact main file.
+pub fn salvage_intact(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
+    let gap = match salvage(disk, dir) {
+        Err(gap @ Error::Gap { .. }) => gap,
+        salvaged => return salvaged,
+    };
+    let snapshot = SnapshotRepair::open_newest(&snapshots_dir(disk, dir), Index(0), STORE)?;
+    let snapshot = snapshot.ok_or(gap)?;
+    let (corrupt, all) = snapshot.shards();
+    let intact = snapshot.intact();
+    let (store, SnapshotMeta { index, term, .. }) = snapshot.salvage()?;
+    let is_known = |command: &Command<'_>| is_independent(command, &intact);
+    let (salvaged, _) = replay(disk, dir, store, Some((index, term)), is_known)?;
+    let loss = match corrupt {
+        0 => format!("the WAL does not continue the snapshot at index {index}"),
+        _ => format!(
+            "{corrupt} of {all} shards of the snapshot at index {index} are corrupt, and their \
+             keys are missing"
+        ),
+    };
+    Ok(Salvaged { loss: Some(loss), ..salvaged })
+}
+
+/// Whether a command has the same effect without the keys outside the `intact` shards.
+fn is_independent(command: &Command<'_>, intact: &IntactShards) -> bool {
+    let has = |key: &[u8]| intact.covers(&KeyRange::key(key));
+    let is_known = |step: &Step<'_>| match step {
+        Step::If { compares, .. } => compares.iter().all(|compare| intact.covers(&compare.keys)),
+        Step::Put { key, value, lease, .. } => {
+            has(key) || matches!(value, NewValue::Set(_)) && !matches!(lease, NewLease::Keep)
+        }
+        Step::Delete { keys, .. } => intact.covers(keys),
+        Step::Select(_) => true,
+    };
+    match command {
+        Command::Write { op, .. } | Command::WriteOnce { op, .. } => match op {
+            Op::Delete { key } | Op::Append { key, .. } => has(key),
+            Op::Transact(txn) => txn.steps.iter().all(is_known),
+            // A lease may have keys in any shard.
+            Op::RevokeLease { .. } | Op::RevokeUnused { .. } => false,
+            _ => true,
+        },
+        Command::ExpireLeases { .. } => false,
+        _ => true,
+    }
+}
+
+/// Applies the entries after `covered` to `store`, up to the first that is lost or for which
+/// `is_known` is false. Also returns the index after which the WAL starts.
+fn replay(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    mut store: Store,
+    covered: Option<(Index, Term)>,
+    is_known: impl Fn(&Command<'_>) -> bool,
+) -> Result<(Salvaged, Index), Error> {
+    let at = covered.unwrap_or_default();
     let mut last = at;
     let mut committed_revision = store.revision();
     let report = wal::read(disk, &dir.join("wal"), covered, |report, meta, body| {
-        covers(dir, at.0, corrupt, report.base.0)?;
+        if meta.index != last.0.next() {
+            return Ok(());
+        }
         let (index, decoded) = decode_for_store(meta, body, &Levels::OWN);
         match decoded {
+            DecodedEntry::Command(_, command) if !is_known(&command) => return Ok(()),
             DecodedEntry::Command(owner, command) => _ = store.apply(index, owner, &command),
             DecodedEntry::Nothing => store.advance(index),
             DecodedEntry::Raised(needed) => {
@@ -78,14 +149,65 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
         }
         Ok(())
     })?;
-    covers(dir, at.0, corrupt, report.base.0)?;
-    Ok(Salvaged {
-        store,
-        last,
-        committed: report.hard_state.commit_index.clamp(report.base.0, last.0),
-        committed_revision,
-        corruption: report.corruptions.into_iter().next(),
-    })
+    let committed = report.hard_state.commit_index.max(at.0).min(last.0);
+    let corruption = report.corruptions.into_iter().next();
+    let salvaged = Salvaged { store, last, committed, committed_revision, corruption, loss: None };
+    Ok((salvaged, report.base.0))
+}
+
+/// Checks that [`truncate_log`] would keep the members and their roles. Returns the last entry of
+/// the newest intact snapshot, and the owner of the WAL.
+///
+/// # Errors
+/// [`Error::MembershipLost`], [`wal::Error::Locked`] while the node is running, and I/O errors.
+pub fn check_truncation(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+) -> Result<((Index, Term), wal::Identity), Error> {
+    let snapshots = snapshots_dir(disk, dir);
+    let covered = snapshots.newest_intact()?;
+    let at = covered.unwrap_or_default();
+    let mut last = at.0;
+    let report = wal::read(disk, &dir.join("wal"), covered, |_, meta, _| {
+        last = meta.index;
+        Ok::<(), Error>(())
+    })?;
+    let logged = report.memberships.iter().rfind(|(index, _)| *index <= last);
+    let kept = match (logged, snapshots.list()?.iter().find(|(index, _)| *index == at.0)) {
+        (Some((index, body)), _) => recorded::decode(*index, body),
+        (None, Some((_, path))) => recorded::decode(at.0, &snapshots.meta(path)?.membership),
+        (None, None) => None,
+    };
+    let latest = recorded::newest(disk, dir, report.identity, &report.memberships)?;
+    let roles = |it: &Membership| (it.members(), it.voters.clone(), it.outgoing.clone());
+    if roles(&kept.unwrap_or_default().membership) != roles(&latest) {
+        return Err(Error::MembershipLost {
+            dir: dir.to_owned(),
+            members: recorded::names(&latest),
+        });
+    }
+    Ok((at, report.identity))
+}
+
+/// Permanently discards a corrupt WAL's entries from the first lost one. Returns the last retained
+/// index, or `None` if nothing was changed because the start of the WAL is lost too.
+///
+/// # Errors
+/// As [`check_truncation`].
+pub fn truncate_log(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    options: wal::Options,
+) -> Result<Option<Index>, Error> {
+    let (covered, identity) = check_truncation(disk, dir)?;
+    let mut log = match wal::open(Arc::clone(disk), &dir.join("wal"), identity, options)? {
+        wal::OpenOutcome::Corrupt(log) => log,
+        wal::OpenOutcome::Intact(opened) => return Ok(Some(opened.log.last_index())),
+    };
+    log.discard_through(covered);
+    let Some(last) = log.salvage()? else { return Ok(None) };
+    log.repair()?;
+    Ok(Some(last))
 }
 
 /// Options that reserve enough address space for the largest store.

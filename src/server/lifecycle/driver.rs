@@ -252,6 +252,8 @@ impl Driver {
             std::mem::swap(&mut published.view, &mut newest);
             std::mem::swap(&mut published.users, &mut users);
             published.stats = numbers;
+            published.lost_followers.clear();
+            published.lost_followers.extend(self.node.core().lost_followers());
         }
         drop((newest, users));
         self.service.watches.hub.advance(&view.reader, view.at);
@@ -323,6 +325,9 @@ impl Driver {
 
     /// Returns an error, which stops the node, if its log or store conflicts with its peers'.
     fn check_consistency(&self, output: &mut Output) -> Result<(), Error> {
+        if let Some((leader, index)) = output.lost {
+            return Err(Error::LostEntries { by: self.node.name_of(leader), index });
+        }
         if let Some((peer, index)) = output.conflicts.drain(..).next() {
             return Err(Error::Contradicted { by: self.node.name_of(peer), index });
         }

@@ -20,4 +20,6 @@ pub enum RunOutcome {
     Restart,
     /// Restart immediately to load a received snapshot.
     WithSnapshot,
+    /// Restart immediately to repeat a repair that ran out of disk space.
+    RetryRepair,
 }

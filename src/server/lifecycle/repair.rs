@@ -1,5 +1,5 @@
 //! Runs a node whose WAL or snapshot is corrupt. Such a node only reports its status, serves
-//! entries to other repairing nodes, and fetches the entries or keys that it is missing.
+//! its intact entries and shards to other repairing nodes, and fetches what it is missing.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,10 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quinn::Connection;
 use tokio::sync::mpsc::{self, Receiver, Sender};
-use tokio::time::{Instant, interval};
+use tokio::time::{Instant, interval, sleep};
 
-use crate::disk::OsDisk;
-use crate::node::{Input, Repair, RepairRequest, RepairStatus, Request, RequestBody, Response};
+use crate::disk::{Disk, OsDisk};
+use crate::node::{
+    self, Input, Repair, RepairRequest, RepairStatus, Request, RequestBody, Response,
+};
 use crate::proto;
 use crate::proto::client::Refusal;
 use crate::proto::peer::{FetchEntries, FetchedKeys};
@@ -21,7 +23,7 @@ use crate::server::members::joining;
 use crate::server::members::joining::Replacement;
 use crate::server::peers::fetch;
 use crate::server::peers::links::Links;
-use crate::server::{Error, Inbox, JoinFn, Phase, RunOutcome, Service, Settings};
+use crate::server::{Activity, Error, Inbox, JoinFn, Phase, RunOutcome, Service, Settings};
 use crate::task;
 use crate::wal::Batch;
 
@@ -61,6 +63,7 @@ pub(crate) async fn run(
                 let is_silent = received.is_none();
                 if !received.is_some_and(|received| take(&mut repair, from, received)) {
                     pending = None;
+                    service.published().intact_shards = repair.intact_shards();
                 }
                 // An unresponsive peer may come back, so it is queried again after a pause.
                 if is_silent {
@@ -90,7 +93,7 @@ pub(crate) async fn run(
             report(&repair, &outcome);
         }
         match outcome {
-            RepairStatus::Repairable => return finish(repair),
+            RepairStatus::Repairable => return finish(repair, settings, service, shutdown).await,
             // Do not give up yet: a peer's pending response may contain the missing data.
             RepairStatus::Lost(_) if pending.is_some() => {}
             RepairStatus::Lost(why) => {
@@ -141,11 +144,49 @@ fn take(repair: &mut Repair, from: NodeId, received: RepairData) -> bool {
 }
 
 /// Writes the repaired WAL or snapshot to disk, and requests a restart to load it.
-fn finish(repair: Box<Repair>) -> Result<RunOutcome, Error> {
+async fn finish(
+    repair: Box<Repair>,
+    settings: &Settings,
+    service: &Service,
+    shutdown: &mut (impl Future<Output = ()> + Unpin),
+) -> Result<RunOutcome, Error> {
     let what = if repair.is_snapshot_repair() { "snapshot" } else { "WAL" };
-    repair.finish()?;
+    service.release_store();
+    match repair.finish().map(drop) {
+        Err(error @ node::Error::RepairNeedsSpace(_)) => {
+            service.inbox.close();
+            return Ok(wait_for_space(&error, settings, &service.activity, shutdown).await);
+        }
+        finished => finished?,
+    }
     tracing::warn!("the {what} was repaired; restarting the node");
     Ok(RunOutcome::Restart)
+}
+
+/// Waits until a repair that ran out of disk space is worth repeating: when space has been freed,
+/// or after [`SPACE_RETRY`], because a raised quota does not show as free space.
+pub(super) async fn wait_for_space(
+    error: &node::Error,
+    settings: &Settings,
+    activity: &Activity,
+    shutdown: &mut (impl Future<Output = ()> + Unpin),
+) -> RunOutcome {
+    tracing::warn!("{error}");
+    activity.enter(Phase::Repairing);
+    let free_bytes = || OsDisk.space(&settings.data).map_or(0, |space| space.free_bytes);
+    let wanted = free_bytes().saturating_add(SPACE_STEP_BYTES);
+    let deadline = Instant::now() + SPACE_RETRY;
+    while free_bytes() < wanted && Instant::now() < deadline {
+        activity.turn(clock_ms());
+        tokio::select! {
+            () = sleep(SPACE_POLL) => {}
+            () = &mut *shutdown => {
+                activity.enter(Phase::Stopping);
+                return RunOutcome::Stopped;
+            }
+        }
+    }
+    RunOutcome::RetryRepair
 }
 
 /// Replaces this member with a new one in the same data directory.
@@ -189,14 +230,15 @@ fn report(repair: &Repair, outcome: &RepairStatus) {
         tracing::warn!(
             "repair in progress: {} snapshot shards must still be fetched from other nodes before \
              this node can participate. If those nodes are permanently lost, use `quicraft \
-             snapshot restore` to start a new cluster from a backup",
+             snapshot restore` to start a new cluster from a backup, or `quicraft log salvage` \
+             with --keys to export the intact keys",
             repair.missing_shards()
         );
     } else if *outcome == RepairStatus::Incomplete {
         tracing::warn!(
             "repair in progress: {} entries must still be fetched from other nodes before this \
              node can participate. If those nodes are permanently lost, use `quicraft log \
-             salvage` to continue without these entries",
+             salvage` to recover the data without these entries",
             repair.missing_entries()
         );
     }
@@ -221,3 +263,8 @@ const TICK: Duration = Duration::from_millis(50);
 const CONNECT_GRACE: Duration = Duration::from_secs(3);
 /// How often repair progress is logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// The longest wait before a repair that ran out of disk space is repeated.
+const SPACE_RETRY: Duration = Duration::from_secs(30);
+const SPACE_POLL: Duration = Duration::from_millis(200);
+/// The increase in free space after which a repair is repeated.
+const SPACE_STEP_BYTES: u64 = 1 << 20;

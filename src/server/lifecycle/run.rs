@@ -11,10 +11,12 @@ use super::driver::{Driver, Leaderless};
 use super::new_service::InitialState;
 use super::notices::Notices;
 use super::{RunOutcome, repair};
+use crate::disk::OsDisk;
 use crate::node;
 use crate::node::run::Threads;
 use crate::node::{Admission, Node, Opened, Opening, Promise};
 use crate::quic::Keyring;
+use crate::raft::DataId;
 use crate::server::clients::urls;
 use crate::server::health::evaluation;
 use crate::server::limits::ports::Ports;
@@ -63,7 +65,15 @@ pub async fn run(
     let gates = Gates::new(settings.memory);
     let ports = Ports::bind(settings, &credentials, &gates)?;
     let started = Instant::now();
-    let opening = node::open(options)?;
+    let opening = match node::open(options) {
+        Err(error @ node::Error::RepairNeedsSpace(_)) => {
+            ports.close().await;
+            return Ok(
+                repair::wait_for_space(&error, settings, overview.activity(), shutdown).await
+            );
+        }
+        opened => opened?,
+    };
     let (admission, promise_ms, receiver) = match &opening {
         Opening::Ready(opened) => {
             snapshot_dir = snapshot_dir.with_reserve(opened.writer.reserve());
@@ -105,6 +115,9 @@ pub async fn run(
             let driver =
                 driver(node, writer, settings, Arc::clone(&service), links, cluster, started)?;
             let ended = driver.run(shutdown).await;
+            if matches!(ended, Err(Error::LostEntries { .. })) {
+                mark_outdated(settings, data);
+            }
             after_run(ended, has_others || service.members().len() > 1)
         }
         Opening::Repair(repair) => {
@@ -114,8 +127,7 @@ pub async fn run(
     };
     drop(background);
     service.inbox.close();
-    // Drop the read view: it pins the old store, whose memory is needed after a restart.
-    service.published().view = None;
+    service.release_store();
     ports.close().await;
     overview.set_service(None);
     result
@@ -150,6 +162,13 @@ fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<RunOutcome, E
             Ok(RunOutcome::WithSnapshot)
         }
         Err(error) => Err(error),
+    }
+}
+
+/// Prevents the data directory from being used again, even under a leader that lacks the proof.
+fn mark_outdated(settings: &Settings, data: DataId) {
+    if let Err(error) = node::mark_outdated(&OsDisk, &settings.data, data) {
+        tracing::warn!("cannot mark the data directory as outdated: {error}");
     }
 }
 

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::pin::Pin;
+use std::sync::Arc;
 
-use crate::disk::{Disk, OsDisk, Reserve};
+use crate::disk::{Disk, OsDisk, ReadDisk, Reserve};
 use crate::pki::Credentials;
 use crate::proto::address::check_address;
 use crate::proto::client::{ClusterFingerprint, Manage};
 use crate::proto::command::Revision;
-use crate::raft::{Bootstrap, NodeId};
+use crate::raft::{Bootstrap, Membership, NodeId};
 use crate::server::joined::Joined;
 use crate::server::membership::{binding, fingerprint_of};
 use crate::server::setup::{
@@ -77,7 +78,8 @@ fn initial_members(settings: &Settings) -> BTreeMap<NodeId, String> {
     settings.members.iter().map(|member| (NodeId(member.id), member.name.clone())).collect()
 }
 
-/// The member ID of this data directory, and the client addresses of the other known nodes. Returns
+/// The member ID of this data directory, and the client addresses at which to ask whether that
+/// member is running: those of the other known nodes, and the one at which it last ran. Returns
 /// `None` if there is no data.
 ///
 /// # Errors
@@ -88,12 +90,33 @@ pub fn local_member(settings: &Settings) -> Result<Option<(u64, Vec<String>)>, E
     }
     let joined = Joined::read(&OsDisk, &settings.data)?.unwrap_or_default();
     let id = joined.id.unwrap_or(own_member(settings)?.id);
-    Ok(Some((id, known_endpoints(settings, joined, std::iter::empty()))))
+    let recorded = known_membership(settings).contacts.into_values();
+    Ok(Some((id, known_endpoints(settings, joined, recorded.map(|it| it.client_address)))))
+}
+
+/// The client addresses of the other members, from the configuration and the data directory.
+pub fn other_endpoints(settings: &Settings) -> Vec<String> {
+    let joined = Joined::read(&OsDisk, &settings.data).ok().flatten().unwrap_or_default();
+    let recorded = known_membership(settings).contacts.into_values();
+    let others = recorded.filter(|contact| contact.name != settings.name);
+    known_endpoints(settings, joined, others.map(|contact| contact.client_address))
+}
+
+/// The latest membership in the data directory. It is empty after any error, which the start of the
+/// node then reports.
+fn known_membership(settings: &Settings) -> Membership {
+    let read = || -> Result<Membership, Error> {
+        let identity = open_options(settings, &load_credentials(settings)?)?.identity;
+        let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
+        Ok(node::known_membership(&disk, &settings.data, identity)?)
+    };
+    read().unwrap_or_default()
 }
 
 /// Whether the local data does not belong to the cluster with this fingerprint: the member is bound
-/// to another directory there, or the clusters were bootstrapped differently. The node's name
-/// proves nothing, because two clusters may share a CA.
+/// to another directory there, the data is a copy from before the other members joined, or the
+/// clusters were bootstrapped differently. The node's name proves nothing, because two clusters may
+/// share a CA.
 ///
 /// # Errors
 /// See [`prepare_join`].
@@ -106,7 +129,11 @@ pub fn is_foreign(settings: &Settings, theirs: &ClusterFingerprint) -> Result<bo
     let options = open_options(settings, &load_credentials(settings)?)?;
     let (id, own) = binding(&options.raft.id, &node::data_id(&options)?);
     match theirs.bindings.get(&id) {
-        Some(bound) => Ok(*bound != own),
+        Some(bound) if *bound != own => Ok(true),
+        Some(_) => {
+            let known = known_membership(settings);
+            Ok(theirs.bindings.keys().any(|other| known.is_outgrown(NodeId(id), NodeId(*other))))
+        }
         // The cluster does not know this member ID: it was removed, or is another cluster's.
         None => {
             let admission = node::admission_of(options)?;

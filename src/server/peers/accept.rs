@@ -22,10 +22,10 @@ use crate::proto::peer::PeerHello;
 use crate::proto::{self, Malformed};
 use crate::quic::{self, FrameReader};
 use crate::raft::{Contact, Message, PeerMessage, PeerState};
-use crate::server::Service;
 use crate::server::membership::{RemotePeer, check_contact};
-use crate::task;
+use crate::server::{Error, Service};
 use crate::wal::Batch;
+use crate::{task, text};
 
 /// The listener on the peer port.
 pub(crate) struct PeerListener {
@@ -132,6 +132,10 @@ impl PeerListener {
     fn refuse(&self, connection: &Connection, peer: &RemotePeer, rejection: &PeerRejection) {
         let RemotePeer { hello: PeerHello { from, .. }, name } = peer;
         let text = format!("rejected node {name}, which claims ID {}: {rejection}", from.0);
+        if *rejection == PeerRejection::Outgrown {
+            let at = text::sanitize_fragment(&peer.hello.client_address);
+            self.service.membership.shut_down(Error::Outgrown { by: name.clone(), at });
+        }
         if *rejection == PeerRejection::Misdirected {
             // The peer has an outdated member list, and retries until it gets a newer one.
             tracing::debug!("{text}");
@@ -324,7 +328,9 @@ async fn read_hello(
 /// The close code for a rejected peer's connection.
 fn code(rejection: &PeerRejection) -> Closing {
     match rejection {
-        PeerRejection::Unknown | PeerRejection::Fenced => Closing::Unknown,
+        PeerRejection::Unknown | PeerRejection::Fenced | PeerRejection::Outgrown => {
+            Closing::Unknown
+        }
         PeerRejection::Removed => Closing::Removed,
         PeerRejection::Misdirected => Closing::Misdirected,
         PeerRejection::OtherData => Closing::OtherData,

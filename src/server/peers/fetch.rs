@@ -85,7 +85,11 @@ pub(crate) async fn receive_keys(
     service: &Service,
 ) {
     let Some(want) = decode_request::<FetchKeys>(frame, from, service) else { return };
-    let reader = service.published().view.as_ref().map(|view| view.reader.clone());
+    let reader = {
+        let published = service.published();
+        let running = published.view.as_ref().map(|view| view.reader.clone());
+        running.or_else(|| published.intact_shards.reader(&want))
+    };
     let Some(reader) = reader else { return };
     let (pages, mut next) = mpsc::channel(1);
     task::spawn_blocking(move || {

@@ -130,6 +130,7 @@ impl Service {
 
     /// This node's view of the other members.
     fn peers(&self, now_ms: u64) -> Vec<Peer> {
+        let lost = self.published().lost_followers.clone();
         let each =
             self.monitoring.traffic.unreachable_reasons().into_iter().map(|(id, silence)| {
                 let behind = self.monitoring.trends.behind(id.0, now_ms).map(|behind| {
@@ -146,6 +147,7 @@ impl Service {
                     why: silence.map(|silence| silence.why),
                     start: self.monitoring.findings.start(id.0),
                     behind,
+                    has_lost_entries: lost.contains(&id),
                 }
             });
         each.collect()

@@ -5,7 +5,7 @@
 //!
 //! [`SnapshotRepair::wanted`] returns the key range of a corrupt shard, [`Reader::export`] produces
 //! the response on the peer, and [`SnapshotRepair::supply`] consumes it. [`SnapshotRepair::write`]
-//! then rewrites the snapshot.
+//! then rewrites the snapshot. Meanwhile, the [`IntactShards`] are available to other nodes.
 //!
 //! A shard is accepted only if its key count and size match those recorded in the snapshot. If the
 //! peer's history starts later than the snapshot's, the repaired store rejects reads at the earlier
@@ -13,7 +13,9 @@
 
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::Arc;
 
+use super::compaction::shard_address_bytes;
 use super::files::{Dir, Pace};
 use super::load::{LoadedSnapshot, OnCorruption};
 use super::snapshot::SnapshotMeta;
@@ -21,11 +23,14 @@ use crate::proto::Malformed;
 use crate::proto::command::Revision;
 use crate::proto::limits::{VALUE_BYTES_CEILING, key_is_valid};
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchKeys, FetchedKeys, KeyVersion};
+use crate::proto::range::{End, KeyRange};
+use crate::raft::Index;
 use crate::store::keys::arena::Arena;
 use crate::store::keys::change_log::{ChangeId, Entry};
+use crate::store::keys::shards::{Shard, Shards};
 use crate::store::keys::tree::Tree;
 use crate::store::keys::versions::{self, Version, VersionHeader};
-use crate::store::{Error, Options, Range, Reader};
+use crate::store::{Error, Options, Range, Reader, Store};
 
 /// The repair of a snapshot whose main file is intact. Holds the intact shards in memory.
 pub struct SnapshotRepair {
@@ -42,14 +47,82 @@ struct PartialShard {
     last_change: Option<ChangeId>,
 }
 
+/// The key ranges from which a node can serve a peer's repair.
+#[derive(Clone, Default)]
+pub struct IntactShards {
+    /// Each run of adjacent intact shards.
+    runs: Vec<(KeySpan, Reader)>,
+}
+
+/// The keys of one or more adjacent shards.
+#[derive(Clone, Default)]
+struct KeySpan {
+    from: Vec<u8>,
+    before: Option<Vec<u8>>,
+}
+
+impl KeySpan {
+    fn covers(&self, keys: &KeyRange<'_>) -> bool {
+        let ends_inside = self.before.as_deref().is_none_or(|before| match keys.to {
+            End::One => keys.from < before,
+            End::Before(end) => end <= before,
+            End::Open => false,
+        });
+        *self.from <= *keys.from && ends_inside
+    }
+}
+
+impl IntactShards {
+    /// All shards of an intact store.
+    pub fn of(reader: Reader) -> IntactShards {
+        IntactShards { runs: vec![(KeySpan::default(), reader)] }
+    }
+
+    /// The reader to [export](Reader::export) from, if one has all requested keys and revisions.
+    pub fn reader(&self, want: &FetchKeys) -> Option<Reader> {
+        let keys = KeyRange::between(&want.from, want.before.as_deref());
+        let (_, reader) = self.runs.iter().find(|(span, _)| span.covers(&keys))?;
+        let revisions = reader.retained_from().0..=reader.latest().0;
+        revisions.contains(&want.newest).then(|| reader.clone())
+    }
+
+    /// Whether all of these keys are in intact shards.
+    pub fn covers(&self, keys: &KeyRange<'_>) -> bool {
+        self.runs.iter().any(|(span, _)| span.covers(keys))
+    }
+}
+
 impl SnapshotRepair {
     /// Loads the intact shards of the snapshot at `path`.
     ///
     /// # Errors
-    /// As [`Store::load`](crate::store::Store::load), except for corrupt files of a shard.
+    /// As [`Store::load`], except for corrupt files of a shard.
     pub fn open(dir: &Dir, path: &Path, options: Options) -> Result<SnapshotRepair, Error> {
         let content = LoadedSnapshot::read(dir, path, options, OnCorruption::SkipShard)?;
         Ok(SnapshotRepair { content, partial: None })
+    }
+
+    /// Loads the intact shards of the newest snapshot whose main file is intact, and which covers
+    /// the log at least up to `from`.
+    ///
+    /// # Errors
+    /// As [`SnapshotRepair::open`], except for corrupt files.
+    pub fn open_newest(
+        dir: &Dir,
+        from: Index,
+        options: Options,
+    ) -> Result<Option<SnapshotRepair>, Error> {
+        let all = match dir.list() {
+            Err(Error::Disk(error)) if error.is_not_found() => Vec::new(),
+            listed => listed?,
+        };
+        for (_, path) in all.iter().filter(|(index, _)| *index >= from) {
+            match SnapshotRepair::open(dir, path, options) {
+                Err(error) if error.is_lost() => {}
+                opened => return opened.map(Some),
+            }
+        }
+        Ok(None)
     }
 
     pub fn meta(&self) -> &SnapshotMeta {
@@ -60,6 +133,40 @@ impl SnapshotRepair {
     pub fn shards(&self) -> (usize, usize) {
         let shards = &self.content.shards;
         (shards.iter().filter(|shard| shard.tree.is_none()).count(), shards.len())
+    }
+
+    /// The shards that are intact or already repaired.
+    pub fn intact(&self) -> IntactShards {
+        let LoadedSnapshot { shards, header, retained_from, .. } = &self.content;
+        let mut runs = Vec::new();
+        let mut end = 0;
+        for run in shards.chunk_by(|a, b| a.tree.is_some() == b.tree.is_some()) {
+            end += run.len();
+            let intact = run.iter().map(|shard| {
+                let arena = Arc::clone(shard.tree.as_ref()?.arena());
+                Some(Shard { from: shard.from.clone(), arena })
+            });
+            let Some(intact) = intact.collect() else { continue };
+            let intact = Shards::new(intact, *retained_from);
+            intact.publish(header.revision);
+            let before = shards.get(end).map(|next| next.from.to_vec());
+            let span = KeySpan { from: run[0].from.to_vec(), before };
+            runs.push((span, Reader::new(Arc::new(intact))));
+        }
+        IntactShards { runs }
+    }
+
+    /// Gives up the repair, and builds a store in which the corrupt shards are empty.
+    ///
+    /// # Errors
+    /// As [`Store::load`], except for corrupt files of a shard.
+    pub fn salvage(mut self) -> Result<(Store, SnapshotMeta), Error> {
+        let Options { arena_bytes, hash_seed, .. } = self.content.options;
+        let bytes = shard_address_bytes(arena_bytes, 0, self.content.shards.len() == 1);
+        for shard in self.content.shards.iter_mut().filter(|shard| shard.tree.is_none()) {
+            shard.tree = Some(Tree::new(bytes, hash_seed)?);
+        }
+        self.content.store()
     }
 
     /// The request for the keys of the first corrupt shard, or `None` if all shards are intact.

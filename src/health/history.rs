@@ -1,0 +1,56 @@
+//! Findings about the replicated history: a cluster that has split in two, and members that have
+//! lost acknowledged entries.
+
+use super::cluster::{names, severity, write_effect};
+use super::facts::{ClusterState, MemberView};
+use super::finding::{Name, finding, with_command};
+use super::quorum::Quorum;
+use crate::proto::client::{RoleName, Status};
+use crate::proto::report::{Finding, Severity};
+
+pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
+    let lost = facts.members.iter().filter(|seen| facts.has_lost_entries(seen)).map(|seen| {
+        let name = names([seen]).concat();
+        let text = format!(
+            "{name} has lost entries that it acknowledged, and no longer counts toward the \
+             quorum: {}",
+            write_effect(quorum)
+        );
+        let location = format!("on the machine of {name}");
+        let found = finding(Name::LostEntries, severity(quorum), vec![name], text);
+        with_command(found, "quicraft node --rejoin", &location)
+    });
+    split_brain(facts).into_iter().chain(lost).collect()
+}
+
+/// The finding for the first two members that cannot belong to the same history.
+fn split_brain(facts: &ClusterState) -> Option<Finding> {
+    let active = facts.members.iter().filter_map(|seen| Some((seen, seen.active_status()?)));
+    let active: Vec<(&MemberView, &Status)> = active.collect();
+    let mut pairs = active
+        .iter()
+        .enumerate()
+        .flat_map(|(position, first)| active[position + 1..].iter().map(move |it| (first, it)));
+    pairs.find_map(|(first, second)| {
+        let what = conflict(first.1, second.1)?;
+        let members = names([first.0, second.0]);
+        let text = format!(
+            "split brain: {} {what}. Stop the clients, and back up both nodes",
+            members.join(" and ")
+        );
+        Some(finding(Name::SplitBrain, Severity::Bad, members, text))
+    })
+}
+
+fn conflict(first: &Status, second: &Status) -> Option<&'static str> {
+    // A deposed leader may not have noticed its successor yet, but each is a member for the other.
+    let knows =
+        |leader: &Status, other: &Status| leader.peers.iter().any(|it| it.id == other.node_id);
+    let is_handover = first.term != second.term && knows(first, second) && knows(second, first);
+    if first.role == RoleName::Leader && second.role == RoleName::Leader && !is_handover {
+        return Some("are both leaders, and each may acknowledge different writes");
+    }
+    let is_comparable = first.applied_index == second.applied_index && first.applied_index > 0;
+    (is_comparable && first.revision != second.revision)
+        .then_some("have different histories at the same log index")
+}
