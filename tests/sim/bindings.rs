@@ -11,6 +11,7 @@ use quicraft::raft::{
 };
 
 use crate::commit_recovery::CommitBounds;
+use crate::images::Images;
 use crate::oracle::Violation;
 use crate::wire::host_index;
 use crate::world::{TICK_US, World};
@@ -27,7 +28,7 @@ pub(crate) struct BindingChecks {
 impl World {
     /// Whether this node may lose its data. A majority of the initial members, and of the current
     /// voters, must keep intact disks.
-    fn may_lose(&self, node: usize) -> bool {
+    pub(crate) fn may_lose(&self, node: usize) -> bool {
         let initial_members = self.options.nodes;
         let is_lost =
             |at: usize| at == node || self.hosts[at].was_wiped || self.hosts[at].is_corrupt;
@@ -45,6 +46,11 @@ impl World {
             false => "binding: directory wiped before bootstrap",
         });
         self.reset_host(node);
+        if self.options.by_tokens {
+            // The node has no initial members to bootstrap with, and waits for `--rejoin`.
+            self.hosts[node].is_superseded = true;
+            return Ok(());
+        }
         self.hosts[node].init(&self.options)?;
         self.restart_later(node);
         Ok(())
@@ -53,6 +59,9 @@ impl World {
     /// Wipes a node's data directory and reinitializes it with different initial members.
     pub(crate) fn misconfigure(&mut self, node: usize) -> Result<(), Violation> {
         if !self.may_lose(node) || self.hosts[node].is_dead || !self.oracle.is_bootstrapped() {
+            return Ok(());
+        }
+        if self.options.by_tokens {
             return Ok(());
         }
         self.coverage.count("binding: different initial members");
@@ -78,6 +87,7 @@ impl World {
         let host = &mut self.hosts[node];
         (host.disk, host.commit_bounds) = (MemDisk::new(), CommitBounds::default());
         host.directory += 1;
+        host.images = Images::default();
         host.other_bootstrap = None;
         (host.was_wiped, host.is_misconfigured, host.is_superseded) = (true, false, false);
         (host.is_corrupt, host.has_bad_snapshot) = (false, false);

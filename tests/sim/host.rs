@@ -15,6 +15,7 @@ use quicraft::wal;
 use crate::bindings::BindingChecks;
 use crate::commit_recovery::CommitBounds;
 use crate::coverage::Coverage;
+use crate::images::Images;
 use crate::options::{JOINERS_MAX, Options, Tuning};
 use crate::oracle::NodeProgress;
 pub(crate) use crate::process::Process;
@@ -72,6 +73,7 @@ pub(crate) struct Host {
     /// The feature levels of the Quicraft version that the node runs.
     pub(crate) levels: Levels,
     pub(crate) tuning: Tuning,
+    pub(crate) images: Images,
 }
 
 impl Host {
@@ -102,6 +104,7 @@ impl Host {
             other_bootstrap: None,
             levels: versions::first(id, options.seed, options.is_rolling),
             tuning: options.tuning[id],
+            images: Images::default(),
         }
     }
 
@@ -148,7 +151,9 @@ impl Host {
                 self.repair = Some(repair);
                 return Ok(true);
             }
-            Err(node::Error::Log(wal::Error::NoSpace { .. })) => {
+            Err(
+                node::Error::Log(wal::Error::NoSpace { .. }) | node::Error::RepairNeedsSpace(_),
+            ) => {
                 coverage.count("recovery: disk full");
                 self.disk.kill();
                 return Ok(false);
@@ -166,6 +171,10 @@ impl Host {
                 self.disk.kill();
                 self.levels = versions::NEW;
                 return Ok(false);
+            }
+            // Corruption is injected only into clusters with other nodes to repair from.
+            Err(error @ (node::Error::Corrupt { .. } | node::Error::Gap { .. })) => {
+                return Err(format!("n{} does not know its peers: {error}", self.id + 1));
             }
             Err(error) if self.is_corrupt => {
                 coverage.count("recovery: unrepairable corruption");
@@ -222,6 +231,7 @@ impl Host {
             return;
         }
         let Some(mut process) = self.process.take() else { return };
+        self.images.on_stop(&process.node);
         self.epoch += 1;
         if power && !process.writing.is_empty() && rng.coin() {
             coverage.count("crash: between two disk operations");
@@ -312,7 +322,7 @@ impl Host {
             settings: Settings {
                 name: format!("n{}", self.id + 1),
                 cluster: "simulated".to_owned(),
-                configured: configured(options),
+                configured: configured(options, self.id),
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
                 store_bytes_max: protocol.store_bytes_max,
@@ -325,7 +335,7 @@ impl Host {
                 levels: self.levels,
             },
             initial_members: bootstrap_config(options).members,
-            has_peers: options.nodes > 1,
+            has_peers: if options.by_tokens { self.id > 0 } else { options.nodes > 1 },
         }
     }
 }
@@ -362,12 +372,13 @@ fn ticks_left(promise: Promise, coverage: &mut Coverage) -> Option<(u64, Promise
 
 /// The initial members of the cluster.
 pub(crate) fn bootstrap_config(options: &Options) -> Bootstrap {
-    Bootstrap::of((1..=options.nodes as u64).map(|id| (NodeId(id), format!("n{id}"))))
+    let initial = if options.by_tokens { 1 } else { options.nodes as u64 };
+    Bootstrap::of((1..=initial).map(|id| (NodeId(id), format!("n{id}"))))
 }
 
-/// The addresses in every node's configuration.
-fn configured(options: &Options) -> BTreeMap<String, Contact> {
-    let all = 1..=(options.nodes + JOINERS_MAX) as u64;
+/// The addresses in a node's configuration. With join tokens, it lists no node that joined later.
+fn configured(options: &Options, node: usize) -> BTreeMap<String, Contact> {
+    let all = 1..=if options.by_tokens { node + 1 } else { options.nodes + JOINERS_MAX } as u64;
     let contact = |id: u64| {
         let name = format!("n{id}");
         let peer_address = format!("n{id}:1");

@@ -16,13 +16,19 @@ impl World {
         if number > self.options.nodes + JOINERS_MAX || !self.options.changes_members {
             return;
         }
+        self.request_join(self.hosts.len());
+    }
+
+    /// Sends the join request of the host with this index.
+    pub(crate) fn request_join(&mut self, node: usize) {
+        let number = node + 1;
         self.manage(
             "member: addition requested",
             Manage::Add {
                 name: format!("n{number}"),
                 peer_address: format!("n{number}:1"),
                 client_address: format!("n{number}:2"),
-                data: self.next_data(),
+                data: 1000 + number as u64,
                 stays: false,
                 rejoins: false,
             },
@@ -90,7 +96,7 @@ impl World {
 
 impl Host {
     /// Initializes the data directory of a joining node.
-    fn init_learner(&self, options: &crate::options::Options) {
+    pub(crate) fn init_learner(&self, options: &crate::options::Options) {
         node::init_learner(&self.open_options(options)).expect("the disk is new and healthy");
     }
 }

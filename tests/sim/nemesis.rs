@@ -38,9 +38,12 @@ enum Fault {
     SleepAll,
     ChangeVersion,
     CloneNode,
+    CloneDisk,
+    RollBack,
+    RotEarly,
 }
 
-const FAULTS: [Fault; 24] = [
+const FAULTS: [Fault; 27] = [
     Fault::CrashOne,
     Fault::CrashLeader,
     Fault::CrashAll,
@@ -65,6 +68,9 @@ const FAULTS: [Fault; 24] = [
     Fault::SleepAll,
     Fault::ChangeVersion,
     Fault::CloneNode,
+    Fault::CloneDisk,
+    Fault::RollBack,
+    Fault::RotEarly,
 ];
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -139,6 +145,9 @@ impl World {
             Fault::Forge => self.forge_everywhere()?,
             Fault::ChangeVersion => self.change_version(anyone),
             Fault::CloneNode => self.copy_node(),
+            Fault::CloneDisk => self.clone_disk(anyone)?,
+            Fault::RollBack => self.roll_back(),
+            Fault::RotEarly => self.corrupt_early_entry(anyone)?,
         }
         Ok(())
     }

@@ -10,6 +10,8 @@ use crate::rng::Rng;
 pub(crate) struct Options {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
+    /// Whether the cluster is built as with join tokens: n1 bootstraps alone, and the others join.
+    pub(crate) by_tokens: bool,
     pub(crate) clients: usize,
     /// The number of clients that run the lock workload.
     pub(crate) lockers: usize,
@@ -154,6 +156,7 @@ impl Options {
         Options {
             seed,
             nodes,
+            by_tokens: nodes > 1 && seed % 3 == 2,
             clients: rng.between(1, 6) as usize,
             keys: rng.between(1, 4),
             think_us: *rng.pick(&[100, 3000, 30_000]),

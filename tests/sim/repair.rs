@@ -71,8 +71,10 @@ impl World {
 
     /// Streams keys from a peer to a node under repair. The stream may break at any message.
     fn fetch_keys(&mut self, at: usize, to: NodeId, want: &FetchKeys) {
-        let Some(other) = &self.hosts[to.0 as usize - 1].process else { return };
-        let reader = other.node.read_view().reader;
+        let other = &self.hosts[to.0 as usize - 1];
+        let running = other.process.as_ref().map(|process| process.node.read_view().reader);
+        let repairing = || other.repair.as_ref()?.intact_shards().reader(want);
+        let Some(reader) = running.or_else(repairing) else { return };
         let repair = self.hosts[at].repair.as_mut().expect("a repair is in progress");
         reader.export(want, |keys| {
             let is_taken = repair.on_keys(to, keys);

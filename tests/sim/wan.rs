@@ -142,6 +142,7 @@ fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
     let tuning = Tuning { election_ticks: layout.election_ticks, has_leases: leases };
     Options {
         nodes: 3,
+        by_tokens: false,
         clients: 0,
         lockers: 0,
         watches: 0,

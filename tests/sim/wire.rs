@@ -112,6 +112,7 @@ impl World {
         let from = hello.from.0 as usize - 1;
         self.coverage.count(match reason {
             PeerRejection::Unknown => "refused: unknown",
+            PeerRejection::Outgrown => "refused: outgrown",
             PeerRejection::Removed => "refused: removed",
             PeerRejection::Fenced => "refused: fenced",
             PeerRejection::Misdirected => "refused: misdirected",

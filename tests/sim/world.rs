@@ -76,6 +76,10 @@ impl World {
         world.coverage.count(size_name(world.options.nodes));
         world.init_versions();
         for node in 0..world.hosts.len() {
+            if world.options.by_tokens && node > 0 {
+                world.hosts[node].init_learner(&world.options);
+                continue;
+            }
             world.hosts[node].init(&world.options)?;
             world.start(node)?;
         }
@@ -84,6 +88,13 @@ impl World {
         }
         for number in 0..world.watches.len() {
             world.schedule(1000, Event::Watch { number });
+        }
+        if world.options.by_tokens {
+            // Lost messages would only slow down the joins. Other seeds add members under faults.
+            world.network.stop_faults();
+            world.join_by_tokens()?;
+            world.network =
+                Network::new(world.options.net.clone(), world.options.nodes + JOINERS_MAX);
         }
         world.schedule(world.options.nemesis_us, Event::Nemesis);
         Ok(world)
@@ -150,6 +161,7 @@ impl World {
     }
 
     pub(crate) fn start(&mut self, node: usize) -> Result<(), Violation> {
+        self.maybe_restore_image(node);
         let host = &mut self.hosts[node];
         if host.process.is_some() || host.repair.is_some() || host.is_dead || host.is_superseded {
             return Ok(());
@@ -259,6 +271,9 @@ impl World {
         }
         if let Some(index) = output.unknown {
             return Err(format!("n{}: entry {index} is not a valid command", at + 1));
+        }
+        if output.lost.is_some() {
+            return self.stop_outdated(at);
         }
         if output.level.is_some() {
             self.upgrade(at);

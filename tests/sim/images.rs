@@ -1,0 +1,223 @@
+//! Faults with disk images: clones, rollbacks, and salvage after the loss of an early entry. None
+//! of them may start a second history.
+//!
+//! A rolled-back node goes on to run in the cluster. Clones and salvaged disks are only
+//! opened, because the checks that stop them are made by the command-line tool.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quicraft::disk::{Disk, MemDisk};
+use quicraft::node::{self, Admission, Node, OpenOptions, Opening, PeerRejection};
+use quicraft::proto::handshake::{TailWith, VERSIONS};
+use quicraft::proto::peer::PeerHello;
+use quicraft::raft::{Index, NodeId, Term};
+use quicraft::wal::{self, Item, RecordContent};
+
+use crate::commit_recovery::CommitBounds;
+use crate::host::{Host, bootstrap_config};
+use crate::oracle::Violation;
+use crate::world::World;
+
+type Vote = (Term, Option<NodeId>);
+
+/// The disk images of one host.
+#[derive(Default)]
+pub(crate) struct Images {
+    /// An image from when this node was the only member.
+    first: Option<MemDisk>,
+    /// An image to restore, and the node's term and vote in it.
+    older: Option<(MemDisk, Vote)>,
+    /// The node's term, vote and last index when it stopped.
+    stopped_at: Option<(Vote, Index)>,
+    was_restored: bool,
+}
+
+impl Images {
+    pub(crate) fn on_stop(&mut self, node: &Node) {
+        self.stopped_at = Some((vote(node), node.core().last_index()));
+    }
+}
+
+fn vote(node: &Node) -> Vote {
+    (node.term(), node.core().hard_state().voted_for)
+}
+
+impl Host {
+    /// The durable content of the disk.
+    fn image(&self) -> MemDisk {
+        let image = self.disk.fork();
+        image.crash();
+        image.set_capacity(None);
+        image
+    }
+
+    /// The node, if it is running and everything that it has written is durable.
+    fn idle_node(&self) -> Option<&Node> {
+        let process =
+            self.process.as_ref().filter(|it| it.writing.is_empty() && it.work.is_empty());
+        let node = &process?.node;
+        let is_durable = node.core().durable_index() == node.core().last_index();
+        (is_durable && !self.may_be_full() && !self.is_corrupt).then_some(node)
+    }
+}
+
+impl World {
+    fn options_on(&self, node: usize, image: &MemDisk) -> OpenOptions {
+        OpenOptions {
+            disk: Arc::new(image.clone()),
+            ..self.hosts[node].open_options(&self.options)
+        }
+    }
+
+    /// Keeps an image of the first node from before the first join.
+    pub(crate) fn keep_first_image(&mut self) {
+        if self.hosts[0].images.first.is_none() {
+            self.hosts[0].images.first = Some(self.hosts[0].image());
+        }
+    }
+
+    /// Checks that a clone knows where to ask for the original, and that an image from before the
+    /// joins is recognized as soon as a member connects to it.
+    pub(crate) fn clone_disk(&mut self, node: usize) -> Result<(), Violation> {
+        let host = &self.hosts[node];
+        if let Some(original) = host.idle_node().filter(|it| it.leader().is_some()) {
+            let OpenOptions { disk, dir, identity, .. } = self.options_on(node, &host.image());
+            let known =
+                node::known_membership(&disk, &dir, identity).map_err(|it| it.to_string())?;
+            let known: BTreeSet<NodeId> = known.contacts.into_keys().collect();
+            if known != original.core().membership().members() {
+                return Err(format!("a clone of n{} has addresses only for {known:?}", node + 1));
+            }
+            self.coverage.count("image: clone knows the members");
+        }
+        let Some(first) = self.hosts[0].images.first.take() else { return Ok(()) };
+        let Ok(Opening::Ready(copy)) = node::open(self.options_on(0, &first)) else {
+            return Err("the first image of n1 does not open".to_owned());
+        };
+        let hello = PeerHello {
+            versions: VERSIONS,
+            tail: TailWith::default(),
+            from: NodeId(2),
+            data: self.hosts[1].data(),
+            to: NodeId(1),
+            to_data: Some(self.hosts[0].data()),
+            bootstrap: Some(bootstrap_config(&self.options)),
+            peer_address: String::new(),
+            client_address: String::new(),
+            level: self.hosts[1].levels.highest,
+        };
+        self.coverage.count("image: copy from before the joins detected");
+        match Admission::of(&copy.node).authorize(&hello, "n2") {
+            Err(PeerRejection::Outgrown) => Ok(()),
+            other => Err(format!("the first image of n1 responds to n2 with {other:?}")),
+        }
+    }
+
+    /// Takes an image of a node, or else stops the node so that its image may be restored. A seed
+    /// always uses the same node.
+    pub(crate) fn roll_back(&mut self) {
+        let node = (self.options.seed / 3) as usize % self.options.nodes;
+        let host = &self.hosts[node];
+        let Some(now) = host.process.as_ref().map(|process| vote(&process.node)) else { return };
+        if host.images.older.as_ref().is_some_and(|(_, then)| *then == now) {
+            self.crash(node, false);
+            self.restart_later(node);
+        } else if host.idle_node().is_some() && self.oracle.is_bootstrapped() {
+            self.hosts[node].images.older = Some((host.image(), now));
+        }
+    }
+
+    /// Restores the image of a stopped node if the cluster can tolerate that: the node forgets no
+    /// vote, did not campaign in its term, and a majority of intact nodes has all of its entries.
+    pub(crate) fn maybe_restore_image(&mut self, node: usize) {
+        let host = &self.hosts[node];
+        let (Some((_, then)), Some((now, last))) = (&host.images.older, host.images.stopped_at)
+        else {
+            return;
+        };
+        let is_stopped = host.process.is_none() && host.repair.is_none() && !host.is_superseded;
+        let has_entries = |other: &&Host| {
+            let core = other.process.as_ref().map(|process| process.node.core());
+            let has = core.map(|core| core.hard_state().commit_index.min(core.durable_index()));
+            has >= Some(last) && !other.is_corrupt && !other.was_wiped
+        };
+        let holders = self.hosts.iter().filter(has_entries).count();
+        let is_tolerated = *then == now
+            && now.1 != Some(NodeId(node as u64 + 1))
+            && holders > self.options.nodes / 2
+            && self.may_lose(node);
+        if !is_stopped || !is_tolerated || host.is_corrupt || host.is_dead || self.is_healed {
+            return;
+        }
+        self.coverage.count("image: restored");
+        let host = &mut self.hosts[node];
+        (host.disk, _) = host.images.older.take().expect("checked above");
+        host.commit_bounds = CommitBounds::default();
+        (host.was_wiped, host.images.was_restored) = (true, true);
+    }
+
+    /// Stops a node that a leader has found to have lost entries, until it is replaced.
+    pub(crate) fn stop_outdated(&mut self, node: usize) -> Result<(), Violation> {
+        let host = &self.hosts[node];
+        if !host.images.was_restored && !host.is_corrupt {
+            return Err(format!("n{} must rejoin, but has lost nothing", node + 1));
+        }
+        self.coverage.count("image: lost entries detected");
+        self.crash(node, false);
+        self.hosts[node].is_superseded = true;
+        Ok(())
+    }
+
+    /// Stops a node, and corrupts one of the first entries of the log. Prefers the first node of a
+    /// cluster built with tokens, whose configuration lists no peer.
+    pub(crate) fn corrupt_early_entry(&mut self, anyone: usize) -> Result<(), Violation> {
+        let node = if self.options.by_tokens && self.rng.coin() { 0 } else { anyone };
+        let host = &self.hosts[node];
+        let Some(running) = host.idle_node().filter(|_| self.may_corrupt(node)) else {
+            return Ok(());
+        };
+        let members = running.core().membership().members();
+        // A corrupt entry at the end of the WAL would look like a torn write.
+        let last = running.core().last_index().0.saturating_sub(40).min(30);
+        if last == 0 || running.newest_snapshot().is_some() {
+            return Ok(());
+        }
+        let chosen = Index(1 + self.rng.below(last));
+        let (mut segment, mut found) = (None, None);
+        wal::dump(&host.image(), &host.dir.join("wal"), &mut |item| match item {
+            Item::Segment { path, .. } => segment = Some(path),
+            Item::Record { offset, content: RecordContent::Entry { index, .. }, .. }
+                if index == chosen =>
+            {
+                found = segment.clone().map(|path| (path, offset as usize));
+            }
+            Item::Record { .. } | Item::Corruption(_) => {}
+        })
+        .map_err(|error| error.to_string())?;
+        let Some((path, offset)) = found else { return Ok(()) };
+        self.coverage.count("disk: early entry corrupted");
+        self.crash(node, false);
+        self.hosts[node].disk.tamper(&path, |bytes| bytes[offset + 20] ^= 1);
+        self.hosts[node].is_corrupt = true;
+        self.restart_later(node);
+        self.check_salvage(node, &members)
+    }
+
+    /// Checks on a copy of the disk that `log salvage` is refused or keeps the members.
+    fn check_salvage(&mut self, node: usize, members: &BTreeSet<NodeId>) -> Result<(), Violation> {
+        let options = self.options_on(node, &self.hosts[node].image());
+        let disk: Arc<dyn Disk> = Arc::clone(&options.disk);
+        if let Err(node::Error::MembershipLost { .. }) =
+            node::truncate_log(&disk, &options.dir, options.log)
+        {
+            self.coverage.count("salvage: refused");
+            return Ok(());
+        }
+        let Ok(Opening::Ready(opened)) = node::open(options) else { return Ok(()) };
+        match opened.node.core().membership().members() {
+            left if left == *members => Ok(()),
+            left => Err(format!("n{}: salvage leaves {left:?} of {members:?}", node + 1)),
+        }
+    }
+}
