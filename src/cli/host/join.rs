@@ -411,8 +411,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to retry while the leader cannot reach this node's peer address.
 const DIAL_BACK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for checking whether the other nodes are running a cluster.
-const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Timeout for checking whether the other nodes are running a cluster. A slow response must not be
+/// mistaken for none, because a clone would then start.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a bootstrapping node checks whether the other nodes have formed a cluster.
 const BOOTSTRAP_POLL: Duration = Duration::from_secs(3);
