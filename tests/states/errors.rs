@@ -8,6 +8,7 @@ use std::path::Path;
 use crate::deployment::Deployment;
 use crate::harness::joiner::run_until_exit;
 use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
+use crate::sources::Finding;
 use crate::suggestions::{commands_in, form};
 
 test_each_bootstrap! {
@@ -89,6 +90,63 @@ async fn a_single_node_is_salvaged(bootstrap: Bootstrap) {
     deployment.start_node(0);
     deployment.until_key_on(0).await;
 }
+
+#[tokio::test]
+async fn a_node_that_cannot_be_truncated_exports_its_keys() {
+    let mut deployment = Deployment::prepare_by(Bootstrap::Tokens, 1, 1, "").await;
+    deployment.start_node(0);
+    for (key, value) in [("key", "value"), ("later", "first-to-be-lost")] {
+        let put = format!("quicraft put {key} {value}");
+        let is_written = || deployment.exec(&deployment.node_dir(0), &put).status.success();
+        until(&put, async || is_written().then_some(())).await;
+    }
+    let join = format!("quicraft node {}", deployment.cluster.token().await.join(" "));
+    deployment.start_node_with(1, &join);
+    deployment.cluster.until_voters(2).await;
+    deployment.cluster.term(0).await;
+    corrupt(&deployment.node_dir(0).join("data/wal"), b"first-to-be-lost");
+    let refusal = deployment.error_of(0, "quicraft log salvage data --yes");
+    // The export is a partial success, because it ends at the lost entry.
+    deployment.error_of(0, &suggested(&refusal, "log salvage --keys"));
+    let keys = fs::read_to_string(deployment.node_dir(0).join("keys.json")).unwrap();
+    assert!(keys.contains("value") && !keys.contains("later"), "{keys}");
+}
+
+#[tokio::test]
+async fn a_node_that_lost_acknowledged_entries_rejoins() {
+    let mut deployment = with_a_key(Bootstrap::Configuration, 3).await;
+    // A leader change discards the proof of the loss, so the rollback may have to be repeated.
+    let (i, finding) = loop {
+        let leader = deployment.cluster.leader().await;
+        let i = (leader + 1) % 3;
+        deployment.run_on(i, "rm -rf image");
+        deployment.run_on(i, "cp -a data image");
+        deployment.run_on(leader, "quicraft put lost value --timeout 30s");
+        let term = deployment.cluster.converge().await.term;
+        deployment.cluster.term(i).await;
+        deployment.run_on(i, "rm -r data");
+        deployment.run_on(i, "mv image data");
+        deployment.start_node(i);
+        let found = until("the finding or a new leader", async || {
+            let status = deployment.exec(&deployment.node_dir(leader), "quicraft status -o json");
+            let status: serde_json::Value = serde_json::from_slice(&status.stdout).ok()?;
+            let findings: Vec<Finding> = serde_json::from_value(status["findings"].clone()).ok()?;
+            let is_it = |it: &Finding| format!("{}: {}", it.name, it.text).starts_with(LOST);
+            let found = findings.into_iter().find(is_it);
+            let is_new = status["nodes"][leader]["term"].as_u64() > Some(term);
+            (found.is_some() || is_new).then_some(found)
+        });
+        if let Some(finding) = found.await {
+            assert_eq!(deployment.cluster.exit(i).await.code(), Some(76));
+            break (i, finding);
+        }
+    };
+    deployment.start_as_suggested(&[finding]);
+    deployment.until_key_on(i).await;
+    deployment.finish();
+}
+
+const LOST: &str = "lost_entries: n";
 
 /// Overwrites `text` in the WAL segments in `dir`.
 fn corrupt(dir: &Path, text: &[u8]) {
