@@ -59,6 +59,12 @@ impl Snapshot {
         snapshot
     }
 
+    /// The memory that an export needs for a store with this many keys and leases.
+    pub fn memory_bytes(keys: u64, leases: u64) -> usize {
+        let leases = 2 * leases as usize * size_of::<LeaseInfo>();
+        base_batch(keys) * size_of::<(Revision, &[u8])>() + leases + 4 * CHUNK_BYTES
+    }
+
     /// The size of the snapshot file.
     pub fn bytes(&self) -> u64 {
         self.layout.bytes() + SHA256_OUTPUT_LEN as u64
@@ -241,8 +247,9 @@ impl History {
         mut visit: impl FnMut(Revision, &[u8], Option<Versioned<'_>>) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut last = None;
+        let batch = base_batch(self.reader.scan(Range::ALL, self.oldest).count() as u64);
         loop {
-            let next = self.base_versions(last, BASE_BATCH_MAX);
+            let next = self.base_versions(last, batch);
             for &(revision, key) in &next {
                 visit(revision, key, self.reader.get(key, self.oldest))?;
             }
@@ -263,7 +270,7 @@ impl History {
         last: Option<(Revision, &[u8])>,
         max: usize,
     ) -> Vec<(Revision, &'s [u8])> {
-        let mut next = BinaryHeap::new();
+        let mut next = BinaryHeap::with_capacity(max + 1);
         for row in self.reader.scan(Range::ALL, self.oldest) {
             let position = (row.revision, row.key);
             if row.revision < self.oldest && last.is_none_or(|last| position > last) {
@@ -275,6 +282,11 @@ impl History {
         }
         next.into_sorted_vec()
     }
+}
+
+/// The number of key versions to sort per scan of a store with this many keys.
+fn base_batch(keys: u64) -> usize {
+    (keys as usize / 16).clamp(BASE_BATCH_MAX / 16, BASE_BATCH_MAX)
 }
 
 /// The maximum length of a bbolt key.

@@ -58,8 +58,9 @@ impl Node {
         if applied >= commit_index {
             return;
         }
+        let Some(store_bytes_max) = self.apply_bytes_max() else { return };
         let last = commit_index.min(applied.plus(APPLY_ENTRIES_MAX));
-        let bytes_max = self.settings.log_memory.unsynced_bytes_max / 8;
+        let bytes_max = self.settings.memory.unsynced_bytes_max / 8;
         let batches = match self.log.read(applied.next(), last, bytes_max) {
             Ok(batches) => batches,
             Err(error) => {
@@ -71,7 +72,7 @@ impl Node {
         let mut entries = entries.take_while(|(entry, _)| entry.index <= last).peekable();
         let mut batch = Vec::with_capacity(PREFETCH_ENTRIES);
         let levels = self.settings.levels;
-        while entries.peek().is_some() {
+        'apply: while entries.peek().is_some() {
             let next = entries.by_ref().take(PREFETCH_ENTRIES);
             batch.extend(next.map(|(meta, body)| decode_for_store(meta, body, &levels)));
             self.store.warm_up(batch.iter().filter_map(|(_, decoded)| decoded.command()));
@@ -104,6 +105,9 @@ impl Node {
                     }
                 };
                 self.complete_proposal(index, outcome);
+                if self.store.bytes() > store_bytes_max {
+                    break 'apply;
+                }
             }
         }
         output.has_more_work = self.store.applied_index() < commit_index;

@@ -3,6 +3,9 @@
 //! A *round* compacts, one at a time, the shards that have enough dead data, and then writes a
 //! snapshot if one is needed. [`Node::should_compact`] lists all triggers for memory compaction.
 
+mod memory;
+
+use self::memory::Backpressure;
 use super::{
     CheckpointJob, CompactionJob, Node, Output, ReceivedSnapshot, Responder, Response, SendResult,
     SnapshotAt,
@@ -27,6 +30,7 @@ pub(super) struct Snapshots {
     compactions: Compactions,
     checkpoint: CheckpointState,
     backoff: Backoff,
+    backpressure: Backpressure,
     requests: SnapshotRequests,
     /// Bytes appended to the log since the last checkpoint started.
     log_bytes: u64,
@@ -178,12 +182,15 @@ impl Node {
     pub(super) fn maybe_checkpoint(&mut self, output: &mut Output) {
         output.unused_arenas.append(&mut self.store.take_unused());
         if !self.snapshots.is_running() {
+            self.settle_forced_round();
             self.snapshots.round = self.due_round();
             if self.snapshots.round.is_some() {
+                self.note_forced_round();
                 self.snapshots.last_round = LastRound::new(&self.store);
             }
         }
-        let is_freeing = self.snapshots.compactions.freeing_ticks > 0 && self.store.has_retired();
+        let is_freeing = self.snapshots.compactions.freeing_ticks > 0 && self.store.has_retired()
+            || self.is_pinned();
         if self.snapshots.compactions.is_running || self.snapshots.is_writing() || is_freeing {
             return;
         }
@@ -197,7 +204,9 @@ impl Node {
 
     /// Plans a round of shard compactions and an optional snapshot, if either is due.
     fn due_round(&self) -> Option<CompactionRound> {
-        let is_long = self.snapshots.log_bytes >= self.snapshot_interval();
+        let has_many = self.entries_after_snapshot() >= self.settings.memory.snapshot_entries
+            && self.snapshots.backoff.pause_ticks == 0;
+        let is_long = has_many || self.snapshots.log_bytes >= self.snapshot_interval();
         let is_wanted = !self.snapshots.requests.waiting.is_empty();
         let is_quiet = self.snapshots.quiet_ticks >= QUIET_TICKS && self.would_start_faster();
         let is_due_again = self.snapshots.last_round.has_failed
@@ -206,7 +215,8 @@ impl Node {
         let needs_file = (is_long || is_wanted || is_quiet || is_needed) && self.needs_snapshot();
         let needs_resharding =
             !self.snapshots.last_round.has_failed && self.store.needs_resharding();
-        let should_compact = needs_resharding || self.should_compact() && self.may_compact();
+        let should_compact =
+            needs_resharding || self.must_compact() || self.should_compact() && self.may_compact();
         let is_for_growth = is_long || should_compact || self.is_store_full();
         let left = self.store.shards();
         let compactions = self.store.compactions();
@@ -228,6 +238,8 @@ impl Node {
         let CompactionRound { is_for_growth, compactions, .. } = *round;
         let compaction = self.store.next_compaction(is_full, is_aggressive, compactions)?;
         self.snapshots.compactions.is_running = true;
+        self.snapshots.backpressure.compacting_bytes_max =
+            self.store.bytes().saturating_add(compaction.growth_bytes_max());
         Some(CompactionJob { compaction, is_for_growth })
     }
 
@@ -401,8 +413,9 @@ impl Node {
     /// The index after which the log is kept, up to a size limit, so that lagging followers need no
     /// snapshot. Counts live followers, and a follower that is still loading a snapshot.
     fn retain_log_after(&self) -> Index {
-        let is_long =
-            self.raft.log_bytes() > self.snapshot_interval().saturating_mul(LAGGING_LOG_MAX);
+        let entries = self.log.last_index().0 - self.log.base().0.0;
+        let is_long = entries / LAGGING_LOG_MAX > self.settings.memory.snapshot_entries
+            || self.raft.log_bytes() > self.snapshot_interval().saturating_mul(LAGGING_LOG_MAX);
         let followers = self.raft.followers().into_iter();
         let followers = followers.filter(|it| it.is_alive).map(|it| it.match_index);
         let starting = self.snapshots.sent.map(|(index, _)| index);
@@ -502,9 +515,10 @@ impl Node {
     }
 
     /// The size limit for the store's arenas (the shards' memory regions): the store limit minus
-    /// the sessions, cached write outcomes and leases, which are stored outside the arenas.
+    /// everything else that [`Store::counted_bytes`] includes.
     pub(super) fn arena_bytes_max(&self) -> u64 {
-        self.settings.store_bytes_max.saturating_sub(self.store.metadata_bytes())
+        let others = self.store.counted_bytes() - self.store.bytes();
+        self.settings.store_bytes_max.saturating_sub(others)
     }
 }
 

@@ -56,7 +56,7 @@ pub use open::{OpenOptions, Opened, Opening, data_id, holds_data, open};
 pub use promise::Promise;
 pub use recorded::known_membership;
 pub use response::{Mailbox, ReadView, Responder, Response, Slot};
-pub use settings::{LogMemory, Retention, Settings};
+pub use settings::{MemoryLimits, Retention, Settings};
 pub use status::{Outcomes, Stats};
 pub use transfer::{InstallError, Transfer};
 pub use wire::{check_membership, decode_message};
@@ -170,6 +170,7 @@ impl Node {
         }
         let ticks = std::mem::take(&mut input.ticks);
         self.snapshots.advance(ticks);
+        self.count_pinned_ticks(ticks);
         if std::mem::take(&mut input.was_read) {
             self.snapshots.on_read();
         }

@@ -20,7 +20,7 @@ use crate::proto::limits::{KEY_BYTES_MAX, LEASE_TTL_S_MAX, key_is_valid};
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::raft::{EntryKind, Event, Index, NodeId, Refused, RoleKind};
-use crate::store::Range;
+use crate::store::{DELETION_BYTES, Range};
 use crate::wal::{BatchBuilder, DiskSpace, ENTRY_HEADER_BYTES};
 
 /// A client's write that is in the log and not yet applied.
@@ -73,18 +73,25 @@ struct RequiredCapacity {
     growth: Growth,
     /// Whether the write adds data, and is therefore rejected when the store is full.
     adds: bool,
+    /// The most keys that the write deletes. Memory for that was set aside when they were written.
+    deleted_keys: u64,
 }
 
 impl RequiredCapacity {
     fn and(mut self, other: RequiredCapacity) -> RequiredCapacity {
         self.growth.add(other.growth);
-        RequiredCapacity { adds: self.adds || other.adds, ..self }
+        let deleted_keys = self.deleted_keys + other.deleted_keys;
+        RequiredCapacity { adds: self.adds || other.adds, deleted_keys, ..self }
     }
 
     /// The capacity needed to delete this many keys.
     fn of_removing(keys: u64) -> RequiredCapacity {
-        let store_bytes = WRITE_OVERHEAD_BYTES + keys * TOMBSTONE_BYTES;
-        RequiredCapacity { growth: Growth { value_bytes: 0, store_bytes }, adds: false }
+        let store_bytes = WRITE_OVERHEAD_BYTES + keys * DELETION_BYTES;
+        RequiredCapacity {
+            growth: Growth { value_bytes: 0, store_bytes },
+            adds: false,
+            deleted_keys: keys,
+        }
     }
 }
 
@@ -211,7 +218,7 @@ impl Node {
             self.refuse_writes(writes, &self.not_leader());
             return;
         }
-        if self.log.unpersisted_bytes() >= self.settings.log_memory.unsynced_bytes_max {
+        if self.log.unpersisted_bytes() >= self.settings.memory.unsynced_bytes_max {
             self.refuse_writes(writes, &Refusal::BUSY);
             return;
         }
@@ -319,6 +326,12 @@ impl Node {
         };
         let need = self.need_of(op)?;
         let growth = self.check_capacity(need)?;
+        if matches!(op, Op::Transact(_)) {
+            self.check_deletion(need.deleted_keys)?;
+        }
+        if need.adds {
+            self.check_memory(growth.store_bytes - need.deleted_keys * DELETION_BYTES)?;
+        }
         self.restrictions.record(&command);
         Ok((growth, grants))
     }
@@ -397,7 +410,11 @@ impl Node {
         let before = if kept { before as u64 + self.growth.value_bytes } else { 0 };
         let value_bytes = added as u64;
         let store_bytes = before + value_bytes + key.len() as u64 + WRITE_OVERHEAD_BYTES;
-        Ok(RequiredCapacity { growth: Growth { value_bytes, store_bytes }, adds: true })
+        Ok(RequiredCapacity {
+            growth: Growth { value_bytes, store_bytes },
+            adds: true,
+            deleted_keys: 0,
+        })
     }
 
     /// An upper bound on a lease's number of keys after all pending proposals are applied.
@@ -415,7 +432,7 @@ impl Node {
     /// Checks that there is capacity for the write in addition to all pending proposals.
     fn check_capacity(
         &mut self,
-        RequiredCapacity { growth, adds }: RequiredCapacity,
+        RequiredCapacity { growth, adds, .. }: RequiredCapacity,
     ) -> Result<Growth, Refusal> {
         // During a leadership transfer, clients are redirected instead of getting `NoSpace`.
         let stays_leader = self.raft.role() == RoleKind::Leader && self.raft.transferee().is_none();
@@ -485,5 +502,3 @@ const VISITS_MIN: u64 = 1 << 20;
 /// The memory that a write needs in addition to its key and value: the skiplist node and its links,
 /// the version record and the index entry.
 const WRITE_OVERHEAD_BYTES: u64 = 256;
-/// The memory that a deletion needs: a version without a value, and its change log entry.
-const TOMBSTONE_BYTES: u64 = 48;

@@ -18,7 +18,7 @@ pub struct Settings {
     pub txn_operations_max: usize,
     /// The store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
-    pub log_memory: LogMemory,
+    pub memory: MemoryLimits,
     /// The minimum amount of log, in bytes, that triggers a snapshot.
     pub snapshot_log_bytes: u64,
     /// How much history is retained.
@@ -27,19 +27,25 @@ pub struct Settings {
     pub levels: Levels,
 }
 
-/// Limits on the memory of the Raft log.
+/// The node's limits that follow from the memory budget.
 #[derive(Clone, Copy, Debug)]
-pub struct LogMemory {
+pub struct MemoryLimits {
     /// Maximum bytes waiting for this node's own fsync, above which clients get `Busy`. Followers
     /// can commit without the leader's disk, so the limit on uncommitted bytes does not cover these.
     pub unsynced_bytes_max: usize,
     /// The number of entries that triggers a snapshot, however short they are.
     pub snapshot_entries: u64,
+    /// The size to which deletions may grow a store that is already above `store_bytes_max`.
+    pub deleting_bytes_max: u64,
 }
 
-impl Default for LogMemory {
-    fn default() -> LogMemory {
-        LogMemory { unsynced_bytes_max: 64 << 20, snapshot_entries: 8 << 20 }
+impl Default for MemoryLimits {
+    fn default() -> MemoryLimits {
+        MemoryLimits {
+            unsynced_bytes_max: 64 << 20,
+            snapshot_entries: 8 << 20,
+            deleting_bytes_max: u64::MAX,
+        }
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::{Node, Settings};
 use crate::proto::client::{PeerStatus, RoleName, Status};
-use crate::raft::{NodeId, RoleKind};
+use crate::raft::{NodeId, RoleKind, TICK_MS};
 use crate::wal::DiskSpace;
 
 /// The status of a node that has applied nothing and does not vote.
@@ -32,6 +32,8 @@ pub struct Stats {
     pub is_store_full: bool,
     /// Whether even the disk reserve is used up, so that the WAL is waiting for space.
     pub waits_for_space: bool,
+    /// Milliseconds for which readers have held replaced store memory that the node needs.
+    pub pinned_ms: u64,
 }
 
 /// Counts of client writes by outcome since startup.
@@ -54,6 +56,7 @@ impl Node {
             is_disk_full: self.disk_space != DiskSpace::Available,
             is_store_full: self.is_store_full(),
             waits_for_space: self.disk_space == DiskSpace::Exhausted,
+            pinned_ms: u64::from(self.pinned_ticks()) * TICK_MS,
         }
     }
 
@@ -84,7 +87,7 @@ impl Node {
         status.snapshot_index = self.snapshots.newest_index().0;
         status.log_bytes = self.raft.log_bytes();
         status.keys = self.store.keys();
-        status.store_bytes = self.store.bytes() + self.store.metadata_bytes();
+        status.store_bytes = self.store.counted_bytes();
         status.oldest_revision = self.store.oldest().0;
         status.state_hash = self.store.state_hash();
         status.is_disk_full = self.disk_space != DiskSpace::Available;

@@ -41,6 +41,11 @@ impl MemoryBudget {
         (self.store_bytes().max(store_bytes) / 4 * 5).min(store_bytes + store_bytes / 2)
     }
 
+    /// The size to which tombstones may grow a store that was filled with a higher `store_max`.
+    pub fn deleting_store_bytes(&self, store_bytes: u64) -> u64 {
+        (self.total / 5 * 4).max(store_bytes + store_bytes / 16)
+    }
+
     /// Connections per client port.
     pub fn connections(&self) -> usize {
         (self.total >> 20).clamp(128, 4096) as usize

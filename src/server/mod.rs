@@ -52,6 +52,7 @@ pub use lifecycle::run::run;
 pub use limits::budget::{Account, ConnectionGuard, WindowReservation};
 pub use limits::handshakes::Handshakes;
 pub use limits::tcp::{RequestGuard, TcpLimiter, TcpPermit};
+pub use limits::working::{ExceedsPool, Reservation};
 pub use members::dial_back::{DialBack, JoinListener, has_free_ports};
 pub use members::joining::{
     JoinFn, JoinFuture, JoinResponse, Joiner, init, init_joined, is_foreign, local_member,

@@ -154,9 +154,10 @@ fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) ->
         value_bytes_max: settings.value_bytes_max,
         txn_operations_max: settings.txn_operations_max,
         store_bytes_max: settings.store_bytes_max,
-        log_memory: node::LogMemory {
+        memory: node::MemoryLimits {
             unsynced_bytes_max: settings.memory.pending_write_bytes(),
             snapshot_entries: settings.memory.log_entries(),
+            deleting_bytes_max: settings.memory.deleting_store_bytes(settings.store_bytes_max),
         },
         snapshot_log_bytes: settings
             .snapshot_log_bytes

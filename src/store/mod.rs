@@ -47,9 +47,10 @@ pub use self::state::import::{Import, ImportError};
 use self::state::leases::Leases;
 pub use self::state::leases::{Keys, Lease};
 use self::state::once::DedupTable;
+pub use self::state::range_view::RangeView;
 pub use self::state::select::Rows;
 use self::state::session::{Sessions, WriteId};
-pub use self::state::txn::{StepResult, TxnOutcome, TxnPath};
+pub use self::state::txn::{StepResult, StepView, TxnOutcome, TxnPath};
 pub use self::state::users::{User, Users};
 use self::state::write::WriteContext;
 use crate::proto::command::{Command, Level, Outcome, Principal, Revision};
@@ -68,7 +69,7 @@ pub struct Options {
     pub hash_seed: u64,
     /// The size above which a shard may be split, so that each memory compaction copies less.
     pub shard_bytes: u64,
-    /// The limit on the store's size plus the temporary copy that splitting a shard needs.
+    /// The limit on the store's size plus the temporary copy that a compaction builds.
     pub split_bytes_max: u64,
     /// The size of the chunk files into which snapshots divide an arena; a multiple of 64.
     pub chunk_bytes: u32,
@@ -102,6 +103,7 @@ pub struct Store {
     compactions: u64,
     /// The memory regions of replaced shards, which readers may still reference.
     retired: Vec<Arc<Arena>>,
+    retired_bytes: u64,
 }
 
 impl Store {
@@ -125,6 +127,7 @@ impl Store {
             options,
             compactions: 0,
             retired: Vec::new(),
+            retired_bytes: 0,
         })
     }
 
@@ -254,7 +257,7 @@ impl Store {
 
     /// The number of keys at the current revision.
     pub fn keys(&self) -> u64 {
-        self.space.counts().keys
+        self.space.keys()
     }
 
     /// The number of skiplist nodes that a full scan visits: live keys, plus deleted keys that
@@ -363,6 +366,14 @@ impl Store {
         self.space.bytes()
     }
 
+    /// The size that counts against `store_max`: the memory in use, plus the memory set aside so
+    /// that deleting every key always fits, even during a checkpoint.
+    pub fn counted_bytes(&self) -> u64 {
+        // A checkpoint encodes the leases, and a write copies a lease that a checkpoint shares.
+        let reserved = self.keys() * DELETION_BYTES + self.leases.bytes();
+        self.bytes() + self.metadata_bytes() + reserved
+    }
+
     /// The total size of the keys and values at the current revision.
     pub fn live_bytes(&self) -> u64 {
         self.space.counts().live_bytes
@@ -386,6 +397,9 @@ impl Store {
     }
 }
 
+/// The memory set aside for deleting one key: 32 bytes for its tombstone and change log entry, and
+/// 16 toward the old pointer that a running checkpoint saves.
+pub const DELETION_BYTES: u64 = 48;
 /// The default size above which a shard may be split.
 const SHARD_BYTES: u64 = 128 << 20;
 /// The default size of a snapshot's chunk files, equal to the size of an extent.

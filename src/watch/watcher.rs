@@ -1,5 +1,6 @@
 //! A single watch: its key range, and its cursor in the store's change history.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::hub::{Hub, Notifier, Subscription};
@@ -116,6 +117,22 @@ impl Watcher {
             batch.more = !self.hub.wait(self.id, self.cursor.revision);
         }
         Ok(batch)
+    }
+
+    /// Returns to the start of `revision`, so that the next read repeats the last batch. That batch
+    /// must be the first fragment of a revision, and its first change must belong to `revision`.
+    pub fn rewind(&mut self, revision: Revision) {
+        self.cursor = WatchCursor { revision, consumed: 0 };
+        self.is_mid_revision = false;
+    }
+
+    /// The number and approximate encoded size of the changes to report for these revisions.
+    pub fn measure(&self, reader: &Reader, revisions: RangeInclusive<Revision>) -> (usize, usize) {
+        let keys = self.keys.range();
+        let reported = reader.changes_within(revisions).filter(|change| {
+            keys.contains(change.key()) && self.kinds.has(change.value().is_some())
+        });
+        reported.fold((0, 0), |(count, bytes), change| (count + 1, bytes + self.bytes(&change)))
     }
 
     /// The revision up to which this watch has missed no change. `None` while it has changes to

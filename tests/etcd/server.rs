@@ -29,8 +29,12 @@ impl Server {
     }
 
     pub(crate) async fn start_node() -> Server {
+        Server::start_node_with("").await
+    }
+
+    pub(crate) async fn start_node_with(settings: &str) -> Server {
         let address = free_address();
-        let extra = format!("etcd_listen = \"{address}\"\netcd_tls = \"off\"\n");
+        let extra = format!("etcd_listen = \"{address}\"\netcd_tls = \"off\"\n{settings}");
         let process = Process::Node(Cluster::start_with(1, &extra).await);
         Server::ready(address, process).await
     }

@@ -41,7 +41,12 @@ pub(crate) struct Cluster {
     /// Which background work is dropped or fails.
     pub(crate) lost: Lost,
     snapshot_log_bytes: u64,
-    store_bytes_max: u64,
+    pub(crate) store_bytes_max: u64,
+    pub(crate) memory: node::MemoryLimits,
+    /// The largest store that any node has had at the end of a turn.
+    pub(crate) store_bytes_peak: u64,
+    /// A node whose compactions do not report back, and their results.
+    pub(crate) delayed_compactions: Option<(usize, Vec<Option<store::CompactedShards>>)>,
     next_request: u64,
     starts: u64,
     pub(crate) snapshots_sent: usize,
@@ -101,6 +106,9 @@ impl Cluster {
             lost: Lost::Nothing,
             snapshot_log_bytes,
             store_bytes_max,
+            memory: node::MemoryLimits::default(),
+            store_bytes_peak: 0,
+            delayed_compactions: None,
             next_request: 1,
             starts: 0,
             snapshots_sent: 0,
@@ -157,7 +165,7 @@ impl Cluster {
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
                 store_bytes_max: self.store_bytes_max,
-                log_memory: node::LogMemory::default(),
+                memory: self.memory,
                 snapshot_log_bytes: self.snapshot_log_bytes,
                 retention: node::Retention { revisions: 1000, age_ms: 3_600_000 },
                 levels: self.levels[node],
@@ -292,6 +300,7 @@ impl Cluster {
             cell.input.persisted.push(writer.write_and_sync(work).unwrap());
         }
         node.step_out(&mut output);
+        self.store_bytes_peak = self.store_bytes_peak.max(node.status().store_bytes);
         cell.responses.collect();
         assert!(output.failure.is_none() && output.conflicts.is_empty());
         self.outdated.extend(output.lost.map(|_| at));
@@ -303,6 +312,9 @@ impl Cluster {
         let term = node.term();
         if let Some(job) = output.compaction.take() {
             compact(cell, job, self.lost);
+        }
+        if let Some((_, delayed)) = self.delayed_compactions.as_mut().filter(|it| it.0 == at) {
+            delayed.append(&mut cell.input.compacted);
         }
         if let Some(job) = output.checkpoint.take() {
             checkpoint(cell, job, self.lost);

@@ -6,6 +6,7 @@ mod disks;
 mod golden;
 mod leases;
 mod maintenance;
+mod memory;
 mod newer;
 mod open_errors;
 mod repair;

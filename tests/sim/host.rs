@@ -326,7 +326,7 @@ impl Host {
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
                 store_bytes_max: protocol.store_bytes_max,
-                log_memory: node::LogMemory::default(),
+                memory: node::MemoryLimits::default(),
                 snapshot_log_bytes: protocol.snapshot_log_bytes,
                 retention: node::Retention {
                     revisions: protocol.history_revisions,

@@ -158,6 +158,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "shared.rs",
             "long_reads.rs",
             "call.rs",
+            "large_responses.rs",
             "login.rs",
             "methods",
             "endpoint",

@@ -54,8 +54,8 @@ persistence:
   storageClass: ""
   annotations: {}
 
-# All data is held in memory. Unless store_max is set, a node stores up to 60-80% of its memory
-# limit.
+# All data is held in memory. Unless store_max is set, a node stores 56% of a memory limit of 1GiB,
+# and up to 75% of a larger one.
 resources: {}
 
 # hard: pods never share a machine. soft: they share one only if there are too few. "": no

@@ -33,6 +33,8 @@ pub(super) struct Call {
     pub(super) deadline: Instant,
     /// Whether the response is a stream of messages.
     pub(super) is_stream: bool,
+    /// Whether the JSON gateway converts the response, which it can only do with whole messages.
+    pub(super) is_json: bool,
     /// The authenticated etcd user (`None` if auth is disabled), or the authentication error.
     pub(super) user: Result<Option<User>>,
     /// Whether this node's copy of the users and roles was up to date at authentication.
@@ -68,6 +70,7 @@ impl Call {
             started,
             deadline: started + REQUEST_TIMEOUT,
             is_stream: false,
+            is_json: false,
             user: Ok(None),
             auth_is_current: false,
             requires_leader: false,

@@ -7,6 +7,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::Outcome;
 use crate::proto::txn::TxnError;
 use crate::proto::users::UsersRefusal;
+use crate::server::ExceedsPool;
 
 /// The result of a call, with a gRPC status as its default error.
 pub(super) type Result<T, E = Status> = std::result::Result<T, E>;
@@ -86,11 +87,24 @@ pub(super) const NO_LEADER: Error = Error(Code::Unavailable, "no leader");
 pub(super) const TOO_MANY_REQUESTS: Error = Error(Code::ResourceExhausted, "too many requests");
 /// The results of a read-only transaction exceed the response size limit.
 pub(super) const RESPONSE_TOO_LARGE: Error =
-    Error(Code::ResourceExhausted, "the transaction's response is too large");
+    Error(Code::ResourceExhausted, "the response exceeds 4 GiB: request fewer keys");
+/// A streamed response ended early. If the request was a write, it has been applied.
+pub(super) const RESPONSE_INTERRUPTED: Error =
+    Error(Code::Unavailable, "the response was interrupted because it was read too slowly");
 pub(super) const TIMED_OUT: Error = Error(Code::Unavailable, "request timed out");
 /// The write may or may not have been applied.
 pub(super) const UNKNOWN_OUTCOME: Error =
     Error(Code::Unavailable, "request timed out, possibly due to previous leader failure");
+
+/// The error for a response that can neither be streamed nor be built in memory.
+pub(super) fn of_exceeded_pool(ExceedsPool { bytes, bytes_max }: ExceedsPool) -> Status {
+    Status::resource_exhausted(format!(
+        "etcdserver: the response is too large: it needs {} MiB of memory, and this node allows {} \
+         MiB; request fewer keys, or request them in key order over gRPC",
+        bytes.div_ceil(1 << 20),
+        bytes_max >> 20
+    ))
+}
 
 /// Formats an error as etcd's Go library does. Clients parse the status code from this text.
 pub(super) fn as_text(status: &Status) -> String {

@@ -1,7 +1,6 @@
 //! Runs long reads with `block_in_place`, so that other requests move to another thread meanwhile.
 //!
-//! Only a few long reads run this way at a time, because each occupies a CPU and uses memory that
-//! is not accounted for until its response is complete.
+//! Only a few long reads run this way at a time, because each occupies a CPU.
 
 use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
@@ -52,7 +51,7 @@ pub(super) fn ranges<'a>(txn: &Txn<'a>) -> impl Iterator<Item = KeyRange<'a>> {
 
 /// The most keys that are read without `block_in_place`. Reading them takes less than a
 /// millisecond, whereas `block_in_place` costs a few microseconds.
-const SHORT_KEYS: usize = 4096;
+pub(super) const SHORT_KEYS: usize = 4096;
 /// The maximum number of concurrent `block_in_place` reads. Without a limit, hundreds of threads
 /// would starve the node's event loop of CPU.
 const LONG_READS_MAX: usize = 4;

@@ -19,6 +19,7 @@ mod call;
 mod endpoint;
 mod errors;
 mod keys;
+mod large_responses;
 mod login;
 mod long_reads;
 pub(crate) mod messages;

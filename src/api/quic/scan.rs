@@ -53,9 +53,10 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
     while !cursor.is_finished {
         // Yield between pages, so that a scan does not delay heartbeats.
         tokio::task::yield_now().await;
-        if timeout(READER_TIMEOUT, stream.wait_for_capacity(QUEUED_BYTES_MAX)).await.is_err() {
-            // Drop the store reader while the client is stalled, so that the scan does not keep
-            // obsolete store memory allocated.
+        let waited = timeout(READER_TIMEOUT, stream.wait_for_capacity(QUEUED_BYTES_MAX)).await;
+        if waited.is_err() || service.must_release_reader(false) {
+            // Drop the store reader, so that the scan does not keep obsolete store memory
+            // allocated.
             reader = None;
         }
         stream.wait_for_capacity(QUEUED_BYTES_MAX).await.ok()?;

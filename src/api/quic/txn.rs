@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::rows;
 use super::streams::{STREAM_REPLY_BYTES, Stream};
@@ -21,7 +21,7 @@ use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::limits::LARGE_BYTES;
 use crate::proto::txn::{Select, Sort, Step, Txn};
 use crate::proto::{self, Malformed};
-use crate::server::{Caller, Service};
+use crate::server::{Caller, Reservation, Service};
 use crate::store::{self, TxnOutcome};
 
 /// Handles a transaction request, which is an encoded command or a read-only [`Query`].
@@ -60,7 +60,9 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
         _ => write(&frame, stream).await?,
     };
     let txn = txn_of(&frame).map_err(|error| Reply::Refused(invalid(&error)))?;
-    if !is_long(&txn, &applied.view) {
+    // Results on a dedicated stream can be large, so they wait for earlier replies to be read.
+    let may_send = stream.is_shared || !stream.caller.account.replies.is_full();
+    if may_send && !is_long(&txn, &applied.view) {
         applied.send(request_id, &txn, stream);
         return Ok(());
     }
@@ -68,10 +70,7 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
     let Applied { view, done, succeeded } = applied;
     // Drop the read view, so that a stalled client does not keep obsolete store memory allocated.
     drop(view);
-    if stream.wait_for_capacity(STREAM_REPLY_BYTES).await.is_err() {
-        return Ok(());
-    }
-    let permit = LONG_READS.acquire().await.expect("LONG_READS must never be closed");
+    let Some(permit) = long_read_permit(stream).await else { return Ok(()) };
     let view = service.read_from(&stream.caller, done.revision).await;
     let view = view.map_err(|refusal| match succeeded {
         None => Reply::Refused(refusal),
@@ -89,6 +88,30 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
     // Joining the thread fails only while the node is shutting down.
     let _ = sent.await;
     Ok(())
+}
+
+/// Waits for a thread, for working memory and for space for the reply. Returns `None` if the client
+/// has disconnected.
+async fn long_read_permit(stream: &Stream) -> Option<(SemaphorePermit<'static>, Reservation)> {
+    let working = &stream.service.limits.working;
+    loop {
+        stream.wait_for_capacity(STREAM_REPLY_BYTES).await.ok()?;
+        let permit = LONG_READS.acquire().await.expect("LONG_READS must never be closed");
+        let mut reservation = Reservation::default();
+        // The rows are collected, converted and encoded.
+        let bytes = (3 * rows_bytes_max(&stream.service)).min(working.bytes_max());
+        working.reserve(&mut reservation, bytes).await.ok()?;
+        // Other replies may have used up the space in the meantime.
+        if !stream.caller.account.replies.is_full() {
+            return Some((permit, reservation));
+        }
+    }
+}
+
+/// The memory limit for result rows, which allows at least one value of the maximum size.
+fn rows_bytes_max(service: &Service) -> usize {
+    let limits = &service.limits;
+    ROWS_BYTES_MAX.min((limits.working.bytes_max() / 4).max(limits.value_bytes_max + LARGE_BYTES))
 }
 
 /// Whether reading the transaction's results could take long enough to delay heartbeats.
@@ -119,7 +142,8 @@ impl Applied {
         let succeeded = succeeded.map_or_else(|| check_revisions(txn, view), Ok);
         let reply = match succeeded {
             Ok(succeeded) => {
-                let results = view.reader.results_within(txn, *done, ROWS_BYTES_MAX);
+                let budget = rows_bytes_max(&stream.service);
+                let results = view.reader.results_within(txn, *done, budget);
                 reply(*done, succeeded, results, stream.is_shared)
             }
             Err(refusal) => Reply::Refused(refusal),

@@ -11,6 +11,7 @@ use crate::quic::Keyring;
 use crate::server::clients::service::{EnrollmentServices, UiAccess};
 use crate::server::clients::urls;
 use crate::server::limits::Limits;
+use crate::server::limits::working::WorkingMemory;
 use crate::server::monitoring::Monitoring;
 use crate::server::{
     Accounts, DialBack, Findings, Gates, Inbox, Membership, Overview, ProbeCache, Published,
@@ -42,7 +43,7 @@ impl Service {
             membership.set_revocations(&users.enrollment.revocations);
         }
         let limits = Limits {
-            memory: settings.memory,
+            working: WorkingMemory::new(settings.memory.working_bytes()),
             accounts: Accounts::within(settings.memory),
             gates,
             value_bytes_max: settings.value_bytes_max,

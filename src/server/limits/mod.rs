@@ -3,6 +3,7 @@
 //! | resource | module | when the limit is reached |
 //! |---|---|---|
 //! | memory, pending requests and watches, per principal and in total, across all frontends | `budget` | requests are rejected, streams are paused |
+//! | working memory of reads that cannot be streamed | `working` | requests wait, or are rejected if they can never fit |
 //! | QUIC handshakes, per address and in total | `gate` | the sender must validate its address, or is ignored |
 //! | QUIC connections, per principal and in total | `gate` | new connections are refused (a client needs only one) |
 //! | TCP connections, per etcd client and in total | `tcp` | the longest idle connection is evicted (clients pool them) |
@@ -17,17 +18,17 @@ pub(super) mod handshakes;
 pub(super) mod pace;
 pub(super) mod ports;
 pub(super) mod tcp;
+pub(super) mod working;
 
 use budget::Accounts;
 use ports::Gates;
-
-use super::MemoryBudget;
+use working::WorkingMemory;
 
 /// The limits that a node enforces.
 pub struct Limits {
-    pub memory: MemoryBudget,
     /// Per-principal resource quotas.
     pub accounts: Accounts,
+    pub working: WorkingMemory,
     /// Connection limits of the ports.
     pub gates: Gates,
     pub value_bytes_max: usize,

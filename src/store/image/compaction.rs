@@ -18,12 +18,14 @@ use std::sync::Arc;
 
 use super::copying::{self, ShardBuilder};
 use super::files::Pace;
+use super::headroom::arena_copy_bytes_max;
 use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::store::keys::arena::Arena;
 use crate::store::keys::change_log::Entry;
 use crate::store::keys::changes::Changes;
 use crate::store::keys::count::SizeCounts;
+use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::keyspace::NewShard;
 use crate::store::keys::records;
 use crate::store::keys::shards::Shards;
@@ -52,6 +54,10 @@ pub struct Compaction {
     uses_extents: bool,
     /// Whether to copy more long values to free more memory, because the store is nearly full.
     aggressive: bool,
+    /// The most bytes of long values to copy. A split or merge copies all of them regardless.
+    value_bytes_max: u64,
+    /// The bytes that may be written during the compaction.
+    growth_bytes_max: u64,
     spare: Option<UnusedArena>,
 }
 
@@ -93,6 +99,12 @@ pub enum Adoption {
 }
 
 impl Compaction {
+    /// The bytes that may be written to the store until the compaction finishes. Each write is
+    /// also replayed into the copy, so it takes its memory twice.
+    pub fn growth_bytes_max(&self) -> u64 {
+        self.growth_bytes_max
+    }
+
     /// Provides an unused arena (memory region) for the compacted shard, if its capacity matches.
     /// Reuse avoids page faults on fresh memory, which are much of a compaction's cost.
     pub fn reuse(&mut self, spare: UnusedArena) {
@@ -120,6 +132,7 @@ impl Compaction {
             uses_extents: self.uses_extents,
             spare: spare.and_then(|UnusedArena { arena }| Arena::recycle(arena)),
             arena_bytes: self.arena_bytes,
+            value_bytes_max: self.value_bytes_max,
         };
         copying::copy(old, &(oldest.0..=newest.0), &mut new, self.aggressive, pace)?;
         let mut new = new.shards;
@@ -233,7 +246,16 @@ impl Store {
         let sum = |number: fn(&Tree) -> u64| trees.iter().map(number).sum::<u64>();
         let bytes = sum(Tree::bytes);
         let is_whole = range.len() == self.shards();
+        let arena_copy: u64 = trees.iter().map(|tree| self.arena_copy_bytes(tree)).sum();
+        let free = self.compaction_headroom().saturating_sub(arena_copy);
+        let values = sum(|tree| tree.values().bytes());
+        let is_resharding = split_bytes.is_some() || trees.len() > 1;
+        // Copying less than one extent would never free a sparse one.
+        let value_bytes_max = (free / 2).max(EXTENT_BYTES as u64);
+        let value_copy = if is_resharding { values } else { values.min(value_bytes_max) };
         Compaction {
+            value_bytes_max,
+            growth_bytes_max: (free.saturating_sub(value_copy) / 2).max(self.bytes() / 64),
             shards: Arc::clone(self.space.shards()),
             oldest: Revision(self.space.shards().oldest()),
             newest: self.revision,
@@ -297,6 +319,7 @@ impl Store {
                 let retired = self.space.replace(range, new, compacted.oldest);
                 self.space.use_extents(self.level >= level::EXTENTS);
                 self.retired.extend(retired);
+                self.measure_retired();
                 Adoption::Adopted
             }
             declined => {
@@ -310,6 +333,7 @@ impl Store {
                 }
                 let new = compacted.new.iter().map(|(_, tree)| Arc::clone(tree.arena()));
                 self.retired.extend(new);
+                self.measure_retired();
                 Adoption::Declined
             }
         }
@@ -320,6 +344,7 @@ impl Store {
         let old = std::mem::replace(self, store);
         self.retired.extend(old.retired.iter().cloned());
         self.retired.extend(old.space.shards().all().iter().map(|shard| Arc::clone(&shard.arena)));
+        self.measure_retired();
     }
 
     /// Whether compacting some shard is likely to free enough memory for the copy to be adopted.
@@ -334,11 +359,9 @@ impl Store {
     }
 
     fn oversized_shard(&self) -> Option<usize> {
-        let headroom = self.options.split_bytes_max.saturating_sub(self.bytes());
-        self.space
-            .trees()
-            .iter()
-            .position(|tree| self.should_split(tree) && tree.bytes() <= headroom)
+        let fits =
+            |tree: &Tree| arena_copy_bytes_max(tree) + tree.values().bytes() <= self.headroom();
+        self.space.trees().iter().position(|tree| self.should_split(tree) && fits(tree))
     }
 
     fn should_split(&self, tree: &Tree) -> bool {
@@ -382,7 +405,9 @@ impl Store {
             return Some(self.compaction(number..number + 2, None));
         }
         let worth = trees.iter().enumerate().filter(|(_, tree)| {
-            tree.compaction <= compactions && (is_full || is_worth_compacting(tree))
+            // A shard whose history is too long to copy waits until that history is compacted.
+            let fits = self.history_copy_bytes(tree) <= self.compaction_headroom();
+            fits && tree.compaction <= compactions && (is_full || is_worth_compacting(tree))
         });
         let (number, tree) = worth.max_by_key(|(_, tree)| tree.compactable_bytes())?;
         // Split even above `split_bytes_max`: compacting without a split needs almost as much.
@@ -401,7 +426,11 @@ impl Store {
     /// Removes and returns the retired arenas that have no readers left.
     pub fn take_unused(&mut self) -> Vec<UnusedArena> {
         let unused = self.retired.extract_if(.., |arena| Arc::strong_count(arena) == 1);
-        unused.map(|arena| UnusedArena { arena }).collect()
+        let unused: Vec<_> = unused.map(|arena| UnusedArena { arena }).collect();
+        if !unused.is_empty() {
+            self.measure_retired();
+        }
+        unused
     }
 }
 

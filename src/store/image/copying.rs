@@ -36,6 +36,8 @@ pub(crate) struct ShardBuilder {
     /// The memory of a replaced shard, to be reused for the first new shard.
     pub(crate) spare: Option<ArenaWriter>,
     pub(crate) arena_bytes: u64,
+    /// The most bytes of long values to copy out of extents that could be shared instead.
+    pub(crate) value_bytes_max: u64,
 }
 
 impl ShardBuilder {
@@ -52,10 +54,13 @@ impl ShardBuilder {
     }
 }
 
-/// A copied version that must also appear in the new change log.
+/// A copied version that must also appear in the new change log. One list of these is sorted in
+/// place, because it can be half as large as the shard.
 #[derive(Clone, Copy)]
 struct CopiedChange {
-    id: ChangeId,
+    revision: u64,
+    /// The position in key order, until [`find_change_ids`] replaces it with the sub-revision.
+    sub: u32,
     /// The index of the new shard that holds the version.
     shard: u32,
     change: ChangeRef,
@@ -74,17 +79,20 @@ pub(crate) fn copy(
     pace: &Pace,
 ) -> Result<(), Error> {
     new.shard_index(&old[0].from)?;
-    let mut changes: Vec<Vec<(ChangeId, ChangeRef)>> = Vec::new();
+    // Allocate for the worst case: growing would copy the list, and unused pages cost nothing.
+    let old_bytes: u64 = old.iter().map(|shard| shard.arena.used_bytes()).sum();
+    let mut copied = Vec::with_capacity((old_bytes / CHANGE_BYTES_MIN) as usize);
     for Shard { arena, .. } in old {
         // Splits and merges copy all long values, so that each extent belongs to one shard.
         let sharing = match (old, new.split_bytes) {
             ([_], u64::MAX) => {
                 let readable_bytes = readable_bytes(arena, readable, pace)?;
-                Sharing::choose(arena, &readable_bytes, &mut new.shards[0].1, aggressive)
+                let tree = &mut new.shards[0].1;
+                Sharing::choose(arena, &readable_bytes, tree, aggressive, new.value_bytes_max)
             }
             _ => Sharing::default(),
         };
-        let mut copied = Vec::new();
+        let start = copied.len();
         walk(arena, readable, pace, |walkers| {
             let number = new.shard_index(walkers[0].key)?;
             walkers.iter().for_each(|walker| new.shards[number].1.prefetch(walker.key));
@@ -92,22 +100,20 @@ pub(crate) fn copy(
                 let number = new.shard_index(walker.key)?;
                 walker.finish(&mut new.shards[number].1, &sharing, |revision, change| {
                     if revision >= *readable.start() {
-                        let id = ChangeId { revision, sub: 0 };
-                        copied.push(CopiedChange { id, shard: number as u32, change });
+                        let sub = copied.len() as u32;
+                        copied.push(CopiedChange { revision, sub, shard: number as u32, change });
                     }
                 });
             }
             Ok(())
         })?;
-        find_change_ids(arena, &mut copied, &new.shards);
-        changes.resize(new.shards.len(), Vec::new());
-        copied.iter().for_each(|it| changes[it.shard as usize].push((it.id, it.change)));
+        find_change_ids(arena, &mut copied[start..], &new.shards);
     }
-    for ((_, tree), mut changes) in new.shards.iter_mut().zip(changes) {
-        if old.len() > 1 {
-            changes.sort_unstable_by_key(|(id, _)| *id);
-        }
-        tree.add_changes(changes.into_iter());
+    copied.sort_unstable_by_key(|it| (it.shard, it.revision, it.sub));
+    for changes in copied.chunk_by(|a, b| a.shard == b.shard) {
+        let logged =
+            |it: &CopiedChange| (ChangeId { revision: it.revision, sub: it.sub }, it.change);
+        new.shards[changes[0].shard as usize].1.add_changes(changes.iter().map(logged));
     }
     Ok(())
 }
@@ -170,27 +176,24 @@ fn walk(
     }
 }
 
-/// Restores the sub-revision of each copied key version from the old shard's change log, and sorts
-/// `copied` from key order into the order in which the writes were applied.
+/// Restores the sub-revision of each copied key version from the old shard's change log.
 fn find_change_ids(arena: &Arena, copied: &mut [CopiedChange], new: &[NewShard]) {
-    copied.sort_by_key(|copied| copied.id.revision);
+    copied.sort_unstable_by_key(|copied| (copied.revision, copied.sub));
     let marks = change_log::marks(arena);
-    for run in copied.chunk_by_mut(|a, b| a.id.revision == b.id.revision) {
-        let revision = run[0].id.revision;
+    for run in copied.chunk_by_mut(|a, b| a.revision == b.revision) {
+        let revision = run[0].revision;
         if let [change] = run {
             let mark = marks.binary_search_by_key(&revision, |mark| mark.revision);
-            change.id.sub = mark.map_or(0, |mark| marks[mark].sub);
+            change.sub = mark.map_or(0, |mark| marks[mark].sub);
             continue;
         }
-        let by_key = run.to_vec();
         let key = |it: &CopiedChange| {
             let arena = new[it.shard as usize].1.arena();
             Node { arena, at: it.change.node }.key()
         };
-        for (copied, change) in run.iter_mut().zip(Cursor::between(arena, revision, revision)) {
-            let found = by_key.binary_search_by(|copied| key(copied).cmp(change.node.key()));
-            let found = by_key[found.expect("every change of a readable revision was copied")];
-            *copied = CopiedChange { id: change.id, ..found };
+        for change in Cursor::between(arena, revision, revision) {
+            let found = run.binary_search_by(|copied| key(copied).cmp(change.node.key()));
+            run[found.expect("every change of a readable revision was copied")].sub = change.id.sub;
         }
     }
 }
@@ -294,6 +297,7 @@ impl Sharing {
         readable: &[u64],
         tree: &mut Tree,
         aggressive: bool,
+        copied_bytes_max: u64,
     ) -> Sharing {
         let full_share = if aggressive { AGGRESSIVE_PERMILLE } else { FULL_PERMILLE };
         let extents = arena.extents().iter().zip(readable).enumerate();
@@ -304,7 +308,8 @@ impl Sharing {
             })
             .collect();
         extents.sort_by_key(ExtentUsage::share);
-        let mut left = copied_bytes(extents.iter().map(|extent| extent.bytes).sum(), aggressive);
+        let bytes = extents.iter().map(|extent| extent.bytes).sum();
+        let mut left = copied_bytes(bytes, aggressive).min(copied_bytes_max);
         let mut numbers = vec![None; extents.len()];
         for usage in extents {
             if usage.share() <= full_share && usage.readable <= left {
@@ -337,6 +342,8 @@ pub(crate) fn copied_bytes(bytes: u64, aggressive: bool) -> u64 {
     (bytes / share).max(COPIED_BYTES_MIN).min(bytes)
 }
 
+/// The least memory of a change in an arena: its version record and its change log entry.
+const CHANGE_BYTES_MIN: u64 = 24;
 /// The number of keys processed together: about as many cache misses as a CPU core can overlap.
 const WALKERS: usize = 16;
 /// The number of versions visited between checks of the cancel flag.

@@ -297,6 +297,7 @@ impl LoadedSnapshot {
             options: self.options,
             compactions: 0,
             retired: Vec::new(),
+            retired_bytes: 0,
         })
     }
 

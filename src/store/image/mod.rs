@@ -13,6 +13,7 @@ mod copying;
 pub(super) mod files;
 pub(super) mod format;
 mod header;
+mod headroom;
 mod in_use;
 pub(super) mod incoming;
 pub(super) mod legacy;

@@ -29,6 +29,8 @@ pub(crate) struct Keyspace {
     last: ChangeId,
     /// The memory used by all shards, in bytes.
     bytes: u64,
+    /// The number of live keys in all shards.
+    keys: u64,
     /// The usable free space in the fullest arena.
     free_bytes: u64,
 }
@@ -48,7 +50,7 @@ impl Keyspace {
         let (trees, shards) = split(shards);
         let shards = Arc::new(Shards::new(shards.into(), retained_from));
         let mut all =
-            Keyspace { trees, shards, last: ChangeId::default(), bytes: 0, free_bytes: 0 };
+            Keyspace { trees, shards, last: ChangeId::default(), bytes: 0, keys: 0, free_bytes: 0 };
         all.measure();
         all
     }
@@ -78,6 +80,10 @@ impl Keyspace {
     /// the fullest shard's arena, less 1/16 of its capacity as headroom.
     pub(crate) fn free_bytes(&self) -> u64 {
         self.free_bytes
+    }
+
+    pub(crate) fn keys(&self) -> u64 {
+        self.keys
     }
 
     pub(crate) fn counts(&self) -> SizeCounts {
@@ -151,7 +157,9 @@ impl Keyspace {
     fn change<T>(&mut self, key: &[u8], change: impl FnOnce(&mut Tree) -> T) -> T {
         let tree = &mut self.trees[self.shards.shard_index(key)];
         let before = tree.bytes();
+        let others = self.keys - tree.counts().keys;
         let changed = change(tree);
+        self.keys = others + tree.counts().keys;
         self.bytes += tree.bytes() - before;
         self.free_bytes = self.free_bytes.min(free_bytes(tree));
         changed
@@ -200,6 +208,7 @@ impl Keyspace {
 
     fn measure(&mut self) {
         self.bytes = self.sum(Tree::bytes);
+        self.keys = self.counts().keys;
         self.free_bytes = self.trees.iter().map(free_bytes).min().unwrap_or(0);
     }
 }

@@ -167,6 +167,7 @@ impl Import {
             options,
             compactions: 0,
             retired: Vec::new(),
+            retired_bytes: 0,
         }
     }
 }

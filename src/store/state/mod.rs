@@ -10,6 +10,7 @@ pub(super) mod history;
 pub(super) mod import;
 pub(super) mod leases;
 pub(super) mod once;
+pub(super) mod range_view;
 pub(super) mod select;
 pub(super) mod session;
 pub(super) mod state_hash;

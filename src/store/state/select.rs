@@ -2,11 +2,11 @@
 
 use std::cmp::Ordering;
 
+use super::range_view::RangeView;
 use crate::proto::client::ScanMode;
 use crate::proto::command::Revision;
-use crate::proto::range::End;
 use crate::proto::txn::{Filter, Select, Sort};
-use crate::store::keys::reader::{Range, Reader, Row};
+use crate::store::keys::reader::{Reader, Row};
 
 /// The result of a [`Select`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,38 +35,57 @@ impl Row<'_> {
 impl Reader {
     /// Evaluates a [`Select`] at revision `at`, ignoring the revision in the `Select` itself.
     pub fn select(&self, select: &Select<'_>, at: Revision) -> Rows<'_> {
+        self.range(select.keys, at).select(select)
+    }
+}
+
+impl<'a, 'k> RangeView<'a, 'k> {
+    /// Applies the filter, order, limit and mode of a [`Select`] to the rows.
+    pub fn select(&self, select: &Select<'_>) -> Rows<'a> {
         let mut budget = usize::MAX;
-        self.select_within(select, at, &mut budget).unwrap_or_default()
+        self.select_within(select, &mut budget).unwrap_or_default()
     }
 
-    /// Evaluates a [`Select`], deducting the result's size from `budget`; `None` if that runs out.
-    pub(crate) fn select_within(
+    /// Like [`RangeView::select`], but deducts the result's size from `budget`. Returns `None` if
+    /// that runs out.
+    pub(super) fn select_within(
         &self,
         select: &Select<'_>,
-        at: Revision,
         budget: &mut usize,
-    ) -> Option<Rows<'_>> {
-        if select.keys.to == End::One {
-            return Rows::of(self.row(select.keys.from, at).into_iter(), select, budget);
-        }
+    ) -> Option<Rows<'a>> {
         let reverse = select.reverse && select.sort == Sort::Key;
-        let range = Range { reverse, ..Range::of(&select.keys) };
-        Rows::of_ordered(self.scan(range, at), select, reverse, budget)
+        Rows::of_ordered(self.rows(reverse), select, reverse, budget)
+    }
+
+    /// Iterates over the result of a [`Select`] that is sorted by key, without collecting it.
+    pub fn matching(
+        &self,
+        select: &Select<'_>,
+    ) -> impl Iterator<Item = Row<'a>> + Send + use<'a, 'k> {
+        let Select { filter, mode, reverse, limit, .. } = *select;
+        let limit = if mode == ScanMode::Count { 0 } else { limit };
+        self.rows(reverse)
+            .filter(move |row| filter.matches(row.revision.0, row.create_revision.0))
+            .take(usize::try_from(limit).unwrap_or(usize::MAX))
+            .map(move |row| if mode == ScanMode::Keys { Row { value: &[], ..row } } else { row })
+    }
+
+    /// The memory that [`RangeView::select`] needs. A short sort buffer is not included, because it
+    /// is freed on return.
+    pub fn select_bytes(&self, select: &Select<'_>) -> usize {
+        let limit = usize::try_from(select.limit).unwrap_or(usize::MAX);
+        match select.mode {
+            ScanMode::Count => 0,
+            _ if limit <= SORTED_MIN / 2 => limit * ROW_BYTES,
+            // The list of rows is copied when it grows.
+            _ => limit.saturating_mul(2).min(self.count() as usize) * 2 * ROW_BYTES,
+        }
     }
 }
 
 impl<'a> Rows<'a> {
-    /// Evaluates `select` over rows in ascending key order. Returns `None` if the result would take
-    /// `budget` bytes or more.
-    pub(crate) fn of(
-        rows: impl Iterator<Item = Row<'a>>,
-        select: &Select<'_>,
-        budget: &mut usize,
-    ) -> Option<Rows<'a>> {
-        Rows::of_ordered(rows, select, false, budget)
-    }
-
-    /// Like [`Rows::of`], but the rows are in descending key order if `is_reversed`.
+    /// Evaluates `select` over rows in ascending key order, or in descending order if
+    /// `is_reversed`. Returns `None` if the result would take `budget` bytes or more.
     fn of_ordered(
         mut rows: impl Iterator<Item = Row<'a>>,
         select: &Select<'_>,
@@ -105,6 +124,7 @@ impl<'a> Rows<'a> {
         chosen.more |= others > 0 && select.mode != ScanMode::Count;
         if !is_ordered {
             chosen.order(select, limit);
+            chosen.rows.shrink_to_fit();
         }
         if select.mode == ScanMode::Keys {
             chosen.rows.iter_mut().for_each(|row| row.value = &[]);

@@ -1,12 +1,14 @@
 //! Transaction evaluation: which steps run, and what they return.
 //!
 //! [`TxnPath::find`] evaluates the comparisons and selects the steps, which the store applies.
-//! [`Reader::results`] later computes the results on any thread, from the revisions just before and
+//! [`Reader::step_views`] later computes the results on any thread, from the revisions just before and
 //! after the transaction. This keeps the replicated outcome small, and the results reflect the
 //! state at the time of the transaction no matter when they are read.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
+use super::range_view::{EarlierWrites, RangeView};
 use super::select::{ROW_BYTES, Rows, charge_budget};
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};
@@ -50,6 +52,18 @@ pub enum StepResult<'a> {
     Deleted(u64, Vec<Row<'a>>),
     /// The result of a range query.
     Rows(Rows<'a>),
+}
+
+/// The result of one executed transaction step, whose rows have not been read yet.
+pub enum StepView<'a, 't> {
+    /// Whether the comparisons held. The results of the selected branch follow this one.
+    If(bool),
+    /// The key's previous value, if it was requested and the key existed.
+    Put(Option<Row<'a>>),
+    /// The deleted keys, and whether their previous values were requested.
+    Deleted(RangeView<'a, 't>, bool),
+    /// The range of a query, and the query.
+    Rows(RangeView<'a, 't>, Select<'t>),
 }
 
 impl TxnPath {
@@ -141,8 +155,32 @@ impl Reader {
         &'a self,
         txn: &Txn<'_>,
         outcome: TxnOutcome,
-        budget: usize,
+        mut budget: usize,
     ) -> Option<Vec<StepResult<'a>>> {
+        let result = |view| match view {
+            StepView::If(holds) => Some(StepResult::If(holds)),
+            StepView::Put(old) => {
+                charge_budget(old.as_slice(), &mut budget).then_some(StepResult::Put(old))
+            }
+            StepView::Deleted(view, false) => Some(StepResult::Deleted(view.count(), Vec::new())),
+            StepView::Deleted(view, true) => {
+                let rows: Vec<_> = view.rows(false).take(budget / ROW_BYTES + 1).collect();
+                let fits = charge_budget(&rows, &mut budget);
+                fits.then_some(StepResult::Deleted(rows.len() as u64, rows))
+            }
+            StepView::Rows(view, select) => {
+                view.select_within(&select, &mut budget).map(StepResult::Rows)
+            }
+        };
+        self.step_views(txn, outcome)?.into_iter().map(result).collect()
+    }
+
+    /// Like [`Reader::results`], but reads no ranges, so it needs little memory.
+    pub fn step_views<'a, 't>(
+        &'a self,
+        txn: &Txn<'t>,
+        outcome: TxnOutcome,
+    ) -> Option<Vec<StepView<'a, 't>>> {
         let before = outcome.before();
         let after = outcome.revision;
         if before < self.retained_from() {
@@ -150,92 +188,41 @@ impl Reader {
         }
         let path = TxnPath::find(txn, self, before);
         let mut conditions = path.conditions.iter();
-        let mut view = MidTxnView { reader: self, before, after, writes: Vec::new(), budget };
-        let mut results = Vec::with_capacity(path.steps.len());
-        for step in path.steps.iter().map(|&at| &txn.steps[at]) {
-            results.push(match step {
+        let steps = || path.steps.iter().map(|&at| &txn.steps[at]);
+        let all: Arc<[KeyRange<'t>]> = steps().filter_map(written_keys).collect();
+        let mut count = 0;
+        let view = |step: &Step<'t>| {
+            let earlier = |at| EarlierWrites { all: Arc::clone(&all), count, at };
+            let view = match *step {
                 Step::If { .. } => {
-                    StepResult::If(*conditions.next().expect("each `If` step has a result"))
+                    StepView::If(*conditions.next().expect("each `If` step has a result"))
                 }
                 Step::Put { key, previous, .. } => {
-                    let old = previous.then(|| self.row(key, before)).flatten();
-                    if !charge_budget(old.as_slice(), &mut view.budget) {
-                        return None;
-                    }
-                    view.writes.push(KeyRange::key(key));
-                    StepResult::Put(old)
+                    StepView::Put(previous.then(|| self.row(key, before)).flatten())
                 }
                 Step::Delete { keys, previous } => {
-                    let removed = view.removed_by(keys, *previous)?;
-                    view.writes.push(*keys);
-                    removed
+                    StepView::Deleted(self.range(keys, before).after(earlier(None)), previous)
                 }
-                Step::Select(select) => StepResult::Rows(view.select(select)?),
-            });
-        }
-        Some(results)
+                Step::Select(select) => {
+                    let view = match select.revision.map(Revision) {
+                        Some(at) if at < self.retained_from() => return None,
+                        Some(at) => self.range(select.keys, at),
+                        None => self.range(select.keys, before).after(earlier(Some(after))),
+                    };
+                    StepView::Rows(view, select)
+                }
+            };
+            count += usize::from(written_keys(step).is_some());
+            Some(view)
+        };
+        steps().map(view).collect()
     }
 }
 
-/// A view of the state in the middle of a transaction: keys written by earlier steps are read at
-/// the new revision, and all other keys at the old one.
-struct MidTxnView<'a, 't> {
-    reader: &'a Reader,
-    before: Revision,
-    after: Revision,
-    writes: Vec<KeyRange<'t>>,
-    /// The remaining byte budget for result rows.
-    budget: usize,
-}
-
-impl<'a> MidTxnView<'a, '_> {
-    fn is_written(&self, key: &[u8]) -> bool {
-        self.writes.iter().any(|range| range.contains(key))
-    }
-
-    /// The result of a delete step, or `None` if its rows exceed the budget.
-    fn removed_by(&mut self, keys: &KeyRange<'_>, previous: bool) -> Option<StepResult<'a>> {
-        let mut count = 0;
-        let mut rows = Vec::new();
-        for row in self.reader.scan(Range::of(keys), self.before) {
-            if !self.is_written(row.key) {
-                count += 1;
-                rows.extend(previous.then_some(row));
-            }
-            if rows.len() * ROW_BYTES >= self.budget {
-                return None;
-            }
-        }
-        charge_budget(&rows, &mut self.budget).then_some(StepResult::Deleted(count, rows))
-    }
-
-    /// The result of a range query, or `None` if its revision is unavailable or it is too large.
-    fn select(&mut self, select: &Select<'_>) -> Option<Rows<'a>> {
-        let reader = self.reader;
-        if let Some(at) = select.revision {
-            let is_retained = at >= reader.retained_from().0;
-            return is_retained
-                .then(|| reader.select_within(select, Revision(at), &mut self.budget))
-                .flatten();
-        }
-        if self.writes.is_empty() {
-            return reader.select_within(select, self.before, &mut self.budget);
-        }
-        // Merge the two revisions in key order, taking the keys that earlier steps wrote from the
-        // new revision and all other keys from the old one.
-        let range = Range::of(&select.keys);
-        let mut budget = self.budget;
-        let old = reader.scan(range, self.before).filter(|row| !self.is_written(row.key));
-        let new = reader.scan(range, self.after).filter(|row| self.is_written(row.key));
-        let mut old = old.peekable();
-        let mut new = new.peekable();
-        let merged = std::iter::from_fn(|| match (old.peek(), new.peek()) {
-            (Some(old_row), Some(new_row)) if new_row.key < old_row.key => new.next(),
-            (Some(_), _) => old.next(),
-            (None, _) => new.next(),
-        });
-        let rows = Rows::of(merged, select, &mut budget);
-        self.budget = budget;
-        rows
+fn written_keys<'t>(step: &Step<'t>) -> Option<KeyRange<'t>> {
+    match *step {
+        Step::Put { key, .. } => Some(KeyRange::key(key)),
+        Step::Delete { keys, .. } => Some(keys),
+        Step::If { .. } | Step::Select(_) => None,
     }
 }

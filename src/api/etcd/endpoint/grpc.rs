@@ -15,7 +15,7 @@ use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::wire::framing::{Messages, Requests};
 use crate::api::etcd::wire::open_requests::{IsStream, PartialBody};
-use crate::api::etcd::wire::responses::Responses;
+use crate::api::etcd::wire::responses::{Responses, UnaryResponse};
 use crate::api::etcd::wire::{framing, responses};
 use crate::metrics::Calls;
 use crate::task::Boxed;
@@ -45,7 +45,7 @@ enum Handler {
     Stream(Box<dyn Fn(Call, Request<Body>, CallRecorder) -> Response<Body> + Send + Sync>),
 }
 
-type ResponseFuture = Boxed<'static, Result<Bytes>>;
+type ResponseFuture = Boxed<'static, Result<UnaryResponse>>;
 
 impl Method {
     /// Whether the method responds with a stream of messages.
@@ -88,7 +88,7 @@ where
 {
     encoded(service, name, json, move |call, request| {
         let response = handler(call, request);
-        async move { responses::frame(&response.await?) }
+        async move { responses::frame(&response.await?).map(UnaryResponse::Whole) }
     })
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn encoded<Q, F>(
 ) -> Method
 where
     Q: Message + Default + 'static,
-    F: Future<Output = Result<Bytes>> + Send + 'static,
+    F: Future<Output = Result<UnaryResponse>> + Send + 'static,
 {
     let handler = move |call, message| -> ResponseFuture {
         match framing::decode(message) {
@@ -165,7 +165,7 @@ impl Drop for CallRecorder {
 async fn within_limits(
     inbound: Box<CallRequest>,
     handler: impl Fn(Call, Bytes) -> ResponseFuture,
-) -> Result<Bytes> {
+) -> Result<UnaryResponse> {
     let CallRequest { call, request } = &*inbound;
     let deadline = grpc_timeout(request.headers())?.map(|timeout| Instant::now() + timeout);
     check(call, request.headers())?;

@@ -63,6 +63,7 @@ pub(crate) async fn respond(mut call: Call, request: Request<Body>) -> Response<
     };
     // The request timeout starts now, however slow the upload was.
     call.reset_deadline();
+    call.is_json = true;
     let response = routes::respond(Box::new(CallRequest { call, request }), index).await;
     if let Some(status) = Status::from_header_map(response.headers()) {
         return error_response(&status);
@@ -197,8 +198,9 @@ struct Lines {
 
 impl Lines {
     /// Converts a protobuf message to JSON.
-    fn line(&self, message: &[u8]) -> Result<Bytes> {
-        let mut text = Vec::new();
+    fn line(&self, message: Bytes) -> Result<Bytes> {
+        // Base64 needs 1/3 more, and growing the buffer would copy it.
+        let mut text = Vec::with_capacity(message.len() / 2 * 3);
         long_reads::run(message.len() >= LONG_BYTES, || self.write(&mut text, message))?;
         Ok(text.into())
     }
@@ -211,7 +213,7 @@ impl Lines {
         Some(line)
     }
 
-    fn write(&self, text: &mut Vec<u8>, message: &[u8]) -> Result<()> {
+    fn write(&self, text: &mut Vec<u8>, message: Bytes) -> Result<()> {
         let to_status = |error: String| Status::internal(format!("JSON encoding failed: {error}"));
         let message = DynamicMessage::decode(self.message.clone(), message)
             .map_err(|error| to_status(error.to_string()))?;
@@ -245,7 +247,7 @@ impl HttpBody for Lines {
             return Poll::Ready(None);
         };
         let line = match frame?.into_data() {
-            Ok(framed) => Some(self.line(&framed[HEADER_BYTES..])?),
+            Ok(framed) => Some(self.line(framed.slice(HEADER_BYTES..))?),
             Err(frame) => self.on_trailers(&frame.into_trailers().unwrap_or_default()),
         };
         Poll::Ready(line.map(|line| Ok(Frame::data(line))))

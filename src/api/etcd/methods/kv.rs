@@ -1,63 +1,87 @@
 //! `KV/Range`, `Put`, `DeleteRange` and `Compact`.
 
-use bytes::Bytes;
+use prost::Message;
 use tonic::Status;
 
-use super::{Call, Result, errors, keys, lease, long_reads, pb};
+use super::results::{self, Encode, Steps};
+use super::{Call, Result, errors, keys, large_responses, lease, long_reads, pb};
 use crate::api::etcd::call::revision;
+use crate::api::etcd::large_responses::WHOLE_BYTES_MAX;
 use crate::api::etcd::messages::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::api::etcd::wire::rows;
+use crate::api::etcd::wire::responses::{self, UnaryResponse};
+use crate::api::etcd::wire::rows::{self, RANGE_ROWS, RowList, RowMessage};
 use crate::auth::{Access, Verb};
 use crate::proto::client::ScanMode;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Filter, NewLease, NewValue, Select, Sort, Step, Txn};
-use crate::store::{Rows, StepResult};
+use crate::server::Reservation;
+use crate::store::{RangeView, Rows, StepView};
 
 /// Returns a framed `RangeResponse` with the keys at the requested revision. Its header has the
 /// latest revision.
-pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Bytes> {
+pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<UnaryResponse> {
     let query = store_query(&request)?;
     let accesses = [Access::range(Verb::Read, query.keys)];
     let view = call.read_view(&accesses, request.serializable).await?;
     let at = revision(&view, request.revision)?;
     let header = call.shared.header(view.at);
-    let select = || view.reader.select(&query, at);
-    let ranges = [query.keys];
-    if call.budget.replies.is_full() {
-        let bytes =
-            || select().rows.iter().map(|row| row.key.len() + row.value.len()).sum::<usize>();
-        if long_reads::read(&view.reader, ranges, bytes) >= LONG_BYTES {
-            // Copy no rows until the response fits in the connection's memory budget.
-            call.wait_for_capacity().await?;
+    if query.keys.to == End::One && query.mode == ScanMode::Rows && query.filter == Filter::ANY {
+        let row = view.reader.row(query.keys.from, at);
+        if !request.keys_only && row.is_none_or(|row| row.value.len() <= WHOLE_BYTES_MAX) {
+            return rows::frame_one(header, row).map(UnaryResponse::Whole);
         }
     }
-    let encode = || rows::frame(header, &sort_and_limit(&request, select()));
-    long_reads::read(&view.reader, ranges, encode)
+    // Boxed, so that this branch does not enlarge the future of every get.
+    Box::pin(large_responses::run(request.encoded_len(), move |output| async move {
+        let query = store_query(&request)?;
+        let rows = view.reader.range(query.keys, at);
+        let is_long = view.reader.has_many([query.keys], long_reads::SHORT_KEYS);
+        let sort_bytes = sort_bytes(&request, &rows, &query);
+        let mut reservation = Reservation::default();
+        large_responses::reserve(&call, &mut reservation, sort_bytes).await?;
+        let message = long_reads::run(is_long, || range_response(&request, header, rows, query));
+        output.send(&call, &message, reservation, sort_bytes).await
+    }))
+    .await
 }
 
-pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<pb::PutResponse> {
-    let step = put_step(&request)?;
+pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<UnaryResponse> {
     if let Step::Put { key, value: NewValue::Set(value), lease: NewLease::None, previous: false } =
-        step
+        put_step(&request)?
     {
         let (header, _) = call.write(&Op::Put { key, value }).await?;
-        return Ok(pb::PutResponse { header, prev_kv: None });
+        let response = pb::PutResponse { header, prev_kv: None };
+        return responses::frame(&response).map(UnaryResponse::Whole);
     }
-    let txn = Txn { steps: vec![step] };
-    lease::check_txn(&call, &txn).await?;
-    let (txn, view, done) = match call.try_transact(txn).await? {
-        Ok(done) => done,
-        Err(Outcome::KeyMissing) => return Err(missing_key_error(&call, &request).await),
-        Err(outcome) => return Err(errors::of_outcome(outcome)),
-    };
-    let results = view.reader.results(&txn, done).ok_or(errors::UNKNOWN_OUTCOME)?;
-    let prev_kv = match results.first() {
-        Some(StepResult::Put(previous)) => previous.as_ref().map(keys::row),
-        _ => None,
-    };
-    Ok(pb::PutResponse { header: Some(call.shared.header(done.revision)), prev_kv })
+    Box::pin(large_responses::run(request.encoded_len(), move |output| async move {
+        let txn = Txn { steps: vec![put_step(&request)?] };
+        lease::check_txn(&call, &txn).await?;
+        let reservation = results::reserve_before_write(&call, &txn, &request).await?;
+        let (txn, view, done) = match call.try_transact(txn).await? {
+            Ok(done) => done,
+            Err(Outcome::KeyMissing) => return Err(missing_key_error(&call, &request).await),
+            Err(outcome) => return Err(errors::of_outcome(outcome)),
+        };
+        results::send(&call, output, &txn, &request, (&view, done), reservation).await
+    }))
+    .await
+}
+
+impl Encode for pb::PutRequest {
+    fn encode_results<'a>(
+        &self,
+        header: pb::ResponseHeader,
+        steps: &mut Steps<'a>,
+    ) -> Result<RowMessage<'a>> {
+        let StepView::Put(previous) = steps.next()? else { return Err(results::mismatch()) };
+        let mut message = RowMessage::of(&pb::PutResponse { header: Some(header), prev_kv: None });
+        if let Some(row) = previous {
+            message.add_rows(PREV_KV, RowList::Collected(vec![row]));
+        }
+        Ok(message)
+    }
 }
 
 /// Chooses the error for a put whose key does not exist. If the lease does not exist either, etcd
@@ -94,28 +118,54 @@ pub(crate) fn put_step(request: &pb::PutRequest) -> Result<Step<'_>> {
 pub(crate) async fn delete_range(
     call: Call,
     request: pb::DeleteRangeRequest,
-) -> Result<pb::DeleteRangeResponse> {
-    let step = delete_step(&request)?;
-    if let Step::Delete { keys: KeyRange { from: key, to: End::One }, previous: false } = step {
+) -> Result<UnaryResponse> {
+    if let Step::Delete { keys: KeyRange { from: key, to: End::One }, previous: false } =
+        delete_step(&request)?
+    {
         let (header, existed) = call.write(&Op::Delete { key }).await?;
-        return Ok(pb::DeleteRangeResponse {
-            header,
-            deleted: existed.into(),
-            prev_kvs: Vec::new(),
-        });
+        let deleted = existed.into();
+        let response = pb::DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() };
+        return responses::frame(&response).map(UnaryResponse::Whole);
     }
-    let (txn, view, done) = call.transact(Txn { steps: vec![step] }).await?;
-    let header = Some(call.shared.header(done.revision));
-    let respond = || {
-        let results = view.reader.results(&txn, done).ok_or(errors::UNKNOWN_OUTCOME)?;
-        let (deleted, rows) = match results.into_iter().next() {
-            Some(StepResult::Deleted(count, rows)) => (count as i64, rows),
-            _ => (0, Vec::new()),
+    Box::pin(large_responses::run(request.encoded_len(), move |output| async move {
+        let txn = Txn { steps: vec![delete_step(&request)?] };
+        let reservation = results::reserve_before_write(&call, &txn, &request).await?;
+        let (txn, view, done) = call.transact(txn).await?;
+        results::send(&call, output, &txn, &request, (&view, done), reservation).await
+    }))
+    .await
+}
+
+impl Encode for pb::DeleteRangeRequest {
+    fn encode_results<'a>(
+        &self,
+        header: pb::ResponseHeader,
+        steps: &mut Steps<'a>,
+    ) -> Result<RowMessage<'a>> {
+        let StepView::Deleted(rows, previous) = steps.next()? else {
+            return Err(results::mismatch());
         };
-        let prev_kvs = rows.iter().map(keys::row).collect();
-        Ok(pb::DeleteRangeResponse { header, deleted, prev_kvs })
+        let deleted = rows.count();
+        Ok(delete_response(header, deleted, previous.then_some(rows)))
+    }
+}
+
+/// Builds a `DeleteRangeResponse`, with the `previous` rows if they were requested.
+pub(super) fn delete_response<'a>(
+    header: pb::ResponseHeader,
+    deleted: u64,
+    previous: Option<RangeView<'a, 'a>>,
+) -> RowMessage<'a> {
+    let response = pb::DeleteRangeResponse {
+        header: Some(header),
+        deleted: deleted as i64,
+        prev_kvs: Vec::new(),
     };
-    long_reads::read(&view.reader, long_reads::ranges(&txn), respond)
+    let mut message = RowMessage::of(&response);
+    if let Some(rows) = previous {
+        message.add_rows(PREV_KVS, RowList::All(rows));
+    }
+    message
 }
 
 /// Converts a delete request to the equivalent transaction step.
@@ -174,19 +224,47 @@ pub(crate) fn store_query(request: &pb::RangeRequest) -> Result<Select<'_>> {
     })
 }
 
-/// Builds a range response from the rows that the query of [`store_query`] returned.
-pub(crate) fn range_response(
+/// The memory that [`range_response`] needs for its rows.
+fn sort_bytes(request: &pb::RangeRequest, rows: &RangeView<'_, '_>, query: &Select<'_>) -> usize {
+    if is_in_key_order(request) { 0 } else { rows.select_bytes(query) }
+}
+
+/// Whether the rows can be sent as they are read from the store.
+fn is_in_key_order(request: &pb::RangeRequest) -> bool {
+    request.sort_target == SortTarget::Key as i32 || request.count_only
+}
+
+/// Builds a `RangeResponse` from the query that [`store_query`] returned, and the range it reads.
+pub(super) fn range_response<'a>(
     request: &pb::RangeRequest,
     header: pb::ResponseHeader,
-    found: Rows<'_>,
-) -> pb::RangeResponse {
-    let Rows { rows, count, more } = sort_and_limit(request, found);
-    let kvs = rows.iter().map(keys::row).collect();
-    pb::RangeResponse { header: Some(header), kvs, more, count: count as i64 }
+    rows: RangeView<'a, 'a>,
+    query: Select<'a>,
+) -> RowMessage<'a> {
+    let mut message =
+        RowMessage::of(&pb::RangeResponse { header: Some(header), ..Default::default() });
+    let (count, more) = if is_in_key_order(request) {
+        let listed = message.add_rows(RANGE_ROWS, RowList::Selected(rows.clone(), query));
+        let is_limited = query.mode != ScanMode::Count && listed == query.limit;
+        if query.filter == Filter::ANY {
+            let count =
+                if is_limited || query.mode == ScanMode::Count { rows.count() } else { listed };
+            (count, is_limited && count > listed)
+        } else {
+            let unlimited = Select { limit: u64::MAX, ..query };
+            (rows.count(), is_limited && rows.matching(&unlimited).nth(listed as usize).is_some())
+        }
+    } else {
+        let Rows { rows, count, more } = sort_and_limit(request, rows.select(&query));
+        message.add_rows(RANGE_ROWS, RowList::Collected(rows));
+        (count, more)
+    };
+    message.add_fields(&pb::RangeResponse { more, count: count as i64, ..Default::default() });
+    message
 }
 
 /// Sorts and truncates the rows that the query of [`store_query`] returned, where etcd would.
-pub(crate) fn sort_and_limit<'a>(request: &pb::RangeRequest, found: Rows<'a>) -> Rows<'a> {
+fn sort_and_limit<'a>(request: &pb::RangeRequest, found: Rows<'a>) -> Rows<'a> {
     let Rows { mut rows, count, mut more } = found;
     if limits_before_sorting(request) {
         if let Ok((_, sort)) = sort(request) {
@@ -220,7 +298,7 @@ pub(crate) fn sort(request: &pb::RangeRequest) -> Result<(SortOrder, Sort)> {
 
 /// Whether the limit applies before sorting. etcd sorts only the first keys if a request has a sort
 /// target but no sort order, unless it also has revision filters.
-fn limits_before_sorting(request: &pb::RangeRequest) -> bool {
+pub(super) fn limits_before_sorting(request: &pb::RangeRequest) -> bool {
     request.sort_order == SortOrder::None as i32
         && request.sort_target != SortTarget::Key as i32
         && request.limit > 0
@@ -237,8 +315,9 @@ pub(crate) fn has_filters(request: &pb::RangeRequest) -> bool {
     filters != [0; 4]
 }
 
-/// Responses of at least this size wait while the connection's response budget is exhausted.
-const LONG_BYTES: usize = 256 << 10;
+/// Protobuf field numbers: `PutResponse.prev_kv` and `DeleteRangeResponse.prev_kvs`.
+const PREV_KV: u32 = 2;
+const PREV_KVS: u32 = 3;
 
 #[cfg(test)]
 mod tests {
@@ -264,8 +343,8 @@ mod tests {
         assert_eq!((select.sort, select.limit), (Sort::Key, 3));
         let rows = vec![row(b"a", b"3"), row(b"b", b"2"), row(b"c", b"1")];
         let found = Rows { rows, count: 9, more: true };
-        let response = range_response(&request, pb::ResponseHeader::default(), found);
-        let keys: Vec<_> = response.kvs.iter().map(|kv| &kv.key[..]).collect();
+        let response = sort_and_limit(&request, found);
+        let keys: Vec<_> = response.rows.iter().map(|row| row.key).collect();
         assert_eq!((keys, response.more, response.count), (vec![&b"c"[..], b"b"], true, 9));
         let ordered = pb::RangeRequest { sort_order: SortOrder::Ascend as i32, ..request };
         let select = store_query(&ordered).unwrap();

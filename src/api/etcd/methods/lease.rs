@@ -8,15 +8,16 @@ use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use bytes::Bytes;
 use tonic::Status;
 
-use super::{Call, Requests, Responses, Result, errors, pb};
+use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
 use crate::api::etcd::call::User;
+use crate::api::etcd::wire::responses::{self, UnaryResponse};
 use crate::auth::{Access, Permissions, Verb};
 use crate::node::Response;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::LEASE_TTL_S_MAX;
 use crate::proto::txn::{NewLease, Step, Txn};
-use crate::server::retry_until;
+use crate::server::{Reservation, retry_until};
 
 /// Grants a lease, with a random ID if the client supplies none.
 pub(crate) async fn grant(
@@ -56,33 +57,46 @@ pub(crate) async fn revoke(
 pub(crate) async fn time_to_live(
     call: Call,
     request: pb::LeaseTimeToLiveRequest,
-) -> Result<pb::LeaseTimeToLiveResponse> {
+) -> Result<UnaryResponse> {
     let id = LeaseId(request.id as u64);
     let (header, reply) = tokio::try_join!(call.header(), query(&call, LeaseRequest::Show { id }))?;
     let header = Some(header);
     let LeaseReply::Lease(lease) = reply else {
         let unknown =
             pb::LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..Default::default() };
-        return Ok(unknown);
+        return responses::frame(&unknown).map(UnaryResponse::Whole);
     };
-    let keys = if request.keys { readable_keys(&call, id).await? } else { Vec::new() };
-    Ok(pb::LeaseTimeToLiveResponse {
+    let mut reservation = Reservation::default();
+    let keys =
+        if request.keys { list_keys(&call, id, &mut reservation).await? } else { Vec::new() };
+    let frame = responses::frame(&pb::LeaseTimeToLiveResponse {
         header,
         id: request.id,
         // etcd clients expect a remaining TTL below the granted TTL, even right after a grant.
         ttl: (lease.left_ms.saturating_sub(1) / 1000) as i64,
         granted_ttl: lease.ttl_s as i64,
         keys,
+    })?;
+    Ok(whole(&call, frame, reservation))
+}
+
+/// Wraps a response that was built in reserved memory, which the JSON gateway still needs.
+fn whole(call: &Call, frame: Bytes, reservation: Reservation) -> UnaryResponse {
+    UnaryResponse::Whole(if call.is_json {
+        large_responses::holding(frame, reservation)
+    } else {
+        frame
     })
 }
 
 /// Lists the leases, ordered by expiry. An etcd user needs read permission for all keys that are
 /// attached to them.
-pub(crate) async fn leases(
-    call: Call,
-    _: pb::LeaseLeasesRequest,
-) -> Result<pb::LeaseLeasesResponse> {
+pub(crate) async fn leases(call: Call, _: pb::LeaseLeasesRequest) -> Result<UnaryResponse> {
     let header = Some(call.header().await?);
+    let count = call.service().status().leases as usize;
+    let bytes = count * LISTED_BYTES + large_responses::json_bytes(&call, 0, count);
+    let mut reservation = Reservation::default();
+    large_responses::reserve(&call, &mut reservation, bytes).await?;
     let mut all = if call.caller.user().is_none_or(Permissions::is_root) {
         all(&call).await?
     } else {
@@ -90,13 +104,15 @@ pub(crate) async fn leases(
         call.confirm_auth().await?;
         let found = all(&call.as_frontend()).await?;
         for lease in found.iter().filter(|lease| lease.keys > 0) {
-            readable_keys(&call, lease.id).await?;
+            visit_keys(&call, lease.id, Verb::Read, drop).await?;
         }
         found
     };
     all.sort_by_key(|lease| lease.left_ms);
     let leases = all.into_iter().map(|lease| pb::LeaseStatus { id: lease.id.0 as i64 }).collect();
-    Ok(pb::LeaseLeasesResponse { header, leases })
+    large_responses::wait_for_space(&call, bytes).await?;
+    let response = pb::LeaseLeasesResponse { header, leases };
+    Ok(whole(&call, responses::frame(&response)?, reservation))
 }
 
 /// Returns all leases, ordered by ID.
@@ -170,12 +186,29 @@ pub(crate) async fn query(call: &Call, request: LeaseRequest) -> Result<LeaseRep
     }
 }
 
-/// Returns all keys attached to a lease.
+/// Returns all keys attached to a lease. A long list is measured first, and read again once
+/// `reservation` covers it.
 ///
 /// # Errors
-/// If the caller lacks read permission for any of the keys.
-async fn readable_keys(call: &Call, id: LeaseId) -> Result<Vec<Bytes>> {
-    authorized_keys(call, id, Verb::Read).await
+/// If the caller lacks read permission for any of the keys, or the list does not fit in memory.
+async fn list_keys(call: &Call, id: LeaseId, reservation: &mut Reservation) -> Result<Vec<Bytes>> {
+    loop {
+        let mut keys = Vec::new();
+        let mut bytes = 0;
+        let bytes_max = reservation.bytes();
+        let collect = |key: Vec<u8>| {
+            bytes += LISTED_BYTES + 2 * key.len() + large_responses::json_bytes(call, key.len(), 0);
+            if bytes <= bytes_max {
+                keys.push(Bytes::from(key));
+            }
+        };
+        visit_keys(call, id, Verb::Read, collect).await?;
+        if bytes <= bytes_max {
+            return large_responses::wait_for_space(call, bytes).await.map(|()| keys);
+        }
+        // Leave a margin for keys that are attached in the meantime.
+        large_responses::reserve(call, reservation, bytes + bytes / 8).await?;
+    }
 }
 
 /// Checks that the caller may revoke a lease.
@@ -187,7 +220,7 @@ async fn check_revoke(call: &Call, id: LeaseId) -> Result<()> {
         // No per-key check: root and callers without an etcd user may write all keys or none.
         return Ok(());
     }
-    authorized_keys(call, id, Verb::Write).await.map(drop)
+    visit_keys(call, id, Verb::Write, drop).await
 }
 
 /// Checks that the caller may revoke every lease to which a transaction attaches a key.
@@ -200,20 +233,31 @@ pub(crate) async fn check_txn(call: &Call, txn: &Txn<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Returns all keys attached to a lease, if the caller has the given permission for each.
-async fn authorized_keys(call: &Call, id: LeaseId, verb: Verb) -> Result<Vec<Bytes>> {
+/// Passes each key attached to a lease to `visit`, page by page.
+///
+/// # Errors
+/// If the caller lacks the given permission for any of the keys.
+async fn visit_keys(
+    call: &Call,
+    id: LeaseId,
+    verb: Verb,
+    mut visit: impl FnMut(Vec<u8>),
+) -> Result<()> {
     let frontend = call.as_frontend();
-    let mut keys = Vec::<Bytes>::new();
-    loop {
-        let after = keys.last().map_or_else(Vec::new, |key| key.to_vec());
-        let page = query(&frontend, LeaseRequest::Keys { id, after }).await?;
-        let LeaseReply::Keys { keys: found, more } = page else { break };
-        keys.extend(found.into_iter().map(|key| Bytes::from(key.into_vec())));
+    let mut after = Vec::new();
+    while let LeaseReply::Keys { keys, more } =
+        query(&frontend, LeaseRequest::Keys { id, after }).await?
+    {
+        let accesses: Vec<_> = keys.iter().map(|key| Access::key(verb, key)).collect();
+        call.caller.authorize(&accesses).map_err(errors::of_read)?;
+        after = keys.last().map_or_else(Vec::new, |key| key.to_vec());
+        keys.into_iter().for_each(|key| visit(key.into_vec()));
         if !more {
             break;
         }
     }
-    let accesses: Vec<_> = keys.iter().map(|key| Access::key(verb, key)).collect();
-    call.caller.authorize(&accesses).map_err(errors::of_read)?;
-    Ok(keys)
+    Ok(())
 }
+
+/// The memory that listing one lease or key needs, in addition to the bytes of the key.
+const LISTED_BYTES: usize = 128;

@@ -1,6 +1,7 @@
 //! The `Maintenance` service: status, alarms, leadership transfer, hashes and snapshots.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,11 +11,12 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::{Call, Requests, Responses, Result, errors, lease, long_reads, pb};
+use super::{Call, Requests, Responses, Result, errors, large_responses, lease, long_reads, pb};
 use crate::api::blocking::spawn_blocking_with;
 use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::alarm_request::AlarmAction;
 use crate::api::etcd::messages::etcdserverpb::downgrade_request::DowngradeAction;
+use crate::api::etcd::wire::chunked::send_while_reading;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::auth::Verb;
 use crate::migration::Snapshot;
@@ -22,7 +24,7 @@ use crate::node::ReadView;
 use crate::proto::client::{Manage, MemberKind, Refusal};
 use crate::proto::command::Revision;
 use crate::proto::users::{Alarm, AlarmKind, UsersOp};
-use crate::server::retry_until;
+use crate::server::{Reservation, retry_until};
 use crate::store::Range;
 
 /// Returns the status of this node.
@@ -236,6 +238,12 @@ pub(crate) async fn snapshot(
     requests.only().await?;
     call.authorize_snapshot()?;
     let permit = TRANSFERS.try_acquire().map_err(|_| errors::TOO_MANY_REQUESTS)?;
+    let status = call.service().status();
+    let bytes = Snapshot::memory_bytes(status.keys, status.leases);
+    let mut reservation = Reservation::default();
+    // A backup is never rejected for its size.
+    let bytes = bytes.min(call.service().limits.working.bytes_max());
+    large_responses::reserve(&call, &mut reservation, bytes).await?;
     let view = call.read_view(&[], false).await?;
     let leases = lease::all(&call).await?;
     let users = call.users().await?;
@@ -243,7 +251,8 @@ pub(crate) async fn snapshot(
     let snapshot = long_reads::full_scan(read).await?;
     let runtime = Handle::current();
     let (sending, mut chunks) = mpsc::channel(1);
-    let sent = spawn_blocking_with(permit, move || {
+    let service = Arc::clone(&call.shared.service);
+    let sent = spawn_blocking_with((permit, reservation), move || {
         let mut left = snapshot.bytes();
         snapshot.chunks(|chunk| {
             left -= chunk.len() as u64;
@@ -251,7 +260,7 @@ pub(crate) async fn snapshot(
             let blob = Bytes::from(chunk);
             let response =
                 pb::SnapshotResponse { header: None, remaining_bytes: left, blob, version };
-            let queued = runtime.block_on(sending.send_timeout(response, CHUNK_TIMEOUT));
+            let queued = runtime.block_on(send_while_reading(&service, &sending, response));
             queued.map_err(|_| io::ErrorKind::TimedOut.into())
         })
     });
@@ -265,8 +274,6 @@ pub(crate) async fn snapshot(
 
 /// How often to check whether a leadership transfer has completed.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How long a snapshot transfer waits for the client to accept a chunk.
-const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of concurrent snapshot transfers. Each occupies a shared blocking thread.
 const TRANSFERS_MAX: usize = 64;
 

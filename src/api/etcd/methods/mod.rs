@@ -1,7 +1,8 @@
 //! The handlers of the etcd methods. Each validates its request, calls the service, and converts
 //! the result.
 //!
-//! `queue` is the wait queue of locks and elections.
+//! `queue` is the wait queue of locks and elections, and `results` encodes the rows that reads and
+//! writes return.
 
 pub(super) mod auth;
 pub(super) mod election;
@@ -13,6 +14,7 @@ pub(super) mod maintenance;
 pub(super) mod members;
 mod queue;
 pub(super) mod range_stream;
+mod results;
 pub(super) mod txn;
 pub(super) mod watch;
 
@@ -22,4 +24,4 @@ use super::errors::{self, Result};
 use super::messages::etcdserverpb as pb;
 use super::wire::framing::Requests;
 use super::wire::responses::Responses;
-use super::{keys, long_reads};
+use super::{keys, large_responses, long_reads};

@@ -95,7 +95,9 @@ async fn send(
     responses.send(chunk).await;
     responses.wait_for_capacity().await;
     drop(sending);
-    if let Ok(Some(view)) = holder.await {
+    if let Ok(Some(view)) = holder.await
+        && !call.service().must_release_reader(false)
+    {
         return Ok(view);
     }
     let view = call.service().read_now().map_err(errors::of_read)?;

@@ -1,55 +1,39 @@
 //! `KV/Txn`: evaluates comparisons, and then applies one of two lists of operations.
 //!
 //! [`Flattener`] converts a request, which may contain nested transactions, to a flat list of
-//! steps. [`Results`] rebuilds the nested response from the flat results.
+//! steps. [`Encode::encode_results`] rebuilds the nested response from the flat results.
 
-use tonic::Status;
+use prost::Message;
 
-use super::{Call, Result, errors, keys, kv, lease, long_reads, pb};
+use super::results::{self, Encode, Steps};
+use super::{Call, Result, errors, keys, kv, large_responses, lease, pb};
 use crate::api::etcd::messages::etcdserverpb::compare::{
     CompareResult, CompareTarget, TargetUnion,
 };
 use crate::api::etcd::messages::etcdserverpb::request_op::Request;
-use crate::api::etcd::messages::etcdserverpb::response_op::Response;
+use crate::api::etcd::wire::responses::UnaryResponse;
+use crate::api::etcd::wire::rows::RowMessage;
 use crate::proto::lease::LeaseId;
-use crate::proto::range::End;
 use crate::proto::txn::{self, Operand, Relation, Step, Txn};
-use crate::store::{StepResult, TxnOutcome};
+use crate::server::Reservation;
+use crate::store::StepView;
 
 /// Runs a transaction. A read-only transaction does not go through the Raft log.
-pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<pb::TxnResponse> {
-    let (txn, is_serializable) = flatten(&request, call.service().limits.txn_operations_max)?;
-    if txn.steps.iter().any(has_many_rows) {
-        // Wait for memory for the response now: once applied, the transaction cannot be rejected.
-        call.wait_for_capacity().await?;
-    }
-    let (txn, view, done) = if txn.is_read_only() {
-        let (view, done) = call.query(&txn, is_serializable).await?;
-        (txn, view, done)
-    } else {
-        lease::check_txn(&call, &txn).await?;
-        call.transact(txn).await?
-    };
-    let response = || {
-        let results = view.reader.results_within(&txn, done, RESPONSE_BYTES_MAX);
-        let results = results.ok_or_else(|| {
-            // A write has already been applied, so report an unknown outcome, not a rejection.
-            if txn.is_read_only() { errors::RESPONSE_TOO_LARGE } else { errors::UNKNOWN_OUTCOME }
-        })?;
-        Results::new(results, done).respond(&request)
-    };
-    let response = long_reads::read(&view.reader, long_reads::ranges(&txn), response)?;
-    Ok(pb::TxnResponse { header: Some(call.shared.header(done.revision)), ..response })
-}
-
-/// Whether a step can return an unbounded number of rows.
-fn has_many_rows(step: &Step<'_>) -> bool {
-    match step {
-        Step::Select(txn::Select { keys, .. }) | Step::Delete { keys, previous: true } => {
-            keys.to != End::One
-        }
-        Step::Delete { .. } | Step::Put { .. } | Step::If { .. } => false,
-    }
+pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<UnaryResponse> {
+    large_responses::run(request.encoded_len(), move |output| async move {
+        let (txn, is_serializable) = flatten(&request, call.service().limits.txn_operations_max)?;
+        let mut reservation = Reservation::default();
+        let (txn, view, done) = if txn.is_read_only() {
+            let (view, done) = call.query(&txn, is_serializable).await?;
+            (txn, view, done)
+        } else {
+            lease::check_txn(&call, &txn).await?;
+            reservation = results::reserve_before_write(&call, &txn, &request).await?;
+            call.transact(txn).await?
+        };
+        results::send(&call, output, &txn, &request, (&view, done), reservation).await
+    })
+    .await
 }
 
 /// Flattens and validates a transaction. Also returns whether all its reads are serializable.
@@ -160,71 +144,71 @@ fn compare(compare: &pb::Compare) -> Result<txn::Compare<'_>> {
     Ok(txn::Compare { keys, relation, operand })
 }
 
-/// The results of the executed steps, in order, from which the response is built.
-struct Results<'a> {
-    left: std::vec::IntoIter<StepResult<'a>>,
-    /// The store revision that the transaction's next operation sees.
-    now: i64,
-    /// The revision after the transaction.
-    after: i64,
-}
-
-impl<'a> Results<'a> {
-    fn new(results: Vec<StepResult<'a>>, done: TxnOutcome) -> Results<'a> {
-        let after = done.revision.0 as i64;
-        Results { left: results.into_iter(), now: after - i64::from(done.has_changed), after }
-    }
-
-    fn respond(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse> {
-        let Some(StepResult::If(succeeded)) = self.left.next() else { return Err(mismatch()) };
-        let operations = if succeeded { &request.success } else { &request.failure };
-        let responses = operations.iter().map(|one| self.respond_to_op(one));
-        let responses = responses.collect::<Result<_, _>>()?;
-        // Only the outermost transaction gets a populated header.
-        Ok(pb::TxnResponse { header: Some(pb::ResponseHeader::default()), succeeded, responses })
-    }
-
-    fn respond_to_op(&mut self, operation: &pb::RequestOp) -> Result<pb::ResponseOp> {
-        if let Some(Request::RequestTxn(request)) = &operation.request {
-            let response = Some(Response::ResponseTxn(self.respond(request)?));
-            return Ok(pb::ResponseOp { response });
+impl Encode for pb::TxnRequest {
+    fn encode_results<'a>(
+        &self,
+        header: pb::ResponseHeader,
+        steps: &mut Steps<'a>,
+    ) -> Result<RowMessage<'a>> {
+        let StepView::If(succeeded) = steps.next()? else { return Err(results::mismatch()) };
+        let response = pb::TxnResponse { header: Some(header), succeeded, responses: Vec::new() };
+        let mut message = RowMessage::of(&response);
+        for operation in if succeeded { &self.success } else { &self.failure } {
+            message.add_message(RESPONSES, encode_operation(operation, steps)?);
         }
-        let response = match (&operation.request, self.left.next()) {
-            (Some(Request::RequestRange(request)), Some(StepResult::Rows(found))) => {
-                Response::ResponseRange(kv::range_response(request, self.header(), found))
-            }
-            (Some(Request::RequestPut(_)), Some(StepResult::Put(previous))) => {
-                self.now = self.after;
-                let prev_kv = previous.as_ref().map(keys::row);
-                Response::ResponsePut(pb::PutResponse { header: Some(self.header()), prev_kv })
-            }
-            (Some(Request::RequestDeleteRange(_)), Some(StepResult::Deleted(count, rows))) => {
-                if count > 0 {
-                    self.now = self.after;
-                }
-                Response::ResponseDeleteRange(pb::DeleteRangeResponse {
-                    header: Some(self.header()),
-                    deleted: count as i64,
-                    prev_kvs: rows.iter().map(keys::row).collect(),
-                })
-            }
-            _ => return Err(mismatch()),
-        };
-        Ok(pb::ResponseOp { response: Some(response) })
+        Ok(message)
     }
 
-    fn header(&self) -> pb::ResponseHeader {
-        pb::ResponseHeader { revision: self.now, ..pb::ResponseHeader::default() }
+    fn sorts_after_reading(&self) -> bool {
+        self.success.iter().chain(&self.failure).any(|operation| match &operation.request {
+            Some(Request::RequestRange(request)) => kv::limits_before_sorting(request),
+            Some(Request::RequestTxn(request)) => request.sorts_after_reading(),
+            _ => false,
+        })
     }
 }
 
-/// The error for results that do not match the request's structure, which indicates a bug.
-fn mismatch() -> Status {
-    Status::internal("the transaction's results do not match its operations")
+/// Builds the `ResponseOp` of one operation. Only the outermost transaction gets a full header.
+fn encode_operation<'a>(
+    operation: &pb::RequestOp,
+    steps: &mut Steps<'a>,
+) -> Result<RowMessage<'a>> {
+    let header = |revision| pb::ResponseHeader { revision, ..pb::ResponseHeader::default() };
+    let (tag, response) = match operation.request.as_ref().ok_or_else(results::mismatch)? {
+        Request::RequestRange(request) => {
+            let StepView::Rows(rows, query) = steps.next()? else {
+                return Err(results::mismatch());
+            };
+            (RESPONSE_RANGE, kv::range_response(request, header(steps.now), rows, query))
+        }
+        Request::RequestPut(request) => {
+            steps.now = steps.after;
+            (RESPONSE_PUT, request.encode_results(header(steps.now), steps)?)
+        }
+        Request::RequestDeleteRange(_) => {
+            let StepView::Deleted(rows, previous) = steps.next()? else {
+                return Err(results::mismatch());
+            };
+            let deleted = rows.count();
+            if deleted > 0 {
+                steps.now = steps.after;
+            }
+            let previous = previous.then_some(rows);
+            (RESPONSE_DELETE_RANGE, kv::delete_response(header(steps.now), deleted, previous))
+        }
+        Request::RequestTxn(request) => (RESPONSE_TXN, request.encode_results(header(0), steps)?),
+    };
+    let mut message = RowMessage::default();
+    message.add_message(tag, response);
+    Ok(message)
 }
 
-/// The limit on the total size of a transaction's results: each operation could read every key.
-const RESPONSE_BYTES_MAX: usize = 256 << 20;
+/// Protobuf field numbers: `TxnResponse.responses`, and the variants of `ResponseOp`.
+const RESPONSES: u32 = 3;
+const RESPONSE_RANGE: u32 = 1;
+const RESPONSE_PUT: u32 = 2;
+const RESPONSE_DELETE_RANGE: u32 = 3;
+const RESPONSE_TXN: u32 = 4;
 
 #[cfg(test)]
 mod tests;

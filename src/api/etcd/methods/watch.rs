@@ -10,6 +10,9 @@
 //!   revision is at least that of every response this node sent before the progress request.
 //! - The fragments of a revision are consecutive: the Go client drops responses between them.
 //! - A client that stops reading blocks only its own stream, and no events are read for it.
+//! - Unless the client allows fragments, a large revision is one message, which is built in reserved
+//!   working memory. If the node has too little, the watch is canceled as if it were compacted, so
+//!   that the client lists the keys again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -19,7 +22,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::Status;
 
-use super::{Call, Requests, Responses, Result, errors, pb};
+use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
 use crate::api::etcd::keys::{end, key_value};
 use crate::api::etcd::messages::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
@@ -28,7 +31,7 @@ use crate::api::etcd::messages::mvccpb::{Event, KeyValue};
 use crate::proto::client::{ChangeKinds, Watch};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
-use crate::server::ActiveWatch;
+use crate::server::{ActiveWatch, ExceedsPool, Reservation};
 use crate::store::{Change, Reader};
 use crate::watch::Notifier;
 
@@ -180,7 +183,10 @@ impl Stream {
     /// Reads a watch and sends its next events, up to revision `last` if given.
     async fn read(&mut self, id: i64, last: Option<Revision>) -> Result<()> {
         while self.read_batch(id, last).await? {
-            self.responses.wait_for_capacity().await;
+            // A revision with reserved memory is completed at once, to release that memory.
+            if self.watches.get(&id).is_none_or(|watch| watch.large.is_none()) {
+                self.responses.wait_for_capacity().await;
+            }
         }
         Ok(())
     }
@@ -194,7 +200,11 @@ impl Stream {
         let next = watch.read(&view.reader, last.unwrap_or_else(|| view.reader.latest()));
         drop(view);
         match next {
+            ReadResult::Large { revision, events, bytes } => {
+                self.reserve(id, revision, events, bytes).await
+            }
             ReadResult::Events { events, fragment, more } => {
+                let _reservation = watch.large.take_if(|_| !fragment);
                 let until = watch.until;
                 if more && !fragment {
                     self.ready.push_back(id);
@@ -212,15 +222,59 @@ impl Stream {
                 Ok(fragment)
             }
             ReadResult::Compacted(oldest) => {
-                self.watches.remove(&id);
-                self.call.service().metrics.watches_compacted.add_shared(1);
-                let response = self.response(Revision(0), id);
-                let compact_revision = oldest.0 as i64;
-                let ended = pb::WatchResponse { canceled: true, compact_revision, ..response };
-                self.responses.send(ended).await;
+                self.cancel_below(id, oldest, String::new()).await;
                 Ok(false)
             }
         }
+    }
+
+    /// Reserves the memory to send a large revision as one message, or cancels the watch. Returns
+    /// whether the revision can be read.
+    async fn reserve(
+        &mut self,
+        id: i64,
+        revision: Revision,
+        events: usize,
+        bytes: usize,
+    ) -> Result<bool> {
+        let bytes = events * EVENT_BYTES
+            + 2 * bytes
+            + large_responses::json_bytes(&self.call, bytes, 2 * events);
+        loop {
+            let mut reservation = Reservation::default();
+            let working = &self.call.service().limits.working;
+            if let Err(ExceedsPool { bytes_max, .. }) =
+                working.reserve(&mut reservation, bytes).await
+            {
+                let reason = format!(
+                    "the {events} events up to revision {revision} need more than {} MiB of memory \
+                     as one message: list the keys again, or watch with fragment set",
+                    bytes_max >> 20
+                );
+                self.cancel_below(id, revision.next(), reason).await;
+                return Ok(false);
+            }
+            if !self.call.budget.events.is_full() {
+                let Some(watch) = self.watches.get_mut(&id) else { return Ok(false) };
+                watch.buffered.reserve_exact(events);
+                watch.large = Some((revision, reservation));
+                return Ok(true);
+            }
+            // Do not hold the node's working memory while waiting for this client.
+            drop(reservation);
+            self.responses.wait_for_capacity().await;
+        }
+    }
+
+    /// Cancels a watch because the revisions before `oldest` cannot be reported.
+    async fn cancel_below(&mut self, id: i64, oldest: Revision, cancel_reason: String) {
+        self.watches.remove(&id);
+        self.call.service().metrics.watches_compacted.add_shared(1);
+        let response = self.response(Revision(0), id);
+        let compact_revision = oldest.0 as i64;
+        let ended =
+            pb::WatchResponse { canceled: true, compact_revision, cancel_reason, ..response };
+        self.responses.send(ended).await;
     }
 
     async fn reject(&mut self, reason: &str) -> Result<()> {
@@ -252,6 +306,8 @@ struct SingleWatch {
     allows_fragments: bool,
     /// Buffered events of a revision that has been read only in part.
     buffered: Vec<Event>,
+    /// The large revision that is being buffered, and the memory reserved for it.
+    large: Option<(Revision, Reservation)>,
     /// The revision up to which all events have been reported.
     until: Revision,
     /// Whether the client requested periodic progress notifications.
@@ -271,6 +327,9 @@ enum ReadResult {
         /// Whether more changes can be read now. If not, the watch waits to be notified.
         more: bool,
     },
+    /// Nothing was read, because the next message includes this large revision. It has this many
+    /// events of this total size.
+    Large { revision: Revision, events: usize, bytes: usize },
     /// The watch needs a compacted revision. Holds the oldest available revision.
     Compacted(Revision),
 }
@@ -315,6 +374,7 @@ impl SingleWatch {
             has_previous: request.prev_kv,
             allows_fragments: request.fragment,
             buffered: Vec::new(),
+            large: None,
             until: Revision(from.0 - 1).min(latest),
             progress_notify: request.progress_notify,
             has_sent: false,
@@ -323,10 +383,20 @@ impl SingleWatch {
 
     /// Reads the next batch of events, up to revision `last`.
     fn read(&mut self, reader: &Reader, last: Revision) -> ReadResult {
+        let last = self.large.as_ref().map_or(last, |(revision, _)| *revision);
         let batch = match self.watching.watcher.read(reader, last) {
             Ok(batch) => batch,
             Err(compacted) => return ReadResult::Compacted(compacted.oldest),
         };
+        if let Some(first) = batch.changes.first().map(Change::revision)
+            && batch.is_fragment
+            && !self.allows_fragments
+            && self.large.is_none()
+        {
+            self.watching.watcher.rewind(first);
+            let (events, bytes) = self.watching.watcher.measure(reader, first..=batch.until);
+            return ReadResult::Large { revision: batch.until, events, bytes };
+        }
         let events = batch.changes.iter().map(|change| event(change, self.has_previous));
         self.buffered.extend(events);
         let allows_fragments = self.allows_fragments;
@@ -362,3 +432,5 @@ pub(super) fn event(change: &Change<'_>, has_previous: bool) -> Event {
 
 /// The watch ID in responses that apply to no watch or to all watches.
 const NO_WATCH: i64 = -1;
+/// The memory of a buffered event, excluding its key and values.
+const EVENT_BYTES: usize = size_of::<Event>() + 64;

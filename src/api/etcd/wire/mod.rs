@@ -1,7 +1,9 @@
 //! The byte and message layer of etcd connections. `counted_stream` counts bytes, `framing` decodes
-//! gRPC requests, `responses` encodes responses, and `rows` encodes range responses.
-//! `open_requests` accounts for open requests, and `http1_upload` for HTTP/1 request bodies.
+//! gRPC requests, `responses` encodes responses, `rows` encodes rows from the store, and
+//! `chunked` streams them. `open_requests` accounts for open requests, and `http1_upload` for
+//! HTTP/1 request bodies.
 
+pub(super) mod chunked;
 pub(super) mod counted_stream;
 pub(super) mod framing;
 pub(super) mod http1_upload;

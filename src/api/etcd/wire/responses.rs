@@ -19,13 +19,23 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::HEADER_BYTES;
-use crate::api::etcd::errors::Result;
+use crate::api::etcd::errors::{self, Result};
 use crate::lock::Mutex;
 use crate::quic::{Meter, MeterGuard};
 
-/// Builds a unary response from a message that is already framed (see [`frame`]).
-pub(crate) fn unary(message: Bytes) -> Response<Body> {
-    response(UnaryBody { message: Some(message), is_finished: false })
+/// The framed message of a unary response.
+pub(crate) enum UnaryResponse {
+    Whole(Bytes),
+    /// A message that is encoded while it is sent.
+    Chunked(Body),
+}
+
+/// Builds the HTTP response of a unary call.
+pub(crate) fn unary(message: UnaryResponse) -> Response<Body> {
+    match message {
+        UnaryResponse::Whole(it) => response(UnaryBody { message: Some(it), is_finished: false }),
+        UnaryResponse::Chunked(body) => response(body),
+    }
 }
 
 /// Builds a streaming response from the messages that `work` sends; its result is the status. While
@@ -56,13 +66,20 @@ pub(crate) fn frame_of(
     length: usize,
     encode: impl FnOnce(&mut BytesMut) -> Result<(), EncodeError>,
 ) -> Result<Bytes> {
-    let counted = u32::try_from(length);
-    let counted = counted.map_err(|_| Status::resource_exhausted("the response is too large"))?;
+    let counted = frame_length(length)?;
     let mut frame = BytesMut::with_capacity(HEADER_BYTES + length);
     frame.put_u8(0);
     frame.put_u32(counted);
     encode(&mut frame).map_err(|error| Status::internal(error.to_string()))?;
     Ok(frame.freeze())
+}
+
+/// The length field of a frame header.
+///
+/// # Errors
+/// If `length` exceeds the maximum size of a gRPC message.
+pub(crate) fn frame_length(length: usize) -> Result<u32> {
+    u32::try_from(length).map_err(|_| errors::RESPONSE_TOO_LARGE.into())
 }
 
 struct UnaryBody {
@@ -133,9 +150,9 @@ impl<A: Message> HttpBody for StreamBody<A> {
     }
 }
 
-type Polled = Poll<Option<Result<Frame<Bytes>>>>;
+pub(super) type Polled = Poll<Option<Result<Frame<Bytes>>>>;
 
-fn trailers(ended: Result<()>) -> Result<Frame<Bytes>> {
+pub(super) fn trailers(ended: Result<()>) -> Result<Frame<Bytes>> {
     let mut trailers = HeaderMap::with_capacity(2);
     match ended {
         Ok(()) => drop(trailers.insert(Status::GRPC_STATUS, HeaderValue::from_static("0"))),

@@ -1,33 +1,147 @@
-//! Encodes a range response directly from the rows in the store, so that each value is copied only
-//! once.
+//! Encodes responses directly from the rows in the store, so that each value is copied only once.
+//!
+//! A [`RowMessage`] holds the encoded fields of a response, but only a description of its rows. Its
+//! length is therefore known before any row is copied, and it can be encoded in chunks.
 
-use bytes::{BufMut, Bytes};
+use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
+use super::chunked::ChunkSender;
 use super::responses::frame_of;
 use crate::api::etcd::errors::Result;
 use crate::api::etcd::messages::etcdserverpb::{RangeResponse, ResponseHeader};
 use crate::api::etcd::messages::mvccpb::KeyValue;
-use crate::store::{Row, Rows};
+use crate::proto::txn::Select;
+use crate::store::{RangeView, Row};
 
-/// Encodes a framed [`RangeResponse`] with these rows.
-///
-/// # Errors
-/// If the response exceeds the maximum size of a gRPC message.
-pub(crate) fn frame(header: ResponseHeader, found: &Rows<'_>) -> Result<Bytes> {
-    // Concatenated protobuf messages merge, so groups of fields can be encoded separately.
-    let before = RangeResponse { header: Some(header), ..RangeResponse::default() };
-    let more = found.more;
-    let count = found.count as i64;
-    let after = RangeResponse { more, count, ..RangeResponse::default() };
-    let rows = found.rows.iter().map(|row| field_len(ROWS, row_len(row))).sum::<usize>();
-    frame_of(before.encoded_len() + rows + after.encoded_len(), |frame| {
-        before.encode(frame)?;
-        for row in &found.rows {
-            put_prefix(ROWS, row_len(row), frame);
-            put_row(row, frame);
+/// A protobuf message with lists of `KeyValue` rows. Concatenated messages merge, so its groups of
+/// fields are added separately.
+#[derive(Default)]
+pub(crate) struct RowMessage<'a> {
+    /// All fields except the rows.
+    fields: Vec<u8>,
+    lists: Vec<RowField<'a>>,
+    /// The encoded length of all rows.
+    row_bytes: usize,
+    rows: usize,
+}
+
+/// A repeated `KeyValue` field.
+struct RowField<'a> {
+    /// The position in `fields` at which the rows belong.
+    offset: usize,
+    tag: u32,
+    list: RowList<'a>,
+}
+
+/// Rows that can be read repeatedly.
+pub(crate) enum RowList<'a> {
+    Collected(Vec<Row<'a>>),
+    All(RangeView<'a, 'a>),
+    /// The rows that a query in key order selects.
+    Selected(RangeView<'a, 'a>, Select<'a>),
+}
+
+impl<'a> RowList<'a> {
+    fn iter(&self) -> Box<dyn Iterator<Item = Row<'a>> + Send + '_> {
+        match self {
+            RowList::Collected(rows) => Box::new(rows.iter().copied()),
+            RowList::All(view) => Box::new(view.rows(false)),
+            RowList::Selected(view, select) => Box::new(view.matching(select)),
         }
+    }
+}
+
+impl<'a> RowMessage<'a> {
+    /// Starts a message with the fields that are set in `fields`.
+    pub(crate) fn of(fields: &impl Message) -> RowMessage<'a> {
+        RowMessage { fields: fields.encode_to_vec(), ..RowMessage::default() }
+    }
+
+    pub(crate) fn add_fields(&mut self, fields: &impl Message) {
+        fields.encode_raw(&mut self.fields);
+    }
+
+    /// Adds rows as the field `tag`, and returns their number.
+    pub(crate) fn add_rows(&mut self, tag: u32, list: RowList<'a>) -> u64 {
+        let mut rows = 0;
+        for row in list.iter() {
+            rows += 1;
+            self.row_bytes += field_len(tag, row_len(&row));
+        }
+        self.rows += rows;
+        if rows > 0 {
+            self.lists.push(RowField { offset: self.fields.len(), tag, list });
+        }
+        rows as u64
+    }
+
+    /// Adds another message as the field `tag`.
+    pub(crate) fn add_message(&mut self, tag: u32, inner: RowMessage<'a>) {
+        put_prefix(tag, inner.bytes(), &mut self.fields);
+        let start = self.fields.len();
+        self.fields.extend(inner.fields);
+        let moved = |field: RowField<'a>| RowField { offset: start + field.offset, ..field };
+        self.lists.extend(inner.lists.into_iter().map(moved));
+        self.row_bytes += inner.row_bytes;
+        self.rows += inner.rows;
+    }
+
+    /// The encoded length.
+    pub(crate) fn bytes(&self) -> usize {
+        self.fields.len() + self.row_bytes
+    }
+
+    pub(crate) fn rows(&self) -> usize {
+        self.rows
+    }
+
+    /// Encodes the whole message with its gRPC frame header.
+    ///
+    /// # Errors
+    /// If it exceeds the maximum size of a gRPC message.
+    pub(crate) fn frame(&self) -> Result<Bytes> {
+        frame_of(self.bytes(), |frame| {
+            let mut start = 0;
+            for RowField { offset, tag, list } in &self.lists {
+                frame.put_slice(&self.fields[start..*offset]);
+                list.iter().for_each(|row| put_row(*tag, &row, frame));
+                start = *offset;
+            }
+            frame.put_slice(&self.fields[start..]);
+            Ok(())
+        })
+    }
+
+    /// Encodes the message in chunks, each after the client has accepted the previous one.
+    ///
+    /// # Errors
+    /// If the client has disconnected or is too slow.
+    pub(crate) async fn stream(&self, out: &mut ChunkSender) -> Result<()> {
+        let mut start = 0;
+        for RowField { offset, tag, list } in &self.lists {
+            out.write(&self.fields[start..*offset]).await?;
+            for row in list.iter() {
+                put_head(*tag, &row, out.buffer());
+                out.write(row.value).await?;
+                put_tail(&row, out.buffer());
+            }
+            start = *offset;
+        }
+        out.write(&self.fields[start..]).await?;
+        out.flush().await
+    }
+}
+
+/// Encodes the framed [`RangeResponse`] for a single key.
+pub(crate) fn frame_one(header: ResponseHeader, row: Option<Row<'_>>) -> Result<Bytes> {
+    let before = RangeResponse { header: Some(header), ..RangeResponse::default() };
+    let after = RangeResponse { count: row.is_some().into(), ..RangeResponse::default() };
+    let row_bytes = row.map_or(0, |row| field_len(RANGE_ROWS, row_len(&row)));
+    frame_of(before.encoded_len() + row_bytes + after.encoded_len(), |frame| {
+        before.encode(frame)?;
+        row.iter().for_each(|row| put_row(RANGE_ROWS, row, frame));
         after.encode(frame)
     })
 }
@@ -40,12 +154,29 @@ fn row_len(row: &Row<'_>) -> usize {
     between.encoded_len() + texts + after.encoded_len()
 }
 
-/// Encodes a [`KeyValue`].
-fn put_row(row: &Row<'_>, into: &mut impl BufMut) {
-    let [between, after] = numbers(row);
-    put_bytes(KEY, row.key, into);
+/// Encodes a [`KeyValue`] as the field `tag`.
+fn put_row(tag: u32, row: &Row<'_>, into: &mut BytesMut) {
+    put_head(tag, row, into);
+    into.put_slice(row.value);
+    put_tail(row, into);
+}
+
+/// Encodes everything that precedes the bytes of a row's value. Empty fields are omitted.
+fn put_head(tag: u32, row: &Row<'_>, into: &mut BytesMut) {
+    put_prefix(tag, row_len(row), into);
+    if !row.key.is_empty() {
+        put_prefix(KEY, row.key.len(), into);
+        into.put_slice(row.key);
+    }
+    let [between, _] = numbers(row);
     between.encode_raw(into);
-    put_bytes(VALUE, row.value, into);
+    if !row.value.is_empty() {
+        put_prefix(VALUE, row.value.len(), into);
+    }
+}
+
+fn put_tail(row: &Row<'_>, into: &mut BytesMut) {
+    let [_, after] = numbers(row);
     after.encode_raw(into);
 }
 
@@ -60,14 +191,6 @@ fn numbers(row: &Row<'_>) -> [KeyValue; 2] {
     [between, KeyValue { lease: row.lease as i64, ..KeyValue::default() }]
 }
 
-/// Encodes a `bytes` field, omitting it if it is empty.
-fn put_bytes(tag: u32, text: &[u8], into: &mut impl BufMut) {
-    if !text.is_empty() {
-        put_prefix(tag, text.len(), into);
-        into.put_slice(text);
-    }
-}
-
 fn put_prefix(tag: u32, length: usize, into: &mut impl BufMut) {
     encode_key(tag, WireType::LengthDelimited, into);
     encode_varint(length as u64, into);
@@ -78,8 +201,9 @@ fn field_len(tag: u32, length: usize) -> usize {
     key_len(tag) + encoded_len_varint(length as u64) + length
 }
 
-/// Protobuf field numbers: `RangeResponse.kvs`, `KeyValue.key` and `KeyValue.value`.
-const ROWS: u32 = 2;
+/// The protobuf field number of `RangeResponse.kvs`.
+pub(crate) const RANGE_ROWS: u32 = 2;
+/// Protobuf field numbers: `KeyValue.key` and `KeyValue.value`.
 const KEY: u32 = 1;
 const VALUE: u32 = 5;
 
@@ -112,15 +236,18 @@ mod tests {
                     lease: numbers[3],
                 }
             };
-            let found = Rows { rows: texts.iter().map(row).collect(), count: numbers[0], more };
-            let header = ResponseHeader { revision: 7, ..ResponseHeader::default() };
-            let message = RangeResponse {
-                header: Some(header),
-                kvs: found.rows.iter().map(keys::row).collect(),
-                more,
-                count: found.count as i64,
-            };
-            prop_assert_eq!(frame(header, &found).unwrap(), responses::frame(&message).unwrap());
+            let rows: Vec<_> = texts.iter().map(row).collect();
+            let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
+            let kvs = rows.iter().map(keys::row).collect();
+            let count = rows.len() as i64;
+            let expected = responses::frame(&RangeResponse { header, kvs, more, count }).unwrap();
+            if rows.len() <= 1 && !more {
+                prop_assert_eq!(&frame_one(header.unwrap(), rows.first().copied()).unwrap(), &expected);
+            }
+            let mut message = RowMessage::of(&RangeResponse { header, ..Default::default() });
+            message.add_rows(RANGE_ROWS, RowList::Collected(rows));
+            message.add_fields(&RangeResponse { more, count, ..Default::default() });
+            prop_assert_eq!(message.frame().unwrap(), expected);
         }
     }
 }

@@ -1,9 +1,11 @@
 //! Tests for flattening nested transaction requests and rebuilding their responses.
 
 use super::*;
-use crate::proto::command::Revision;
+use crate::api::etcd::messages::etcdserverpb::response_op::Response;
+use crate::proto::command::{Command, Op, Principal, Revision};
 use crate::proto::lease::LeaseId;
-use crate::store::{Row, Rows};
+use crate::raft::Index;
+use crate::store::{Options, Store, TxnOutcome};
 
 fn operation(request: Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
@@ -108,21 +110,16 @@ fn each_operation_header_has_the_revision_after_that_operation() {
         ],
         ..Default::default()
     };
-    let at = Revision(8);
-    let row =
-        Row { key: b"a", value: b"v", revision: at, create_revision: at, version: 1, lease: 0 };
-    let rows = || StepResult::Rows(Rows { rows: vec![row], count: 1, more: false });
-    let results = vec![
-        StepResult::If(true),
-        rows(),
-        StepResult::Deleted(0, Vec::new()),
-        StepResult::Put(None),
-        rows(),
-        StepResult::If(true),
-        rows(),
-    ];
-    let done = TxnOutcome { revision: at, has_changed: true };
-    let response = Results::new(results, done).respond(&request).unwrap();
+    let mut store = Store::new(Options::new(1 << 20, 1)).unwrap();
+    store.skip_revisions(Revision(7));
+    let (txn, _) = flatten(&request, 9).unwrap();
+    let write = Command::WriteOnce { id: 1, since_index: 0, op: Op::Transact(txn.clone()) };
+    store.apply(Index(1), Principal(1), &write);
+    let done = TxnOutcome { revision: Revision(8), has_changed: true };
+    let reader = store.reader();
+    let mut steps = Steps::new(reader.step_views(&txn, done).unwrap(), done);
+    let message = request.encode_results(pb::ResponseHeader::default(), &mut steps).unwrap();
+    let response = pb::TxnResponse::decode(message.frame().unwrap().slice(5..)).unwrap();
     let revisions: Vec<_> = response
         .responses
         .iter()

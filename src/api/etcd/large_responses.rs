@@ -1,0 +1,153 @@
+//! Sends responses whose size depends on the store, within the memory budget.
+//!
+//! | response | memory |
+//! |---|---|
+//! | up to 256 KiB | encoded whole |
+//! | larger, over gRPC | streamed from the store in chunks |
+//! | larger, as JSON | encoded whole, in reserved working memory |
+//! | sorted by anything but the key | an index of the rows, in reserved working memory |
+//!
+//! A response that needs more working memory than the node has is rejected.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::timeout_at;
+
+use super::call::Call;
+use super::errors::{self, Result};
+use super::long_reads;
+use super::wire::chunked;
+use super::wire::open_requests::CHUNK_BYTES;
+use super::wire::responses::{self, UnaryResponse};
+use super::wire::rows::RowMessage;
+use crate::server::Reservation;
+use crate::task;
+
+/// The destination of one response.
+pub(super) struct Output {
+    /// Receives the response as soon as it starts to be streamed.
+    started: oneshot::Sender<UnaryResponse>,
+    /// The memory of the request, which is held until the response is complete.
+    request_bytes: usize,
+}
+
+/// Runs a handler that ends with [`Output::send`]. If its response is streamed, the rest of the
+/// handler runs as a separate task, so that its timeouts fire even while the client is not reading.
+pub(super) async fn run<F>(
+    request_bytes: usize,
+    handler: impl FnOnce(Output) -> F,
+) -> Result<UnaryResponse>
+where
+    F: Future<Output = Result<Bytes>> + Send + 'static,
+{
+    let (started, streamed) = oneshot::channel();
+    let mut work = Box::pin(handler(Output { started, request_bytes }));
+    tokio::select! {
+        biased;
+        whole = &mut work => whole.map(UnaryResponse::Whole),
+        Ok(response) = streamed => {
+            task::spawn(work);
+            Ok(response)
+        }
+    }
+}
+
+impl Output {
+    /// Returns the framed message, or streams it and then returns nothing. `reservation` holds the
+    /// memory that the message already uses.
+    ///
+    /// # Errors
+    /// If the message does not fit in memory, or memory does not become available in time.
+    pub(super) async fn send(
+        self,
+        call: &Call,
+        message: &RowMessage<'_>,
+        mut reservation: Reservation,
+        sort_bytes: usize,
+    ) -> Result<Bytes> {
+        reserve_for(call, message, &mut reservation, sort_bytes).await?;
+        if message.bytes() <= WHOLE_BYTES_MAX || call.is_json {
+            let frame = long_reads::run(message.bytes() > WHOLE_BYTES_MAX, || message.frame())?;
+            return Ok(if call.is_json { holding(frame, reservation) } else { frame });
+        }
+        let service = Arc::clone(&call.shared.service);
+        let (mut chunks, response) = chunked::start(message.bytes(), service)?;
+        // One chunk is being filled and one is queued. The connection counts the one that it sends.
+        let _memory_charge = call.budget.replies.track(2 * CHUNK_BYTES + self.request_bytes);
+        self.started.send(response).map_err(|_| errors::STOPPED)?;
+        // Let `run` pick up the response before this future can complete.
+        tokio::task::yield_now().await;
+        message.stream(&mut chunks).await.map(|()| Bytes::new())
+    }
+}
+
+/// Waits until there is memory to send `message`, whose sorted rows take `sort_bytes`.
+///
+/// # Errors
+/// As [`Output::send`].
+pub(super) async fn reserve_for(
+    call: &Call,
+    message: &RowMessage<'_>,
+    reservation: &mut Reservation,
+    sort_bytes: usize,
+) -> Result<()> {
+    responses::frame_length(message.bytes())?;
+    let json_bytes = json_bytes(call, message.bytes(), message.rows());
+    if json_bytes > WHOLE_BYTES_MAX {
+        reserve(call, reservation, sort_bytes + json_bytes).await?;
+    }
+    wait_for_space(call, message.bytes()).await
+}
+
+/// Waits until the client has read enough earlier responses for one of this size.
+///
+/// # Errors
+/// If the call's deadline passes first.
+pub(super) async fn wait_for_space(call: &Call, bytes: usize) -> Result<()> {
+    if bytes > WHOLE_BYTES_MAX { call.wait_for_capacity().await } else { Ok(()) }
+}
+
+/// Waits until `reservation` covers `bytes` of working memory.
+///
+/// # Errors
+/// If the node has less working memory, or it does not become available in time.
+pub(super) async fn reserve(
+    call: &Call,
+    reservation: &mut Reservation,
+    bytes: usize,
+) -> Result<()> {
+    if bytes <= reservation.bytes() {
+        return Ok(());
+    }
+    let reserved = call.service().limits.working.reserve(reservation, bytes);
+    let reserved = timeout_at(call.deadline, reserved).await;
+    reserved.map_err(|_| errors::TOO_MANY_REQUESTS)?.map_err(errors::of_exceeded_pool)
+}
+
+/// The memory that the JSON gateway needs for a message with this many rows; 0 for a gRPC call.
+pub(super) fn json_bytes(call: &Call, message_bytes: usize, rows: usize) -> usize {
+    if call.is_json { 3 * message_bytes + JSON_ROW_BYTES * rows } else { 0 }
+}
+
+/// Keeps a reservation until the frame is dropped.
+pub(super) fn holding(frame: Bytes, reservation: Reservation) -> Bytes {
+    Bytes::from_owner(ReservedFrame { frame, _reservation: reservation })
+}
+
+struct ReservedFrame {
+    frame: Bytes,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for ReservedFrame {
+    fn as_ref(&self) -> &[u8] {
+        &self.frame
+    }
+}
+
+/// A response up to this size is encoded whole, and does not wait for earlier responses to be read.
+pub(super) const WHOLE_BYTES_MAX: usize = 256 << 10;
+/// The memory of a row's fields while they are converted to JSON.
+const JSON_ROW_BYTES: usize = 1024;

@@ -1,0 +1,133 @@
+//! Sends the message of a unary response in chunks, so that it is never in memory as a whole.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use hyper::body::{Body as HttpBody, Frame};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::HEADER_BYTES;
+use super::open_requests::CHUNK_BYTES;
+use super::responses::{Polled, UnaryResponse, frame_length, trailers};
+use crate::api::etcd::errors::{self, Result};
+use crate::proto::limits::KEY_BYTES_MAX;
+use crate::server::Service;
+
+/// Starts a message of `length` bytes, which are then written to the returned sender.
+///
+/// # Errors
+/// If the message exceeds the maximum size of a gRPC message.
+pub(crate) fn start(length: usize, service: Arc<Service>) -> Result<(ChunkSender, UnaryResponse)> {
+    let mut buffer = ChunkSender::new_buffer();
+    buffer.put_u8(0);
+    buffer.put_u32(frame_length(length)?);
+    let (sender, chunks) = mpsc::channel(1);
+    let body = ChunkedBody { chunks, left: HEADER_BYTES + length, is_finished: false };
+    Ok((ChunkSender { buffer, sender, service }, UnaryResponse::Chunked(Body::new(body))))
+}
+
+/// Writes a message in chunks, at the client's pace.
+pub(crate) struct ChunkSender {
+    buffer: BytesMut,
+    sender: mpsc::Sender<Bytes>,
+    service: Arc<Service>,
+}
+
+impl ChunkSender {
+    fn new_buffer() -> BytesMut {
+        BytesMut::with_capacity(CHUNK_BYTES)
+    }
+
+    /// The current chunk, which has space for a key and a few integers between writes.
+    pub(crate) fn buffer(&mut self) -> &mut BytesMut {
+        &mut self.buffer
+    }
+
+    /// Appends bytes, and sends each chunk that they fill.
+    ///
+    /// # Errors
+    /// As [`send_while_reading`].
+    pub(crate) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
+        const FULL_BYTES: usize = CHUNK_BYTES - 2 * KEY_BYTES_MAX;
+        while self.buffer.len() + bytes.len() >= FULL_BYTES {
+            let (first, rest) = bytes.split_at(FULL_BYTES.saturating_sub(self.buffer.len()));
+            self.buffer.put_slice(first);
+            self.flush().await?;
+            bytes = rest;
+        }
+        self.buffer.put_slice(bytes);
+        Ok(())
+    }
+
+    /// Sends the current chunk, unless it is empty.
+    ///
+    /// # Errors
+    /// As [`send_while_reading`].
+    pub(crate) async fn flush(&mut self) -> Result<()> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let chunk = std::mem::replace(&mut self.buffer, ChunkSender::new_buffer());
+        send_while_reading(&self.service, &self.sender, chunk.freeze()).await
+    }
+}
+
+/// Queues the next part of a response that holds a store reader.
+///
+/// # Errors
+/// If the client has disconnected or stopped reading, or the node needs the reader's memory.
+pub(crate) async fn send_while_reading<T>(
+    service: &Service,
+    sender: &mpsc::Sender<T>,
+    part: T,
+) -> Result<()> {
+    for stalled_s in 0..STALLED_S_MAX {
+        if service.must_release_reader(stalled_s > 0) {
+            break;
+        }
+        if let Ok(permit) = timeout(Duration::from_secs(1), sender.reserve()).await {
+            permit.map_err(|_| errors::RESPONSE_INTERRUPTED)?.send(part);
+            return Ok(());
+        }
+    }
+    Err(errors::RESPONSE_INTERRUPTED.into())
+}
+
+/// The receiving half of a [`ChunkSender`].
+struct ChunkedBody {
+    chunks: mpsc::Receiver<Bytes>,
+    /// The bytes of the framed message that have yet to arrive.
+    left: usize,
+    is_finished: bool,
+}
+
+impl HttpBody for ChunkedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        if self.is_finished {
+            return Poll::Ready(None);
+        }
+        if let Some(chunk) = ready!(self.chunks.poll_recv(context)) {
+            self.left -= chunk.len();
+            return Poll::Ready(Some(Ok(Frame::data(chunk))));
+        }
+        self.is_finished = true;
+        let ended = if self.left == 0 { Ok(()) } else { Err(errors::RESPONSE_INTERRUPTED.into()) };
+        Poll::Ready(Some(trailers(ended)))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.is_finished
+    }
+}
+
+/// The seconds for which a client may accept no chunk of a response that holds a store reader.
+const STALLED_S_MAX: u32 = 30;

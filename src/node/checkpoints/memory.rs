@@ -1,0 +1,148 @@
+//! Keeps the store within its share of the memory budget while it is written and compacted.
+//!
+//! A leader rejects writes that do not fit. Committed entries cannot be rejected, so a node that
+//! replays its WAL or follows a leader pauses applying them until a memory compaction has freed
+//! space. The leader's store fitted at every log index, so a compacted store fits there too.
+//!
+//! # Invariants
+//!
+//! - Applying is paused only while a compaction or a reader can still free memory. A store that is
+//!   above its limit with nothing to reclaim therefore opens, and applies deletions.
+//! - A leader never pauses applying the entries of its own term.
+
+use crate::node::Node;
+use crate::proto::client::Refusal;
+use crate::raft::RoleKind;
+
+/// The state of the backpressure on writes and on applying entries.
+#[derive(Default)]
+pub(super) struct Backpressure {
+    /// The store size that compaction could not reduce, which replaces a lower `store_max`.
+    floor_bytes: u64,
+    /// The size of the shards at the start of the round that applying is waiting for.
+    forced_from: Option<u64>,
+    /// The size to which the shards may grow during the running compaction, which duplicates all
+    /// writes made in the meantime.
+    pub(super) compacting_bytes_max: u64,
+    /// Ticks for which readers have held replaced shards whose memory is needed.
+    pinned_ticks: u32,
+}
+
+impl Node {
+    /// Checks that a write that adds `own_bytes` fits in memory, after all pending proposals.
+    pub(in crate::node) fn check_memory(&self, own_bytes: u64) -> Result<(), Refusal> {
+        let max = self.arena_bytes_max();
+        let bytes = self.store.bytes() + self.growth.store_bytes;
+        // The write that fills the store may exceed the limit by one value.
+        let excess_max = self.settings.value_bytes_max as u64 + EXCESS_BYTES;
+        let is_too_large = bytes + own_bytes > max.saturating_add(excess_max);
+        if is_too_large && self.growth.is_none() && !self.will_free_space() {
+            return Err(Refusal::NoSpace);
+        }
+        let is_log_full = self.snapshots.is_running()
+            && self.entries_after_snapshot() / 3 >= self.settings.memory.snapshot_entries;
+        if is_too_large || bytes > max.min(self.compacting_bytes_max()) || is_log_full {
+            return Err(Refusal::BUSY);
+        }
+        if self.is_pinned() { Err(Refusal::BUSY) } else { Ok(()) }
+    }
+
+    /// Checks that the tombstones of this many keys fit in memory. They always do in a store within
+    /// `store_max`, but the store may have been filled with a higher limit.
+    pub(in crate::node) fn check_deletion(&self, keys: u64) -> Result<(), Refusal> {
+        let bytes = self.store.bytes() + self.store.metadata_bytes();
+        let needed = keys.min(self.store.keys()) * TOMBSTONE_BYTES;
+        let free = self.settings.memory.deleting_bytes_max.saturating_sub(bytes);
+        if needed <= free.max(EXCESS_BYTES) {
+            return Ok(());
+        }
+        let keys_max = free.max(bytes / 16) / TOMBSTONE_BYTES;
+        if needed > keys_max * TOMBSTONE_BYTES {
+            let reason = format!(
+                "the store is above store_max, and the leader has too little memory to delete \
+                 {keys} keys at once: delete ranges of at most {keys_max} keys"
+            );
+            return Err(Refusal::Invalid { reason });
+        }
+        if self.will_free_space() || !self.growth.is_none() { Err(Refusal::BUSY) } else { Ok(()) }
+    }
+
+    /// The size of the shards above which this event-loop iteration stops applying entries, or
+    /// `None` if applying must wait for memory.
+    pub(in crate::node) fn apply_bytes_max(&self) -> Option<u64> {
+        if self.raft.role() == RoleKind::Leader && self.has_applied_earlier_terms() {
+            return Some(u64::MAX);
+        }
+        let bytes = self.store.bytes();
+        if self.must_compact() || self.is_pinned() || bytes > self.compacting_bytes_max() {
+            return None;
+        }
+        let free = self.ceiling_bytes().saturating_sub(self.store.counted_bytes());
+        let step = free.max(self.limit_bytes() / RECLAIM_DIVISOR);
+        Some(bytes.saturating_add(step).min(self.compacting_bytes_max()))
+    }
+
+    /// Whether the store is so far above its limit that it must be compacted before it grows.
+    pub(super) fn must_compact(&self) -> bool {
+        self.store.counted_bytes() > self.ceiling_bytes()
+            && !self.snapshots.last_round.has_failed
+            && self.store.reclaimable_bytes() > self.limit_bytes() / RECLAIM_DIVISOR
+    }
+
+    /// Evaluates the last compaction round. Call while none is running, before the next is planned.
+    pub(super) fn settle_forced_round(&mut self) {
+        let counted = self.store.counted_bytes();
+        let least = self.limit_bytes() / RECLAIM_DIVISOR;
+        let left = self.snapshots.last_round.store_bytes;
+        let state = &mut self.snapshots.backpressure;
+        let freed = state.forced_from.take().map(|from| from.saturating_sub(left));
+        let is_futile = freed.is_some_and(|freed| freed <= least);
+        state.floor_bytes = if is_futile { counted } else { state.floor_bytes.min(counted) };
+    }
+
+    /// Records whether applying is waiting for the compaction round that is starting.
+    pub(super) fn note_forced_round(&mut self) {
+        self.snapshots.backpressure.forced_from = self.must_compact().then(|| self.store.bytes());
+    }
+
+    /// Whether readers hold replaced shards whose memory is needed.
+    pub(super) fn is_pinned(&self) -> bool {
+        let retired = self.store.retired_bytes();
+        retired > 0 && self.store.counted_bytes() + retired > self.ceiling_bytes()
+    }
+
+    pub(in crate::node) fn count_pinned_ticks(&mut self, ticks: u32) {
+        let so_far = self.pinned_ticks().saturating_add(ticks);
+        self.snapshots.backpressure.pinned_ticks = if self.is_pinned() { so_far } else { 0 };
+    }
+
+    pub(in crate::node) fn pinned_ticks(&self) -> u32 {
+        self.snapshots.backpressure.pinned_ticks
+    }
+
+    pub(super) fn entries_after_snapshot(&self) -> u64 {
+        self.store.applied_index().0.saturating_sub(self.snapshots.newest_index().0)
+    }
+
+    fn compacting_bytes_max(&self) -> u64 {
+        let is_running = self.snapshots.compactions.is_running;
+        if is_running { self.snapshots.backpressure.compacting_bytes_max } else { u64::MAX }
+    }
+
+    fn limit_bytes(&self) -> u64 {
+        self.settings.store_bytes_max.max(self.snapshots.backpressure.floor_bytes)
+    }
+
+    /// The limit plus a tolerance, because nodes compact their memory at different times.
+    fn ceiling_bytes(&self) -> u64 {
+        let limit = self.limit_bytes();
+        limit.saturating_add(limit / 16)
+    }
+}
+
+/// How far one write may exceed a limit, in addition to its value.
+const EXCESS_BYTES: u64 = 1 << 20;
+/// The memory of a tombstone and its change log entry.
+const TOMBSTONE_BYTES: u64 = 32;
+/// Applying waits for a compaction only if that may free 1/64 of the store.
+const RECLAIM_DIVISOR: u64 = 64;

@@ -1,0 +1,95 @@
+//! Working memory for reads that cannot be streamed from the store.
+//!
+//! A request reserves its memory before it allocates any. Reservations are granted in arrival
+//! order, and one that exceeds the whole pool is rejected.
+
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+/// The node-wide pool of working memory.
+pub struct WorkingMemory {
+    /// One permit per KiB.
+    permits: Arc<Semaphore>,
+    bytes_max: usize,
+}
+
+/// Working memory that one request holds until it drops this value.
+#[derive(Debug, Default)]
+pub struct Reservation(Option<OwnedSemaphorePermit>);
+
+/// A request needs more working memory than the node has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExceedsPool {
+    pub bytes: usize,
+    pub bytes_max: usize,
+}
+
+impl WorkingMemory {
+    pub(crate) fn new(bytes_max: usize) -> WorkingMemory {
+        WorkingMemory { permits: Arc::new(Semaphore::new(bytes_max.div_ceil(KIB))), bytes_max }
+    }
+
+    pub fn bytes_max(&self) -> usize {
+        self.bytes_max
+    }
+
+    /// Waits until `reservation` covers `bytes` in total.
+    ///
+    /// # Errors
+    /// If the pool is smaller than `bytes`.
+    pub async fn reserve(
+        &self,
+        reservation: &mut Reservation,
+        bytes: usize,
+    ) -> Result<(), ExceedsPool> {
+        if bytes <= reservation.bytes() {
+            return Ok(());
+        }
+        let exceeds = ExceedsPool { bytes, bytes_max: self.bytes_max };
+        let held = reservation.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let more = u32::try_from(bytes.div_ceil(KIB) - held).ok();
+        let more = more.filter(|_| bytes <= self.bytes_max).ok_or(exceeds)?;
+        let permit = Arc::clone(&self.permits).acquire_many_owned(more).await;
+        let permit = permit.expect("the semaphore is never closed");
+        match &mut reservation.0 {
+            Some(held) => held.merge(permit),
+            None => reservation.0 = Some(permit),
+        }
+        Ok(())
+    }
+}
+
+impl Reservation {
+    /// The memory that the request may use.
+    pub fn bytes(&self) -> usize {
+        self.0.as_ref().map_or(UNRESERVED_BYTES, |permit| permit.num_permits() * KIB)
+    }
+}
+
+const KIB: usize = 1 << 10;
+/// A request may use this much without a reservation, so that small reads never wait for large ones.
+const UNRESERVED_BYTES: usize = 32 << 10;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_reservation_waits_for_others_and_one_above_the_pool_is_rejected() {
+        let pool = WorkingMemory::new(1 << 20);
+        let [mut first, mut second, mut small] = [(); 3].map(|()| Reservation::default());
+        pool.reserve(&mut first, 100 << 10).await.unwrap();
+        pool.reserve(&mut first, 1 << 20).await.unwrap();
+        assert!(timeout(Duration::ZERO, pool.reserve(&mut second, 64 << 10)).await.is_err());
+        pool.reserve(&mut small, UNRESERVED_BYTES).await.unwrap();
+        drop(first);
+        pool.reserve(&mut second, 64 << 10).await.unwrap();
+        let exceeds = ExceedsPool { bytes: 2 << 20, bytes_max: 1 << 20 };
+        assert_eq!(pool.reserve(&mut second, 2 << 20).await, Err(exceeds));
+    }
+}
