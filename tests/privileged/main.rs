@@ -1,15 +1,23 @@
-//! Tests with real machine faults: kills under load, file system power cuts, full disks, and
-//! writeback errors. No acknowledged write may be lost.
+//! Tests with real machine faults: kills under load, file system power cuts, full disks,
+//! writeback errors, and memory limits. No acknowledged write may be lost.
 //!
 //! File systems are created in image files and mounted through loop devices, which requires root. A
 //! test whose file system cannot be mounted is reported as ignored.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod cgroup;
 mod full_disk;
 #[path = "../harness/mod.rs"]
 mod harness;
+mod memory;
 mod mounts;
+#[allow(dead_code, reason = "only the simulator uses every method")]
+#[path = "../sim/rng.rs"]
+mod rng;
+#[allow(dead_code, reason = "shared with the tests of the etcd API")]
+#[path = "../etcd/rpc.rs"]
+mod rpc;
 
 use std::fs;
 use std::pin::Pin;
@@ -33,7 +41,7 @@ const LOG_IO: [(&str, &str); 2] =
     [("write", "log_io = \"write\"\n"), ("map", "log_io = \"map\"\n")];
 
 fn main() -> ExitCode {
-    let mut trials = Vec::new();
+    let mut trials = vec![memory::trial()];
     let mut add =
         |name: &str, needs: Option<&'static FileSystem>, test: fn(&'static str) -> Test| {
             for (mode, setting) in LOG_IO {
