@@ -14,7 +14,10 @@ use tokio::time::timeout;
 
 use super::port::{self, Port};
 use super::tls::Acceptors;
-use crate::enrollment::{ALPN, EnrollResponse, Request, Response, channel_binding, receive, send};
+use crate::enrollment::{
+    ALPN, EnrollResponse, NODE_ALPN, NodeRequest, NodeResponse, Request, Response, Step,
+    channel_binding, receive, send,
+};
 use crate::pki::{has_signer, verify_signature};
 use crate::server::{Service, Settings, TcpLimiter};
 use crate::tls::{ClientAuth, RejectionLog};
@@ -30,7 +33,7 @@ pub(super) fn bind(settings: &Settings) -> Option<Port> {
 
 /// Starts accepting enrollment requests.
 pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::PortGuard> {
-    let acceptors = Arc::new(Acceptors::new(&[ALPN], ClientAuth::Off));
+    let acceptors = Arc::new(Acceptors::new(&[NODE_ALPN, ALPN], ClientAuth::Off));
     let limiter = TcpLimiter::for_http();
     let refusals = Arc::new(RejectionLog::default());
     service.enrollment.issuer.open();
@@ -54,22 +57,41 @@ async fn serve(
     refusals: &RejectionLog,
 ) -> io::Result<()> {
     let mut stream = acceptors.accept(stream, service.credentials()).await?;
-    let request: Request = receive(&mut stream).await?;
     let secret = channel_binding(stream.get_ref().1)?;
-    let response: Response = if verify_signature(&request.public_key, &secret, &request.proof) {
-        service.enroll(&request).await
-    } else {
-        Err("the joining machine did not prove that it holds its private key".to_owned())
+    let has_key =
+        |request: &Request| verify_signature(&request.public_key, &secret, &request.proof);
+    let accepted = |EnrollResponse { files, .. }: &EnrollResponse| {
+        tracing::info!("accepted a join token: issued a certificate to {}", files.name);
     };
-    match &response {
-        Ok(EnrollResponse { files, .. }) => {
-            tracing::info!("accepted a join token: issued a certificate to {}", files.name);
+    let rejected = |reason: &str| refusals.warn(reason, format!("rejected a join token: {reason}"));
+    if stream.get_ref().1.alpn_protocol() == Some(NODE_ALPN) {
+        let node: NodeRequest = receive(&mut stream).await?;
+        let response = if has_key(&node.request) {
+            service.enroll_node(&node).await
+        } else {
+            NodeResponse::Refused(NO_PROOF.to_owned())
+        };
+        match &response {
+            NodeResponse::Enrolled(enrolled) => accepted(enrolled),
+            // A node that restarts with its original command presents a used token.
+            NodeResponse::Refused(_) if node.step == Step::Query => {}
+            NodeResponse::Refused(reason) | NodeResponse::Removed(reason) => rejected(reason),
+            NodeResponse::Plan(_) => {}
         }
-        Err(reason) => refusals.warn(reason, format!("rejected a join token: {reason}")),
+        send(&mut stream, &response).await?;
+    } else {
+        let request: Request = receive(&mut stream).await?;
+        let response: Response =
+            if has_key(&request) { service.enroll(&request).await } else { Err(NO_PROOF.into()) };
+        match &response {
+            Ok(enrolled) => accepted(enrolled),
+            Err(reason) => rejected(reason),
+        }
+        send(&mut stream, &response).await?;
     }
-    send(&mut stream, &response).await?;
     stream.shutdown().await
 }
 
+const NO_PROOF: &str = "the joining machine did not prove that it holds its private key";
 /// The time limit for an enrollment connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);

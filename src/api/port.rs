@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::sleep;
 
+use crate::proto::address::explain_bind;
 use crate::server::TcpPermit;
 use crate::task;
 
@@ -41,7 +42,7 @@ impl Port {
                     "TCP address {address} is in use: stop the other process or choose another \
                      address"
                 ),
-                _ => format!("cannot listen for {clients} on {address}: {error}"),
+                _ => format!("cannot listen for {clients} on {address}: {}", explain_bind(&error)),
             };
             io::Error::new(error.kind(), reason)
         })?;

@@ -310,3 +310,18 @@ fn every_example_in_an_error_is_a_valid_value() {
         assert!(key.field.set(&mut config, &text).is_some(), "{}: {text}", key.name);
     }
 }
+
+#[test]
+fn a_wildcard_etcd_port_is_advertised_with_the_host_of_the_node() {
+    let url = |keys: &str, host: &str| {
+        let own = member(1, "n1", &format!("{host}:7101"), &format!("{host}:7001"));
+        parse(&format!("{keys}\n{own}")).unwrap().settings.etcd_url()
+    };
+    let wildcard = "etcd_listen = \"0.0.0.0:2379\"";
+    assert_eq!(url(wildcard, "db.example").unwrap(), "https://db.example:2379");
+    assert_eq!(url("etcd_listen = \"[::]:2379\"", "[::1]").unwrap(), "https://[::1]:2379");
+    assert_eq!(url("etcd_listen = \"127.0.0.2:1\"", "db").unwrap(), "https://127.0.0.2:1");
+    let advertised = format!("{wildcard}\netcd_advertise = \"lb:443\"");
+    assert_eq!(url(&advertised, "db").unwrap(), "https://lb:443");
+    assert_eq!(url("", "db"), None);
+}

@@ -8,8 +8,10 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use super::message::{ALPN, EnrollResponse, Request, Response, channel_binding, receive, send};
+use super::node_join::{NODE_ALPN, NodeRequest, NodeResponse};
 use crate::pki::{JoinToken, NewKey};
 use crate::tls::{ServerVerifier, pinned_client};
 
@@ -24,11 +26,59 @@ pub async fn enroll(
     request: &Request,
     key: &NewKey,
 ) -> Result<EnrollResponse, (String, bool)> {
+    let exchange = async |stream: &mut TlsStream<TcpStream>| -> io::Result<Response> {
+        let request = signed(request, key, stream)?;
+        send(stream, &request).await?;
+        receive(stream).await
+    };
+    with_connection(address, token, &[ALPN], exchange).await?.map_err(|refusal| (refusal, false))
+}
+
+/// The result of [`enroll_node`].
+pub struct NodeReply {
+    /// The name of the token's cluster.
+    pub cluster: String,
+    /// `None` if the node runs an older version, in which case nothing was sent.
+    pub response: Option<NodeResponse>,
+}
+
+/// Sends one step of a node's enrollment to the node whose client address is `address`.
+///
+/// # Errors
+/// As [`enroll`], except that a rejection is a [`NodeResponse`].
+pub async fn enroll_node(
+    address: &str,
+    token: &JoinToken,
+    node: &NodeRequest,
+    key: &NewKey,
+) -> Result<NodeReply, (String, bool)> {
+    let exchange = async |stream: &mut TlsStream<TcpStream>| {
+        let tls = stream.get_ref().1;
+        let chain = tls.peer_certificates().unwrap_or_default();
+        let certificate = crate::tls::certificate(chain).map_err(io::Error::other)?;
+        let cluster = certificate.identity().map_err(io::Error::other)?.cluster.clone();
+        if tls.alpn_protocol() != Some(NODE_ALPN) {
+            return Ok(NodeReply { cluster, response: None });
+        }
+        let request = signed(&node.request, key, stream)?;
+        send(stream, &NodeRequest { request, ..node.clone() }).await?;
+        Ok(NodeReply { cluster, response: Some(receive(stream).await?) })
+    };
+    with_connection(address, token, &[NODE_ALPN, ALPN], exchange).await
+}
+
+/// Runs `exchange` on a connection to a node of the token's cluster.
+async fn with_connection<T>(
+    address: &str,
+    token: &JoinToken,
+    protocols: &[&[u8]],
+    exchange: impl AsyncFnOnce(&mut TlsStream<TcpStream>) -> io::Result<T>,
+) -> Result<T, (String, bool)> {
     let verifier = Arc::new(ServerVerifier::from_token(token.clone()));
-    let result = timeout(ENROLL_TIMEOUT, exchange(address, &verifier, request, key)).await;
+    let exchanged = async { exchange(&mut connect(address, &verifier, protocols).await?).await };
+    let result = timeout(ENROLL_TIMEOUT, exchanged).await;
     match result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-        Ok(Ok(welcome)) => Ok(welcome),
-        Ok(Err(refusal)) => Err((refusal, false)),
+        Ok(response) => Ok(response),
         Err(error) => match verifier.rejection() {
             Some(rejection) => Err((
                 format!("refusing to send the token to the node at {address}: {rejection}"),
@@ -50,21 +100,23 @@ pub async fn enroll(
     }
 }
 
-async fn exchange(
+async fn connect(
     address: &str,
     verifier: &Arc<ServerVerifier>,
-    request: &Request,
-    key: &NewKey,
-) -> io::Result<Response> {
+    protocols: &[&[u8]],
+) -> io::Result<TlsStream<TcpStream>> {
     let stream = TcpStream::connect(address).await?;
-    let settings = pinned_client(ALPN, Arc::clone(verifier)).map_err(io::Error::other)?;
+    let settings = pinned_client(protocols, Arc::clone(verifier)).map_err(io::Error::other)?;
     // With an IP address as the server name, TLS sends no SNI.
     let name = ServerName::IpAddress(stream.peer_addr()?.ip().to_canonical().into());
     let connector = TlsConnector::from(Arc::new(settings));
-    let mut stream = connector.connect(name, stream).await?;
+    connector.connect(name, stream).await
+}
+
+/// Adds the proof of possession of the private key, which is valid only on this connection.
+fn signed(request: &Request, key: &NewKey, stream: &TlsStream<TcpStream>) -> io::Result<Request> {
     let proof = key.sign(&channel_binding(stream.get_ref().1)?).map_err(io::Error::other)?;
-    send(&mut stream, &Request { proof, ..request.clone() }).await?;
-    receive(&mut stream).await
+    Ok(Request { proof, ..request.clone() })
 }
 
 /// The timeout of an enrollment. A node responds immediately unless its disk hangs.

@@ -154,26 +154,42 @@ pub fn name_for(
 ) -> Result<String, String> {
     let name = match (&invitation.name, &request.name) {
         (Some(name), _) => name.clone(),
-        (None, None) => free_name(request.host_name.as_deref(), is_taken),
+        (None, None) => free_name(request.host_name.as_deref(), &is_taken),
         (None, Some(name)) if is_taken(name) => {
             let name = text::sanitize_fragment(name);
             return Err(format!(
                 "{name} is taken, or was removed: choose another name. `quicraft token node \
-                 {name}` creates a token for a node that lost its data"
+                 {name}` creates a token that replaces or readmits the node"
             ));
         }
         (None, Some(name)) => name.clone(),
     };
     check_leaf_name(&name).map_err(|error| error.to_string())?;
+    // An existing member may have a reserved name.
+    if invitation.role.is_none() && !is_taken(&name) {
+        check_node_name(&name)?;
+    }
     if request.name.as_ref().is_some_and(|wanted| *wanted != name) {
         return Err(format!("the token is for {name}, but this machine has a different name"));
     }
     Ok(name)
 }
 
+/// Validates the name of a new node. Its files share a directory with those of the CA and of the
+/// default client.
+///
+/// # Errors
+/// A message for the operator.
+pub fn check_node_name(name: &str) -> Result<(), String> {
+    if ["ca", "client"].contains(&name) {
+        return Err(format!("the node name {name:?} is reserved: choose another name"));
+    }
+    check_leaf_name(name).map_err(|error| error.to_string())
+}
+
 /// Returns the host name if it is valid and free, and otherwise the first free `n1`, `n2`, ...
 fn free_name(host_name: Option<&str>, is_taken: impl Fn(&str) -> bool) -> String {
-    let fits = |name: &&str| check_leaf_name(name).is_ok() && !is_taken(name);
+    let fits = |name: &&str| check_node_name(name).is_ok() && !is_taken(name);
     host_name.filter(fits).map_or_else(
         || {
             let mut numbered = (1_u64..).map(|number| format!("n{number}"));
@@ -279,7 +295,9 @@ mod tests {
     #[test]
     fn a_machine_keeps_its_own_name_if_that_is_free() {
         let taken = |name: &str| ["db1", "n1"].contains(&name);
-        for (own, name) in [("db2", "db2"), ("db1", "n2"), ("DB_2", "n2"), ("ca", "n2")] {
+        for (own, name) in
+            [("db2", "db2"), ("db1", "n2"), ("DB_2", "n2"), ("ca", "n2"), ("client", "n2")]
+        {
             assert_eq!(free_name(Some(own), taken), name);
         }
         assert_eq!(free_name(None, taken), "n2");
@@ -304,6 +322,7 @@ mod tests {
         }
         assert!(named(None, Some("n1")).unwrap_err().contains("n1 is taken"));
         assert!(named(Some("n3"), Some("db")).unwrap_err().contains("the token is for n3"));
+        assert!(named(None, Some("client")).unwrap_err().contains("reserved"));
         assert!(named(None, Some("DB")).unwrap_err().contains("invalid name"));
     }
 

@@ -74,6 +74,15 @@ impl MemberView {
         self.report.as_ref().ok()?.peers.as_ref()?.iter().find(|peer| peer.id == id)
     }
 
+    /// Why this member cannot reach another one although both are running. Ignores the time that a
+    /// connection normally needs to recover from a restart.
+    pub(super) fn broken_link(&self, to: &MemberView) -> Option<&str> {
+        let uptime_ms = to.report.as_ref().ok()?.uptime_ms;
+        let link = self.peer(to.member.id).filter(|peer| !peer.is_reached)?;
+        let broken_ms = link.unreachable_ms?.min(uptime_ms.unwrap_or(u64::MAX));
+        (broken_ms >= RECONNECT_MS).then(|| link.why.as_deref().unwrap_or("not connected"))
+    }
+
     /// Whether this member can reach another one; `None` if it does not report that. A leader
     /// reports on its followers, and every node reports on its connections.
     pub(super) fn reaches(&self, id: u64) -> Option<bool> {
@@ -174,3 +183,6 @@ impl ClusterState {
         is_silent && self.members.iter().any(is_heard)
     }
 }
+
+/// The time within which two running members connect: a dial timeout and the delay before a redial.
+const RECONNECT_MS: u64 = 1500;

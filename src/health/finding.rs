@@ -55,6 +55,10 @@ pub enum Name {
     SplitBrain,
     /// A member has lost entries that it acknowledged, and must be replaced.
     LostEntries,
+    /// Two running voters cannot reach each other.
+    LinkDown,
+    /// A node's machine does not have the node's configured address.
+    AddressLost,
 }
 
 impl Name {
@@ -94,6 +98,8 @@ impl Name {
             Name::SplitBrain => ("split_brain", "recover.md#split-brain"),
             Name::LostEntries => ("lost_entries", "recover.md#a-node-lost-its-data"),
             Name::Rejected => ("turned_away", "tune.md"),
+            Name::LinkDown => ("link_down", "recover.md#nodes-cannot-reach-each-other"),
+            Name::AddressLost => ("address_lost", "operate.md#change-a-nodes-address"),
         }
     }
 

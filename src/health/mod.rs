@@ -28,6 +28,7 @@ mod cluster;
 mod facts;
 mod finding;
 mod history;
+mod links;
 mod quorum;
 mod resources;
 mod restart_hint;
@@ -63,6 +64,7 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
     let quorum = Quorum::of(facts);
     let mut findings = history::findings(facts, &quorum);
     findings.extend(cluster::findings(facts, &quorum));
+    findings.extend(links::findings(facts, &quorum, &findings));
     findings.extend(resources::findings(facts, &quorum));
     findings.extend(cluster::symptoms(facts, &quorum));
     if findings.iter().all(|finding| finding.severity >= Severity::Notice) {

@@ -60,9 +60,23 @@ impl<'a> Quorum<'a> {
         self.acknowledging.len() >= self.size() && !self.is_stuck
     }
 
-    /// Number of additional voter failures that the cluster can tolerate.
+    /// Number of additional voter failures that the cluster can tolerate. After any such failures,
+    /// some voter must still be connected to a quorum, so that it can be elected.
     pub(super) fn tolerance(&self) -> usize {
-        if self.accepts_writes() { self.acknowledging.len() - self.size() } else { 0 }
+        if !self.accepts_writes() {
+            return 0;
+        }
+        let connected_to = |one: &&MemberView| {
+            let is_connected = |other: &&&MemberView| {
+                one.broken_link(other).is_none() && other.broken_link(one).is_none()
+            };
+            self.acknowledging.iter().filter(is_connected).count()
+        };
+        let mut connected: Vec<usize> = self.acknowledging.iter().map(connected_to).collect();
+        connected.sort_unstable_by(|one, other| other.cmp(one));
+        // One of the `failures + 1` best-connected voters survives, and loses at most `failures`.
+        let is_tolerated = |&failures: &usize| connected[failures] >= self.size() + failures;
+        (1..connected.len()).take_while(is_tolerated).count()
     }
 
     /// Number of available voters: those that respond to the observer or to another member.

@@ -36,12 +36,10 @@ pub struct Input {
     /// WAL writes that have become durable.
     pub persisted: Vec<Persisted>,
     pub state_hashes: Vec<(NodeId, StateHash)>,
-    /// Peers that announced their addresses.
-    pub announced: Vec<(NodeId, Contact)>,
+    /// Events that concern the addresses of peers, each with the ID of its connection.
+    pub addresses: Vec<(u64, AddressEvent)>,
     /// The highest supported feature level that each peer advertised.
     pub levels: Vec<(NodeId, Level)>,
-    /// Peers that were reached, and the address that worked.
-    pub reached: Vec<(NodeId, String)>,
     /// Committed memberships reported by peers, which may be newer than the local log.
     pub reported: Vec<MembershipAt>,
     /// Peers whose connection broke.
@@ -60,6 +58,17 @@ pub struct Input {
     pub transfer: bool,
     /// Whether a client has read from the store without going through the event loop.
     pub was_read: bool,
+}
+
+/// An event on an incoming peer connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AddressEvent {
+    /// The member opened the connection and announced these addresses.
+    Announced(NodeId, Contact),
+    /// The member is reachable at the peer address that it announced on the connection.
+    Verified,
+    /// The connection was closed.
+    Closed,
 }
 
 /// The result of sending a snapshot to a peer.

@@ -1,12 +1,5 @@
-//! The cluster's members: their addresses and feature levels, membership changes, and leadership
-//! transfers between them.
-//!
-//! # Addresses
-//!
-//! A member is dialed at up to three addresses in order: the one in this node's configuration, the
-//! one that the member announced on its own connection, and the one in the log. The certificate
-//! verifies that the right node was reached. An announced address is dropped once the member has
-//! been reached at a different one.
+//! The cluster's members: their feature levels, membership changes, and leadership transfers
+//! between them.
 //!
 //! # Feature levels
 //!
@@ -31,8 +24,6 @@
 //! A node does not know whether its peers' disks are full. If all are, each node transfers
 //! immediately and leadership quickly returns, so it rotates once per [`PAUSE_MS`].
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use super::{Node, Output, Responder, Response};
 use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
 use crate::proto::command::{Command, Level};
@@ -40,18 +31,6 @@ use crate::raft::{
     Change, ChangeRefused, Contact, DataId, Event, Index, Membership, NodeId, RoleKind, Term,
 };
 use crate::wal::DiskSpace;
-
-/// What this node needs to dial a member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Peer {
-    /// The member's name, which must match its certificate.
-    pub name: String,
-    /// The data directory bound to the member. `None` during bootstrap, and for a member that has
-    /// not joined yet.
-    pub data: Option<DataId>,
-    /// Candidate `host:port` addresses, the most likely first.
-    pub addresses: Vec<String>,
-}
 
 /// The value of [`Node::members_version`]: the Raft membership version, the number of address
 /// changes, and the feature level that members must support.
@@ -99,41 +78,7 @@ pub(super) struct LeaderTransfer {
 impl Node {
     /// A value that changes whenever [`Node::peers`] or the committed membership changes.
     pub fn members_version(&self) -> MembersVersion {
-        (self.raft.membership_version(), self.announcements, self.store.level())
-    }
-
-    /// All other members and their addresses, including those known only from a reported
-    /// membership.
-    pub fn peers(&self) -> BTreeMap<NodeId, Peer> {
-        let roster = self.raft.roster();
-        let known = [Some(roster.latest), Some(roster.committed), roster.reported];
-        let ids: BTreeSet<NodeId> =
-            known.into_iter().flatten().flat_map(Membership::members).collect();
-        let others = ids.into_iter().filter(|&id| id != self.raft.id());
-        others.filter_map(|id| Some((id, self.peer(id)?))).collect()
-    }
-
-    fn peer(&self, id: NodeId) -> Option<Peer> {
-        let membership = self.raft.roster().membership_of(id)?;
-        let name = membership.name_of(id)?;
-        let configured = self.settings.configured.get(name);
-        let known = [configured, self.announced.get(&id), membership.contacts.get(&id)];
-        let mut addresses = Vec::new();
-        for contact in known.into_iter().flatten() {
-            if !addresses.contains(&contact.peer_address) {
-                addresses.push(contact.peer_address.clone());
-            }
-        }
-        let data = membership.data.get(&id).copied();
-        Some(Peer { name: name.to_owned(), data, addresses })
-    }
-
-    /// The best known addresses of a member, to give to clients and to record in the log.
-    pub fn contact(&self, id: NodeId) -> Option<&Contact> {
-        let membership = self.raft.roster().membership_of(id)?;
-        let configured = || self.settings.configured.get(membership.name_of(id)?);
-        let announced = self.announced.get(&id);
-        announced.or_else(configured).or_else(|| membership.contacts.get(&id))
+        (self.raft.membership_version(), self.announcements.version, self.store.level())
     }
 
     /// A node's name for messages, or its ID if the name is unknown.
@@ -141,23 +86,6 @@ impl Node {
         let membership = self.raft.roster().membership_of(id);
         let name = membership.and_then(|membership| membership.name_of(id));
         name.map_or_else(|| id.to_string(), str::to_owned)
-    }
-
-    /// The nodes to query for the membership when there is no leader: those in the configuration
-    /// and those in the log, each with all known addresses.
-    pub fn known_nodes(&self) -> BTreeMap<String, Vec<String>> {
-        let mut known: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        let configured = self.settings.configured.iter();
-        for (name, contact) in configured.filter(|(name, _)| **name != self.settings.name) {
-            known.entry(name.clone()).or_default().push(contact.peer_address.clone());
-        }
-        for Peer { name, addresses, .. } in self.peers().into_values() {
-            let all = known.entry(name).or_default();
-            let new = addresses.into_iter().filter(|address| !all.contains(address));
-            let new: Vec<String> = new.collect();
-            all.extend(new);
-        }
-        known
     }
 
     /// The next live voter in cyclic ID order that has all committed entries; `None` unless this
@@ -191,25 +119,6 @@ impl Node {
             Some(MemberInfo { id: id.0, name, client_address, peer_address, kind: kind(id) })
         };
         membership.members().into_iter().filter_map(info).collect()
-    }
-
-    pub(super) fn on_announced(&mut self, id: NodeId, contact: Contact) {
-        let roster = self.raft.roster();
-        self.announced.retain(|&id, _| roster.membership_of(id).is_some());
-        let is_member = roster.membership_of(id).is_some();
-        if is_member && self.announced.get(&id) != Some(&contact) {
-            self.announced.insert(id, contact);
-            self.announcements += 1;
-        }
-    }
-
-    /// Records where a member was reached, and drops its announced address if that is a different
-    /// one.
-    pub(super) fn on_reached(&mut self, id: NodeId, address: &str) {
-        if self.announced.get(&id).is_some_and(|announced| announced.peer_address != address) {
-            self.announced.remove(&id);
-            self.announcements += 1;
-        }
     }
 
     /// Starts a membership change or leadership transfer.

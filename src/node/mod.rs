@@ -13,6 +13,7 @@
 //! - Writes that are pending when leadership is lost get `Unknown`.
 //! - The driver limits the requests that it admits, which bounds every queue here.
 
+mod addresses;
 mod admission;
 mod apply;
 mod authorization;
@@ -38,16 +39,17 @@ mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
 
+pub use addresses::Peer;
 pub use admission::{Admission, PeerRejection};
 pub use authorization::{ClientIdentity, Origin, permissions_of};
 pub use divergence::Divergence;
 pub use error::Error;
 pub use io::{
-    CheckpointJob, CompactionJob, Forward, Forwarded, Input, Output, ReceivedSnapshot, Request,
-    RequestBody, SendResult, SnapshotAt,
+    AddressEvent, CheckpointJob, CompactionJob, Forward, Forwarded, Input, Output,
+    ReceivedSnapshot, Request, RequestBody, SendResult, SnapshotAt,
 };
 pub use layout::snapshots_dir;
-pub use members::{MembersVersion, Peer};
+pub use members::MembersVersion;
 pub use open::create::{admission_of, check, init, init_learner, is_superseded, restore};
 pub use open::outdated::mark_outdated;
 pub use open::repair::{Repair, RepairRequest, RepairStatus};
@@ -67,10 +69,11 @@ use crate::proto::lease::LeaseId;
 use crate::proto::level;
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
 use crate::raft::{
-    self, Contact, Effects, Event, Index, Message, NodeId, Raft, RoleKind, Term, Write, WriteId,
+    self, Effects, Event, Index, Message, NodeId, Raft, RoleKind, Term, Write, WriteId,
 };
 use crate::store::{Reader, Store};
 use crate::wal::{self, Batch, BatchBuilder, DiskSpace, Entry, Log, Ordinal};
+use addresses::Announcements;
 use apply::CommitMarks;
 use authorization::Restrictions;
 use checkpoints::Snapshots;
@@ -100,9 +103,7 @@ pub struct Node {
     /// The value of [`Raft::membership_changes`] when the membership was last recorded.
     recorded_changes: u64,
     /// Addresses that members announced on their own connections.
-    announced: BTreeMap<NodeId, Contact>,
-    /// The number of changes to `announced`, so that callers can detect them cheaply.
-    announcements: u64,
+    announcements: Announcements,
     /// The highest supported feature level that each member advertised.
     levels: BTreeMap<NodeId, Level>,
     /// The term and level of this leader's last proposal to raise the feature level.
@@ -144,14 +145,11 @@ impl Node {
             let found = self.comparison.on_peer_hash(from, peer_hash, self.raft.id(), members);
             output.divergences.extend(found);
         }
-        for (id, contact) in input.announced.drain(..) {
-            self.on_announced(id, contact);
+        for (connection, event) in input.addresses.drain(..) {
+            self.announcements.on_event(connection, event);
         }
         for (id, level) in input.levels.drain(..) {
             self.on_level_announced(id, level);
-        }
-        for (id, address) in input.reached.drain(..) {
-            self.on_reached(id, &address);
         }
         for members in input.reported.drain(..) {
             self.step(Event::MembershipReported(members), None, output);
@@ -176,6 +174,9 @@ impl Node {
         }
         for _ in 0..ticks {
             self.step(Event::Tick, None, output);
+        }
+        if ticks > 0 {
+            self.follow_addresses(ticks, output);
         }
         self.maybe_transfer_leadership(input.clock_ms, output);
         if std::mem::take(&mut input.transfer) {

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use self::create::is_blank;
 use self::repair::Repair;
+use super::addresses::Announcements;
 use super::divergence::StateComparison;
 use super::error::Error;
 use super::layout::snapshots_dir;
@@ -312,8 +313,7 @@ fn assemble(
         restrictions: super::Restrictions::default(),
         reads: Reads::new(next_read),
         changes: Vec::new(),
-        announced: BTreeMap::new(),
-        announcements: 0,
+        announcements: Announcements::default(),
         levels: BTreeMap::new(),
         raised: (Term(0), Level::FIRST),
         snapshots,

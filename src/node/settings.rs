@@ -12,6 +12,8 @@ pub struct Settings {
     pub cluster: String,
     /// The nodes' addresses in the configuration, by name.
     pub configured: BTreeMap<String, Contact>,
+    /// The members' addresses when this node joined, by name. Those in the log take precedence.
+    pub seeds: BTreeMap<String, Contact>,
     /// The maximum size of a value that clients may write.
     pub value_bytes_max: usize,
     /// The maximum number of steps per transaction branch, and of comparisons per step.

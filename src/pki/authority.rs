@@ -365,6 +365,17 @@ impl Authority {
         terms: IssueParams,
         with_new_key: bool,
     ) -> Result<PathBuf, Error> {
+        self.reissue(name, terms, with_new_key, None)
+    }
+
+    /// Like [`Authority::renew_with`], but replaces the certificate's hosts if `hosts` is given.
+    pub(crate) fn reissue(
+        &self,
+        name: &str,
+        terms: IssueParams,
+        with_new_key: bool,
+        hosts: Option<&[String]>,
+    ) -> Result<PathBuf, Error> {
         check_leaf_name(name)?;
         let path = self.dir.join(format!("{name}.crt"));
         let hint =
@@ -379,9 +390,10 @@ impl Authority {
         }
         self.check_trusted()?;
         let key_path = self.dir.join(format!("{name}.key"));
+        let hosts = hosts.unwrap_or(&old.hosts);
         let certificate = if with_new_key {
             let key = new_key()?;
-            let certificate = self.sign(identity, &old.hosts, terms, &key)?;
+            let certificate = self.sign(identity, hosts, terms, &key)?;
             back_up(&key_path, 0o600)?;
             back_up(&path, 0o644)?;
             replace_file(&key_path, 0o600, key.serialize_pem().as_bytes())?;
@@ -389,7 +401,7 @@ impl Authority {
         } else {
             let (_, x509) = X509Certificate::from_der(&der).map_err(|_| at(Problem::Encoding))?;
             let key = x509.public_key().raw;
-            let certificate = self.certify(identity, &old.hosts, key, terms)?;
+            let certificate = self.certify(identity, hosts, key, terms)?;
             back_up(&path, 0o644)?;
             certificate
         };

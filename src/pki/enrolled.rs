@@ -110,7 +110,7 @@ impl Enrolled {
             let authority = authorities;
             return Err(Error::Foreign { path, authority, left_out: String::new() });
         }
-        if authorities.symlink_metadata().is_ok() && !belongs_to(&authorities, &identity.cluster) {
+        if is_foreign(dir, &identity.cluster) {
             let hint = ": it belongs to another cluster. Create a new token, and pass a different \
                  directory with --certs";
             return Err(Error::Exists { path: authorities, hint });
@@ -141,8 +141,10 @@ impl Enrolled {
     }
 }
 
-/// Whether a CA bundle file contains a CA of this cluster.
-fn belongs_to(authorities: &Path, cluster: &str) -> bool {
-    read_certificates(authorities, "")
-        .is_ok_and(|found| found.iter().any(|der| cluster_of(der).as_deref() == Some(cluster)))
+/// Whether a certificate directory has a `ca.crt` without a CA of this cluster.
+pub fn is_foreign(dir: &Path, cluster: &str) -> bool {
+    let authorities = dir.join("ca.crt");
+    let is_own = |der: &[u8]| cluster_of(der).as_deref() == Some(cluster);
+    authorities.symlink_metadata().is_ok()
+        && !read_certificates(&authorities, "").is_ok_and(|all| all.iter().any(|der| is_own(der)))
 }

@@ -66,7 +66,7 @@ pub(crate) use self::{
 #[cfg_attr(not(interior), doc(hidden))]
 pub use self::{
     authority::{has_signer, signer_certificate},
-    enrolled::{Enrolled, NewKey, verify_signature},
+    enrolled::{Enrolled, NewKey, is_foreign, verify_signature},
     join_token::{InvalidToken, JoinKind, JoinToken},
 };
 #[cfg(feature = "server")]

@@ -3,6 +3,7 @@
 //! Every member address is checked here when it is first accepted, whether it comes from the
 //! configuration, an operator, a joining node or a member's own announcement.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
 
 use super::limits::CONTACT_BYTES_MAX;
@@ -57,6 +58,21 @@ pub fn check_address(address: &str) -> Result<(), Undialable> {
         Err(_) if is_host_name(host) => Ok(()),
         Err(_) => Err(Undialable::Host),
     }
+}
+
+/// The host of a `HOST:PORT` address, without the brackets of an IPv6 address.
+pub fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// Explains why a listen address cannot be bound.
+pub fn explain_bind(error: &io::Error) -> String {
+    if error.kind() != io::ErrorKind::AddrNotAvailable {
+        return error.to_string();
+    }
+    "this machine does not have that IP address: restore the address, or set the current one in \
+     node.toml, both in the listen addresses and in this node's [[members]] entry"
+        .to_owned()
 }
 
 /// Checks an address that a name resolved to.

@@ -57,6 +57,10 @@ pub struct Report {
     pub snapshot_failure: Option<Failure>,
     /// When the node is due to renew its certificate; `None` unless it does so automatically.
     pub certificate_renewal_ms: Option<u64>,
+    /// How long the node has been accepting peer connections.
+    pub uptime_ms: Option<u64>,
+    /// The node's peer address, if its machine does not have that address.
+    pub lost_address: Option<String>,
     /// The node's view of the other members; `None` from older versions.
     pub peers: Option<Vec<Peer>>,
     /// The node's evaluation of cluster health, most urgent first.
@@ -95,6 +99,8 @@ pub struct Peer {
     pub is_reached: bool,
     /// Whether the member's host reports that nothing is listening on its port.
     pub is_closed: bool,
+    /// How long the member has been unreachable.
+    pub unreachable_ms: Option<u64>,
     /// Why the member is unreachable.
     pub why: Option<String>,
     /// How the member was started, as it last reported.

@@ -51,13 +51,14 @@ pub use self::{
     meter::{Meter, MeterGuard},
     partial_frames::PartialFrames,
     reader::{FrameReader, Progress},
-    resolve::{dial_anywhere, race, resolve},
+    resolve::{can_send, dial_anywhere, race, resolve},
     transport::{CLIENT_STREAMS_MAX, CLIENT_WINDOW_BYTES_MIN, bind, widen},
     validity::{chain_invalidated, invalidated, revalidate, while_valid},
     writer::{FrameWriter, PushError, WriterDriver},
 };
 
 use crate::pki::Problem;
+use crate::proto::address::explain_bind;
 use crate::proto::closing::Closing;
 pub use crate::proto::handshake::Versions;
 use crate::proto::{
@@ -103,7 +104,7 @@ pub enum Error {
         addr: SocketAddr,
     },
     /// The operating system failed to open a socket.
-    #[error("cannot open UDP address {addr}: {source}")]
+    #[error("cannot open UDP address {addr}: {}", explain_bind(source))]
     Bind {
         /// The address.
         addr: SocketAddr,

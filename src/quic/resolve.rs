@@ -139,7 +139,7 @@ fn system_lookup(address: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// Whether a socket at `local` can send to `addr`: the address families must match, unless the
 /// socket is dual-stack (`[::]`).
-fn can_send(local: SocketAddr, addr: SocketAddr) -> bool {
+pub fn can_send(local: SocketAddr, addr: SocketAddr) -> bool {
     let local = local.ip().to_canonical();
     let addr = addr.ip().to_canonical();
     local.is_ipv4() == addr.is_ipv4() || local.is_ipv6() && local.is_unspecified()

@@ -1,5 +1,5 @@
 //! Membership changes on the leader (thesis 4): validation, the two entries of a joint change,
-//! learner promotion, and removal of the leader itself.
+//! learner promotion, address changes, and removal of the leader itself.
 //!
 //! # Invariants
 //!
@@ -29,11 +29,22 @@ impl Raft {
         self.effects.change = Some(started);
     }
 
-    fn start_change(
-        &mut self,
-        change: &Change,
-        contacts: BTreeMap<NodeId, Contact>,
-    ) -> Result<NodeId, ChangeRefused> {
+    /// Appends a membership that differs only in its members' addresses. It changes no quorum, but
+    /// follows the same rules as other changes, because each entry replaces the whole membership.
+    pub(super) fn on_record_addresses(&mut self, mut contacts: BTreeMap<NodeId, Contact>) {
+        if self.check_may_change().is_err() {
+            return;
+        }
+        let current = self.log.membership();
+        contacts.retain(|&id, it| current.is_member(id) && current.name_of(id) == Some(&it.name));
+        let mut next = current.clone();
+        next.contacts.extend(contacts);
+        if next != *current {
+            self.append_membership(next);
+        }
+    }
+
+    fn check_may_change(&self) -> Result<(), ChangeRefused> {
         let leader = match &self.role {
             Role::Leader(leader) => leader,
             Role::Follower(follower) => return Err(ChangeRefused::NotLeader(follower.leader)),
@@ -45,6 +56,15 @@ impl Raft {
         if self.is_changing() {
             return Err(ChangeRefused::InProgress);
         }
+        Ok(())
+    }
+
+    fn start_change(
+        &mut self,
+        change: &Change,
+        contacts: BTreeMap<NodeId, Contact>,
+    ) -> Result<NodeId, ChangeRefused> {
+        self.check_may_change()?;
         let mut current = self.log.membership().clone();
         for id in current.members() {
             if let (false, Some(contact)) = (current.contacts.contains_key(&id), contacts.get(&id))

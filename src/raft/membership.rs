@@ -23,7 +23,7 @@ pub struct Membership {
     /// The highest member ID ever assigned.
     pub last_id: u64,
     /// The members' addresses. Those of the initial members exist only in the configuration until a
-    /// membership change records them here.
+    /// leader records them here.
     pub contacts: BTreeMap<NodeId, Contact>,
     /// The ID of each member's data directory. The first leader records those of the initial
     /// members. A learner added by an operator has none until it joins.

@@ -200,4 +200,6 @@ pub enum Event {
         /// Addresses of the current members, recorded with the change if the log lacks them.
         contacts: BTreeMap<NodeId, Contact>,
     },
+    /// Records new addresses of members. Ignored unless a membership change may start now.
+    RecordAddresses(BTreeMap<NodeId, Contact>),
 }

@@ -435,6 +435,7 @@ impl Raft {
             Event::Transfer(to) => self.on_transfer(to),
             Event::MembershipReported(members) => self.on_membership_reported(members),
             Event::ChangeMembers { change, contacts } => self.on_change_members(&change, contacts),
+            Event::RecordAddresses(contacts) => self.on_record_addresses(contacts),
         }
     }
 }

@@ -42,7 +42,7 @@ pub enum ChangeRefused {
     /// The name belonged to a removed member.
     #[error(
         "{name} was removed from this cluster: to add it again, run `quicraft member \
-         add {name} --peer HOST:PORT`"
+         add {name} --peer HOST:PORT`, or join with a token from `quicraft token node {name}`"
     )]
     Fenced { name: String },
     #[error(

@@ -52,7 +52,8 @@ pub enum Error {
     /// An administrator permanently removed the node from the cluster.
     #[error(
         "this node was removed from the cluster, according to {by}; shutting down. It can no \
-         longer use its data directory"
+         longer use its data directory. To add it again, run the command that `quicraft token node \
+         NAME` prints"
     )]
     Removed { by: String },
     /// The node's member ID is bound to a different data directory.

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::error::Error;
 use crate::lock::Mutex;
-use crate::node::Admission;
+use crate::node::{Admission, PeerRejection};
 use crate::pki::{self, IdentityKind};
 use crate::proto::address::check_address;
 use crate::proto::client::ClusterFingerprint;
@@ -91,6 +91,22 @@ impl Membership {
     /// Subscribes to changes of the revocation list.
     pub(super) fn revocations(&self) -> watch::Receiver<Arc<Revocations>> {
         self.revocations.subscribe()
+    }
+
+    /// Whether a peer that was just rejected as unknown appears in the membership shortly. During a
+    /// join, connections can arrive before that membership, on both the new node and its peers.
+    pub(super) fn is_admitted_soon(
+        &self,
+        peer: &RemotePeer,
+        rejection: &PeerRejection,
+    ) -> impl Future<Output = bool> + use<> {
+        let is_unknown = matches!(rejection, PeerRejection::Unknown | PeerRejection::Fenced);
+        let (hello, name) = (peer.hello.clone(), peer.name.clone());
+        let mut admission = self.admission.subscribe();
+        async move {
+            let admitted = admission.wait_for(|it| it.authorize(&hello, &name).is_ok());
+            is_unknown && matches!(tokio::time::timeout(UNKNOWN_GRACE, admitted).await, Ok(Ok(_)))
+        }
     }
 
     /// Whether `who` has the name of a removed member. Always false for a client.
@@ -177,3 +193,5 @@ fn short_digest(value: &impl Serialize) -> u64 {
 
 /// How long a new connection from a removed node stays open.
 const FENCED_GRACE: Duration = Duration::from_secs(2);
+/// How long a node must remain unknown before its rejection is logged.
+const UNKNOWN_GRACE: Duration = Duration::from_secs(5);

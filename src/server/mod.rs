@@ -18,6 +18,7 @@
 //! - Permissions are decided only in [`crate::auth`].
 
 mod activity;
+mod certificate_hosts;
 mod certificates;
 mod clients;
 mod error;
@@ -58,6 +59,7 @@ pub use members::joining::{
     JoinFn, JoinFuture, JoinResponse, Joiner, init, init_joined, is_foreign, local_member,
     other_endpoints, prepare_join, restore,
 };
+pub use members::path_probe::{PathError, PathProbe};
 pub use membership::check_joining;
 pub use memory::MemoryBudget;
 pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};

@@ -50,16 +50,6 @@ pub enum EtcdTls {
     Off,
 }
 
-impl EtcdPort {
-    /// The advertised client URL, if the etcd port is enabled.
-    pub fn url(&self) -> Option<String> {
-        let listen = self.listen?;
-        let scheme = if self.tls == EtcdTls::Off { "http" } else { "https" };
-        let address = self.advertise.clone().unwrap_or_else(|| listen.to_string());
-        Some(format!("{scheme}://{address}"))
-    }
-}
-
 /// Settings for the HTTP port, which serves probes, metrics and the status page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HttpPort {
@@ -128,4 +118,27 @@ pub struct Settings {
     pub lease_reads: bool,
     /// Requests slower than this are logged; 0 disables the slow-request log.
     pub slow_request: Duration,
+}
+
+impl Settings {
+    /// The `host:port` advertised to etcd clients, if the etcd port is enabled. A wildcard listen
+    /// address is advertised with the host of the node's client address.
+    pub fn etcd_address(&self) -> Option<String> {
+        let listen = self.etcd.listen?;
+        let own = self.members.iter().find(|member| member.name == self.name);
+        let host = own.and_then(|own| own.client_address.rsplit_once(':')).map(|(host, _)| host);
+        Some(match (&self.etcd.advertise, host) {
+            (Some(address), _) => address.clone(),
+            (None, Some(host)) if listen.ip().is_unspecified() => {
+                format!("{host}:{}", listen.port())
+            }
+            (None, _) => listen.to_string(),
+        })
+    }
+
+    /// The URL advertised to etcd clients, if the etcd port is enabled.
+    pub fn etcd_url(&self) -> Option<String> {
+        let scheme = if self.etcd.tls == EtcdTls::Off { "http" } else { "https" };
+        Some(format!("{scheme}://{}", self.etcd_address()?))
+    }
 }

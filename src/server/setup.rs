@@ -150,7 +150,8 @@ fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) ->
     node::Settings {
         name: settings.name.clone(),
         cluster: cluster.to_owned(),
-        configured: configured(settings, joined),
+        configured: configured(settings),
+        seeds: seeds(joined),
         value_bytes_max: settings.value_bytes_max,
         txn_operations_max: settings.txn_operations_max,
         store_bytes_max: settings.store_bytes_max,
@@ -170,17 +171,21 @@ fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) ->
     }
 }
 
-/// Member addresses from the join response, overridden by those in the configuration.
-fn configured(settings: &Settings, joined: Option<&Joined>) -> BTreeMap<String, Contact> {
-    let from_join = joined.into_iter().flat_map(|joined| &joined.members);
-    let from_join = from_join.map(|KnownMember { name, peer, client }| [name, peer, client]);
-    let configured = settings.members.iter();
-    let configured = configured.map(|it| [&it.name, &it.peer_address, &it.client_address]);
-    let contact = |all: [&String; 3]| {
-        let [name, peer_address, client_address] = all.map(String::clone);
-        (name.clone(), Contact { name, peer_address, client_address })
-    };
-    from_join.chain(configured).map(contact).collect()
+/// The member addresses in the configuration, by name.
+fn configured(settings: &Settings) -> BTreeMap<String, Contact> {
+    let members = settings.members.iter();
+    members.map(|it| contact([&it.name, &it.peer_address, &it.client_address])).collect()
+}
+
+/// The member addresses in the join response, by name.
+fn seeds(joined: Option<&Joined>) -> BTreeMap<String, Contact> {
+    let members = joined.into_iter().flat_map(|joined| &joined.members);
+    members.map(|KnownMember { name, peer, client }| contact([name, peer, client])).collect()
+}
+
+fn contact(fields: [&String; 3]) -> (String, Contact) {
+    let [name, peer_address, client_address] = fields.map(String::clone);
+    (name.clone(), Contact { name, peer_address, client_address })
 }
 
 /// Generates a random ID for a new data directory.

@@ -33,12 +33,12 @@ pub(super) fn signer(
     Ok((Trust::new(roots, Vec::new()).map_err(chain_rejection)?, cluster))
 }
 
-/// The TLS client configuration of a joining machine for this ALPN protocol.
+/// The TLS client configuration of a joining machine for these ALPN protocols.
 ///
 /// # Errors
 /// If the crypto provider lacks the required cipher suites.
 pub fn pinned_client(
-    protocol: &[u8],
+    protocols: &[&[u8]],
     verifier: Arc<ServerVerifier>,
 ) -> Result<rustls::ClientConfig, rustls::Error> {
     let mut tls = rustls::ClientConfig::builder_with_provider(provider())
@@ -46,7 +46,7 @@ pub fn pinned_client(
         .dangerous()
         .with_custom_certificate_verifier(verifier)
         .with_no_client_auth();
-    tls.alpn_protocols = vec![protocol.to_vec()];
+    tls.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     tls.resumption = Resumption::disabled();
     Ok(tls)
 }

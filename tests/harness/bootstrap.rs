@@ -107,6 +107,8 @@ impl Cluster {
             format!("--client-listen={}", self.endpoint(i)),
             format!("--peer-listen={}", self.peer_endpoint(i)),
         ];
+        // The default HTTP port is not one of the ports that this test has reserved.
+        flags.extend((!settings.contains("http_listen")).then(|| "--http-listen=off".to_owned()));
         for (key, value) in settings.parse::<toml::Table>().unwrap() {
             let value = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
             flags.push(format!("--{}={value}", key.replace('_', "-")));

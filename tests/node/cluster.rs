@@ -162,6 +162,7 @@ impl Cluster {
                 name: format!("n{}", node + 1),
                 cluster: "test".to_owned(),
                 configured: std::collections::BTreeMap::new(),
+                seeds: std::collections::BTreeMap::new(),
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
                 store_bytes_max: self.store_bytes_max,

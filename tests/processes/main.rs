@@ -9,6 +9,7 @@
 mod harness;
 
 mod address_reuse;
+mod addresses;
 mod bench;
 mod ca_rotation;
 mod certificate_repair;
@@ -58,5 +59,6 @@ mod status_page;
 mod systemd;
 mod terminal;
 mod text_inputs;
+mod token_checks;
 mod watch;
 mod watch_streams;

@@ -174,6 +174,7 @@ impl World {
                     && !self.hosts[node].is_misconfigured
             })
             .filter(|&other| !self.network.is_cut(node, other) && !self.network.is_cut(other, node))
+            .filter(|&other| !self.network.misaddressed[node][other])
             .filter(|&other| self.hosts[other].paused_until <= self.now)
             .filter_map(|other| {
                 let core = self.hosts[other].process.as_ref()?.node.core();

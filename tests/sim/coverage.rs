@@ -34,6 +34,10 @@ impl Coverage {
 
 /// The faults, messages, outcomes and code paths that a run of many seeds must each hit.
 pub(crate) const REQUIRED: &[&str] = &[
+    "address: clone announced another address",
+    "address: follower moved",
+    "address: leader moved",
+    "address: message sent to a former address",
     "binding: clone of a running node",
     "binding: different initial members",
     "binding: directory wiped",

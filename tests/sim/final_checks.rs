@@ -113,6 +113,7 @@ impl World {
         self.clients.iter().all(responded)
             && self.leader().is_some()
             && self.has_due_level()
+            && self.has_committed_moves()
             && self.watches_are_up_to_date()
             && self.hosts.iter().filter(|host| !host.is_dead && !host.is_misconfigured).all(
                 |host| {

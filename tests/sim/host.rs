@@ -12,6 +12,7 @@ use quicraft::raft::{Bootstrap, Config, Contact, DataId, NodeId, TICK_MS};
 use quicraft::store::{self, snapshot};
 use quicraft::wal;
 
+use crate::addresses::Location;
 use crate::bindings::BindingChecks;
 use crate::commit_recovery::CommitBounds;
 use crate::coverage::Coverage;
@@ -74,6 +75,7 @@ pub(crate) struct Host {
     pub(crate) levels: Levels,
     pub(crate) tuning: Tuning,
     pub(crate) images: Images,
+    pub(crate) location: Location,
 }
 
 impl Host {
@@ -105,6 +107,7 @@ impl Host {
             levels: versions::first(id, options.seed, options.is_rolling),
             tuning: options.tuning[id],
             images: Images::default(),
+            location: Location::original(id),
         }
     }
 
@@ -322,7 +325,8 @@ impl Host {
             settings: Settings {
                 name: format!("n{}", self.id + 1),
                 cluster: "simulated".to_owned(),
-                configured: configured(options, self.id),
+                configured: self.location.configure(configured(options, self.id)),
+                seeds: self.location.seeds.clone(),
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
                 store_bytes_max: protocol.store_bytes_max,

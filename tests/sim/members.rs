@@ -78,7 +78,8 @@ impl World {
         let last_id = self.oracle.membership().map_or(0, |membership| membership.last_id);
         while (self.hosts.len() as u64) < last_id {
             let id = self.hosts.len();
-            let host = Host::new(id, &self.options);
+            let mut host = Host::new(id, &self.options);
+            host.location.join(id, self.oracle.membership());
             host.init_learner(&self.options);
             self.options.clock_permille.push(1000);
             self.hosts.push(host);

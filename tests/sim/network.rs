@@ -10,13 +10,15 @@ pub(crate) struct Network {
     cut: Vec<Vec<bool>>,
     /// For each link, the time until which it holds back all messages.
     clogged_until: Vec<Vec<u64>>,
+    /// Whether the sender lacks the receiver's address, indexed like `cut`. Healing does not help.
+    pub(crate) misaddressed: Vec<Vec<bool>>,
 }
 
 impl Network {
     pub(crate) fn new(net: Net, nodes: usize) -> Network {
         let cut = vec![vec![false; nodes]; nodes];
         let clogged_until = vec![vec![0; nodes]; nodes];
-        Network { net, cut, clogged_until }
+        Network { net, misaddressed: cut.clone(), cut, clogged_until }
     }
 
     /// The arrival times of a message: none if it is lost, several if it is duplicated.
@@ -29,6 +31,10 @@ impl Network {
     ) -> Vec<u64> {
         if self.cut[from][to] {
             coverage.count("network: dropped by a partition");
+            return Vec::new();
+        }
+        if self.misaddressed[from][to] {
+            coverage.count("address: message sent to a former address");
             return Vec::new();
         }
         if rng.permille(self.net.loss) {

@@ -144,6 +144,7 @@ impl World {
             Event::Watch { number } => self.connect_watch(number),
             Event::Nemesis => {
                 if !self.is_healed {
+                    self.maybe_move();
                     self.inject_fault()?;
                     let wait = self.rng.spread(self.options.nemesis_us);
                     self.schedule(wait, Event::Nemesis);
@@ -203,6 +204,7 @@ impl World {
                 return self.restart_later(node);
             }
         }
+        self.update_connections(node);
         self.query_membership(node);
         self.wake(node, 0);
         // A paused process gets only one tick when it resumes, as with the real driver's ticker.
@@ -338,6 +340,7 @@ impl World {
             }
         }
         self.check_bindings(at)?;
+        self.check_addresses()?;
         self.start_joiners();
         self.stop_superseded(at);
         Ok(())

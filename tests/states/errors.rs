@@ -195,6 +195,22 @@ async fn the_errors_lead_from_an_empty_directory_to_a_running_node() {
 }
 
 #[tokio::test]
+async fn a_certificate_that_lacks_the_etcd_host_is_issued_again() {
+    let mut deployment = empty_machine();
+    for line in ["cert init", "cert node n1", "cert client", "node --init"] {
+        deployment.run_on(0, &format!("quicraft {line}"));
+    }
+    let start = format!("quicraft node --etcd-listen {}", crate::harness::web::free_address());
+    deployment.start_node_with(0, &start);
+    deployment.cluster.leader().await;
+    let log = deployment.cluster.log(0);
+    let warning = log.lines().find(|line| line.contains("etcd clients will reject")).unwrap();
+    deployment.run_on(0, &suggested(warning, "cert node --host --overwrite"));
+    let issued = quicraft::pki::Credentials::load(&deployment.node_dir(0).join("certs"), "n1");
+    assert!(issued.unwrap().certificate().hosts.contains(&"127.0.0.1".to_owned()));
+}
+
+#[tokio::test]
 async fn data_in_an_old_format_is_restored() {
     let mut deployment = empty_machine();
     let old = Path::new("tests/golden/data-v1").canonicalize().unwrap();

@@ -19,6 +19,10 @@ const CASES: &[Case] = &[
     ("unreachable: n3 cannot be reached from here…", |n3| {
         n3.report = Err(Unreachable::timed_out("n3"));
     }),
+    ("link_down: n2 and n3 are running but not connected…", |n3| {
+        let n2 = report(n3).peers.iter_mut().flatten().find(|peer| peer.id == 2).unwrap();
+        (n2.is_reached, n2.unreachable_ms) = (false, Some(60_000));
+    }),
     ("hangs: n3 has been stalled…", |n3| report(n3).silent_ms = Some(60_000)),
     ("disk_full: 1 disk is full (n3)…", |n3| report(n3).status.is_disk_full = true),
     ("disk_nearly_full: n3's disk…", |n3| report(n3).disk_free_bytes = Some(1 << 20)),
@@ -50,7 +54,10 @@ async fn the_commands_of_rare_findings_work(bootstrap: Bootstrap) {
             Some(MemberView { member: node.status.member, report, round_trip: None })
         });
         let state = ClusterState { observer: None, members: members.collect::<Option<_>>()? };
-        (evaluate(&state).tolerance == 1).then_some(state)
+        // A link to a node that has just started is not reported as down.
+        let mut reports = state.members.iter().flat_map(|view| &view.report);
+        let has_settled = reports.all(|report| report.uptime_ms >= Some(2000));
+        (has_settled && evaluate(&state).tolerance == 1).then_some(state)
     })
     .await;
     for (expected, change) in CASES {

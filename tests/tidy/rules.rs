@@ -105,6 +105,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "activity.rs",
             "tokens.rs",
             "setup.rs",
+            "certificate_hosts.rs",
             "certificates.rs",
             "limits",
             "monitoring",

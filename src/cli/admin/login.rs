@@ -68,11 +68,18 @@ pub(crate) async fn request_certificate(
     request: &Request,
     key: &NewKey,
 ) -> Result<EnrollResponse> {
+    with_retries(async || enroll(address, token, request, key).await).await
+}
+
+/// Repeats an enrollment exchange until a timeout, as long as it fails with a transient error.
+pub(crate) async fn with_retries<T>(
+    exchange: impl AsyncFn() -> Result<T, (String, bool)>,
+) -> Result<T> {
     let deadline = Instant::now() + ENROLL_TIMEOUT;
     let mut is_reported = false;
     loop {
-        let (why, is_transient) = match enroll(address, token, request, key).await {
-            Ok(welcome) => return Ok(welcome),
+        let (why, is_transient) = match exchange().await {
+            Ok(response) => return Ok(response),
             Err(failed) => failed,
         };
         if !is_transient {

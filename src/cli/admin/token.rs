@@ -51,8 +51,10 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
         TokenCommand::Revoke { token } => return revoke(token, client, output).await,
     };
     let is_node = role.is_none();
+    // A named node may replace a member, or have data from before it was removed.
+    let rejoins = name.is_some();
     let pass = client.invite(&Inspect::Invite { name, role }).await?;
-    let line = if is_node { node_line(&pass) } else { client_line(&pass) };
+    let line = if is_node { node_line(&pass, rejoins) } else { client_line(&pass) };
     let minutes = pass.ttl_s / 60;
     output.line(
         || line.clone(),
@@ -116,8 +118,9 @@ async fn revoke(token: &str, client: &Client, output: &Output) -> Result {
 }
 
 /// Formats the command that joins a node with this token.
-pub(crate) fn node_line(Pass { address, token, .. }: &Pass) -> String {
-    format!("quicraft node --join {address} --token {token}")
+pub(crate) fn node_line(Pass { address, token, .. }: &Pass, rejoins: bool) -> String {
+    let rejoin = if rejoins { " --rejoin" } else { "" };
+    format!("quicraft node --join {address}{rejoin} --token {token}")
 }
 
 fn client_line(Pass { address, token, .. }: &Pass) -> String {

@@ -44,7 +44,7 @@ pub(crate) fn write(certs: &Path, endpoints: &[String]) -> Result {
 }
 
 /// Updates `client.toml` to the current members, unless the file has been edited by hand.
-pub(super) fn refresh(certs: &Path, members: &[MemberInfo]) {
+pub(crate) fn refresh(certs: &Path, members: &[MemberInfo]) {
     let Ok(old) = source::read_settings(&certs.join(NAME)) else { return };
     let Ok(known) = toml::from_str::<ClientFile>(&old) else { return };
     let current: Vec<String> = members.iter().map(|it| it.client_address.clone()).collect();

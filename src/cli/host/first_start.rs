@@ -1,27 +1,26 @@
-//! `quicraft node --new` and `--join --token`: the first start of a node that has neither
-//! certificates nor a configuration file.
+//! The first start of a node that has neither certificates nor a configuration file: `quicraft node
+//! --new`, and the steps that it shares with `--join --token` (`enroll`).
 //!
 //! `node.toml` is written last. Once it exists, the same command simply starts the node; until
 //! then, the command resumes an interrupted first start.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use crate::cli::admin::login::{parse_token, request_certificate};
+use super::listeners::{self, listen_ip};
 use crate::cli::admin::token::node_line;
 use crate::cli::console::{
     Failure, NodeFlags, Result, client_file, eprint_line, print_line, write_text,
 };
 use crate::config::Config;
-use crate::disk::OsDisk;
-use crate::enrollment::Request;
+use crate::disk::{self, OsDisk};
+use crate::enrollment::{Listeners, check_node_name};
 use crate::node;
-use crate::pki::{
-    Authority, Error, Identity, IssueParams, JoinKind, NewKey, Role, check_name, has_signer,
-};
-use crate::proto::address::check_address;
+use crate::pki::{Authority, Error, Identity, IssueParams, Role, has_signer, signer_certificate};
+use crate::proto::address::{check_address, host_of};
 use crate::proto::client::Refusal;
 use crate::server::{self, Member, Overview, Phase, Settings};
 use crate::task;
@@ -44,10 +43,12 @@ pub(crate) fn bootstrap(keys: &NodeFlags, host: Option<&str>) -> Result<bool> {
     let given = keys.load_without_file()?;
     let host_name = host_name().filter(|_| !given.is_given("name"));
     let name = host_name.unwrap_or_else(|| given.settings.name.clone());
-    let text = first_config(&given, &name, host, BOOTSTRAP_ID)?;
+    check_node_name(&name).map_err(Failure::usage)?;
+    let text = first_config(&given, &name, host, BOOTSTRAP_ID, &listeners::of_new_cluster())?;
     let settings = Config::parse(&file, &text)?.settings;
     check_new(&settings)?;
     create_certificates(&settings, host)?;
+    remember_signer(&settings.certs);
     match server::init(&settings) {
         Ok(()) | Err(server::Error::Data(node::Error::NotEmpty(_))) => {}
         Err(error) => return Err(error.into()),
@@ -86,11 +87,10 @@ fn check_new(settings: &Settings) -> Result {
 }
 
 /// Rejects a `--host` that differs from the node's address in the configuration file.
-fn check_host(keys: &NodeFlags, host: Option<&str>) -> Result {
+pub(super) fn check_host(keys: &NodeFlags, host: Option<&str>) -> Result {
     let (Some(host), settings) = (host, keys.clone().load()?.settings) else { return Ok(()) };
     let own = settings.members.iter().find(|member| member.name == settings.name);
-    let known = own.and_then(|own| own.peer_address.rsplit_once(':')).map(|(host, _)| host);
-    match known.map(|known| known.trim_matches(['[', ']'])) {
+    match own.map(|own| host_of(&own.peer_address)) {
         Some(known) if known != host => Err(Failure::usage(format!(
             "--host is {host}, but {} gives this node's address as {known}: edit the file, or \
              omit --host",
@@ -134,45 +134,20 @@ fn create_certificates(settings: &Settings, host: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Obtains this node's certificate with a join token and returns `true`, or returns `false` if the
-/// node already has one.
-pub(crate) async fn enroll(
-    keys: &NodeFlags,
-    host: Option<&str>,
-    via: &str,
-    text: &str,
-) -> Result<bool> {
-    let (file, exists) = keys.file();
-    let given = if exists { keys.clone().load()? } else { keys.load_without_file()? };
-    let Settings { certs, name, .. } = &given.settings;
-    if exists && certs.join(format!("{name}.crt")).exists() {
-        return check_host(keys, host).map(|()| false);
+/// Keeps a copy of the intermediate CA's certificate, so that the token in the node's command line
+/// is still recognized after a CA rotation.
+pub(super) fn remember_signer(certs: &Path) {
+    // Without the copy, the node asks the token's cluster instead.
+    if let Ok(signer) = signer_certificate(certs) {
+        let _ = disk::write_new(&certs.join(TOKEN_SIGNER), 0o644, true, &signer);
     }
-    let token = parse_token(text, JoinKind::Node)?;
-    let host = host.map_or_else(|| local_address(via), |host| Ok(host.to_owned()))?;
-    // Validate the addresses before enrolling, so that a mistake does not use up the token.
-    first_config(&given, name, &host, JOINER_ID)?;
-    let key = NewKey::load_or_generate(certs)?;
-    let request = Request {
-        name: (exists || given.is_given("name")).then(|| name.clone()),
-        host_name: host_name(),
-        hosts: certificate_hosts(&host),
-        ..Request::new(&token, key.public.clone())
-    };
-    let files = request_certificate(via, &token, &request, &key).await?.files;
-    files.write(certs, &key)?;
-    if !exists {
-        write_text(&file, &first_config(&given, &files.name, &host, JOINER_ID)?)?;
-    }
-    key.remove();
-    Ok(true)
 }
 
 /// Returns this machine's short host name, if it is a valid node name.
-fn host_name() -> Option<String> {
+pub(super) fn host_name() -> Option<String> {
     let full_name = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
     let name = full_name.trim().split('.').next()?.to_ascii_lowercase();
-    (check_name(&name).is_ok() && name != "localhost").then_some(name)
+    (check_node_name(&name).is_ok() && name != "localhost").then_some(name)
 }
 
 /// Waits until this node is a member, then prints the join command for the next machine.
@@ -210,14 +185,21 @@ pub(crate) async fn print_join_command(overview: Arc<Overview>) {
                 "To add a node, run this command on its machine within 1 hour (`quicraft token \
                  node` creates another token):",
             );
-            print_line(node_line(&pass))
+            print_line(node_line(&pass, false))
         });
         return drop(printed.await);
     }
 }
 
-/// Renders the configuration file that a node writes on its first start.
-fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<String> {
+/// Renders the configuration file that a node writes on its first start, with the same kinds of
+/// listeners as `model`.
+pub(super) fn first_config(
+    config: &Config,
+    name: &str,
+    host: &str,
+    id: u64,
+    model: &Listeners,
+) -> Result<String> {
     let Settings { client_listen, peer_listen, data, .. } = &config.settings;
     let listen = |key: &str, usual: &SocketAddr| {
         if config.is_given(key) { *usual } else { SocketAddr::new(listen_ip(host), usual.port()) }
@@ -235,13 +217,14 @@ fn first_config(config: &Config, name: &str, host: &str, id: u64) -> Result<Stri
     })?;
     let data =
         if config.is_given("data") { data.display().to_string() } else { format!("data/{name}") };
-    let keys = [
+    let mut keys = vec![
         ("name", name.to_owned()),
         ("data", data),
         ("certs", config.settings.certs.display().to_string()),
         ("peer_listen", peer.to_string()),
         ("client_listen", client.to_string()),
     ];
+    keys.extend(listeners::adopt(model, config, host, [client, peer]));
     Ok(config.initial_file(&keys, &[member]))
 }
 
@@ -253,20 +236,6 @@ pub(super) fn with_port(host: &str, port: u16) -> String {
     }
 }
 
-/// Returns the listen IP for a node reachable at `host`: the wildcard address of the same family,
-/// or `host` itself if it is a loopback address, so that several nodes can share one machine.
-pub(super) fn listen_ip(host: &str) -> IpAddr {
-    if let Some(ip) = host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback) {
-        return ip;
-    }
-    let mut found = (host, 0).to_socket_addrs().ok().into_iter().flatten().peekable();
-    if found.peek().is_some() && found.all(|address| address.is_ipv6()) {
-        Ipv6Addr::UNSPECIFIED.into()
-    } else {
-        Ipv4Addr::UNSPECIFIED.into()
-    }
-}
-
 /// The subject alternative names of a node certificate, which etcd clients verify.
 pub(super) fn certificate_hosts(host: &str) -> Vec<String> {
     let here = ["localhost".to_owned(), Ipv4Addr::LOCALHOST.to_string()];
@@ -274,31 +243,14 @@ pub(super) fn certificate_hosts(host: &str) -> Vec<String> {
     [host.to_owned()].into_iter().chain(others).collect()
 }
 
-/// Returns the local IP address that this machine uses to reach `via`.
-fn local_address(via: &str) -> Result<String> {
-    let bad = |error: io::Error| {
-        Failure::usage(format!(
-            "no route to {via}: {error}. Specify this machine's address with --host"
-        ))
-    };
-    let to = via.to_socket_addrs().map_err(bad)?.next();
-    let to = to.ok_or_else(|| bad(io::ErrorKind::NotFound.into()))?;
-    let from: IpAddr = match to {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    // Connecting a UDP socket selects a route without sending anything.
-    let socket = UdpSocket::bind((from, 0)).map_err(bad)?;
-    socket.connect(to).map_err(bad)?;
-    Ok(socket.local_addr().map_err(bad)?.ip().to_string())
-}
-
 /// The default cluster name, to which a random suffix is added.
 pub(super) const CLUSTER_NAME: &str = "quicraft";
 /// The member ID of a node that bootstraps a cluster. A joining node's configuration holds
 /// `JOINER_ID` instead, so that it never bootstraps; the cluster assigns its real ID.
 const BOOTSTRAP_ID: u64 = 1;
-const JOINER_ID: u64 = 2;
+pub(super) const JOINER_ID: u64 = 2;
+/// The certificate of the intermediate CA that the node's latest join token pins.
+pub(super) const TOKEN_SIGNER: &str = "token-signer.der";
 /// The endpoint list for clients, stored in the certificate directory.
 const CLIENT_FILE: &str = "client.toml";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

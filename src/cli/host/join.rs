@@ -3,7 +3,7 @@
 //!
 //! The cluster being joined is authoritative for membership, whatever the node's data directory
 //! says about another cluster. The membership is not changed until the leader has reached the node
-//! at its advertised address.
+//! at its advertised address, and the node has reached every running member.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,8 @@ use crate::node;
 use crate::proto::address::check_address;
 use crate::proto::inspect::{CLIENT_ADDRESS, Finding, Inspect, PEER_ADDRESS};
 use crate::server::{
-    self, JoinFuture, JoinListener, JoinResponse, KnownMember, Member, Overview, Phase, Settings,
+    self, JoinFuture, JoinListener, JoinResponse, KnownMember, Member, Overview, PathError,
+    PathProbe, Phase, Settings,
 };
 use crate::task::LocalBoxed;
 
@@ -68,6 +69,7 @@ pub(crate) fn join(
             }
             check_addresses(settings, own, &endpoints).await?;
         }
+        check_peers(settings, &endpoints).await?;
         let deadline = Instant::now() + JOIN_TIMEOUT;
         let admitted =
             request_join(options(settings, endpoints), &node.request, Some(deadline)).await;
@@ -92,8 +94,53 @@ async fn has_foreign_data(settings: &Settings, endpoints: &[String]) -> Result<b
     }
     let Ok(client) = probe(settings, endpoints.to_vec()).await else { return Ok(false) };
     let mark = client.cluster_fingerprint();
+    let members = client.members();
     client.close().await;
-    Ok(server::is_foreign(settings, &mark)?)
+    // Member IDs only grow, so this directory's member was removed and its name added again.
+    let is_former = server::local_member(settings)?.is_some_and(|(id, _)| {
+        members.iter().all(|member| member.id != id)
+            && members.iter().any(|member| member.name == settings.name && member.id > id)
+    });
+    Ok(is_former || server::is_foreign(settings, &mark)?)
+}
+
+/// Checks that this node can reach the peer port of every running member.
+async fn check_peers(settings: &Settings, endpoints: &[String]) -> Result {
+    let probe = PathProbe::open(settings.peer_listen)?;
+    let deadline = Instant::now() + DIAL_BACK_TIMEOUT;
+    loop {
+        let options = options(settings, endpoints.to_vec());
+        let survey = async |client: &Client| Ok(client.status_all().await);
+        let all = retry_until(options, Some(deadline), survey).await.map_err(refused)?;
+        let running = all.into_iter().filter(|it| it.status.is_ok()).map(|it| it.member);
+        let others = running.filter(|member| member.name != settings.name);
+        let peers: Vec<_> = others.map(|member| (member.name, member.peer_address)).collect();
+        match reach_peers(settings, &probe, &peers).await {
+            Ok(()) => return Ok(()),
+            Err(PathError { why, is_permanent }) if is_permanent || Instant::now() >= deadline => {
+                return Err(Failure::new(1, format!("cannot join: {why}. Nothing was changed")));
+            }
+            Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+        }
+    }
+}
+
+/// Probes each peer, given by name and address, at that address or at the configured one.
+pub(super) async fn reach_peers(
+    settings: &Settings,
+    probe: &PathProbe,
+    peers: &[(String, String)],
+) -> Result<(), PathError> {
+    // A member that advertises a wildcard address cannot be probed.
+    for (name, address) in peers.iter().filter(|(_, address)| check_address(address).is_ok()) {
+        let configured = settings.members.iter().find(|member| member.name == *name);
+        let configured = configured.map(|it| it.peer_address.as_str()).filter(|it| it != address);
+        probe.reach(address, configured).await.map_err(|error| {
+            let why = format!("this node cannot reach the peer port of {name}: {}", error.why);
+            PathError { why, ..error }
+        })?;
+    }
+    Ok(())
 }
 
 /// Listens on this node's advertised addresses and has the leader dial them. Retries for a while,

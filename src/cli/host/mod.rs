@@ -2,8 +2,10 @@
 //! a stopped node.
 
 pub(super) mod cluster;
+mod enroll;
 mod first_start;
 mod join;
+mod listeners;
 pub(super) mod log;
 pub(super) mod node;
 mod plan;

@@ -21,13 +21,16 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
 use self::notify::SystemdNotifier;
+use super::enroll::{TokenJoin, enroll};
 use super::{first_start, join, log, stop};
 use crate::cli::admin::debug::Archive;
 use crate::cli::console::{
-    Failure, Format, NodeFlags, Output, Result, environment, eprint_line, print_line, stderr,
+    Failure, Format, NodeFlags, Output, Result, client_file, environment, eprint_line, print_line,
+    stderr,
 };
 use crate::config::Config;
 use crate::disk::{BUS_ERROR, install_sigbus_handler};
+use crate::proto::address::check_address;
 use crate::proto::report::Start;
 use crate::server::{self, Overview, Phase, RunOutcome, Settings};
 use crate::task::{self, LocalBoxed};
@@ -41,6 +44,8 @@ const PORT_TRIES: u32 = 1200;
 const PORT_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of in-process restarts for repair. Beyond that, the disk is presumed faulty.
 const RESTARTS_MAX: usize = 10;
+/// How often `client.toml` is compared with the membership.
+const ENDPOINTS_POLL: Duration = Duration::from_millis(250);
 /// File descriptors that a node needs: for sockets, the runtime, WAL, snapshots and certificates.
 const FILES_MIN: usize = 32;
 
@@ -84,7 +89,8 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "HOST")]
     host: Option<String>,
     /// Rejoin after data loss, as a new member that replaces the member with this name
-    #[arg(long, conflicts_with = "init")]
+    // Scripts append this flag to the command from `quicraft token node NAME`, which includes it.
+    #[arg(long, conflicts_with = "init", overrides_with = "rejoin")]
     rejoin: bool,
     /// For orchestrators: if the node has no data, join the cluster, or bootstrap it if it has no
     /// leader
@@ -145,7 +151,8 @@ fn serve(args: NodeArgs) -> Result {
     let is_first = match (&args.join, &args.token) {
         _ if !is_start => false,
         (Some(via), Some(token)) => {
-            runtime.block_on(first_start::enroll(&args.keys, host, via, token))?
+            let command = TokenJoin { keys: &args.keys, host, via, token, rejoins: args.rejoin };
+            runtime.block_on(enroll(command))?
         }
         _ => args.new && first_start::bootstrap(&args.keys, host)?,
     };
@@ -237,6 +244,10 @@ fn run_with_restarts(
         if is_first {
             task::spawn(first_start::print_join_command(Arc::clone(&overview)));
         }
+        // `quicraft cluster` maintains the client.toml that its nodes share.
+        if !args.stop_on_stdin_eof {
+            task::spawn(follow_endpoints(config.settings.certs.clone(), Arc::clone(&overview)));
+        }
         if args.init_or_join {
             task::spawn(join::watch_bootstrap(config.settings.clone(), Arc::clone(&overview)));
         }
@@ -288,6 +299,25 @@ fn run_with_restarts(
             ),
         ))
     })
+}
+
+/// Keeps a generated `client.toml` in the node's certificate directory up to date. Clients refresh
+/// it too, but only while one of its endpoints still works.
+async fn follow_endpoints(certs: PathBuf, overview: Arc<Overview>) {
+    let mut known = Vec::new();
+    loop {
+        tokio::time::sleep(ENDPOINTS_POLL).await;
+        let is_running = overview.activity().phase() == Phase::Running;
+        let service = overview.service().filter(|_| is_running);
+        let Some(members) = service.map(|service| service.members()) else { continue };
+        let is_dialable = members.iter().all(|it| check_address(&it.client_address).is_ok());
+        if is_dialable && members != known {
+            known.clone_from(&members);
+            let certs = certs.clone();
+            // The task fails only while the process exits.
+            let _ = task::spawn_blocking(move || client_file::refresh(&certs, &members)).await;
+        }
+    }
 }
 
 /// Whether `--init-or-join` can recover from this error by joining again: the other nodes rejected

@@ -12,7 +12,8 @@ use std::str::FromStr;
 
 use clap::Args;
 
-use super::first_start::{CLUSTER_NAME, certificate_hosts, listen_ip, with_port};
+use super::first_start::{CLUSTER_NAME, certificate_hosts, with_port};
+use super::listeners::listen_ip;
 use crate::cli::console::{Failure, Result, client_file, eprint_line, print_line, write_text};
 use crate::config::Config;
 use crate::disk;

@@ -186,8 +186,9 @@ impl Repair {
             false => membership.clone(),
         };
         let contact = |id: NodeId| {
-            let configured = options.settings.configured.get(membership.name_of(id)?);
-            Some((id, membership.contacts.get(&id).or(configured)?.clone()))
+            let name = membership.name_of(id)?;
+            let known = membership.contacts.get(&id).or(options.settings.configured.get(name));
+            Some((id, known.or(options.settings.seeds.get(name))?.clone()))
         };
         let contacts = membership.members().into_iter().filter_map(contact).collect();
         let last_peer = options.raft.id;

@@ -162,7 +162,7 @@ impl Service {
         check_clock(request)?;
         // Take the issue time first, so that a concurrent revocation covers this certificate.
         let started = SystemTime::now();
-        let (who, revoked) = self.redeem(request, Instant::now() + TIMEOUT).await?;
+        let (who, revoked) = self.redeem(request, Instant::now() + TIMEOUT, false).await?;
         // Date the certificate after any earlier revocation, regardless of clock skew.
         let issued_at = revoked.map_or(started, |before| started.max(before + CLOCK_SKEW_MAX));
         let is_node = matches!(who, IdentityKind::Node { .. });
@@ -174,11 +174,12 @@ impl Service {
     }
 
     /// Redeems a join token. Returns the identity that it grants, and the latest revocation of
-    /// earlier certificates with that name.
-    async fn redeem(
+    /// earlier certificates with that name. A dry run leaves the token unused.
+    pub(super) async fn redeem(
         &self,
         request: &Request,
         until: Instant,
+        is_dry_run: bool,
     ) -> Result<(IdentityKind, Option<SystemTime>), String> {
         let digest = token_digest(request.secret);
         let key = token_digest(&request.public_key);
@@ -195,18 +196,19 @@ impl Service {
             if self.credentials().signer().map(token_digest) != Some(known.signer) {
                 return Err(CA_ROTATED.to_owned());
             }
+            let members = self.members();
+            let is_taken = |name: &str| {
+                let who = IdentityKind::Node { name: name.to_owned() };
+                let mut joiners = invitations.values().filter_map(|it| it.joiner.as_ref());
+                members.iter().any(|member| member.name == name)
+                    || self.membership.is_fenced(&who)
+                    || joiners.any(|joiner| joiner.name == name)
+            };
             let name = match &known.joiner {
                 Some(joiner) if joiner.key != key => return Err(USED.to_owned()),
                 Some(joiner) => joiner.name.clone(),
+                None if is_dry_run => name_for(known, request, is_taken)?,
                 None => {
-                    let members = self.members();
-                    let is_taken = |name: &str| {
-                        let who = IdentityKind::Node { name: name.to_owned() };
-                        let joiners = invitations.values().filter_map(|it| it.joiner.as_ref());
-                        members.iter().any(|member| member.name == name)
-                            || self.membership.is_fenced(&who)
-                            || joiners.into_iter().any(|joiner| joiner.name == name)
-                    };
                     let name = name_for(known, request, is_taken)?;
                     let joiner = Box::new(Joiner { key, name: name.clone() });
                     let op = UsersOp::Admit { digest, joiner, now_ms: wall_clock_ms() };
@@ -231,7 +233,7 @@ impl Service {
     }
 
     /// The internal identity that redeems join tokens, and writes this node's own.
-    fn registrar(&self) -> Caller {
+    pub(super) fn registrar(&self) -> Caller {
         let credentials = self.credentials();
         self.caller(Identity::client(&credentials.identity().cluster, "tokens", Role::Admin))
     }

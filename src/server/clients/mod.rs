@@ -4,12 +4,14 @@
 //! `caller` identifies the sender and authorizes its requests, and `inbox` queues them for the next
 //! turn. `session_pool` serves clients whose protocol has no sessions, and `watches` has the state
 //! that watches share. `certificates` and `invitations` issue credentials, and `seen` records who
-//! has them. `retry` retries a request while the cluster has no leader.
+//! has them. `node_joins` checks a node before its token is used up. `retry` retries a request
+//! while the cluster has no leader.
 
 pub(super) mod caller;
 pub(super) mod certificates;
 pub(super) mod inbox;
 mod invitations;
+pub(super) mod node_joins;
 pub(super) mod retry;
 mod seen;
 pub(super) mod service;

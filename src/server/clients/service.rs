@@ -24,7 +24,7 @@ use super::snapshot_source::SnapshotSource;
 use super::watches::{ActiveWatch, Watches};
 use crate::auth::{Access, Verb};
 use crate::disk::{Disk, OsDisk, Space};
-use crate::enrollment::Issuer;
+use crate::enrollment::{Issuer, Listeners};
 use crate::lock::Mutex;
 use crate::metrics::Metrics;
 use crate::node::{Opening, ReadView, Request, RequestBody, Responder, Response, Stats};
@@ -88,6 +88,8 @@ pub struct EnrollmentServices {
     /// Verifies the addresses of joining nodes.
     pub dial_back: DialBack,
     pub(crate) seen: SeenCertificates,
+    /// The listeners that joining nodes adopt.
+    pub(crate) listeners: Listeners,
 }
 
 /// The port and the tokens with which browsers access the status page.

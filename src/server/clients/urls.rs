@@ -10,16 +10,17 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::service::{ClusterView, Service};
+use crate::node::{RequestBody, Response};
 use crate::pki::{Identity, Role};
 use crate::proto::command::Op;
 use crate::proto::users::UsersOp;
-use crate::server::EtcdPort;
+use crate::server::Settings;
 use crate::server::membership::check_contact;
 use crate::text;
 
 /// This node's advertised URL, if remote clients can use it.
-pub(crate) fn advertised(port: &EtcdPort) -> Option<String> {
-    let url = port.url()?;
+pub(crate) fn advertised(settings: &Settings) -> Option<String> {
+    let url = settings.etcd_url()?;
     if let Err(why) = check(&url) {
         tracing::warn!("not advertising this node to etcd clients: {why}; set etcd_advertise");
         return None;
@@ -39,6 +40,11 @@ fn check(url: &str) -> Result<(), String> {
 pub(crate) async fn run(service: Arc<Service>) {
     let cluster = service.status().cluster;
     let caller = service.caller(Identity::client(&cluster, WRITER, Role::Admin));
+    // A node that has just joined or restarted can be far behind. Wait for it with a
+    // probe, which the slow-request log ignores.
+    while !matches!(service.request_internal(RequestBody::Probe, 0).await, Response::ReadView(_)) {
+        sleep(PROBE_INTERVAL).await;
+    }
     // Catch up eagerly: afterwards the node can serve etcd clients without a leader, and the leader
     // may be gone by the time their first request arrives.
     while service.catch_up(&caller, Instant::now() + TIMEOUT).await.is_err() {
@@ -98,5 +104,7 @@ impl Service {
 const WRITER: &str = "etcd-urls";
 /// How often a node checks whether the replicated URLs are outdated.
 const INTERVAL: Duration = Duration::from_millis(200);
+/// How often a starting node checks whether it has caught up with a leader.
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for one attempt to catch up with the leader and update a replicated URL.
 const TIMEOUT: Duration = Duration::from_secs(10);

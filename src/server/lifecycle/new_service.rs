@@ -1,6 +1,7 @@
 //! Builds a node's [`Service`] once its data has been loaded.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use quinn::Endpoint;
 
@@ -9,7 +10,7 @@ use crate::lock::Mutex;
 use crate::node::Admission;
 use crate::quic::Keyring;
 use crate::server::clients::service::{EnrollmentServices, UiAccess};
-use crate::server::clients::urls;
+use crate::server::clients::{node_joins, urls};
 use crate::server::limits::Limits;
 use crate::server::limits::working::WorkingMemory;
 use crate::server::monitoring::Monitoring;
@@ -60,11 +61,14 @@ impl Service {
             trends: Trends::default(),
             findings: Findings::default(),
             start: overview.start.clone(),
+            started: Instant::now(),
+            lost_address: Mutex::default(),
         };
         let enrollment = EnrollmentServices {
             issuer: Issuer::new(settings.certs.clone(), settings.certificate_life),
             dial_back: DialBack::new(peer_endpoint, &settings.members),
             seen: Default::default(),
+            listeners: node_joins::listeners(settings),
         };
         Service {
             inbox: Inbox::new(settings.memory.queued_request_bytes()),
@@ -74,7 +78,7 @@ impl Service {
             session_pool: SessionPool::default(),
             watches: Watches::new(state.hash_seed),
             snapshots: SnapshotSource { dir: state.snapshot_dir, rate: settings.transfer_rate },
-            etcd_url: urls::advertised(&settings.etcd),
+            etcd_url: urls::advertised(settings),
             was_read: false.into(),
             auth_is_current: false.into(),
             has_caught_up: false.into(),

@@ -28,10 +28,11 @@ use crate::server::peers::dialler::LinkContext;
 use crate::server::peers::forward::Forwarder;
 use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
-use crate::server::peers::{accept, intake};
+use crate::server::peers::{accept, addresses, intake};
 use crate::server::setup::{open_options, own_member};
 use crate::server::{
-    Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings, certificates,
+    Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings, certificate_hosts,
+    certificates,
 };
 use crate::task::{self, Boxed};
 use crate::wal::{self, Writer};
@@ -50,7 +51,7 @@ pub async fn run(
     shutdown: &mut (impl Future<Output = ()> + Unpin),
     join: &JoinFn<'_>,
 ) -> Result<RunOutcome, Error> {
-    let (keyring, seen) = certificates::load(settings)?;
+    let (mut keyring, mut seen) = certificates::load(settings)?;
     let credentials = keyring.current();
     joining::finish_replacing(settings, &credentials)?;
     let mut options = open_options(settings, &credentials)?;
@@ -84,6 +85,10 @@ pub async fn run(
         // A repairing node does not respond to leaders, so it grants no leader lease.
         Opening::Repair(repair) => (repair.admission(), 0, None),
     };
+    let former = admission.committed().membership.contacts.get(&own);
+    if certificate_hosts::follow(settings, &credentials, former) {
+        (keyring, seen) = certificates::load(settings)?;
+    }
     let published = Published::of(&opening);
     let hash_seed = store_options.hash_seed;
     let state = InitialState { admission, published, snapshot_dir, hash_seed };
@@ -105,6 +110,7 @@ pub async fn run(
     task::spawn(Arc::new(peers).accept(ports.peer.clone()));
     start_frontends(Arc::clone(&service), ports.client.clone(), keyring);
     let mut background = spawn_background(&service, overview, watch);
+    background.spawn(addresses::watch_own(Arc::clone(&service), own_member(settings)?.clone()));
     let result = match opening {
         Opening::Ready(opened) => {
             let Opened { node, writer, notes, promise } = *opened;

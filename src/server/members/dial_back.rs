@@ -9,6 +9,8 @@
 //! members' network.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -113,7 +115,7 @@ pub fn has_free_ports(settings: &Settings) -> bool {
     addresses.all(|address| quic::bind(address, true).is_ok())
 }
 
-/// Connects to a joining node to verify its addresses before it becomes a member.
+/// Verifies the addresses of a joining node before it becomes a member, and of a member that moves.
 pub struct DialBack {
     /// The endpoint shared by all peer connections.
     endpoint: Option<Endpoint>,
@@ -155,6 +157,60 @@ impl DialBack {
         Some(vec![finding(PEER_ADDRESS, peer), finding(CLIENT_ADDRESS, client)])
     }
 
+    /// Checks that the node `name` responds at a peer address.
+    ///
+    /// # Errors
+    /// Why the node is unreachable there.
+    pub(crate) async fn reach(
+        &self,
+        credentials: &Credentials,
+        name: &str,
+        address: &str,
+    ) -> Result<(), String> {
+        let at = [address.to_owned()];
+        let dial = quic::dial_anywhere(self.endpoint()?, &at, name, credentials, PortKind::Peer);
+        let dialled = timeout(DIAL_TIMEOUT, dial).await.map_err(|_| "timed out".to_owned())?;
+        let (connection, _) = dialled.map_err(|error| error.to_string())?;
+        connection.close(Closing::Done.into(), b"met");
+        Ok(())
+    }
+
+    /// Whether `address` resolves only to IP addresses that are not assigned to this machine.
+    pub(crate) async fn is_unassigned(&self, address: &str) -> bool {
+        let is_missing = |mut addr: SocketAddr| {
+            addr.set_port(0);
+            UdpSocket::bind(addr).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
+        };
+        self.resolve(address).await.is_ok_and(|found| found.into_iter().all(is_missing))
+    }
+
+    /// Sends a nonce to the [`PathProbe`](super::path_probe::PathProbe) at `address`. The source
+    /// port is new, so that a stateful firewall does not mistake the datagram for a response.
+    ///
+    /// # Errors
+    /// Why the nonce cannot be sent.
+    pub(crate) async fn send_nonce(&self, address: &str, nonce: u64) -> Result<(), String> {
+        let mut local = self.endpoint()?.local_addr().map_err(|error| error.to_string())?;
+        local.set_port(0);
+        let socket = quic::bind(local, false).map_err(|error| error.to_string())?;
+        let mut result = Err(String::new());
+        for addr in self.resolve(address).await? {
+            let sent = socket.send_to(&nonce.to_le_bytes(), addr);
+            result = result.or(sent.map(drop).map_err(|error| error.to_string()));
+        }
+        result
+    }
+
+    async fn resolve(&self, address: &str) -> Result<Vec<SocketAddr>, String> {
+        let found = timeout(DIAL_TIMEOUT, quic::resolve(self.endpoint()?, address)).await;
+        let found = found.map_err(|_| "the DNS lookup timed out".to_owned())?;
+        found.map_err(|error| error.to_string())
+    }
+
+    fn endpoint(&self) -> Result<&Endpoint, String> {
+        self.endpoint.as_ref().ok_or_else(|| "this node has no peer endpoint".to_owned())
+    }
+
     /// Checks that the node with this nonce is listening on one of the addresses.
     async fn verify_port(
         &self,
@@ -164,9 +220,7 @@ impl DialBack {
         kind: PortKind,
         nonce: u64,
     ) -> Result<(), String> {
-        let Some(endpoint) = &self.endpoint else {
-            return Err("this node has no peer endpoint".to_owned());
-        };
+        let endpoint = self.endpoint()?;
         let mut problems = Vec::new();
         for address in addresses {
             let attempt = async {

@@ -1,6 +1,8 @@
 //! Bootstrapping, joining and rejoining a cluster.
 //!
-//! `joining` creates the data directory, and `dial_back` verifies a joining node's addresses.
+//! `joining` creates the data directory, `dial_back` verifies a joining node's addresses, and
+//! `path_probe` tests the network before the node has a certificate.
 
 pub(super) mod dial_back;
 pub(super) mod joining;
+pub(super) mod path_probe;

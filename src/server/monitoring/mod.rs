@@ -14,6 +14,9 @@ pub(super) mod traffic;
 pub(super) mod trends;
 pub(super) mod undelivered;
 
+use std::time::Instant;
+
+use crate::lock::Mutex;
 use crate::proto::report::Start;
 
 /// What a node records about itself, its peers and its clients.
@@ -33,4 +36,8 @@ pub struct Monitoring {
     pub findings: findings::Findings,
     /// How the process was started, for restart hints in health findings.
     pub(crate) start: Start,
+    /// When the node began to accept peer connections.
+    pub(crate) started: Instant,
+    /// The node's peer address, while its machine does not have it.
+    pub(crate) lost_address: Mutex<Option<String>>,
 }

@@ -7,7 +7,7 @@
 //! is closed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quinn::Connection;
 
@@ -30,6 +30,8 @@ struct PeerConnections {
     link: Option<Connection>,
     /// Why the peer has been unreachable since it last responded.
     unreachable_reason: Option<Unreachable>,
+    /// The first of the consecutive samples at which the peer was unreachable.
+    unreachable_since: Option<Instant>,
     snapshot: TransferState,
     /// Traffic totals of the closed connections.
     ended: TrafficTotals,
@@ -86,6 +88,7 @@ impl Traffic {
         if connection.side().is_client() {
             peer_state.link = Some(connection.clone());
             peer_state.unreachable_reason = None;
+            peer_state.unreachable_since = None;
         }
         let mut accepted = peer_state.open.iter().filter(|open| open.side().is_server());
         if accepted.clone().count() > ACCEPTED_MAX
@@ -141,6 +144,17 @@ impl Traffic {
         each.collect()
     }
 
+    /// For how long a peer has been unreachable, to within a second.
+    pub(crate) fn unreachable_for(&self, peer: NodeId) -> Option<Duration> {
+        Some(self.0.lock().get(&peer)?.unreachable_since?.elapsed())
+    }
+
+    /// Whether any peer has an open connection to this node.
+    pub(crate) fn has_incoming(&self) -> bool {
+        let is_incoming = |it: &Connection| it.side().is_server() && it.close_reason().is_none();
+        self.0.lock().values().any(|peer_state| peer_state.open.iter().any(is_incoming))
+    }
+
     /// Counts a dropped message. Messages to removed peers are not counted.
     pub(crate) fn failed(&self, peer: NodeId) {
         if let Some(peer_state) = self.0.lock().get(&peer) {
@@ -161,6 +175,9 @@ impl Traffic {
     pub(crate) fn sample(&self) {
         for peer_state in self.0.lock().values_mut() {
             peer_state.reap_closed();
+            let is_down = peer_state.link.is_none() || peer_state.unreachable_reason.is_some();
+            let since = peer_state.unreachable_since;
+            peer_state.unreachable_since = is_down.then(|| since.unwrap_or_else(Instant::now));
             if let Some(link) = &peer_state.link {
                 let rtt = u64::try_from(link.rtt().as_nanos()).unwrap_or(u64::MAX);
                 peer_state.rtt.observe(rtt, 1);

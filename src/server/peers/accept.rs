@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::intake::Receiver;
 use super::streams::Frames;
-use super::{discovery, fetch, forwarded, reports};
+use super::{addresses, discovery, fetch, forwarded, reports};
 use crate::node::{PeerRejection, decode_message};
 use crate::pki::IdentityKind;
 use crate::proto::closing::Closing;
@@ -120,7 +120,7 @@ impl PeerListener {
             return self.service.limits.gates.peer.refusals.warn(&format!("{name}: address"), text);
         }
         let contact = Contact { name, peer_address, client_address };
-        self.service.inbox.update(|input| input.announced.push((from, contact)));
+        task::spawn(addresses::track(Arc::clone(&self.service), connection.clone(), from, contact));
     }
 
     /// Logs an invalid frame. The sender either runs an incompatible version or is faulty.
@@ -141,7 +141,14 @@ impl PeerListener {
             tracing::debug!("{text}");
         } else {
             // Rate-limit by name rather than by ID, because a node can claim any number of IDs.
-            self.service.limits.gates.peer.refusals.warn(&format!("{name}: {rejection}"), text);
+            let key = format!("{name}: {rejection}");
+            let gate = Arc::clone(&self.service.limits.gates.peer);
+            let is_joining = self.service.membership.is_admitted_soon(peer, rejection);
+            task::spawn(async move {
+                if !is_joining.await {
+                    gate.refusals.warn(&key, text);
+                }
+            });
         }
         connection.close(code(rejection).into(), rejection.to_string().as_bytes());
     }

@@ -239,7 +239,7 @@ impl Dialler {
         let credentials = service.credentials();
         let kind = PortKind::Peer;
         let dialled = quic::dial_anywhere(endpoint, &addresses, &self.name, &credentials, kind);
-        let (connection, address) = dialled.await?;
+        let (connection, _) = dialled.await?;
         let control = open(&connection, CONTROL_PRIORITY, CONTROL_BYTES_MAX).await?;
         let hello = self.context.hello(self.to, self.data);
         let sent = control.push(|buffer| {
@@ -248,7 +248,6 @@ impl Dialler {
         sent.map_err(|_| quic::Error::Truncated)?;
         let append = open(&connection, APPEND_PRIORITY, APPEND_BYTES_MAX).await?;
         service.monitoring.traffic.opened(self.to, &connection);
-        service.inbox.update(|input| input.reached.push((self.to, address)));
         Ok(Established { connection, control, append })
     }
 }

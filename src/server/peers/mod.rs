@@ -4,9 +4,10 @@
 //! dead ones. `accept` handles incoming connections. Besides Raft messages, connections carry
 //! snapshots (`snapshots`, `intake`), client writes forwarded to the leader (`forward`,
 //! `forwarded`), repair data (`fetch`), membership queries (`discovery`) and health reports
-//! (`reports`). `streams` has the shared stream helpers.
+//! (`reports`). `addresses` verifies advertised addresses, and `streams` has the stream helpers.
 
 pub(super) mod accept;
+pub(super) mod addresses;
 pub(super) mod dialler;
 pub(super) mod discovery;
 pub(super) mod fetch;

@@ -123,6 +123,8 @@ impl Service {
             accepts_tokens: self.keyring.current().signer().is_some(),
             snapshot_failure,
             certificate_renewal_ms: crate::server::certificates::renewal_ms(&self.credentials()),
+            uptime_ms: Some(self.monitoring.started.elapsed().as_millis() as u64),
+            lost_address: self.monitoring.lost_address.lock().clone(),
             peers: Some(self.peers(steady_ms)),
             findings: self.monitoring.findings.newest().findings,
         }
@@ -140,10 +142,12 @@ impl Service {
                         if let TransferState::Failed(why) = snapshot { Some(why) } else { None };
                     Behind { gets_snapshot, why, ..behind }
                 });
+                let unreachable_for = self.monitoring.traffic.unreachable_for(id);
                 Peer {
                     id: id.0,
                     is_reached: silence.is_none(),
                     is_closed: silence.as_ref().is_some_and(|silence| silence.is_closed),
+                    unreachable_ms: unreachable_for.map(|time| time.as_millis() as u64),
                     why: silence.map(|silence| silence.why),
                     start: self.monitoring.findings.start(id.0),
                     behind,

@@ -108,7 +108,7 @@ impl Supervisor {
 
     /// Prints the `etcdctl` flags for connecting to this cluster.
     fn show_etcd(&self) {
-        let urls = self.plan.nodes.iter().filter_map(|node| node.etcd.url());
+        let urls = self.plan.nodes.iter().filter_map(|node| node.etcd_url());
         let urls: Vec<_> = urls.collect();
         let Some(first) = urls.first() else { return };
         let mut line = format!("etcd clients: --endpoints {}", urls.join(","));

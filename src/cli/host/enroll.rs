@@ -1,0 +1,291 @@
+//! `quicraft node --join --token`: exchanges a join token for this node's certificate.
+//!
+//! The token is redeemed last. Before that, the node verifies that its files do not belong to
+//! another cluster, that its name and ports are available, and that it and the members can reach
+//! each other. `node.toml` is written only after the token has been redeemed.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use super::first_start::{
+    JOINER_ID, TOKEN_SIGNER, certificate_hosts, check_host, first_config, host_name,
+    remember_signer,
+};
+use super::{join, listeners};
+use crate::cli::admin::login::{parse_token, request_certificate, with_retries};
+use crate::cli::console::{
+    EXIT_DATA_REJECTED, Failure, NodeFlags, Result, eprint_line, write_text,
+};
+use crate::config::Config;
+use crate::disk::OsDisk;
+use crate::enrollment::{
+    JoinPlan, Listeners, NodeReply, NodeRequest, NodeResponse, Request, Step, enroll_node,
+};
+use crate::pki::{self, JoinKind, JoinToken, NewKey, signer_certificate};
+use crate::proto::address::host_of;
+use crate::server::{PathError, PathProbe, Settings};
+use crate::wal;
+
+/// The command line of a node that joins with a token.
+pub(super) struct TokenJoin<'a> {
+    pub(super) keys: &'a NodeFlags,
+    pub(super) host: Option<&'a str>,
+    pub(super) via: &'a str,
+    pub(super) token: &'a str,
+    pub(super) rejoins: bool,
+}
+
+/// An enrollment in progress.
+struct Enrollment<'a> {
+    via: &'a str,
+    token: JoinToken,
+    key: NewKey,
+    request: NodeRequest,
+    /// The node's settings, with a provisional name unless the operator chose one.
+    settings: Settings,
+}
+
+/// Obtains this node's certificate with a join token and returns `true`, or returns `false` if the
+/// node already has one and the command only restarts it.
+pub(super) async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
+    let TokenJoin { keys, host, via, token, rejoins } = command;
+    let (file, exists) = keys.file();
+    let given = if exists { keys.clone().load()? } else { keys.load_without_file()? };
+    let Settings { certs, name, .. } = &given.settings;
+    let is_enrolled = exists && certs.join(format!("{name}.crt")).exists();
+    if is_enrolled && token.parse::<JoinToken>().is_err() {
+        // The operator may have blanked out the used token in a service definition.
+        return check_host(keys, host).map(|()| false);
+    }
+    let token = parse_token(token, JoinKind::Node)?;
+    let render = |name: &str, host: &str, model: &Listeners| {
+        first_config(&given, name, host, JOINER_ID, model)
+    };
+    let (host_given, host) = (host, own_host(&given.settings, is_enrolled, host, via)?);
+    let settings = if exists {
+        given.settings.clone()
+    } else {
+        Config::parse(&file, &render(name, &host, &Listeners::default())?)?.settings
+    };
+    let own = settings.members.iter().find(|member| member.name == *name).cloned();
+    let own = own.expect("a valid configuration lists this node");
+    let key = NewKey::load_or_generate(certs)?;
+    let request = NodeRequest {
+        request: Request {
+            name: (exists || given.is_given("name")).then(|| name.clone()),
+            host_name: host_name(),
+            hosts: certificate_hosts(&host),
+            ..Request::new(&token, key.public.clone())
+        },
+        rejoins,
+        peer_address: own.peer_address,
+        client_address: own.client_address,
+        step: Step::Query,
+    };
+    let enrollment = Enrollment { via, token, key, request, settings };
+    if is_enrolled {
+        let is_new = enrollment.is_new_token().await;
+        let is_new = is_new.and_then(|is_new| check_host(keys, host_given).map(|()| is_new));
+        if !matches!(is_new, Ok(true)) {
+            enrollment.key.remove();
+            return is_new;
+        }
+    }
+    listeners::check_free(&given.settings)?;
+    let has_fixed_data = exists || given.is_given("data");
+    let plan = enrollment.check(has_fixed_data).await?;
+    let model = plan.as_ref().map_or_else(listeners::of_new_cluster, |it| it.listeners.clone());
+    if !exists {
+        // The adopted listeners may conflict with the flags.
+        Config::parse(&file, &render(name, &host, &model)?)?;
+    }
+    let name = enrollment.redeem(plan.is_some()).await?;
+    if !exists {
+        write_text(&file, &render(&name, &host, &model)?)?;
+    }
+    enrollment.key.remove();
+    Ok(true)
+}
+
+impl Enrollment<'_> {
+    async fn send(&self, step: Step) -> Result<NodeReply, (String, bool)> {
+        let request = NodeRequest { step, ..self.request.clone() };
+        enroll_node(self.via, &self.token, &request, &self.key).await
+    }
+
+    /// For a node that already has a certificate: whether the token is an unused one that lets it
+    /// rejoin. Fails if the token belongs to another cluster, or the node was removed and the token
+    /// does not admit it. A restart must succeed even if the other nodes are down.
+    async fn is_new_token(&self) -> Result<bool> {
+        let certs = &self.settings.certs;
+        let is_current = signer_certificate(certs).is_ok_and(|signer| self.token.pins(&signer));
+        let earlier = fs::read(certs.join(TOKEN_SIGNER)).ok();
+        let is_earlier = earlier.as_ref().is_some_and(|signer| self.token.pins(signer));
+        if is_current && !is_earlier {
+            remember_signer(certs);
+        }
+        let reply = tokio::time::timeout(QUERY_TIMEOUT, self.send(Step::Query)).await;
+        let Ok(Ok(NodeReply { cluster, response })) = reply else {
+            if !is_current && !is_earlier {
+                if earlier.is_some() {
+                    return Err(foreign(certs));
+                }
+                eprint_line(format_args!(
+                    "warning: ignoring the token, which belongs to another cluster or predates a \
+                     CA rotation; starting with the files in {}",
+                    certs.display()
+                ));
+            }
+            return Ok(false);
+        };
+        self.check_certificates(&cluster)?;
+        match response {
+            Some(NodeResponse::Plan(_)) => Ok(self.request.rejoins),
+            Some(NodeResponse::Removed(why)) => Err(Failure::new(EXIT_DATA_REJECTED, why)),
+            Some(NodeResponse::Refused(_) | NodeResponse::Enrolled(_)) | None => Ok(false),
+        }
+    }
+
+    /// Runs all checks. Returns `None` if the node at `via` is too old to take part in them.
+    async fn check(&self, has_fixed_data: bool) -> Result<Option<JoinPlan>> {
+        drop(PathProbe::open(self.settings.client_listen)?);
+        let probe = PathProbe::open(self.settings.peer_listen)?;
+        let mut deadline = None;
+        loop {
+            let step = Step::Check { nonce: probe.nonce };
+            let NodeReply { cluster, response } =
+                with_retries(async || self.send(step).await).await?;
+            self.check_certificates(&cluster)?;
+            let plan = match response {
+                Some(NodeResponse::Plan(plan)) => plan,
+                Some(other) => return Err(refusal(other)),
+                None => return check_data(&self.settings.data, &cluster).map(|()| None),
+            };
+            let by_name = PathBuf::from(format!("data/{}", plan.name));
+            check_data(if has_fixed_data { &self.settings.data } else { &by_name }, &cluster)?;
+            let Err(PathError { why, is_permanent }) = self.check_paths(&probe, &plan).await?
+            else {
+                return Ok(Some(plan));
+            };
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + PATH_TIMEOUT);
+            if is_permanent || Instant::now() >= deadline {
+                let text =
+                    format!("cannot join: {why}. Nothing was changed, and the token is unused");
+                return Err(Failure::new(1, text));
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Checks that the node at `via` reaches this node, and that this node reaches the members.
+    async fn check_paths(
+        &self,
+        probe: &PathProbe,
+        plan: &JoinPlan,
+    ) -> Result<Result<(), PathError>> {
+        let Enrollment { via, request, settings, .. } = self;
+        if plan.send_error.is_some() || !probe.receives_nonce().await {
+            let why = format!(
+                "the node at {via} cannot reach this node at {}: {}. Specify a reachable address \
+                 with --host, or allow UDP traffic to that address",
+                request.peer_address,
+                plan.send_error.as_deref().unwrap_or("no datagram arrived")
+            );
+            return Ok(Err(PathError { why, is_permanent: false }));
+        }
+        if let Err(error) = PathProbe::ephemeral()?.reach(via, None).await {
+            let why = format!("this node cannot reach the client port {}", error.why);
+            return Ok(Err(PathError { why, ..error }));
+        }
+        Ok(join::reach_peers(settings, probe, &plan.peers).await)
+    }
+
+    fn check_certificates(&self, cluster: &str) -> Result {
+        let certs = &self.settings.certs;
+        if pki::is_foreign(certs, cluster) { Err(foreign(certs)) } else { Ok(()) }
+    }
+
+    /// Redeems the token and writes the certificates. Returns the node's name.
+    async fn redeem(&self, is_checked: bool) -> Result<String> {
+        let Enrollment { via, token, key, request, settings } = self;
+        let enrolled = if is_checked {
+            match with_retries(async || self.send(Step::Redeem).await).await?.response {
+                Some(NodeResponse::Enrolled(enrolled)) => enrolled,
+                Some(other) => return Err(refusal(other)),
+                None => request_certificate(via, token, &request.request, key).await?,
+            }
+        } else {
+            request_certificate(via, token, &request.request, key).await?
+        };
+        enrolled.files.write(&settings.certs, key)?;
+        remember_signer(&settings.certs);
+        Ok(enrolled.files.name)
+    }
+}
+
+fn refusal(response: NodeResponse) -> Failure {
+    match response {
+        NodeResponse::Refused(why) | NodeResponse::Removed(why) => Failure::refused(why),
+        NodeResponse::Plan(_) | NodeResponse::Enrolled(_) => {
+            Failure::new(1, "cannot join: the node sent an unexpected response")
+        }
+    }
+}
+
+/// Rejects a data directory that belongs to a cluster other than the token's.
+fn check_data(data: &Path, cluster: &str) -> Result {
+    match wal::identity(&OsDisk, &data.join("wal")) {
+        Ok(identity) if identity.cluster != pki::cluster_id(cluster) => Err(foreign(data)),
+        // Startup reports or repairs an unreadable WAL.
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+fn foreign(dir: &Path) -> Failure {
+    let text = format!(
+        "{} belongs to another cluster than the token. Nothing was changed. To join the token's \
+         cluster, run this command in an empty directory. To start the existing node, run \
+         `quicraft node`",
+        dir.display()
+    );
+    Failure::new(EXIT_DATA_REJECTED, text)
+}
+
+/// The host at which other machines reach this node.
+fn own_host(
+    settings: &Settings,
+    is_enrolled: bool,
+    host: Option<&str>,
+    via: &str,
+) -> Result<String> {
+    let own = settings.members.iter().find(|it| is_enrolled && it.name == settings.name);
+    let configured = own.map(|own| host_of(&own.peer_address));
+    host.or(configured).map_or_else(|| local_address(via), |host| Ok(host.to_owned()))
+}
+
+/// Returns the local IP address that this machine uses to reach `via`.
+fn local_address(via: &str) -> Result<String> {
+    let bad = |error: io::Error| {
+        Failure::usage(format!(
+            "no route to {via}: {error}. Specify this machine's address with --host"
+        ))
+    };
+    let to = via.to_socket_addrs().map_err(bad)?.next();
+    let to = to.ok_or_else(|| bad(io::ErrorKind::NotFound.into()))?;
+    let from: IpAddr = match to {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    // Connecting a UDP socket selects a route without sending anything.
+    let socket = UdpSocket::bind((from, 0)).map_err(bad)?;
+    socket.connect(to).map_err(bad)?;
+    Ok(socket.local_addr().map_err(bad)?.ip().to_string())
+}
+
+/// How long a restarting node waits to learn whether its token is a new one.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long to retry a failed path check, because a new DNS name may not resolve immediately.
+const PATH_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);

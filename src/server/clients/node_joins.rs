@@ -1,0 +1,177 @@
+//! Validates a node that presents a join token, before the token is used up.
+//!
+//! The leader validates the membership change again later. The checks here exist so that a mistake
+//! costs neither the token nor leaves files on the joining machine.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::retry::retry_until;
+use super::service::Service;
+use crate::enrollment::{JoinPlan, Listeners, NodeRequest, NodeResponse, Step, check_clock};
+use crate::pki::{IdentityKind, token_digest};
+use crate::proto::client::{Manage, MemberInfo, Refusal};
+use crate::proto::users::Invitation;
+use crate::raft::NodeId;
+use crate::server::membership::check_contact;
+use crate::server::{EtcdTls, Settings};
+
+impl Service {
+    /// Handles one step of a node's enrollment.
+    pub async fn enroll_node(&self, node: &NodeRequest) -> NodeResponse {
+        self.try_enroll_node(node).await.unwrap_or_else(|why| {
+            let is_removed = node.request.name.as_deref().is_some_and(|it| self.is_removed(it));
+            if is_removed && self.invitation(node).is_some() {
+                NodeResponse::Removed(why)
+            } else {
+                NodeResponse::Refused(why)
+            }
+        })
+    }
+
+    async fn try_enroll_node(&self, node: &NodeRequest) -> Result<NodeResponse, String> {
+        check_clock(&node.request)?;
+        check_contact([&node.peer_address, &node.client_address])?;
+        let until = Instant::now() + TIMEOUT;
+        let (IdentityKind::Node { name }, _) = self.redeem(&node.request, until, true).await?
+        else {
+            return Err("this is a client token: use it with `quicraft login`".to_owned());
+        };
+        for member in self.members() {
+            self.check_conflict(node, &name, &member).await?;
+        }
+        let is_removed = self.is_removed(&name);
+        // Only an unused token readmits a name, or a removed node could undo its own removal.
+        if is_removed && self.invitation(node).is_none_or(|it| it.joiner.is_some()) {
+            return Err(format!(
+                "{name} was removed from the cluster: to add it again, run the command that \
+                 `quicraft token node {name}` prints"
+            ));
+        }
+        if is_removed && node.step == Step::Query && !node.rejoins {
+            return Err(format!(
+                "{name} was removed from the cluster: to add it again, add --rejoin to this command"
+            ));
+        }
+        let send_error = match node.step {
+            Step::Query => None,
+            Step::Check { nonce } => {
+                self.enrollment.dial_back.send_nonce(&node.peer_address, nonce).await.err()
+            }
+            Step::Redeem => {
+                if is_removed {
+                    self.readmit(node, name, until).await?;
+                }
+                return self.enroll(&node.request).await.map(NodeResponse::Enrolled);
+            }
+        };
+        let peers = self.running_peers(&name);
+        let listeners = self.enrollment.listeners.clone();
+        Ok(NodeResponse::Plan(JoinPlan { name, peers, send_error, listeners }))
+    }
+
+    /// Rejects a node that has the addresses of a member, or a name that it may not take over.
+    async fn check_conflict(
+        &self,
+        node: &NodeRequest,
+        name: &str,
+        member: &MemberInfo,
+    ) -> Result<(), String> {
+        let MemberInfo { id, name: owner, peer_address, client_address, .. } = member;
+        if owner != name {
+            let mut wanted = [&node.peer_address, &node.client_address].into_iter();
+            let taken = wanted.find(|it| [peer_address, client_address].contains(it));
+            return taken.map_or(Ok(()), |address| {
+                Err(format!(
+                    "the address {address} is already used by {owner}: choose another address. To \
+                     replace {owner}, run the command that `quicraft token node {owner}` prints"
+                ))
+            });
+        }
+        let admission = self.membership.admission.borrow().clone();
+        if !admission.committed().membership.data.contains_key(&NodeId(*id)) {
+            // An administrator has added the member, and this node is the first to claim it.
+            return Ok(());
+        }
+        if !node.rejoins {
+            return Err(format!(
+                "{name} is already a member: to replace it, add --rejoin to this command"
+            ));
+        }
+        let credentials = self.credentials();
+        let dial_back = &self.enrollment.dial_back;
+        if *id == self.node_id() || dial_back.reach(&credentials, name, peer_address).await.is_ok()
+        {
+            return Err(format!(
+                "{name} is running at {peer_address} and cannot be replaced: stop it first. To add \
+                 another node, run the command that `quicraft token node` prints"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Adds a removed name again, as `quicraft member add` does.
+    async fn readmit(
+        &self,
+        node: &NodeRequest,
+        name: String,
+        until: Instant,
+    ) -> Result<(), String> {
+        let add = Manage::Add {
+            name,
+            peer_address: node.peer_address.clone(),
+            client_address: node.client_address.clone(),
+            data: 0,
+            stays: false,
+            rejoins: false,
+        };
+        let registrar = self.registrar();
+        match retry_until(until, || self.manage(&registrar, add.clone())).await {
+            Ok(_) => Ok(()),
+            Err(Refusal::Invalid { reason }) => Err(reason),
+            Err(_) => {
+                Err("the membership cannot change now: run the same command again".to_owned())
+            }
+        }
+    }
+
+    /// The names and peer addresses of this node and the members that it can reach.
+    fn running_peers(&self, except: &str) -> Vec<(String, String)> {
+        let traffic = &self.monitoring.traffic;
+        let members = self.members().into_iter().filter(|it| it.name != except);
+        let running = members.filter(|it| traffic.unreachable_reason(NodeId(it.id)).is_none());
+        running.map(|it| (it.name, it.peer_address)).collect()
+    }
+
+    fn is_removed(&self, name: &str) -> bool {
+        self.membership.is_fenced(&IdentityKind::Node { name: name.to_owned() })
+    }
+
+    fn invitation(&self, node: &NodeRequest) -> Option<Invitation> {
+        self.users()?.enrollment.invitations.get(&token_digest(node.request.secret)).cloned()
+    }
+}
+
+/// The listeners that joining nodes adopt from a node with these settings.
+pub(crate) fn listeners(Settings { etcd, http, .. }: &Settings) -> Listeners {
+    let etcd_tls = match etcd.tls {
+        EtcdTls::Mutual => "mutual",
+        EtcdTls::Server => "server",
+        EtcdTls::Off => "off",
+    };
+    // A joining node lacks the metrics token, so it must not expose its metrics to the network.
+    let on_loopback = |listen: SocketAddr| SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port()));
+    let is_protected = http.metrics_token.is_some();
+    Listeners {
+        etcd: etcd.listen,
+        etcd_tls: etcd_tls.to_owned(),
+        etcd_insecure: etcd.is_insecure,
+        http: if is_protected { http.listen.map(on_loopback) } else { http.listen },
+        http_tls: http.is_tls,
+    }
+}
+
+/// Timeout for the steps that need a quorum.
+const TIMEOUT: Duration = Duration::from_secs(5);
