@@ -159,7 +159,7 @@ async fn writes_arrive_as_a_batch_and_responses_reach_their_senders() {
 #[tokio::test]
 async fn a_legacy_frame_carries_only_the_identity() {
     let leader = Leader::start().await;
-    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone());
+    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone(), FRAME_BYTES_MAX);
     stream.send(Forward { is_legacy: true, ..write(Responder::oneshot().0) });
     let RequestBody::Write { client, .. } = leader.turn().await.remove(0).body else {
         panic!("not a write")
