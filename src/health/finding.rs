@@ -40,6 +40,8 @@ pub enum Name {
     StoreFull,
     /// The store is close to `store_max`.
     StoreNearlyFull,
+    /// A member's `store_max` is too small for the data, so it receives no entries.
+    TooSmall,
     /// Snapshots are failing, so the WAL keeps growing.
     SnapshotFails,
     CertificateExpired,
@@ -86,6 +88,7 @@ impl Name {
             Name::DiskNearlyFull => ("disk_nearly_full", "alerts/DiskNearlyFull.md"),
             Name::StoreFull => ("store_full", "alerts/StoreNearlyFull.md"),
             Name::StoreNearlyFull => ("store_nearly_full", "alerts/StoreNearlyFull.md"),
+            Name::TooSmall => ("too_small", "members.md#a-member-is-too-small"),
             Name::SnapshotFails => ("snapshot_fails", "alerts/DiskNearlyFull.md"),
             Name::CertificateExpired => {
                 ("certificate_expired", "recover.md#certificates-have-expired")

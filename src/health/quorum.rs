@@ -95,13 +95,23 @@ impl<'a> Quorum<'a> {
             reported.unwrap_or(is_full(voter))
         };
         let with_space = self.acknowledging.iter().filter(|voter| !waits(voter)).count();
-        !self.leader.is_some_and(is_full) && with_space >= self.size()
+        !self.leader.is_some_and(is_full) && !self.lacks_disk_space() && with_space >= self.size()
+    }
+
+    /// Whether the leader rejects new data because too few voters have disk space.
+    pub(super) fn lacks_disk_space(&self) -> bool {
+        let leader = self.leader.and_then(|leader| leader.report.as_ref().ok());
+        leader.is_some_and(|report| report.disks_limited_by.is_some())
     }
 
     /// The expected outcome of a write that adds data.
     pub(super) fn writes(&self) -> WriteAvailability {
         let leader = self.leader.and_then(|leader| leader.report.as_ref().ok());
-        let refuses = |it: &Report| it.status.is_disk_full || it.is_store_full == Some(true);
+        let refuses = |it: &Report| {
+            it.status.is_disk_full
+                || it.disks_limited_by.is_some()
+                || it.is_store_full == Some(true)
+        };
         match (self.accepts_writes(), leader.is_some_and(refuses)) {
             (false, _) => WriteAvailability::Wait,
             (true, true) => WriteAvailability::Refused,

@@ -10,11 +10,16 @@ use crate::text;
 
 pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let mut found: Vec<Finding> = full_disks(facts, quorum).into_iter().collect();
+    let leader = quorum.leader.and_then(|leader| leader.report.as_ref().ok());
+    let full = leader.filter(|report| report.is_store_full == Some(true));
+    let limiting = full.and_then(|report| report.store_limited_by);
+    found.extend(limiting.and_then(|id| smallest_store(facts, id)));
     for (seen, report) in facts.responding() {
         let name = text::sanitize_fragment(&seen.member.name);
         let of_one = [
             stalled(&name, report, quorum),
-            store(&name, report),
+            store(&name, report).filter(|_| limiting != Some(seen.member.id)),
+            too_small(&name, report),
             disk(&name, report),
             snapshots(&name, report),
             diverged(&name, report),
@@ -36,7 +41,7 @@ fn stalled(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> 
 }
 
 /// The finding for disks with no space for the WAL. A leader with a full disk rejects new data
-/// unless it can transfer leadership. A follower with a full disk soon stops acknowledging writes.
+/// unless it can transfer leadership, and so does a leader that lacks a quorum with space.
 fn full_disks(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let is_full = |(_, report): &(&MemberView, &Report)| report.status.is_disk_full;
     let full: Vec<&MemberView> = facts.responding().filter(is_full).map(|(seen, _)| seen).collect();
@@ -47,7 +52,9 @@ fn full_disks(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let with_space =
         quorum.voters.iter().filter(|it| it.status().is_some_and(|it| !it.is_disk_full));
     let (severity, effect) = match quorum.writes() {
-        _ if full.iter().any(leads) => (Severity::Bad, "new data is rejected"),
+        _ if full.iter().any(leads) || quorum.lacks_disk_space() => {
+            (Severity::Bad, "new data is rejected")
+        }
         WriteAvailability::Succeed if with_space.count() >= quorum.size() => {
             (Severity::Warning, "writes succeed")
         }
@@ -64,14 +71,38 @@ fn full_disks(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     Some(with_command(finding(Name::DiskFull, severity, names, text), "df -h", &location))
 }
 
+/// The finding for a store that has reached the `store_max` of a member other than the leader.
+fn smallest_store(facts: &ClusterState, id: u64) -> Option<Finding> {
+    let seen = facts.members.iter().find(|seen| seen.member.id == id)?;
+    let name = text::sanitize_fragment(&seen.member.name);
+    let text = format!(
+        "{name}'s store is full: only deletes and reads succeed. Delete keys, or raise store_max \
+         on {name}, which has the smallest"
+    );
+    let found = finding(Name::StoreFull, Severity::Bad, vec![name], text);
+    Some(with_command(found, "quicraft scan --count", "anywhere"))
+}
+
+fn too_small(name: &str, report: &Report) -> Option<Finding> {
+    let needed = grouped(report.store_bytes_needed?.div_ceil(1 << 20));
+    let max = grouped(report.store_bytes_max >> 20);
+    let text = format!(
+        "{name} is too small for the data and receives none: it needs a store of {needed} MiB, and \
+         its store_max is {max} MiB. Raise its store_max or memory, or delete keys"
+    );
+    let found = finding(Name::TooSmall, Severity::Warning, vec![name.to_owned()], text);
+    Some(with_command(found, "quicraft scan --count", "anywhere"))
+}
+
 fn store(name: &str, report: &Report) -> Option<Finding> {
     let bytes = report.status.store_bytes;
     let max = report.store_bytes_max;
     let names = vec![name.to_owned()];
     let advice = "Delete keys, or raise store_max";
     let next = |found| with_command(found, "quicraft scan --count", "anywhere");
-    if report.is_store_full.unwrap_or(max > 0 && bytes >= max) {
-        // Only the leader enforces the limit. Followers store whatever it accepts.
+    let is_full = report.is_store_full.unwrap_or(max > 0 && bytes >= max);
+    if is_full && report.store_limited_by.is_none() {
+        // Only the leader enforces the limit.
         let (severity, effect) = match report.status.role {
             RoleName::Leader => (Severity::Bad, "only deletes and reads succeed"),
             _ => (Severity::Notice, "as leader it would reject new data"),

@@ -266,6 +266,29 @@ fn a_certificate_that_renews_itself_is_reported_only_if_renewal_fails() {
 }
 
 #[test]
+fn the_member_that_limits_the_cluster_is_named() {
+    let first = |facts: ClusterState| {
+        let evaluation = evaluate(&facts);
+        let finding = &evaluation.findings[0];
+        let same = evaluation.findings.iter().filter(|other| other.name == finding.name);
+        assert_eq!(same.count(), 1, "{:?}", evaluation.findings);
+        format!("{:?} {:?} {}", evaluation.writes, finding.members, finding.text)
+    };
+    let full = |report: &mut Report| report.is_store_full = Some(true);
+    let limited = |report: &mut Report| {
+        (report.is_store_full, report.store_limited_by) = (Some(true), Some(3));
+    };
+    let text = first(healthy(3).with(1, limited).with(2, limited).with(3, full));
+    assert!(text.starts_with("Refused [\"n3\"] n3's store is full: only deletes"), "{text}");
+    let fill = |report: &mut Report| report.status.is_disk_full = true;
+    let facts = healthy(3).with(1, |it| it.disks_limited_by = Some(2)).with(2, fill).with(3, fill);
+    assert_eq!(
+        first(facts),
+        "Refused [\"n2\", \"n3\"] 2 disks are full (n2, n3): new data is rejected"
+    );
+}
+
+#[test]
 fn each_resource_problem_has_a_finding() {
     let certificate = |name: &str, days_left| {
         vec![CertificateStatus { name: name.to_owned(), not_after_s: 0, days_left }]

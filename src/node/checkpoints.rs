@@ -120,7 +120,7 @@ impl Snapshots {
         self.newest.as_ref().map_or(Index(0), |at| at.index)
     }
 
-    fn is_writing(&self) -> bool {
+    pub(super) fn is_writing(&self) -> bool {
         self.checkpoint != CheckpointState::Idle
     }
 
@@ -246,10 +246,9 @@ impl Node {
     /// Whether a checkpoint is needed because it would free space on a full disk, or because the
     /// last one is corrupt or failed. Retries back off exponentially.
     fn should_retry_checkpoint(&self) -> bool {
-        let is_full = self.disk_space != DiskSpace::Available
-            && self.log.is_freed_by(self.store.applied_index());
+        let is_full = self.disk_space != DiskSpace::Available && self.would_snapshot_free_space();
         let is_wanted = self.snapshots.is_corrupt || is_full || self.snapshots.backoff.failures > 0;
-        self.snapshots.backoff.pause_ticks == 0 && is_wanted
+        self.snapshots.backoff.pause_ticks == 0 && (is_wanted || self.limits.needs_snapshot)
     }
 
     /// Whether the store is small enough that shutdown may wait for a checkpoint.
@@ -403,7 +402,7 @@ impl Node {
         }
     }
 
-    fn purge_log(&mut self, cut: Index, output: &mut Output) {
+    pub(super) fn purge_log(&mut self, cut: Index, output: &mut Output) {
         if cut > self.log.base().0 {
             self.step(Event::Compact(cut), None, output);
             self.log.purge(cut.next());
@@ -463,7 +462,8 @@ impl Node {
         let copied = before.min(self.store.copied_bytes(false));
         let allowed = (copied + COMPACT_BYTES_MIN).min((free / 2).max(max / 64));
         let has_grown = bytes.saturating_sub(before) >= allowed;
-        has_grown && self.store.is_worth_compacting()
+        // On a full disk, a smaller store makes the next snapshot smaller.
+        (has_grown || self.disk_space != DiskSpace::Available) && self.store.is_worth_compacting()
             || self.is_under_pressure()
             || self.may_compact_aggressively()
             || self.has_compacted_history()
@@ -518,7 +518,7 @@ impl Node {
     /// everything else that [`Store::counted_bytes`] includes.
     pub(super) fn arena_bytes_max(&self) -> u64 {
         let others = self.store.counted_bytes() - self.store.bytes();
-        self.settings.store_bytes_max.saturating_sub(others)
+        self.store_bytes_max().saturating_sub(others)
     }
 }
 

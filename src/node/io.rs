@@ -9,7 +9,7 @@ use super::{ClientIdentity, Responder};
 use crate::proto::client::Manage;
 use crate::proto::command::Level;
 use crate::proto::lease::LeaseRequest;
-use crate::proto::peer::{FetchEntries, StateHash};
+use crate::proto::peer::{FetchEntries, Resources, StateHash};
 use crate::raft::{
     Contact, DataId, Index, Membership, MembershipAt, Message, NodeId, RoleKind, Term,
 };
@@ -38,6 +38,10 @@ pub struct Input {
     pub state_hashes: Vec<(NodeId, StateHash)>,
     /// Events that concern the addresses of peers, each with the ID of its connection.
     pub addresses: Vec<(u64, AddressEvent)>,
+    /// The latest resources that each peer reported.
+    pub resources: Vec<(NodeId, Resources)>,
+    /// Whether a connection to a peer was established.
+    pub has_connected: bool,
     /// The highest supported feature level that each peer advertised.
     pub levels: Vec<(NodeId, Level)>,
     /// Committed memberships reported by peers, which may be newer than the local log.
@@ -182,6 +186,8 @@ pub struct Output {
     pub log_work: Vec<(Ordinal, Record)>,
     /// Raft messages to send, each with its entries.
     pub messages: Vec<(Message, Vec<Batch>)>,
+    /// This node's resources, to send to each of these peers before `messages`.
+    pub resources: Vec<(NodeId, Resources)>,
     pub send_snapshots: Vec<NodeId>,
     /// Client requests to forward to the leader.
     pub forwards: Vec<Forward>,

@@ -10,18 +10,18 @@
 //!
 //! # Leadership transfer on a full disk
 //!
-//! A leader whose disk is full transfers leadership, since another voter may have space.
+//! A leader whose disk is full transfers leadership to a voter that has not reported a full disk.
 //!
 //! | previous transfer by this node | next transfer |
 //! |---|---|
 //! | none within [`ROUND_MS`] before it became leader | immediately |
 //! | failed, or the new leader was lost | after [`ROUND_MS`] |
-//! | another leader transferred leadership back | after [`PAUSE_MS`] |
+//! | leadership was transferred back, and no voter reports space | after [`PAUSE_MS`] |
 //!
 //! A new leader first waits for the next voter to respond. Meanwhile clients are told to retry,
 //! since the next leader may have space.
 //!
-//! A node does not know whether its peers' disks are full. If all are, each node transfers
+//! Older versions do not report their disk space. If all their disks are full, each node transfers
 //! immediately and leadership quickly returns, so it rotates once per [`PAUSE_MS`].
 
 use super::{Node, Output, Responder, Response};
@@ -95,11 +95,16 @@ impl Node {
         let own = self.raft.id();
         let committed = self.raft.hard_state().commit_index;
         let mut candidates = self.raft.followers();
-        let voters = &self.raft.membership().voters;
-        candidates
-            .retain(|it| it.is_alive && it.match_index >= committed && voters.contains(&it.id));
+        let next = self.voters_with_space();
+        candidates.retain(|it| it.is_alive && it.match_index >= committed && next.contains(&it.id));
         let next = candidates.iter().find(|it| it.id > own).or(candidates.first());
         next.map(|it| it.id)
+    }
+
+    /// The other voters that have not reported a full disk, in ID order.
+    fn voters_with_space(&self) -> Vec<NodeId> {
+        let voters = self.raft.membership().voters.iter().copied();
+        voters.filter(|&id| id != self.raft.id() && self.has_disk_space(id)).collect()
     }
 
     /// The members as clients see them.
@@ -161,6 +166,9 @@ impl Node {
                     | ChangeRefused::InProgress
                     | ChangeRefused::ProbingMember(_) => {
                         Refusal::Busy { retry_after_ms: CHANGE_RETRY_MS }
+                    }
+                    ChangeRefused::Restricted(id) => {
+                        Refusal::Invalid { reason: self.explain_restriction(id) }
                     }
                     refused => Refusal::Invalid { reason: self.explain(&refused) },
                 };
@@ -302,7 +310,8 @@ impl Node {
         if let Some((at_ms, term)) = self.leader_transfer.last {
             let came_back = is_leader
                 && self.term() != term
-                && self.term() == self.leader_transfer.transferee_term;
+                && self.term() == self.leader_transfer.transferee_term
+                && !self.raft.membership().voters.iter().any(|&id| self.has_reported_space(id));
             if now_ms < at_ms + if came_back { PAUSE_MS } else { ROUND_MS } {
                 return;
             }
@@ -317,7 +326,7 @@ impl Node {
                 self.leader_transfer.last = Some((now_ms, self.term()));
                 self.step(Event::Transfer(Some(transferee)), None, output);
             }
-            _ => self.leader_transfer.is_due = is_new && self.raft.membership().voters.len() > 1,
+            _ => self.leader_transfer.is_due = is_new && !self.voters_with_space().is_empty(),
         }
     }
 
@@ -325,7 +334,7 @@ impl Node {
     /// fastest voter instead would keep leadership from rotating through all nodes.
     fn is_next(&self, transferee: NodeId) -> bool {
         let own = self.raft.id();
-        let voters = &self.raft.membership().voters;
+        let voters = self.voters_with_space();
         voters.iter().find(|&&id| id > own).or(voters.first()) == Some(&transferee)
     }
 }

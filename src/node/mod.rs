@@ -18,6 +18,8 @@ mod admission;
 mod apply;
 mod authorization;
 mod checkpoints;
+mod cluster_limits;
+mod disk_space;
 mod divergence;
 mod error;
 mod io;
@@ -77,6 +79,8 @@ use addresses::Announcements;
 use apply::CommitMarks;
 use authorization::Restrictions;
 use checkpoints::Snapshots;
+use cluster_limits::ClusterLimits;
+use disk_space::DiskUsage;
 use divergence::StateComparison;
 use lessor::Lessor;
 use log_time::LogTime;
@@ -115,6 +119,8 @@ pub struct Node {
     /// Lease keep-alives that must be proposed to the log in the next event-loop iteration.
     renewals: Vec<(Responder, LeaseId)>,
     disk_space: DiskSpace,
+    disk_usage: DiskUsage,
+    limits: ClusterLimits,
     outcomes: Outcomes,
     leader_transfer: LeaderTransfer,
     commit_marks: CommitMarks,
@@ -129,6 +135,8 @@ impl Node {
         for persisted in input.persisted.drain(..) {
             self.on_persisted(persisted, output);
         }
+        self.update_limits(input, output);
+        self.report_resources(output);
         // Install snapshots first: the leader's next `AppendEntries` assumes they are installed.
         for received in input.snapshots_received.drain(..) {
             self.on_snapshot_received(received, output);
@@ -147,9 +155,6 @@ impl Node {
         }
         for (connection, event) in input.addresses.drain(..) {
             self.announcements.on_event(connection, event);
-        }
-        for (id, level) in input.levels.drain(..) {
-            self.on_level_announced(id, level);
         }
         for members in input.reported.drain(..) {
             self.step(Event::MembershipReported(members), None, output);
@@ -285,7 +290,7 @@ impl Node {
     }
 
     fn on_persisted(&mut self, persisted: crate::wal::Persisted, output: &mut Output) {
-        self.disk_space = persisted.space;
+        self.on_disk_space(&persisted);
         self.log.on_persisted(persisted);
         self.purge_if_disk_full(output);
         let ordinal = self.log.persisted();

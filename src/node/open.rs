@@ -22,6 +22,8 @@ use std::sync::Arc;
 use self::create::is_blank;
 use self::repair::Repair;
 use super::addresses::Announcements;
+use super::cluster_limits::ClusterLimits;
+use super::disk_space::DiskUsage;
 use super::divergence::StateComparison;
 use super::error::Error;
 use super::layout::snapshots_dir;
@@ -319,6 +321,8 @@ fn assemble(
         snapshots,
         comparison: StateComparison::default(),
         disk_space: wal::DiskSpace::Available,
+        disk_usage: DiskUsage::default(),
+        limits: ClusterLimits::default(),
         outcomes: Outcomes::default(),
         leader_transfer: LeaderTransfer::default(),
     }

@@ -455,6 +455,9 @@ impl Node {
         if is_full || self.is_store_full() {
             return Err(Refusal::NoSpace);
         }
+        if stays_leader {
+            self.check_quorum_disks(growth.value_bytes)?;
+        }
         let capacity = self.store.capacity();
         if self.store.bytes() + growth.store_bytes > capacity {
             return Err(Refusal::NoSpace);

@@ -30,6 +30,12 @@ pub struct Stats {
     pub is_disk_full: bool,
     /// Whether the store is full, so that writes that add data are rejected.
     pub is_store_full: bool,
+    /// The member whose `store_max` limits the store, if it is smaller than this node's.
+    pub store_limited_by: Option<u64>,
+    /// A member whose full disk leaves no quorum with space, so that new data is rejected.
+    pub disks_limited_by: Option<u64>,
+    /// The store size that this node would need, if it is too small to catch up with the leader.
+    pub store_bytes_needed: Option<u64>,
     /// Whether even the disk reserve is used up, so that the WAL is waiting for space.
     pub waits_for_space: bool,
     /// Milliseconds for which readers have held replaced store memory that the node needs.
@@ -55,6 +61,9 @@ impl Node {
             dead_bytes: self.store.dead_bytes(),
             is_disk_full: self.disk_space != DiskSpace::Available,
             is_store_full: self.is_store_full(),
+            store_limited_by: self.store_limited_by().map(|NodeId(id)| id),
+            disks_limited_by: self.disks_limited_by().map(|NodeId(id)| id),
+            store_bytes_needed: self.store_bytes_needed(),
             waits_for_space: self.disk_space == DiskSpace::Exhausted,
             pinned_ms: u64::from(self.pinned_ticks()) * TICK_MS,
         }

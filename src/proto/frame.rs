@@ -103,6 +103,8 @@ pub enum FrameKind {
     /// A client's request, forwarded with all that the leader needs to authorize it: a
     /// [`super::peer::ForwardKind`], a [`super::peer::ForwardedClient`], and the request.
     ForwardRequest = 36,
+    /// [`super::peer::Resources`].
+    Resources = 37,
 }
 
 impl FrameKind {

@@ -25,6 +25,8 @@ pub const CHUNKS: Level = Level(7);
 pub const AUTHORIZATION: Level = Level(8);
 /// The first level at which a leader verifies that a follower still has its acknowledged entries.
 pub const VERIFY: Level = Level(8);
+/// The first level at which nodes report their store limit and disk space to each other.
+pub const RESOURCES: Level = Level(8);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]

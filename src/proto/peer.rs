@@ -8,6 +8,7 @@
 //!   in order. The receiver ends the transfer with [`SnapshotDone`], which may also be its first
 //!   response. Since feature level 7, a [`SnapshotSkip`] may precede it.
 //! - Each node periodically sends a [`StateHash`] to all other nodes.
+//! - Each node periodically sends its [`Resources`] to the nodes that support feature level 8.
 //! - After a slow fsync, a follower sends a [`SyncTime`] just before its `Appended`.
 //! - A follower forwards client requests to the leader on one shared bidirectional stream. A
 //!   `ForwardRequest` frame contains a [`ForwardKind`], a [`ForwardedClient`] and the request.
@@ -131,6 +132,23 @@ pub struct SyncTime {
     pub last: Index,
     /// Microseconds from the arrival of the entries until all of them were durable.
     pub took_us: u64,
+}
+
+/// A node's capacity, from which each node derives the limits of the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resources {
+    /// The sender's `store_max`.
+    pub store_bytes_max: u64,
+    /// The size of the sender's store.
+    pub store_bytes: u64,
+    /// The bytes of new data that the sender's disk can take, leaving space for deletes and for the
+    /// next snapshot; 0 if the disk is full.
+    pub disk_headroom_bytes: u64,
+    /// The last entry that is durable on the sender.
+    pub durable_index: Index,
+    /// Set by a leader that has paused replication to the receiver: the store size that the
+    /// receiver would need to catch up.
+    pub receiver_needs_bytes: Option<u64>,
 }
 
 /// The result of a snapshot transfer.

@@ -47,6 +47,12 @@ pub struct Report {
     pub uncommitted_ms: Option<u64>,
     /// Whether the store is full, so that writes that add data are rejected.
     pub is_store_full: Option<bool>,
+    /// The ID of the member whose `store_max` limits the store, if it is smaller than this node's.
+    pub store_limited_by: Option<u64>,
+    /// The ID of a member whose full disk leaves no quorum with space for new data.
+    pub disks_limited_by: Option<u64>,
+    /// The store size that this node would need, if it is too small to catch up with the leader.
+    pub store_bytes_needed: Option<u64>,
     /// Whether the disk is too full even for the WAL, so that nothing is written.
     pub waits_for_room: Option<bool>,
     /// Whether the node's state differs from another node's, or a `CORRUPT` alarm is raised.

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::effects::Write;
+use super::latency::{AckTimer, ElectionBackoff};
 use super::progress::Progress;
 use super::role::{Candidate, Leader, LeaderLease, ReadIndexState, Role, Transfer};
 use super::{Body, DataId, EntryMeta, Index, Message, NodeId, Payload, Raft, Term};
@@ -49,7 +50,9 @@ impl Raft {
             self.reset_election_timer();
             return;
         }
-        self.campaign(true, false);
+        if self.durability.is_hard_state_durable() && !self.backoff.is_waiting() {
+            self.campaign(true, false);
+        }
     }
 
     /// Starts an election, or a pre-vote if `pre`. `transfer` means that the leader requested it.
@@ -63,10 +66,16 @@ impl Raft {
             self.save_hard_state();
         }
         let term = if pre { self.hard.term.next() } else { self.hard.term };
+        let votes = match &mut self.role {
+            Role::Candidate(last) if pre && last.pre => std::mem::take(&mut last.votes),
+            Role::Candidate(last) if pre => std::mem::take(&mut last.granted),
+            Role::Follower(_) | Role::Candidate(_) | Role::Leader(_) => BTreeMap::new(),
+        };
         self.change_role(Role::Candidate(Candidate {
             pre,
             granted: BTreeMap::new(),
             refused: BTreeSet::new(),
+            votes,
         }));
         let body = Body::RequestVote {
             pre,
@@ -95,6 +104,10 @@ impl Raft {
             unreachable!("on_request_vote is called only for RequestVote messages");
         };
         let up_to_date = self.log.is_up_to_date(last_log_index, last_log_term);
+        if pre && !self.durability.is_hard_state_durable() {
+            // The response would leave together with this node's vote, and depose the winner.
+            return;
+        }
         if pre {
             let is_free = !self.has_recent_leader() && !self.has_promised();
             let granted = message.term > self.hard.term && up_to_date && is_free;
@@ -132,6 +145,22 @@ impl Raft {
         let is_response = candidate.pre == pre && (message.term == vote_term || !granted);
         if is_response {
             self.on_vote(message.from, message.data, granted);
+        } else if !pre && granted {
+            self.on_late_vote(message.from, message.data);
+        }
+    }
+
+    /// Counts a vote that arrives after the election has timed out. It is still valid, because a
+    /// pre-vote changes neither the term nor the log.
+    fn on_late_vote(&mut self, from: NodeId, data: DataId) {
+        let Role::Candidate(candidate) = &mut self.role else { return };
+        if !candidate.votes.contains_key(&self.config.id) {
+            return;
+        }
+        candidate.votes.insert(from, data);
+        if self.log.membership().has_quorum(&candidate.votes.keys().copied().collect()) {
+            candidate.granted = std::mem::take(&mut candidate.votes);
+            self.become_leader();
         }
     }
 
@@ -165,10 +194,12 @@ impl Raft {
             window_index: noop_index,
             transfer: None,
             lease: LeaderLease::default(),
+            syncs: AckTimer::default(),
             uncommitted_bytes: 0,
             uncommitted: VecDeque::new(),
         }));
         self.election_elapsed = 0;
+        self.backoff = ElectionBackoff::default();
         self.send_heartbeats();
         self.replicate_to_all();
     }

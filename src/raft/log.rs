@@ -48,6 +48,16 @@ impl Log {
         self.bytes
     }
 
+    /// The total size of the entries after `after` up to `last`. Counting stops at `limit`.
+    pub(super) fn bytes_between(&self, after: Index, last: Index, limit: u64) -> u64 {
+        let offset = |index: Index| index.0.saturating_sub(self.base.0) as usize;
+        let mut entries = self.entries.iter().take(offset(last)).skip(offset(after));
+        let add = |sum: u64, entry: &EntryShape| {
+            Some(sum + u64::from(entry.bytes)).filter(|&sum| sum < limit)
+        };
+        entries.try_fold(0, add).unwrap_or(limit)
+    }
+
     /// The index before the first entry.
     pub(super) fn base(&self) -> Index {
         self.base

@@ -190,6 +190,8 @@ pub enum Event {
     },
     /// Sends the commit index to the followers now, rather than with the next entry or heartbeat.
     BroadcastCommit,
+    /// Replaces the restrictions on members.
+    Restrict(BTreeMap<NodeId, super::Restriction>),
     /// Transfers leadership to this voter, or to the most up-to-date one.
     Transfer(Option<NodeId>),
     /// A committed membership, reported by a node whose name and address the operator configured.

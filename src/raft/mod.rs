@@ -11,7 +11,8 @@
 //! Each RPC has one file that contains both the sender and the receiver: `election`, `replication`,
 //! `read`, `snapshot` and `rollback`. `membership` defines the members, `change` changes them, and
 //! `permissions` decides which messages each may send. They build on `log` (terms by index),
-//! `progress` (the leader's view of a follower), `durability` and `quorum`.
+//! `progress` (the leader's view of a follower), `durability` and `quorum`. `latency` adapts
+//! to slow disks, and `restriction` to members that lack space.
 //!
 //! # Invariants
 //!
@@ -27,6 +28,7 @@ mod change;
 mod durability;
 mod effects;
 mod election;
+mod latency;
 mod lease;
 mod log;
 mod membership;
@@ -38,12 +40,13 @@ mod read;
 mod receive;
 mod refusal;
 mod replication;
+mod restriction;
 mod role;
 mod rollback;
 mod snapshot;
 mod types;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub use effects::{Effects, Refused, Write};
 pub use lease::TICK_MS;
@@ -51,12 +54,14 @@ pub use membership::{Bootstrap, Change, Contact, Learner, Membership, Membership
 pub use message::{Body, EntryMeta, Event, Message, Payload, ReadId, WriteId};
 pub use permissions::{PeerMessage, PeerState, Roster};
 pub use refusal::ChangeRefused;
+pub use restriction::Restriction;
 pub use role::RoleKind;
 pub use types::{
     DataId, EntryKind, FENCED_MAX, HardState, INDEX_MAX, Index, MEMBERS_MAX, NodeId, Term,
 };
 
 use durability::Durability;
+use latency::ElectionBackoff;
 use log::Log;
 use role::{Follower, Role};
 
@@ -116,6 +121,8 @@ pub struct Raft {
     effects: Effects,
     election_elapsed: u32,
     election_timeout: u32,
+    backoff: ElectionBackoff,
+    restrictions: BTreeMap<NodeId, Restriction>,
     random_state: u64,
 }
 
@@ -170,6 +177,8 @@ impl Raft {
             effects: Effects::default(),
             election_elapsed: 0,
             election_timeout: 0,
+            backoff: ElectionBackoff::default(),
+            restrictions: BTreeMap::new(),
             random_state,
         };
         if is_behind {
@@ -228,6 +237,11 @@ impl Raft {
     /// The total size of the entries in the log.
     pub fn log_bytes(&self) -> u64 {
         self.log.bytes()
+    }
+
+    /// The total size of the committed entries after `index`. Counting stops at `limit`.
+    pub fn committed_bytes_after(&self, index: Index, limit: u64) -> u64 {
+        self.log.bytes_between(index, self.hard.commit_index, limit)
     }
 
     /// The last log index that is durable on this node.
@@ -407,6 +421,7 @@ impl Raft {
         self.election_elapsed = self.election_elapsed.saturating_add(1);
         self.promise_ticks = self.promise_ticks.saturating_sub(1);
         self.durability.on_tick();
+        self.backoff.on_tick(self.durability.is_hard_state_durable());
         match &mut self.role {
             Role::Follower(follower) => {
                 follower.reads.values_mut().for_each(|age| *age += 1);
@@ -432,6 +447,7 @@ impl Raft {
                 self.on_snapshot_received(from, data, term, index, index_term, membership);
             }
             Event::BroadcastCommit => self.send_heartbeats(),
+            Event::Restrict(restrictions) => self.on_restrict(restrictions),
             Event::Transfer(to) => self.on_transfer(to),
             Event::MembershipReported(members) => self.on_membership_reported(members),
             Event::ChangeMembers { change, contacts } => self.on_change_members(&change, contacts),

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::Index;
+use super::latency::AckTimer;
 
 #[derive(Debug)]
 pub(super) struct Progress {
@@ -23,6 +24,10 @@ pub(super) struct Progress {
     pub(super) silent_ticks: u32,
     /// The pending liveness probe that decides whether a joining node may replace this follower.
     pub(super) probe: Option<LivenessProbe>,
+    /// The latency of the follower's acknowledgments.
+    pub(super) acks: AckTimer,
+    /// Ticks that the leader has waited for its disk since it was last about as fast as this one.
+    pub(super) faster_ticks: u32,
     /// Failed snapshot transfers since the follower last made progress. Determines the backoff.
     failed_snapshots: u32,
     snapshot_backoff_ticks: u32,
@@ -61,6 +66,8 @@ impl Progress {
             stalled_ticks: 0,
             silent_ticks: u32::MAX,
             probe: None,
+            acks: AckTimer::default(),
+            faster_ticks: 0,
             failed_snapshots: 0,
             snapshot_backoff_ticks: 0,
         }

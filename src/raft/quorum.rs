@@ -35,10 +35,7 @@ impl Membership {
     }
 
     /// The highest value that a quorum has reached, given the value of each voter.
-    pub(super) fn quorum_value<T: Ord + Copy + Default>(
-        &self,
-        value_of: impl Fn(NodeId) -> T,
-    ) -> T {
+    pub fn quorum_value<T: Ord + Copy + Default>(&self, value_of: impl Fn(NodeId) -> T) -> T {
         let reached =
             self.voter_sets().map(|voters| quorum_value(voters, self.quorum(voters), &value_of));
         reached.min().expect("there is always one set of voters")

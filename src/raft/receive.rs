@@ -1,5 +1,6 @@
 //! Checks on incoming messages: sender authorization, sanity limits and the term rules.
 
+use super::latency::ElectionBackoff;
 use super::role::{Follower, Role};
 use super::{Body, DataId, INDEX_MAX, Message, NodeId, PeerMessage, Raft, Term};
 
@@ -109,6 +110,7 @@ impl Raft {
             }
         }
         self.election_elapsed = 0;
+        self.backoff = ElectionBackoff::default();
         true
     }
 

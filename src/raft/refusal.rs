@@ -63,6 +63,9 @@ pub enum ChangeRefused {
     /// The learner lags too far behind, or was not recently active.
     #[error("{id} has not caught up: it is at index {match_index} of {last_index}")]
     Behind { id: NodeId, match_index: Index, last_index: Index },
+    /// The learner has a [`super::Restriction`].
+    #[error("{0} lacks the memory or disk space to be a voter")]
+    Restricted(NodeId),
     /// Too few of the new voters are reachable.
     #[error(
         "only {active} of the {voters} remaining voters are reachable: the cluster would lose \

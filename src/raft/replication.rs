@@ -48,6 +48,9 @@ impl Raft {
 
     /// Sends the entries that the follower lacks, as far as its window allows.
     pub(super) fn replicate_to(&mut self, to: NodeId) {
+        if self.is_paused(to) {
+            return;
+        }
         loop {
             let Role::Leader(leader) = &mut self.role else { return };
             let Some(peer) = leader.peers.get_mut(&to) else { return };
@@ -91,6 +94,9 @@ impl Raft {
 
     pub(super) fn on_append_rejected(&mut self, from: NodeId, prev: Index, hint: (Index, Term)) {
         self.maybe_verify(from, prev, hint.0);
+        if self.is_paused(from) {
+            return;
+        }
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         let is_stale = match peer.state {
@@ -175,10 +181,11 @@ impl Raft {
 
     pub(super) fn on_leader_tick(&mut self) {
         let timeout = self.config.election_ticks;
+        let transfer_timeout = self.transferee().map_or(0, |to| self.transfer_timeout(to));
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(transfer) = &mut leader.transfer {
             transfer.elapsed += 1;
-            if transfer.elapsed >= timeout {
+            if transfer.elapsed >= transfer_timeout {
                 leader.transfer = None;
             }
         }
@@ -199,18 +206,9 @@ impl Raft {
         if self.election_elapsed >= timeout {
             self.check_quorum();
         }
-        if self.is_stalled() {
-            self.on_transfer(None);
+        if let Some(faster) = self.compare_disks() {
+            self.on_transfer(Some(faster));
         }
-    }
-
-    /// Whether this leader's disk is hung while another voter's disk makes progress. Such a leader
-    /// only slows down the cluster.
-    fn is_stalled(&self) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let transferee = self.best_transferee().and_then(|id| leader.peers.get(&id));
-        self.durability.is_hung(self.config.election_ticks)
-            && transferee.is_some_and(|transferee| transferee.match_index > self.durability.index())
     }
 
     /// Steps down if no quorum has responded within an election timeout (thesis 6.2).
@@ -363,7 +361,11 @@ impl Raft {
 
     /// Handles completed writes, which now count toward commits, acknowledgments and votes.
     pub(super) fn on_persisted(&mut self, id: WriteId) {
+        let was_vote_durable = self.durability.is_hard_state_durable();
         let rose = self.durability.on_persisted(id);
+        if !was_vote_durable && self.durability.is_hard_state_durable() {
+            self.on_vote_persisted();
+        }
         while let Some(message) = self.durability.release() {
             self.effects.messages.push(message);
         }

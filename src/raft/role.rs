@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::latency::AckTimer;
 use super::progress::Progress;
 use super::{DataId, Index, NodeId, ReadId};
 
@@ -33,6 +34,9 @@ pub(super) struct Candidate {
     /// The nodes that granted their vote, each with its data directory.
     pub(super) granted: BTreeMap<NodeId, DataId>,
     pub(super) refused: BTreeSet<NodeId>,
+    /// In a pre-vote, the votes from this node's timed-out election in the current term. Voters
+    /// with slow disks may still complete that election.
+    pub(super) votes: BTreeMap<NodeId, DataId>,
 }
 
 #[derive(Debug)]
@@ -48,6 +52,8 @@ pub(super) struct Leader {
     pub(super) window_index: Index,
     pub(super) transfer: Option<Transfer>,
     pub(super) lease: LeaderLease,
+    /// The latency of the leader's own disk.
+    pub(super) syncs: AckTimer,
     pub(super) uncommitted_bytes: u64,
     /// Last index and bytes of each proposal that is not yet committed.
     pub(super) uncommitted: VecDeque<(Index, u64)>,

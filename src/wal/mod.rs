@@ -47,6 +47,7 @@
 mod active;
 mod batch;
 mod format;
+mod free_space;
 mod inspect;
 mod loaded;
 mod log;

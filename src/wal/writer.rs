@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use super::active::{ActiveSegment, BUFFER_BYTES_RETAINED};
 use super::format::{Codec, HARD_BYTES, Kind, RecordHeader, encode_vote, mix, record_bytes};
+use super::free_space::FreeSpace;
 use super::mark::{Mark, MarkFile};
 use super::membership;
 use super::next_segment::{BlankSegment, NextSegment, SegmentSpec};
@@ -27,6 +28,8 @@ pub struct Persisted {
     /// All records up to this ordinal are durable.
     pub durable: Ordinal,
     pub space: DiskSpace,
+    /// The bytes of new data that the disk can take while `space` is `Available`.
+    pub headroom_bytes: u64,
     /// The on-disk locations of the entries of each newly durable batch.
     pub(super) locations: Vec<(Ordinal, Vec<EntryLocation>)>,
     pub(super) opened: Vec<SegmentMap>,
@@ -92,6 +95,7 @@ pub struct Writer {
     reported: (DiskSpace, u32),
     /// The body of the membership file, if the disk was too full for it.
     unwritten_membership: Option<Vec<u8>>,
+    free_space: FreeSpace,
     failure: Option<Error>,
     _lock: Box<dyn Lock>,
 }
@@ -172,6 +176,7 @@ impl Writer {
             partial: Vec::new(),
             reported: (DiskSpace::Available, 0),
             unwritten_membership: None,
+            free_space: FreeSpace::new(options.segment_bytes),
             failure: None,
             _lock: lock,
         })
@@ -208,7 +213,8 @@ impl Writer {
                 writer.prepare_next();
             }
             if !writer.is_blocked() && writer.unsynced.purge_below.is_none() {
-                let has_changed = writer.space() != writer.reported.0;
+                let has_changed = writer.free_space.measure(&writer.log_dir)
+                    || writer.space() != writer.reported.0;
                 return Ok(has_changed.then(|| writer.report()));
             }
             let before = (writer.persisted, writer.reported);
@@ -309,6 +315,7 @@ impl Writer {
         Persisted {
             durable: self.persisted,
             space,
+            headroom_bytes: self.free_space.headroom_bytes(&self.log_dir),
             locations: if is_durable {
                 std::mem::take(&mut self.unsynced.locations)
             } else {
@@ -323,6 +330,7 @@ impl Writer {
     fn process(&mut self, ordinal: Ordinal, record: &Record) -> Result<bool, Error> {
         match *record {
             Record::Entries(ref batch) => {
+                self.free_space.on_write(batch.byte_len());
                 if !self.write_entries(batch)? {
                     return Ok(false);
                 }

@@ -47,6 +47,8 @@ pub(crate) struct Cluster {
     pub(crate) store_bytes_peak: u64,
     /// A node whose compactions do not report back, and their results.
     pub(crate) delayed_compactions: Option<(usize, Vec<Option<store::CompactedShards>>)>,
+    /// The nodes that start with another store limit.
+    pub(crate) smaller_stores: std::collections::BTreeMap<usize, u64>,
     next_request: u64,
     starts: u64,
     pub(crate) snapshots_sent: usize,
@@ -109,6 +111,7 @@ impl Cluster {
             memory: node::MemoryLimits::default(),
             store_bytes_peak: 0,
             delayed_compactions: None,
+            smaller_stores: std::collections::BTreeMap::new(),
             next_request: 1,
             starts: 0,
             snapshots_sent: 0,
@@ -165,7 +168,7 @@ impl Cluster {
                 seeds: std::collections::BTreeMap::new(),
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
-                store_bytes_max: self.store_bytes_max,
+                store_bytes_max: *self.smaller_stores.get(&node).unwrap_or(&self.store_bytes_max),
                 memory: self.memory,
                 snapshot_log_bytes: self.snapshot_log_bytes,
                 retention: node::Retention { revisions: 1000, age_ms: 3_600_000 },
@@ -322,6 +325,14 @@ impl Cluster {
         }
         for to in std::mem::take(&mut output.send_snapshots) {
             self.send_snapshot(at, to, term);
+        }
+        for (to, resources) in output.resources {
+            let to = to.0 as usize - 1;
+            let is_cut = self.isolated == Some(at) || self.isolated == Some(to);
+            if let Some(cell) = self.cells.get_mut(to).filter(|it| it.running.is_some() && !is_cut)
+            {
+                cell.input.resources.push((NodeId(at as u64 + 1), resources));
+            }
         }
         for (message, batches) in output.messages {
             self.deliver(message, batches);

@@ -104,7 +104,7 @@ fn a_full_leader_responds_busy_until_it_transfers_leadership() {
     cluster.expect_writable((full + 2) % 3);
 }
 
-/// Leaves `bytes` of free space on each disk, and writes until a write is rejected.
+/// Leaves `bytes` of free space on each disk, and writes until snapshots no longer free any.
 fn fill_small_disks(cluster: &mut Cluster, bytes: u64) -> u64 {
     for cell in &cluster.cells {
         cell.disk.set_capacity(Some(cell.disk.used_bytes() + bytes));
@@ -112,12 +112,18 @@ fn fill_small_disks(cluster: &mut Cluster, bytes: u64) -> u64 {
     let leader = cluster.elect();
     let session = cluster.open_session(leader);
     let value = "x".repeat(8 << 10);
+    let mut was_rejected = false;
     for seq in 1..10_000 {
         let leader = cluster.elect();
         let request = cluster.send_write(leader, &put(session, seq, &format!("key{seq}"), &value));
-        if cluster.wait(leader, request) == Response::Refused(Refusal::NoSpace) {
+        let is_rejected = cluster.wait(leader, request) == Response::Refused(Refusal::NoSpace);
+        if is_rejected && was_rejected {
             return seq;
         }
+        if is_rejected {
+            (0..5).for_each(|_| cluster.idle());
+        }
+        was_rejected = is_rejected;
     }
     panic!("the disks are never full");
 }
@@ -317,7 +323,7 @@ fn a_leader_with_a_hung_disk_limits_its_unsynced_writes() {
     let done = responses.iter().filter(is_done).count();
     let busy = responses.iter().filter(is_busy).count();
     assert!((60..70).contains(&done) && done + busy == 80, "{done} applied, {busy} held back");
-    // After an election timeout, another node is the leader.
-    cluster.run(20);
+    // Once the disk has been hung for long enough, another node is the leader.
+    cluster.run(200);
     assert_ne!(cluster.elect(), leader);
 }

@@ -1,6 +1,7 @@
 //! Tests of complete nodes without threads, network or clock, on disks that lose unsynced writes.
 
 mod authorization;
+mod capacity;
 mod cluster;
 mod disks;
 mod golden;

@@ -73,11 +73,19 @@ impl Cluster {
         }
         let receiver = &self.cells[target];
         let dir = node::snapshots_dir(&disk(&receiver.disk), &receiver.dir);
-        let mut incoming = store::Incoming::create(&dir).unwrap();
-        while incoming.bytes() < outgoing.bytes() {
-            incoming.write(&outgoing.read(incoming.bytes(), 1 << 20).unwrap()).unwrap();
-        }
-        let path = incoming.finish(&CLUSTER).unwrap();
+        let receive = || {
+            let mut incoming = store::Incoming::create(&dir)?;
+            while incoming.bytes() < outgoing.bytes() {
+                incoming.write(&outgoing.read(incoming.bytes(), 1 << 20).unwrap())?;
+            }
+            incoming.finish(&CLUSTER)
+        };
+        let path = match receive() {
+            Err(store::Error::Disk(quicraft::disk::Error::NoSpace { .. })) => {
+                return self.cells[from].input.snapshots_sent.push((to, SendResult::Lost));
+            }
+            received => received.unwrap(),
+        };
         let (store, meta) = Store::load(&dir, &path, STORE).unwrap();
         let membership = proto::decode(&meta.membership, "membership").unwrap();
         let at = SnapshotAt { index: meta.index, term: meta.term };

@@ -18,6 +18,7 @@ mod rng;
 #[allow(dead_code, reason = "shared with the tests of the etcd API")]
 #[path = "../etcd/rpc.rs"]
 mod rpc;
+mod small_followers;
 
 use std::fs;
 use std::pin::Pin;
@@ -33,6 +34,7 @@ use mounts::{
     fill, run,
 };
 use quicraft::client::{Client, Error};
+use small_followers::filled_followers;
 
 /// The number of node kills, and of power cuts, for each `log_io` mode.
 const KILLS: usize = 200;
@@ -55,6 +57,7 @@ fn main() -> ExitCode {
     add("slow_disk", Some(&EXT4), |log_io| Box::pin(slow_disk(log_io)));
     add("filled_by_the_wal", Some(&EXT4), |log_io| Box::pin(filled_by_the_wal(log_io)));
     add("no_space_for_a_snapshot", Some(&EXT4), |log_io| Box::pin(no_space_for_snapshot(log_io)));
+    add("filled_followers", Some(&TMPFS), |log_io| Box::pin(filled_followers(log_io)));
     add("large_blocks", Some(&LARGE_BLOCKS), |log_io| Box::pin(large_blocks(log_io)));
     add("filled_ext4", Some(&EXT4), |log_io| Box::pin(filled_by_others(&EXT4, log_io)));
     add("filled_xfs", Some(&XFS), |log_io| Box::pin(filled_by_others(&XFS, log_io)));

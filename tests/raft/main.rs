@@ -13,4 +13,5 @@ mod random;
 mod replacement;
 mod rng;
 mod script;
+mod slow_disks;
 mod trace;

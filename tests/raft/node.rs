@@ -133,6 +133,10 @@ impl Node {
         !self.pending.is_empty()
     }
 
+    pub(crate) fn pending_writes(&self) -> usize {
+        self.pending.len()
+    }
+
     /// Completes the next `count` writes. Returns the event that acknowledges them.
     pub(crate) fn persist(&mut self, count: usize) -> Option<Event> {
         let mut last = None;

@@ -129,7 +129,7 @@ impl World {
             )
     }
 
-    fn summary(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let host = |host: &crate::host::Host| match &host.process {
             None => format!(
                 "n{}: down, dead {} superseded {}",

@@ -95,7 +95,7 @@ impl Host {
             has_bad_snapshot: false,
             is_dead: false,
             paused_until: 0,
-            sync_us: options.disk.sync_us,
+            sync_us: options.machine(id).sync_us,
             wall_ms: START_MS,
             durable: 0,
             commit_bounds: CommitBounds::default(),
@@ -282,10 +282,7 @@ impl Host {
     /// Ends a disk-full fault. A small disk stays small, unless a repair may need space for a
     /// second copy of the WAL.
     pub(crate) fn free_disk(&self, options: &Options) {
-        // A disk needs space for 3 × the store size.
-        let is_filled = options.protocol.padding > 0;
-        let least = if is_filled { 3 * options.protocol.store_bytes_max } else { 0 };
-        let bytes = options.has_small_disks.then_some(SMALL_DISK_BYTES + least);
+        let bytes = options.machine(self.id).disk_bytes;
         self.disk.set_capacity(bytes.filter(|_| !self.is_corrupt && !self.was_wiped));
     }
 
@@ -329,7 +326,7 @@ impl Host {
                 seeds: self.location.seeds.clone(),
                 value_bytes_max: 1 << 20,
                 txn_operations_max: 128,
-                store_bytes_max: protocol.store_bytes_max,
+                store_bytes_max: options.machine(self.id).store_bytes_max,
                 memory: node::MemoryLimits::default(),
                 snapshot_log_bytes: protocol.snapshot_log_bytes,
                 retention: node::Retention {

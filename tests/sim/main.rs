@@ -4,7 +4,8 @@
 //!
 //! `cargo test --release --test sim -- --seeds N --events M [--first S] [--threads T] [--floor
 //! EVENTS-PER-SECOND]` runs many seeds. `--seed S` runs one and prints all its events, and `--wan`
-//! measures multi-region latency. `docs/testing.md` describes what is and is not simulated.
+//! measures multi-region latency. `--liveness` runs only the check on small and slow machines.
+//! `docs/testing.md` describes what is and is not simulated.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -25,7 +26,9 @@ mod images;
 mod joiners;
 mod lease_expiry;
 mod linearizability;
+mod liveness;
 mod lockers;
+mod machines;
 mod members;
 mod model;
 mod nemesis;

@@ -8,6 +8,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use crate::host::START_MS;
+use crate::machines::slow_sync_us;
 use crate::oracle::Violation;
 use crate::world::World;
 
@@ -112,9 +113,10 @@ impl World {
             Fault::JumpClock | Fault::SleepAll => self.change_clocks(FAULTS[fault], target),
             Fault::SlowDisk => {
                 self.coverage.count("disk: slow");
-                let usual = self.options.disk.sync_us;
+                let usual = self.options.machine(target).sync_us;
+                let slow = if self.rng.coin() { 300_000 } else { slow_sync_us(&mut self.rng) };
                 let host = &mut self.hosts[target];
-                host.sync_us = if host.sync_us > usual { usual } else { 300_000 };
+                host.sync_us = if host.sync_us > usual { usual } else { slow };
             }
             Fault::FullDisk => {
                 self.coverage.count("disk: filled");

@@ -3,6 +3,7 @@
 use quicraft::wal::LogIo;
 
 use crate::host::SMALL_DISK_BYTES;
+use crate::machines::{self, Machine};
 use crate::rng::Rng;
 
 /// The parameters of one run. Times are in microseconds, and probabilities are per mille.
@@ -32,6 +33,8 @@ pub(crate) struct Options {
     pub(crate) protocol: Protocol,
     /// The settings of each node, including nodes that join later.
     pub(crate) tuning: Vec<Tuning>,
+    /// The hardware of each node, including nodes that join later.
+    pub(crate) machines: Vec<Machine>,
     /// Whether a node's settings may change when it restarts.
     pub(crate) retunes: bool,
     /// The rate of each node's clock, where 1000 is real time.
@@ -107,6 +110,7 @@ impl Options {
             let interval = &mut options.protocol.snapshot_log_bytes;
             *interval = (*interval).min(SMALL_DISK_BYTES / 32);
         }
+        options.machines = machines::draw(&options);
         options
     }
 
@@ -164,6 +168,7 @@ impl Options {
             disk,
             protocol,
             tuning,
+            machines: Vec::new(),
             retunes: is_tuned && rng.coin(),
             clock_permille,
             nemesis_us: *rng.pick(&[50_000, 200_000, 800_000]),

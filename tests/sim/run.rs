@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use crate::coverage::Coverage;
-use crate::linearizability;
 use crate::options::Options;
 use crate::oracle::Violation;
 use crate::wan;
 use crate::world::World;
+use crate::{linearizability, liveness};
 
 pub(crate) struct Arguments {
     first: u64,
@@ -24,6 +24,8 @@ pub(crate) struct Arguments {
     single: bool,
     /// Run only the multi-region latency check.
     wan: bool,
+    /// Check liveness on unequal machines in every seed.
+    liveness: bool,
 }
 
 impl Arguments {
@@ -36,6 +38,7 @@ impl Arguments {
             floor: 0,
             single: false,
             wan: false,
+            liveness: false,
         };
         let mut words = words;
         while let Some(word) = words.next() {
@@ -53,6 +56,7 @@ impl Arguments {
                     arguments.first = number()?;
                     (arguments.seeds, arguments.single) = (1, true);
                 }
+                "--liveness" => arguments.liveness = true,
                 "--wan" => arguments.wan = true,
                 // Ignore the arguments that `cargo test` passes to every test binary.
                 "--nocapture" | "--quiet" | "-q" | "--show-output" => {}
@@ -60,6 +64,14 @@ impl Arguments {
             }
         }
         Ok(arguments)
+    }
+
+    fn checks_liveness(&self, seed: u64) -> bool {
+        self.liveness || liveness::is_chosen(seed)
+    }
+
+    fn options(&self, seed: u64) -> Options {
+        if self.checks_liveness(seed) { liveness::options(seed) } else { Options::generate(seed) }
     }
 }
 
@@ -137,7 +149,7 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
         return ExitCode::FAILURE;
     }
     let missing = coverage.missing();
-    if arguments.seeds >= SEEDS_FOR_COVERAGE && !missing.is_empty() {
+    if arguments.seeds >= SEEDS_FOR_COVERAGE && !arguments.liveness && !missing.is_empty() {
         eprintln!("never reached: {}", missing.join(", "));
         return ExitCode::FAILURE;
     }
@@ -146,9 +158,10 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
 
 fn report(seed: u64, arguments: &Arguments, violation: &str) {
     eprintln!("seed {seed} failed: {violation}");
-    eprintln!("{:#?}", Options::generate(seed));
+    eprintln!("{:#?}", arguments.options(seed));
     let events = arguments.events;
-    eprintln!("replay: cargo test --release --test sim -- --seed {seed} --events {events}");
+    let flag = if arguments.liveness { " --liveness" } else { "" };
+    eprintln!("replay: cargo test --release --test sim -- --seed {seed} --events {events}{flag}");
 }
 
 /// Runs a seed. If `twice`, runs it again and checks that the trace is identical.
@@ -170,20 +183,24 @@ fn run_caught(seed: u64, arguments: &Arguments) -> Result<Outcome, Violation> {
 }
 
 fn run(seed: u64, arguments: &Arguments) -> Result<Outcome, Violation> {
-    let options = Options::generate(seed);
+    let options = arguments.options(seed);
     if arguments.single {
         println!("{options:#?}");
         // Print the nodes' logs. The subscriber is global, so it can be set only once per process.
         let _ = tracing_subscriber::fmt().with_writer(std::io::stderr).without_time().try_init();
     }
     let mut world = World::new(options)?;
-    while world.events < arguments.events {
-        world.step()?;
+    if arguments.checks_liveness(seed) {
+        liveness::check(&mut world)?;
+    } else {
+        while world.events < arguments.events {
+            world.step()?;
+        }
+        world.heal_and_settle()?;
+        world.check_history()?;
+        world.check_isolated_recovery()?;
+        world.check_reopened()?;
     }
-    world.heal_and_settle()?;
-    world.check_history()?;
-    world.check_isolated_recovery()?;
-    world.check_reopened()?;
     if arguments.single {
         println!("trace {:016x}, {} requests", world.trace, world.records.len());
     }

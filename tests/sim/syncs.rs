@@ -3,6 +3,7 @@
 use quicraft::wal;
 
 use crate::event::Event;
+use crate::machines::write_us;
 use crate::oracle::Violation;
 use crate::world::World;
 
@@ -17,7 +18,7 @@ impl World {
             process.writing = std::mem::take(&mut process.work);
             let is_note = |(_, record): &(_, _)| matches!(record, wal::Record::Committed { .. });
             let syncs = !process.writing.iter().all(is_note);
-            let wait = if syncs { self.rng.spread(sync_us) } else { 1 };
+            let wait = if syncs { write_us(sync_us, &process.writing, &mut self.rng) } else { 1 };
             self.schedule(wait, Event::Synced { node, epoch });
         }
     }

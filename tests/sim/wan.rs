@@ -162,6 +162,7 @@ fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
             padding: 0,
         },
         tuning: vec![tuning; 3],
+        machines: Vec::new(),
         retunes: false,
         clock_permille: vec![1000; 3],
         faults: 0,

@@ -257,6 +257,7 @@ impl World {
         if let Some((peer, index)) = output.conflicts.first() {
             return Err(format!("n{}: {peer} contradicts the committed entry {index}", at + 1));
         }
+        self.send_resources(at, std::mem::take(&mut output.resources));
         for (message, batches) in messages {
             self.send(&message, &batches);
         }

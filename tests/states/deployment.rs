@@ -342,9 +342,9 @@ impl Deployment {
         file.set_len(bytes.saturating_sub(spare)).unwrap();
     }
 
-    /// Keeps the disks of all nodes full until the returned guard is dropped.
-    pub(crate) fn keep_full(&self) -> DiskFiller {
-        let mut files: Vec<_> = (0..self.cluster.len()).map(|i| self.filler_file(i)).collect();
+    /// Keeps the disks of these nodes full until the returned guard is dropped.
+    pub(crate) fn keep_full(&self, nodes: &[usize]) -> DiskFiller {
+        let mut files: Vec<_> = nodes.iter().map(|&i| self.filler_file(i)).collect();
         let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
             while stopped.recv_timeout(FILL_INTERVAL) == Err(RecvTimeoutError::Timeout) {

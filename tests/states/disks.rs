@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use quicraft::client::{Client, Error};
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::deployment::Deployment;
@@ -42,33 +41,25 @@ async fn disks_fill_up(bootstrap: Bootstrap) {
         .expect_state(State { name: "a follower's disk is full", findings: &full, ..HEALTHY })
         .await;
 
-    deployment.fill(1, 0);
-    // Each WAL has some reserved space, so many writes are needed before one blocks.
-    assert!(matches!(write(&client, 200).await, Err(Error::Timeout { .. })));
+    // Simulate another program that takes any space that the WALs free.
+    let filler = deployment.keep_full(&[1, 2]);
+    assert_eq!(write(&client, 200).await, Err(Error::NoSpace));
     let full = [
-        "disk_full: 2 disks are full (n2, n3): new data is blocked",
-        "unconfirmed: n1 is the leader, but no quorum acknowledges its entries: writes are blocked",
-        "behind: n2 … behind and is not catching up: writes are blocked",
-        "behind: n3 … behind and is not catching up: writes are blocked",
+        "disk_full: 2 disks are full (n2, n3): new data is rejected",
+        "behind: n3 … behind and is not catching up: writes succeed",
         "?snapshot_fails: n2's snapshots … failing…: its WAL will grow until the disk is full",
         "?snapshot_fails: n3's snapshots … failing…: its WAL will grow until the disk is full",
+        NO_TOLERANCE,
     ];
-    // A failed snapshot releases its disk space. These writes use that space up.
-    let mut more = JoinSet::new();
-    for _ in 0..4 {
-        let client = client.clone();
-        more.spawn(async move { write(&client, 1).await });
-    }
-    more.join_all().await;
     let state = State { name: "a majority's disks are full", findings: &full, ..HEALTHY };
-    deployment.expect_state(State { put: "wait", ..state }).await;
+    deployment.expect_state(State { put: "refused", ..state }).await;
+    drop(filler);
 
     (0..3).for_each(|i| deployment.free(i));
     deployment.make_n1_leader().await;
     deployment.expect_state(State { name: "disk space is available again", ..HEALTHY }).await;
 
-    // Simulate another program that takes any space that the WALs free.
-    let filler = deployment.keep_full();
+    let filler = deployment.keep_full(&[0, 1, 2]);
     let started = Instant::now();
     let mut rejected = 0;
     while rejected < 3 {

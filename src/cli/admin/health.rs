@@ -6,7 +6,7 @@ use tokio::time::sleep;
 
 use crate::cli::console::{Failure, Result};
 use crate::client::{Client, NodeReport, NodeStatus};
-use crate::health::{ClusterState, Evaluation, MemberView, Unreachable, evaluate};
+use crate::health::{ClusterState, Evaluation, MemberView, Name, Unreachable, evaluate};
 use crate::proto::report::Report;
 
 /// Fetches each member's status report, and does so once more after a delay if they disagree.
@@ -50,6 +50,9 @@ pub(crate) fn check(evaluation: &Evaluation) -> Result {
 /// writes. `reads` says whether the failed command was read-only.
 pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> Failure {
     use Failure::{At, Partial, Rows};
+    if failure.is_out_of_space() {
+        return explain_no_space(failure, client).await;
+    }
     let code = failure.code();
     if !matches!(failure, Failure::Client(_) | Rows { .. } | At { .. } | Partial(_))
         || !matches!(code, 3 | 5 | 7)
@@ -67,6 +70,16 @@ pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> F
             failure.with_diagnosis(&format!("{}{then} (see `quicraft status`)", problem.text))
         }
         _ => failure,
+    }
+}
+
+/// Adds the member that is out of space to a failure. The rejection itself does not include it.
+async fn explain_no_space(failure: Failure, client: &Client) -> Failure {
+    let names = [Name::StoreFull, Name::DiskFull, Name::DiskNearlyFull].map(Name::as_str);
+    let findings = evaluate(&collect(client).await).findings;
+    match findings.iter().find(|finding| names.contains(&finding.name.as_str())) {
+        Some(cause) => failure.with_diagnosis(&format!("{} (see `quicraft status`)", cause.text)),
+        None => failure,
     }
 }
 

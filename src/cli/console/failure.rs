@@ -167,6 +167,9 @@ impl Failure {
             other => other,
         };
         match self {
+            Failure::Client(error @ Error::NoSpace) => {
+                Failure::refused(format!("{error}: {problem}"))
+            }
             Failure::Client(error) => Failure::Client(explained(error)),
             Failure::Rows { rows, error } => Failure::Rows { rows, error: explained(error) },
             Failure::At { location, cause, rest } => {
@@ -174,6 +177,16 @@ impl Failure {
             }
             Failure::Partial(text) => Failure::Partial(format!("{text}; {problem}")),
             other => other,
+        }
+    }
+
+    /// Whether the cluster rejected a write for lack of space.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        match self {
+            Failure::Client(error) => *error == Error::NoSpace,
+            Failure::At { cause, .. } => cause.is_out_of_space(),
+            Failure::Partial(text) => text.contains(&Error::NoSpace.to_string()),
+            _ => false,
         }
     }
 

@@ -100,6 +100,7 @@ fn golden(kind: FrameKind) -> String {
         FrameKind::Fetched => frames::<Fetched<'_>>(kind),
         FrameKind::SnapshotWanted => frames::<SnapshotWanted>(kind),
         FrameKind::StateHash => frames::<StateHash>(kind),
+        FrameKind::Resources => frames::<super::peer::Resources>(kind),
         FrameKind::SyncTime => frames::<SyncTime>(kind),
         FrameKind::SnapshotSkip => frames::<SnapshotSkip>(kind),
         FrameKind::FetchKeys => frames::<FetchKeys>(kind),

@@ -81,7 +81,7 @@ impl Service {
 
     /// The active alarms, which need an operator's attention.
     pub fn alarms(&self) -> Alarms {
-        let is_full = self.is_full();
+        let is_full = self.full_member().is_some();
         let certificates = self.status().certificates;
         let published = self.published();
         let raised = published.users.iter().flat_map(|users| &users.alarms);
@@ -93,10 +93,12 @@ impl Service {
         }
     }
 
-    /// Whether writes that add data are rejected because the disk or the store is full.
-    pub fn is_full(&self) -> bool {
+    /// The ID of a member whose full disk or store causes writes that add data to be rejected.
+    pub fn full_member(&self) -> Option<u64> {
+        let own = self.node_id();
         let numbers = self.stats();
-        numbers.is_disk_full || numbers.is_store_full
+        let store = numbers.is_store_full.then(|| numbers.store_limited_by.unwrap_or(own));
+        store.or(numbers.is_disk_full.then_some(own)).or(numbers.disks_limited_by)
     }
 
     async fn check_readiness(self: Arc<Service>) -> NodeCondition {

@@ -147,6 +147,7 @@ impl Driver {
         self.follow_members();
         let sends = !output.messages.is_empty() || !output.forwards.is_empty();
         self.send_sync_time(started_ns);
+        output.resources.drain(..).for_each(|(to, own)| self.links.send_resources(to, &own));
         self.timing.sending(&output.messages);
         self.links.send(output.messages.drain(..));
         for to in output.send_snapshots.drain(..) {

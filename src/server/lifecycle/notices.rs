@@ -1,5 +1,5 @@
-//! Logs messages about the local node: completed recovery, dropped log lines, and a configuration
-//! that disagrees with the cluster's membership.
+//! Logs messages about the local node: completed recovery, dropped log lines, a store limit that is
+//! too small for the cluster, and a configuration that disagrees with the cluster's membership.
 //!
 //! The driver calls this module after each turn. Cluster health is logged by `evaluation`, and
 //! events on individual connections and requests are logged where they occur.
@@ -22,6 +22,9 @@ pub(crate) struct Notices {
     lost_lines: (u64, Instant),
     /// The configured name and members; `None` once they have been compared with the cluster.
     configured: Option<(String, Vec<Member>)>,
+    store_bytes_max: u64,
+    /// Whether the leader has paused replication because this node is too small.
+    is_too_small: bool,
 }
 
 impl Notices {
@@ -33,6 +36,8 @@ impl Notices {
             recovering: Some(last).filter(|last| *last > Index(1)),
             lost_lines: (0, started),
             configured: Some((settings.name.clone(), settings.members.clone())),
+            store_bytes_max: settings.store_bytes_max,
+            is_too_small: false,
         }
     }
 
@@ -46,8 +51,24 @@ impl Notices {
             tracing::info!("recovered {keys} keys at index {index} in {seconds:.1} s");
         }
         self.log_lost_lines();
+        self.log_too_small(node);
         if self.configured.is_some() && self.started.elapsed() >= COMPARE_AFTER {
             self.compare(node);
+        }
+    }
+
+    /// Logs that this node is too small. A new node has no member list to evaluate findings with.
+    fn log_too_small(&mut self, node: &Node) {
+        let needed = node.store_bytes_needed();
+        let was_too_small = std::mem::replace(&mut self.is_too_small, needed.is_some());
+        if let Some(needed) = needed.filter(|_| !was_too_small) {
+            tracing::warn!(
+                "this node is too small for the cluster's data: it needs a store of {} MiB, and \
+                 store_max is {} MiB. It receives no data and is not promoted to voter until you \
+                 raise its store_max or memory, or delete keys",
+                needed.div_ceil(1 << 20),
+                self.store_bytes_max >> 20
+            );
         }
     }
 

@@ -277,6 +277,16 @@ impl PeerListener {
                     }
                     continue;
                 }
+                if frame.kind == FrameKind::Resources {
+                    let value = proto::decode(&frame.body, "resource report")?;
+                    if self.is_allowed(PeerMessage::Appended, peer) {
+                        self.service.inbox.update(|input| {
+                            input.resources.retain(|(id, _)| *id != from);
+                            input.resources.push((from, value));
+                        });
+                    }
+                    continue;
+                }
                 if frame.kind == FrameKind::SyncTime {
                     let value = proto::decode(&frame.body, "fsync duration")?;
                     // Accept an fsync time only from a peer that may send append responses.

@@ -119,6 +119,7 @@ impl Dialler {
                     let since = Instant::now();
                     let connection = up.connection.clone();
                     self.set(Some(up));
+                    service.inbox.update(|input| input.has_connected = true);
                     let reason = tokio::select! {
                         reason = connection.closed() => reason,
                         (up, why) = self.dial_replacement(&connection) => {

@@ -21,7 +21,7 @@ use crate::node::Peer;
 use crate::proto;
 use crate::proto::closing::Closing;
 use crate::proto::frame::{FrameKind, HEADER_BYTES, encode_frame, encode_header};
-use crate::proto::peer::{StateHash, SyncTime, encode_message};
+use crate::proto::peer::{Resources, StateHash, SyncTime, encode_message};
 use crate::quic::{FrameWriter, PushError};
 use crate::raft::{Body, DataId, Message, NodeId};
 use crate::task;
@@ -125,6 +125,17 @@ impl Links {
             // Ignore a full queue: the leader then assumes that the fsync was fast.
             let _ = up.append.push(|buffer| {
                 encode_frame(buffer, FrameKind::SyncTime, 0, |body| proto::encode(&time, body));
+            });
+        }
+    }
+
+    /// Sends this node's resources to a peer, ahead of the next acknowledgment.
+    pub(crate) fn send_resources(&self, to: NodeId, resources: &Resources) {
+        if let Some(up) = self.links.get(&to).and_then(Link::up) {
+            // Ignore a full queue: the peer gets the next report.
+            let _ = up.append.push(|buffer| {
+                let kind = FrameKind::Resources;
+                encode_frame(buffer, kind, 0, |body| proto::encode(resources, body));
             });
         }
     }

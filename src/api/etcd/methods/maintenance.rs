@@ -87,14 +87,13 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
     Ok(respond(touched.into_iter().collect()))
 }
 
-/// Returns the alarms raised by clients, plus `NOSPACE` if this node is full.
+/// Returns the alarms raised by clients, plus `NOSPACE` for the member that is out of space.
 pub(crate) fn alarms(call: &Call) -> Vec<pb::AlarmMember> {
     let raised = call.service().users();
     let raised = raised.iter().flat_map(|users| &users.alarms).map(describe);
-    let is_full = call.service().is_full();
-    let member = call.shared.member_id(call.service().node_id());
-    let own = is_full.then_some(describe(&Alarm { member, kind: AlarmKind::NoSpace }));
-    raised.chain(own).collect()
+    let full = call.service().full_member().map(|id| call.shared.member_id(id));
+    let full = full.map(|member| describe(&Alarm { member, kind: AlarmKind::NoSpace }));
+    raised.chain(full).collect()
 }
 
 fn describe(alarm: &Alarm) -> pb::AlarmMember {

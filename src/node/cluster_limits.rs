@@ -1,0 +1,361 @@
+//! Derives the cluster's limits from the [`Resources`] that the members report to each other.
+//!
+//! | resource | rule | reason |
+//! |---|---|---|
+//! | store | The smallest `store_max` of any voter applies, even while that voter is down. | Every voter applies every entry, and a node that exceeds its memory is killed. |
+//! | disk | New data needs space on a quorum of the running voters. | A node with a full disk only falls behind. The quorum keeps enough space for deletes. |
+//!
+//! A member that reports nothing, because it runs an older version or has been down since this node
+//! started, imposes no limit.
+//!
+//! # Members that are too small
+//!
+//! The leader pauses replication to a member that would exceed its `store_max` by catching up, and
+//! tells it the size that it needs. This applies to a learner, and to a voter that missed the
+//! growth of the store, unless the quorum needs that voter. Once the data fits, the member is sent
+//! a new snapshot, because replaying the log would take its store through the earlier sizes.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::{Input, Node, Output};
+use crate::proto::client::Refusal;
+use crate::proto::level::RESOURCES;
+use crate::proto::peer::Resources;
+use crate::raft::{Event, FollowerStatus, Index, NodeId, Restriction, RoleKind, Term};
+
+/// The members' reports, and the limits that follow from them.
+#[derive(Debug, Default)]
+pub(super) struct ClusterLimits {
+    /// Each member's last report, and its age in ticks.
+    reports: BTreeMap<NodeId, (Resources, u32)>,
+    /// The disk headroom that this node last reported, and the ticks until its next report.
+    sent: (u64, u32),
+    /// The term, role and membership version for which the limits were computed.
+    computed_for: Option<(Term, RoleKind, u64)>,
+    /// The smallest `store_max` and its member, if it is below this node's.
+    store: Option<(u64, NodeId)>,
+    /// The disk headroom that a quorum has, and the member of that quorum with the least.
+    disk: Option<(u64, NodeId)>,
+    /// Like `disk`, but less what the members need to catch up. Set only on the leader.
+    disk_after_lag: Option<u64>,
+    peaks: StorePeaks,
+    /// The store size that each paused member would need.
+    too_small: BTreeMap<NodeId, u64>,
+    /// Whether a paused member is waiting for a snapshot of the current, smaller store.
+    pub(super) needs_snapshot: bool,
+}
+
+/// The largest size that the store has had since any given log index.
+#[derive(Debug, Default)]
+struct StorePeaks {
+    /// Sizes in descending order, each with the last index at which the store had about that size.
+    /// Consecutive sizes differ by at least 1/32, which bounds their number.
+    sizes: VecDeque<(Index, u64)>,
+}
+
+impl StorePeaks {
+    fn record(&mut self, index: Index, bytes: u64) {
+        while self.sizes.pop_back_if(|(_, peak)| *peak <= bytes).is_some() {}
+        match self.sizes.back_mut() {
+            Some((last, peak)) if bytes > *peak - *peak / 32 => *last = index,
+            _ => self.sizes.push_back((index, bytes)),
+        }
+    }
+
+    fn current(&self) -> u64 {
+        self.sizes.back().map_or(0, |&(_, bytes)| bytes)
+    }
+
+    /// The largest size after `index`, and at least the current size.
+    fn after(&self, index: Index) -> u64 {
+        let peak = self.sizes.iter().find(|&&(last, _)| last > index);
+        peak.map_or(self.current(), |&(_, bytes)| bytes)
+    }
+}
+
+impl Node {
+    /// Takes the members' reports, and recomputes the limits if anything has changed. Runs before
+    /// the turn's Raft messages, so that nothing is replicated to a member that is too small.
+    pub(super) fn update_limits(&mut self, input: &mut Input, output: &mut Output) {
+        let mut has_news = input.ticks > 0 || !input.resources.is_empty();
+        for (id, level) in input.levels.drain(..) {
+            if self.levels.get(&id) != Some(&level) {
+                // A member that was rolled back to an older version sends no further reports.
+                self.limits.reports.retain(|&from, _| from != id || level >= RESOURCES);
+                self.limits.sent.1 = 0;
+                has_news = true;
+            }
+            self.on_level_announced(id, level);
+        }
+        // A new connection may lead to a restarted peer, which has no reports.
+        let due_ticks =
+            if std::mem::take(&mut input.has_connected) { 0 } else { self.limits.sent.1 };
+        self.limits.sent.1 = due_ticks.saturating_sub(input.ticks);
+        let state = Some((self.term(), self.raft.role(), self.raft.membership_changes()));
+        if std::mem::replace(&mut self.limits.computed_for, state) == state && !has_news {
+            return;
+        }
+        let roster = self.raft.roster();
+        self.limits.reports.retain(|&id, (_, age)| {
+            *age = age.saturating_add(input.ticks);
+            roster.membership_of(id).is_some()
+        });
+        self.limits.reports.extend(input.resources.drain(..).map(|(id, it)| (id, (it, 0))));
+        self.update_disk_space();
+        self.limits.peaks.record(self.store.applied_index(), self.store.counted_bytes());
+        self.limits.store = self.smallest_store();
+        self.limits.disk = self.quorum_headroom(|id| self.is_running(id), |id| self.headroom(id));
+        let followers = self.raft.followers();
+        self.limits.disk_after_lag = self.headroom_after_lag(&followers);
+        self.restrict(&followers, output);
+    }
+
+    /// Reports this node's resources to its peers, periodically and when its disk space changes.
+    pub(super) fn report_resources(&mut self, output: &mut Output) {
+        let headroom_bytes = self.disk_usage.headroom_bytes;
+        let (sent_bytes, due_ticks) = self.limits.sent;
+        if due_ticks > 0 && headroom_bytes.abs_diff(sent_bytes) <= headroom_bytes / 16 {
+            return;
+        }
+        self.limits.sent = (headroom_bytes, REPORT_TICKS);
+        if self.settings.levels.highest < RESOURCES {
+            return;
+        }
+        for (&to, _) in self.levels.iter().filter(|(_, level)| **level >= RESOURCES) {
+            let resources = Resources {
+                store_bytes_max: self.settings.store_bytes_max,
+                store_bytes: self.store.counted_bytes(),
+                disk_headroom_bytes: headroom_bytes,
+                durable_index: self.raft.durable_index(),
+                receiver_needs_bytes: self.limits.too_small.get(&to).copied(),
+            };
+            output.resources.push((to, resources));
+        }
+    }
+
+    /// The store size limit of the cluster.
+    pub(super) fn store_bytes_max(&self) -> u64 {
+        self.limits.store.map_or(self.settings.store_bytes_max, |(bytes, _)| bytes)
+    }
+
+    /// The other member whose `store_max` is the limit of the cluster.
+    pub(super) fn store_limited_by(&self) -> Option<NodeId> {
+        self.limits.store.map(|(_, id)| id)
+    }
+
+    /// A member whose full disk leaves no quorum with space for new data.
+    pub(super) fn disks_limited_by(&self) -> Option<NodeId> {
+        self.limits.disk.filter(|&(bytes, _)| bytes == 0).map(|(_, id)| id)
+    }
+
+    /// The store size that this node would need, if the leader has paused it for being too small.
+    pub fn store_bytes_needed(&self) -> Option<u64> {
+        let (report, _) = self.limits.reports.get(&self.raft.leader()?)?;
+        report.receiver_needs_bytes
+    }
+
+    /// Checks that a quorum has disk space for a write of `bytes` after the pending writes.
+    pub(super) fn check_quorum_disks(&self, bytes: u64) -> Result<(), Refusal> {
+        if self.limits.disk.is_some_and(|(headroom, _)| bytes >= headroom) {
+            return Err(Refusal::NoSpace);
+        }
+        let needed = bytes + self.growth.store_bytes * DISK_BYTES_PER_BYTE;
+        let is_short = self.limits.disk_after_lag.is_some_and(|headroom| needed >= headroom);
+        if is_short { Err(Refusal::BUSY) } else { Ok(()) }
+    }
+
+    /// Whether a member's disk has space for new data, as far as this node knows.
+    pub(super) fn has_disk_space(&self, id: NodeId) -> bool {
+        self.headroom(id) > 0
+    }
+
+    /// Whether a member has reported that its disk has space for new data.
+    pub(super) fn has_reported_space(&self, id: NodeId) -> bool {
+        self.report_of(id).is_some_and(|report| report.disk_headroom_bytes > 0)
+    }
+
+    /// Why a restricted member cannot be promoted, and what to do about it.
+    pub(super) fn explain_restriction(&self, id: NodeId) -> String {
+        let name = self.name_of(id);
+        match (self.report_of(id), self.limits.too_small.get(&id)) {
+            (Some(report), Some(needed)) => format!(
+                "{name} is too small to be a voter: it needs a store of {} MiB, and its store_max \
+                 is {} MiB. Raise its store_max or memory, or delete keys",
+                needed.div_ceil(1 << 20),
+                report.store_bytes_max >> 20
+            ),
+            (Some(_), None) => format!("the disk of {name} is full: free disk space on {name}"),
+            (None, _) => format!("{name} has not reported its capacity yet: try again"),
+        }
+    }
+
+    fn report_of(&self, id: NodeId) -> Option<&Resources> {
+        self.limits.reports.get(&id).map(|(report, _)| report)
+    }
+
+    /// Whether a member has reported recently. An older version is assumed to be running.
+    fn is_running(&self, id: NodeId) -> bool {
+        match self.limits.reports.get(&id) {
+            Some(&(_, age)) => age < 3 * REPORT_TICKS,
+            None => id == self.raft.id() || self.levels.contains_key(&id),
+        }
+    }
+
+    fn headroom(&self, id: NodeId) -> u64 {
+        if id == self.raft.id() {
+            return self.disk_usage.headroom_bytes;
+        }
+        self.report_of(id).map_or(u64::MAX, |report| report.disk_headroom_bytes)
+    }
+
+    /// The smallest `store_max` below this node's. A learner that is about to be promoted counts if
+    /// the data would fit without its history, so that the store is compacted to admit it.
+    fn smallest_store(&self) -> Option<(u64, NodeId)> {
+        let membership = self.raft.membership();
+        let is_joining = |id: NodeId, bytes_max: u64| {
+            membership.learners.get(&id).is_some_and(|learner| !learner.manual)
+                && self.is_running(id)
+                && self.store.counted_bytes().saturating_sub(self.store.reclaimable_bytes())
+                    <= bytes_max
+        };
+        let all = self.limits.reports.iter().map(|(&id, (it, _))| (it.store_bytes_max, id));
+        let smaller = all.filter(|&(bytes_max, _)| bytes_max < self.settings.store_bytes_max);
+        smaller.filter(|&(bytes, id)| membership.is_voter(id) || is_joining(id, bytes)).min()
+    }
+
+    /// The headroom that a quorum of the live voters has, or of all voters if too few are live.
+    fn quorum_headroom(
+        &self,
+        is_live: impl Fn(NodeId) -> bool,
+        headroom: impl Fn(NodeId) -> u64,
+    ) -> Option<(u64, NodeId)> {
+        let membership = self.raft.membership();
+        let live = membership.quorum_value(|id| is_live(id).then(|| (headroom(id), id)));
+        live.or_else(|| membership.quorum_value(|id| Some((headroom(id), id))))
+    }
+
+    /// The headroom that a quorum will have once it has persisted all committed entries.
+    fn headroom_after_lag(&self, followers: &[FollowerStatus]) -> Option<u64> {
+        if self.raft.role() != RoleKind::Leader {
+            return None;
+        }
+        let follower = |id: NodeId| followers.iter().find(|follower| follower.id == id);
+        let after_lag = |id: NodeId| {
+            let headroom = self.headroom(id);
+            let durable = follower(id).map_or(self.raft.durable_index(), |it| self.position(it));
+            let most = self.raft.log_bytes() + self.store.counted_bytes();
+            let lag = match self.raft.term_at(durable) {
+                // Adding up the entries is not worth its cost on a disk with ample space.
+                Some(_) if most < headroom / 4 => most,
+                Some(_) => self.raft.committed_bytes_after(durable, headroom),
+                None if durable > self.raft.last_index() => 0,
+                None => self.store.counted_bytes(),
+            };
+            headroom.saturating_sub(lag.saturating_mul(DISK_BYTES_PER_BYTE))
+        };
+        let is_live = |id: NodeId| follower(id).is_none_or(|follower| follower.is_alive);
+        self.quorum_headroom(is_live, after_lag).map(|(bytes, _)| bytes)
+    }
+
+    /// The last entry that a follower has. A new leader knows it only from the follower's report.
+    fn position(&self, follower: &FollowerStatus) -> Index {
+        let reported = self.report_of(follower.id).map_or(Index(0), |it| it.durable_index);
+        follower.match_index.max(reported)
+    }
+
+    /// Pauses the members that are too small, and marks those with a full disk as unfit.
+    fn restrict(&mut self, followers: &[FollowerStatus], output: &mut Output) {
+        let too_small = self.find_too_small(followers);
+        if !too_small.keys().eq(self.limits.too_small.keys()) {
+            self.limits.sent.1 = 0;
+        }
+        self.limits.too_small = too_small;
+        let restriction = |id: NodeId| {
+            let is_learner = !self.raft.membership().is_voter(id);
+            let will_report = self.levels.get(&id).is_some_and(|&level| level >= RESOURCES)
+                && self.settings.levels.highest >= RESOURCES;
+            let is_unknown = is_learner && will_report && self.report_of(id).is_none();
+            if is_unknown || self.limits.too_small.contains_key(&id) {
+                return Some((id, Restriction::Paused));
+            }
+            (!self.has_disk_space(id)).then_some((id, Restriction::Unfit))
+        };
+        let restrictions = followers.iter().filter_map(|it| restriction(it.id)).collect();
+        if restrictions != *self.raft.restrictions() {
+            self.step(Event::Restrict(restrictions), None, output);
+        }
+        self.skip_peaks(output);
+    }
+
+    /// The members that cannot catch up within their `store_max`, and the size that each needs.
+    fn find_too_small(&self, followers: &[FollowerStatus]) -> BTreeMap<NodeId, u64> {
+        let needs = |follower: &FollowerStatus| {
+            let position = self.position(follower);
+            let is_in_log =
+                position > self.snapshots.newest_index() || self.raft.term_at(position).is_some();
+            let start = if is_in_log { position } else { self.snapshots.newest_index() };
+            let bytes = self.limits.peaks.after(start);
+            (!self.fits(follower.id, bytes)).then_some((follower.id, bytes))
+        };
+        let mut too_small: BTreeMap<NodeId, u64> = followers.iter().filter_map(needs).collect();
+        if too_small.is_empty() {
+            return too_small;
+        }
+        let membership = self.raft.membership();
+        let can_commit = |id: &NodeId| {
+            !too_small.contains_key(id) && self.is_running(*id) && self.has_disk_space(*id)
+        };
+        let others: BTreeSet<NodeId> =
+            membership.members().into_iter().filter(can_commit).collect();
+        if !membership.has_quorum(&others) {
+            // Without these voters, not even the deletes that would shrink the store could commit.
+            too_small.retain(|&id, _| !membership.is_voter(id));
+        }
+        too_small
+    }
+
+    /// Whether a member can hold a store of this size. A member that is as large as the leader
+    /// always can. A voter has a margin, because the last write may exceed the limit, and is not
+    /// paused for data that it already holds.
+    fn fits(&self, id: NodeId, bytes: u64) -> bool {
+        let Some(report) = self.report_of(id) else { return true };
+        let max = report.store_bytes_max;
+        let voter_max = max.max(report.store_bytes).saturating_add(max / 8);
+        let is_voter = self.raft.membership().is_voter(id);
+        max >= self.settings.store_bytes_max || bytes <= if is_voter { voter_max } else { max }
+    }
+
+    /// Lets paused members that can hold the current store skip its earlier sizes: takes a snapshot
+    /// and purges the log before it.
+    fn skip_peaks(&mut self, output: &mut Output) {
+        let newest = self.snapshots.newest_index();
+        let any_fits = |bytes| self.limits.too_small.keys().any(|&id| self.fits(id, bytes));
+        let has_snapshot = !self.snapshots.is_corrupt && any_fits(self.limits.peaks.after(newest));
+        self.limits.needs_snapshot = !has_snapshot && any_fits(self.limits.peaks.current());
+        if has_snapshot {
+            self.purge_log(newest, output);
+        }
+    }
+}
+
+/// The maximum interval between a node's reports: 0.5 seconds.
+const REPORT_TICKS: u32 = 50;
+/// The disk space that a byte of new data may take: one in the WAL, and one in the next snapshot.
+const DISK_BYTES_PER_BYTE: u64 = 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_peak_covers_every_size_after_an_index() {
+        let mut peaks = StorePeaks::default();
+        for (index, bytes) in [(1, 100), (2, 9000), (3, 4000), (4, 3990), (5, 200), (6, 300)] {
+            peaks.record(Index(index), bytes);
+        }
+        let after = [0, 1, 2, 3, 4, 6].map(|index| peaks.after(Index(index)));
+        assert_eq!(after, [9000, 9000, 4000, 4000, 300, 300]);
+        (0..1 << 20).for_each(|step| peaks.record(Index(7 + step), (1 << 20) - step));
+        assert!(peaks.sizes.len() < 500, "{} sizes", peaks.sizes.len());
+    }
+}

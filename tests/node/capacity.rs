@@ -1,0 +1,208 @@
+//! Clusters whose members have different store limits and disk sizes.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use quicraft::node::Stats;
+use quicraft::proto::client::Refusal;
+use quicraft::proto::command::{Command, Op};
+use quicraft::proto::level::Levels;
+use quicraft::raft::NodeId;
+
+use crate::cluster::Cluster;
+use crate::responses::Response;
+
+const SMALL: u64 = 1 << 20;
+const VALUE: &[u8] = &[7; 16 << 10];
+
+/// A cluster of three nodes that exchange their resource reports.
+struct Members {
+    cluster: Cluster,
+    leader: usize,
+    followers: [usize; 2],
+    writes: u64,
+    keys: u64,
+}
+
+impl Members {
+    fn new() -> Members {
+        let mut cluster = Cluster::with_snapshots_every(3, 64 << 10);
+        let leader = cluster.elect();
+        Members { cluster, leader, followers: [1, 2].map(|n| (leader + n) % 3), writes: 0, keys: 0 }
+    }
+
+    /// Announces the running nodes to each other, as their connections would.
+    fn connect(&mut self) {
+        let cells = &mut self.cluster.cells;
+        let running: Vec<usize> = (0..3).filter(|&node| cells[node].running.is_some()).collect();
+        for &to in &running {
+            let others = running.iter().filter(|&&from| from != to);
+            let levels = others.map(|&from| (NodeId(from as u64 + 1), Levels::OWN.highest));
+            cells[to].input.levels.extend(levels);
+        }
+        self.pass(60);
+    }
+
+    fn shrink_store(&mut self, node: usize) {
+        self.cluster.crash(node);
+        self.cluster.smaller_stores.insert(node, SMALL);
+        self.cluster.start(node);
+    }
+
+    fn shrink_disk(&mut self, node: usize) {
+        let disk = &self.cluster.cells[node].disk;
+        disk.set_capacity(Some(disk.used_bytes() + 2 * SMALL));
+    }
+
+    /// Advances the clocks by this many ticks, and lets the sync threads do their idle work.
+    fn pass(&mut self, ticks: u64) {
+        for _ in 0..ticks {
+            for cell in &mut self.cluster.cells {
+                let idle = cell.running.as_mut().and_then(|(_, writer)| writer.idle().unwrap());
+                cell.input.persisted.extend(idle);
+            }
+            self.cluster.now_ms += 10;
+            self.cluster.run(1);
+        }
+    }
+
+    fn send(&mut self, op: Op<'_>) -> u64 {
+        self.writes += 1;
+        let command = Command::WriteOnce { id: self.writes, since_index: u64::MAX >> 1, op };
+        self.cluster.send_write(self.leader, &command)
+    }
+
+    /// Puts bursts of 32 keys. Returns whether a put was rejected before `keys` were sent.
+    fn fill(&mut self, keys: u64) -> bool {
+        while self.keys < keys {
+            let names: Vec<String> = (self.keys..self.keys + 32).map(|n| n.to_string()).collect();
+            self.keys += 32;
+            let put = |name: &String| self.send(Op::Put { key: name.as_bytes(), value: VALUE });
+            let requests: Vec<u64> = names.iter().map(put).collect();
+            let wait = |request| self.cluster.wait(self.leader, request);
+            let responses: Vec<Response> = requests.into_iter().map(wait).collect();
+            if responses.contains(&Response::Refused(Refusal::NoSpace)) {
+                return true;
+            }
+            let is_busy = responses.contains(&Response::Refused(Refusal::BUSY));
+            self.pass(if is_busy { 20 } else { 1 });
+        }
+        false
+    }
+
+    /// Deletes all keys and their history, and waits until a put succeeds.
+    fn empty(&mut self) {
+        let keys = 0..self.keys;
+        let delete = |key: u64| self.send(Op::Delete { key: key.to_string().as_bytes() });
+        let mut requests: Vec<u64> = keys.map(delete).collect();
+        self.pass(5);
+        let revision = self.cluster.status(self.leader).revision;
+        requests.push(self.send(Op::Compact { revision }));
+        for request in requests {
+            let response = self.cluster.wait(self.leader, request);
+            assert!(matches!(response, Response::Outcome(_)), "{response:?}");
+        }
+        let is_accepted = |_| {
+            self.pass(50);
+            let request = self.send(Op::Put { key: b"again", value: VALUE });
+            matches!(self.cluster.wait(self.leader, request), Response::Outcome(_))
+        };
+        assert!((0..100).any(is_accepted), "puts do not resume");
+    }
+
+    fn stats(&self, node: usize) -> Stats {
+        self.cluster.cells[node].running.as_ref().unwrap().0.stats()
+    }
+
+    fn assert_within_limit(&self, node: usize) {
+        let bytes = self.cluster.status(node).store_bytes;
+        assert!(bytes <= SMALL + SMALL / 8, "{bytes} bytes");
+    }
+}
+
+#[test]
+fn the_smallest_voter_limits_the_store_even_while_it_is_down() {
+    for is_down in [false, true] {
+        let mut members = Members::new();
+        let small = members.followers[0];
+        members.shrink_store(small);
+        members.connect();
+        if is_down {
+            members.cluster.crash(small);
+            members.pass(200);
+        }
+        assert!(members.fill(1000));
+        members.assert_within_limit(members.leader);
+        let stats = members.stats(members.leader);
+        assert_eq!((stats.is_store_full, stats.store_limited_by), (true, Some(small as u64 + 1)));
+        members.empty();
+    }
+}
+
+#[test]
+fn a_voter_that_returns_too_small_catches_up_only_after_the_data_has_shrunk() {
+    let mut members = Members::new();
+    let small = members.followers[0];
+    members.connect();
+    members.cluster.crash(small);
+    assert!(!members.fill(192));
+    members.shrink_store(small);
+    members.connect();
+    members.assert_within_limit(small);
+    assert!(members.stats(small).store_bytes_needed.is_some_and(|bytes| bytes > 2 * SMALL));
+    members.empty();
+    members.pass(100);
+    members.cluster.expect_equal_states();
+    members.assert_within_limit(small);
+    assert_eq!(members.stats(small).store_bytes_needed, None);
+}
+
+#[test]
+fn deletes_commit_even_if_the_quorum_needs_a_voter_that_is_too_small() {
+    let mut members = Members::new();
+    let [small, other] = members.followers;
+    members.connect();
+    members.cluster.crash(small);
+    assert!(!members.fill(192));
+    members.shrink_store(small);
+    members.connect();
+    members.cluster.crash(other);
+    members.pass(200);
+    members.empty();
+}
+
+#[test]
+fn one_full_disk_of_three_does_not_limit_the_cluster() {
+    let mut members = Members::new();
+    members.shrink_disk(members.followers[0]);
+    members.connect();
+    assert!(!members.fill(256));
+    assert!(members.stats(members.followers[0]).is_disk_full);
+}
+
+#[test]
+fn new_data_is_rejected_while_deletes_still_fit_on_a_quorum() {
+    for is_other_down in [false, true] {
+        let mut members = Members::new();
+        let [small, other] = members.followers;
+        members.shrink_disk(small);
+        members.connect();
+        if is_other_down {
+            members.cluster.crash(other);
+        } else {
+            members.shrink_disk(other);
+        }
+        members.pass(200);
+        assert!(members.fill(10_000));
+        let limiting = members.stats(members.leader).disks_limited_by.unwrap() as usize - 1;
+        assert!(members.stats(limiting).is_disk_full);
+        members.empty();
+    }
+}
+
+#[test]
+fn members_that_report_nothing_impose_no_limit() {
+    let mut members = Members::new();
+    members.shrink_store(members.followers[0]);
+    assert!(!members.fill(128));
+    members.cluster.expect_equal_states();
+}

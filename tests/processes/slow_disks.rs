@@ -1,0 +1,57 @@
+//! Clusters in which every fsync takes longer than the election timeout.
+
+use std::fs;
+use std::process::Command;
+
+use crate::harness::{Cluster, WAIT_TIMEOUT};
+
+/// C source of an `LD_PRELOAD` library that delays each durable write by 0.4 to 0.6 seconds while
+/// the file `slow` exists.
+const SLOW_SYNCS: &str = r#"
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <unistd.h>
+static void delay(void) {
+    if (!access("slow", F_OK)) usleep(400000 + (rand() + 37717u * getpid()) % 200000);
+}
+int fdatasync(int fd) {
+    delay();
+    return ((int (*)(int))dlsym(RTLD_NEXT, "fdatasync"))(fd);
+}
+ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t at) {
+    if (fcntl(fd, F_GETFL) & O_DSYNC) delay();
+    ssize_t (*next)(int, const void *, size_t, off64_t) = dlsym(RTLD_NEXT, "pwrite64");
+    return next(fd, bytes, count, at);
+}
+"#;
+
+/// The exact number of elections is checked in `tests/raft`, because CPU starvation causes
+/// elections too.
+#[tokio::test]
+async fn writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow() {
+    let mut cluster = Cluster::prepare(3, "");
+    let [source, library] = ["slow.c", "slow.so"].map(|name| cluster.path(name));
+    fs::write(&source, SLOW_SYNCS).unwrap();
+    let mut compiler = Command::new("cc");
+    compiler.args(["-shared", "-fPIC", "-o"]).args([&library, &source]).arg("-ldl");
+    assert!(compiler.status().unwrap().success());
+    for i in 0..3 {
+        let log = fs::File::create(cluster.path(&format!("n{}.log", i + 1))).unwrap();
+        let node = cluster.node_command(i).env("LD_PRELOAD", &library).stderr(log).spawn();
+        cluster.adopt(i, node.unwrap());
+    }
+    cluster.converge().await;
+    let endpoints = (0..3).map(|i| cluster.endpoint(i)).collect();
+    let client = cluster.client_for(endpoints, WAIT_TIMEOUT).await;
+    client.put("key", "fast").await.unwrap();
+
+    fs::write(cluster.path("slow"), "").unwrap();
+    for _ in 0..5 {
+        client.put("key", "slow").await.unwrap();
+    }
+    let leader = cluster.leader().await;
+    cluster.kill9(leader);
+    client.put("key", "after the failover").await.unwrap();
+}

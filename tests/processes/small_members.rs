@@ -1,0 +1,76 @@
+//! Members whose `store_max` is smaller than the leader's.
+
+use std::fs;
+
+use quicraft::client::{Client, Error};
+
+use crate::harness::joiner::Joiner;
+use crate::harness::{Cluster, until};
+use crate::members::wait_for;
+
+const VALUE: &[u8] = &[b'v'; 100_000];
+
+/// Runs a command that must exit with code 4, and returns its error message.
+fn rejection(cluster: &Cluster, args: &[&str]) -> String {
+    let output = cluster.cli(args);
+    assert_eq!(output.status.code(), Some(4), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+async fn delete(client: &Client, keys: usize) {
+    for key in 0..keys {
+        client.delete(format!("key{key}")).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn the_leader_rejects_data_that_a_voter_cannot_hold_and_names_that_voter() {
+    let mut cluster = Cluster::prepare(3, "election_timeout = \"1s\"\n");
+    (0..2).for_each(|i| cluster.spawn(i));
+    cluster.spawn_with(2, &["--store-max", "2MiB"]);
+    cluster.converge().await;
+    until("n1 as the leader", async || {
+        cluster.cli(&["transfer", "n1"]);
+        (cluster.current_leader().await == Some(0)).then_some(())
+    })
+    .await;
+    let client = cluster.client().await;
+    let mut keys = 0;
+    let error = loop {
+        match client.put(format!("key{keys}"), VALUE).await {
+            Ok(_) => keys += 1,
+            Err(error) => break error,
+        }
+        assert!(keys <= 22, "n3 cannot hold {keys} values");
+    };
+    assert_eq!(error, Error::NoSpace);
+    fs::write(cluster.path("value"), VALUE).unwrap();
+    let message = rejection(&cluster, &["put", "more", "@value"]);
+    assert!(message.contains("out of space: n3's store is full"), "{message}");
+    delete(&client, keys).await;
+    until("a successful put", async || client.put("again", VALUE).await.ok()).await;
+}
+
+#[tokio::test]
+async fn a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await;
+    for key in 0..40 {
+        client.put(format!("key{key}"), VALUE).await.unwrap();
+    }
+    let mut n2 = Joiner::prepare(&cluster, "n2");
+    n2.spawn(&["--join", &cluster.endpoint(0), "--store-max", "2MiB"]);
+    let log = || fs::read_to_string(cluster.path("n2.log")).unwrap();
+    let is_told = async || log().contains("this node is too small").then_some(());
+    until("the explanation in the logs", is_told).await;
+    let message = rejection(&cluster, &["member", "promote", "n2"]);
+    assert!(message.contains("n2 is too small to be a voter"), "{message}");
+    let message = rejection(&cluster, &["status", "--check"]);
+    assert!(message.contains("n2 is too small for the data"), "{message}");
+    assert_eq!(client.status(2).await.unwrap().keys, 0);
+    client.put("more", VALUE).await.expect("a learner that is too small imposes no limit");
+
+    delete(&client, 40).await;
+    wait_for(&cluster, "n2", 2, "voter").await;
+    assert!(log().contains("received the snapshot"), "the log would overfill the store");
+}
