@@ -378,8 +378,10 @@ impl Authority {
     ) -> Result<PathBuf, Error> {
         check_leaf_name(name)?;
         let path = self.dir.join(format!("{name}.crt"));
-        let hint =
-            format!("issue one with `quicraft cert node {name}` or `quicraft cert client {name}`");
+        let hint = format!(
+            "issue one with `quicraft cert node {name} --host HOST` or `quicraft cert client \
+             {name}`"
+        );
         let der = read_certificates(&path, &hint)?.swap_remove(0);
         let at = |problem| Error::Certificate { path: path.clone(), problem };
         let old = Certificate::parse(&der).map_err(at)?;

@@ -94,7 +94,7 @@ impl Certificate {
     /// was issued for a join token does not have the CA key.
     pub(crate) fn renewal_advice(&self) -> String {
         let Subject::Leaf(identity) = &self.subject else {
-            return "rotate the CA with `quicraft ca`".to_owned();
+            return "rotate the CA, starting with `quicraft ca add`".to_owned();
         };
         match &identity.who {
             IdentityKind::Client { name, role } if self.is_auto_renewed() => format!(

@@ -107,13 +107,13 @@ pub enum Problem {
     #[error("{0:?} is not a valid Quicraft identity")]
     Uri(String),
     /// The subject alternative names contain this number of URIs instead of exactly one.
-    #[error("has {0} identities (URI names) instead of one: it was not issued by `quicraft cert`")]
+    #[error("has {0} identities (URI names) instead of one: it was not issued by Quicraft")]
     Uris(usize),
     /// The DER encoding is invalid.
     #[error("cannot be parsed")]
     Encoding,
     /// The extended key usage does not match the identity.
-    #[error("lacks the extended key usage for {0}: issue a new one with `quicraft cert`")]
+    #[error("lacks the extended key usage for {0}: replace it with one that Quicraft has issued")]
     Usage(&'static str),
     /// A CA certificate was found instead of a node or client certificate, or vice versa.
     #[error("is {found}, not {expected}")]

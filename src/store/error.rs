@@ -72,7 +72,7 @@ fn version_text(version: u32) -> String {
         ),
         RESTORE_VERSION_MIN..FORMAT_VERSION => format!(
             "was written by an older quicraft (format version {version}): run `quicraft snapshot \
-             restore` to restore it into a new cluster"
+             restore FILE` to restore it into a new cluster"
         ),
         _ => format!("has format version {version}: upgrade quicraft"),
     }

@@ -309,7 +309,7 @@ fn version_text(version: u16) -> String {
     if version <= segment::OLDER_VERSION {
         format!(
             "was written by an older quicraft (WAL format version {version}): use `quicraft \
-             snapshot restore` to import the data directory into a new cluster"
+             snapshot restore DATA` to import the data directory into a new cluster"
         )
     } else {
         format!(

@@ -13,7 +13,8 @@ use crate::suggestions::{WITHOUT_COMMAND, commands_in, form};
 const ERROR_SOURCES: &[&str] =
     &["cli/host", "enrollment", "node", "pki", "raft", "server", "store", "wal"];
 /// Files in these directories that belong to other commands, or that are tests.
-const EXCLUDED: &[&str] = &["cli/host/cluster/", "cli/host/plan.rs", "tests"];
+const EXCLUDED: &[&str] =
+    &["cli/host/cluster/", "cli/host/plan.rs", "clients/certificates.rs", "tests"];
 
 /// A state that expects a finding also runs its command, so it is enough to find such a state.
 #[test]
@@ -38,7 +39,8 @@ fn every_command_in_an_error_is_run_by_a_test() {
         }
         // A literal that starts with `#` is a comment in a generated file.
         for literal in literals(&path).iter().filter(|literal| !literal.starts_with('#')) {
-            for command in commands_in(literal) {
+            // The subcommand may be a variable, in which case its form is unknown.
+            for command in commands_in(literal).filter(|it| !it.starts_with("quicraft {")) {
                 found += 1;
                 if !tested.contains(&form(command)) {
                     untested.insert(format!("{}: {}", path.display(), form(command)));

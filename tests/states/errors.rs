@@ -189,7 +189,10 @@ async fn the_errors_lead_from_an_empty_directory_to_a_running_node() {
     crate::harness::short_lived::shorten(&certs, "n1", std::time::Duration::ZERO);
     let check = || deployment.exec(&deployment.node_dir(0), "quicraft node --check").status;
     until("the certificate's expiry", async || (!check().success()).then_some(())).await;
-    deployment.run_on(0, &suggested(&deployment.error_of(0, &start), "cert renew"));
+    let elsewhere = deployment.error_of(0, &format!("{start} --certs {}", certs.display()));
+    let error = deployment.error_of(0, &start);
+    deployment.run_on(0, &suggested(&elsewhere, "cert renew --certs"));
+    deployment.run_on(0, &suggested(&error, "cert renew"));
     deployment.start_node_with(0, &start);
     deployment.cluster.leader().await;
 }
@@ -245,6 +248,28 @@ async fn a_node_that_bootstrapped_by_mistake_saves_its_keys_and_joins() {
     deployment.cluster.kill9(1);
     deployment.start_node_with(1, &suggested(&error, "node --join --rejoin"));
     deployment.until_key_on(1).await;
+}
+
+#[tokio::test]
+async fn the_advice_about_tokens_and_their_certificates_works() {
+    let deployment = Deployment::start_by(Bootstrap::Tokens, 1, "").await;
+    let unknown = deployment.error_of(0, "quicraft token revoke 0123456789abcdef");
+    deployment.run_on(0, &suggested(&unknown, "token list"));
+
+    let pass = deployment.printed_by("quicraft token client ann --role readonly");
+    let (address, token) = (deployment.cluster.endpoint(0), pass.rsplit(' ').next().unwrap());
+    let join = format!("quicraft node --config new.toml --join {address} --token {token}");
+    let login = suggested(&deployment.error_of(0, &join), "login --token");
+    deployment.run_on(0, &login.replace("HOST:PORT", &address).replace("TOKEN", token));
+
+    // This advice appears only shortly before a certificate expires, so the test spells it out.
+    for (command, wanted) in [
+        ("quicraft token client ann --role readonly", "token client --role"),
+        ("quicraft ca add", "ca add"),
+    ] {
+        assert_eq!(form(command), wanted);
+        deployment.run_on(0, command);
+    }
 }
 
 #[tokio::test]

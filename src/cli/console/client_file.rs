@@ -43,6 +43,21 @@ pub(crate) fn write(certs: &Path, endpoints: &[String]) -> Result {
     write_text(&certs.join(NAME), &text(endpoints))
 }
 
+/// Writes `client.toml` for the node at `own`, unless the file exists.
+pub(crate) fn create(certs: &Path, mut endpoints: Vec<String>, own: &str) -> Result {
+    if !endpoints.iter().any(|endpoint| endpoint == own) {
+        endpoints.push(own.to_owned());
+    }
+    if certs.join(NAME).exists() { Ok(()) } else { write(certs, &endpoints) }
+}
+
+/// The other endpoints in `client.toml`, if it lists `own` and so describes that node's cluster.
+pub(crate) fn peers_of(certs: &Path, own: &str) -> Vec<String> {
+    let (own, others): (Vec<_>, _) =
+        read(certs).unwrap_or_default().into_iter().partition(|endpoint| endpoint == own);
+    if own.is_empty() { Vec::new() } else { others }
+}
+
 /// Updates `client.toml` to the current members, unless the file has been edited by hand.
 pub(crate) fn refresh(certs: &Path, members: &[MemberInfo]) {
     let Ok(old) = source::read_settings(&certs.join(NAME)) else { return };

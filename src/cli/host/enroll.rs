@@ -16,7 +16,7 @@ use super::first_start::{
 use super::{join, listeners};
 use crate::cli::admin::login::{parse_token, request_certificate, with_retries};
 use crate::cli::console::{
-    EXIT_DATA_REJECTED, Failure, NodeFlags, Result, eprint_line, write_text,
+    EXIT_DATA_REJECTED, Failure, NodeFlags, Result, client_file, eprint_line, write_text,
 };
 use crate::config::Config;
 use crate::disk::OsDisk;
@@ -221,6 +221,7 @@ impl Enrollment<'_> {
         };
         enrolled.files.write(&settings.certs, key)?;
         remember_signer(&settings.certs);
+        client_file::create(&settings.certs, enrolled.endpoints, &request.client_address)?;
         Ok(enrolled.files.name)
     }
 }

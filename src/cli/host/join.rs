@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{info, warn};
 
-use crate::cli::console::{EXIT_DATA_REJECTED, Failure, Result};
+use crate::cli::console::{EXIT_DATA_REJECTED, Failure, Result, client_file};
 use crate::client::{Client, Error as ClientError, Manage, Options};
 use crate::disk::OsDisk;
 use crate::node;
@@ -32,7 +32,8 @@ pub(crate) fn join(
     rejoins: bool,
 ) -> LocalBoxed<'_, Result> {
     Box::pin(async move {
-        let endpoints = via.map_or_else(|| server::other_endpoints(settings), |via| vec![via]);
+        let known = || or_client_file(settings, server::other_endpoints(settings));
+        let endpoints = via.map_or_else(known, |via| vec![via]);
         let is_foreign = has_foreign_data(settings, &endpoints).await?;
         if is_foreign && !rejoins {
             let at = endpoints.concat();
@@ -233,7 +234,7 @@ pub(crate) fn check_bootstrap(settings: &Settings) -> LocalBoxed<'_, Result> {
             return Ok(());
         }
         check_solo_bootstrap(settings)?;
-        let others = others(settings);
+        let others = or_client_file(settings, others(settings));
         if others.is_empty() {
             return Ok(());
         }
@@ -379,6 +380,17 @@ pub(crate) fn rejoin_callback(settings: &Settings) -> impl Fn(Manage, Vec<String
 fn others(settings: &Settings) -> Vec<String> {
     let others = settings.members.iter().filter(|member| member.name != settings.name);
     others.map(|member| member.client_address.clone()).collect()
+}
+
+/// Returns `endpoints`, or those of the other members in `client.toml` if there are none. That file
+/// is the only record of the other members once a node that joined with a token has lost its data.
+fn or_client_file(settings: &Settings, endpoints: Vec<String>) -> Vec<String> {
+    match settings.members.iter().find(|member| member.name == settings.name) {
+        Some(own) if endpoints.is_empty() => {
+            client_file::peers_of(&settings.certs, &own.client_address)
+        }
+        Some(_) | None => endpoints,
+    }
 }
 
 /// Connects with a short timeout, to find out whether a cluster is running at `endpoints`.

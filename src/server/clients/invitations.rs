@@ -239,16 +239,16 @@ impl Service {
     }
 }
 
-const UNKNOWN: &str =
-    "unknown token (it may have been revoked): create a new one with `quicraft token`";
+const UNKNOWN: &str = "unknown token (it may have been revoked): create a new one \
+    with `quicraft token node` or `quicraft token client NAME`";
 const NO_SUCH_ID: &str =
     "no such token: it may have expired or been revoked. `quicraft token list` shows all tokens";
-const EXPIRED: &str =
-    "the token has expired (tokens are valid for 1 hour): create a new one with `quicraft token`";
-const CA_ROTATED: &str =
-    "the CA was rotated after the token was issued: create a new token with `quicraft token`";
-const USED: &str = "the token was already used by another machine (tokens are single-use): \
-                     create a new one with `quicraft token`";
+const EXPIRED: &str = "the token has expired (tokens are valid for 1 hour): create a new one \
+    with `quicraft token node` or `quicraft token client NAME`";
+const CA_ROTATED: &str = "the CA was rotated after the token was issued: create a new one \
+    with `quicraft token node` or `quicraft token client NAME`";
+const USED: &str = "the token was already used by another machine (tokens are single-use): create \
+    a new one with `quicraft token node` or `quicraft token client NAME`";
 const LEADERLESS: &str =
     "cannot enroll because the cluster has no leader: run the same command again once it has one";
 /// Timeout for committing or redeeming a token.

@@ -37,7 +37,8 @@ impl Service {
         let until = Instant::now() + TIMEOUT;
         let (IdentityKind::Node { name }, _) = self.redeem(&node.request, until, true).await?
         else {
-            return Err("this is a client token: use it with `quicraft login`".to_owned());
+            let login = "`quicraft login HOST:PORT --token TOKEN`";
+            return Err(format!("this is a client token: use it with {login}"));
         };
         for member in self.members() {
             self.check_conflict(node, &name, &member).await?;

@@ -230,15 +230,15 @@ fn report(repair: &Repair, outcome: &RepairStatus) {
         tracing::warn!(
             "repair in progress: {} snapshot shards must still be fetched from other nodes before \
              this node can participate. If those nodes are permanently lost, use `quicraft \
-             snapshot restore` to start a new cluster from a backup, or `quicraft log salvage` \
-             with --keys to export the intact keys",
+             snapshot restore BACKUP` to start a new cluster from a backup, or `quicraft log \
+             salvage DATA --keys FILE` to export the intact keys",
             repair.missing_shards()
         );
     } else if *outcome == RepairStatus::Incomplete {
         tracing::warn!(
             "repair in progress: {} entries must still be fetched from other nodes before this \
              node can participate. If those nodes are permanently lost, use `quicraft log \
-             salvage` to recover the data without these entries",
+             salvage DATA --keys FILE` to export the keys without these entries",
             repair.missing_entries()
         );
     }
