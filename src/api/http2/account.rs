@@ -74,7 +74,7 @@ impl Account {
         self.used
     }
 
-    /// Charges a new stream, unless the rest of the quota is needed for connections that use little.
+    /// Charges a new stream. The last part of the quota is kept for connections with few streams.
     pub(super) fn try_charge_stream(&mut self, bytes: usize) -> bool {
         let is_light = self.used <= self.quota.streams.bytes_max() / 1024;
         self.try_charge_below(bytes, if is_light { 100 } else { STREAMS_PERCENT })

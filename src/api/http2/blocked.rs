@@ -1,8 +1,8 @@
 //! The responses that cannot send because of flow control or a full output buffer.
 //!
 //! Only the first queued response is woken, and it keeps its position until it has sent data or has
-//! exhausted its own window. It then wakes the next one. A wake-up therefore cannot be lost, whatever
-//! else wakes a task in between. No operation visits all streams.
+//! exhausted its own window. It then wakes the next one. A wake-up therefore cannot be lost,
+//! whatever else wakes a task in between. No operation visits all streams.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -17,11 +17,11 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use super::account::Quota;
 use super::dispatch::Frames;
 use super::frame::{self, ErrorCode};
+use super::incoming::Incoming;
 use super::keep_alive::{Action, KeepAlive, TICK};
 use super::limits::{BURST_BYTES_MAX, CLOSE_TIMEOUT, LINGER_TIMEOUT, READ_BYTES};
 use super::reply::Responder;
 use super::streams::{AbortOnDrop, Streams, excess};
-use super::uploads::Incoming;
 use crate::task::Boxed;
 
 /// The connection preface that every HTTP/2 client sends first.
@@ -29,7 +29,8 @@ pub(in crate::api) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Serves a connection whose preface has been consumed. Each request runs `handler` in a separate
 /// task. When `stop` completes, the server sends GOAWAY, and closes the connection once the client
-/// has stopped sending requests and all responses except [long-lived](super::LongLived) ones are sent.
+/// has stopped sending requests and all responses except [long-lived](super::LongLived) ones
+/// are sent.
 ///
 /// # Errors
 /// On an I/O error, a protocol violation by the client, or a ping timeout.

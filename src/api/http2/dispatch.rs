@@ -328,7 +328,7 @@ fn on_trailers(
             return Err(ErrorCode::StreamClosed);
         }
         None if is_request => return Err(ErrorCode::Protocol),
-        Some(stream) if stream.upload.is_complete() => streams.reset(id, ErrorCode::StreamClosed),
+        Some(stream) if stream.upload.is_complete => streams.reset(id, ErrorCode::StreamClosed),
         _ if is_request || !start.is_last => streams.reset(id, ErrorCode::Protocol),
         _ => streams.recv_data(id, &[], 0, true),
     }

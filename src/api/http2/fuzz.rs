@@ -104,6 +104,7 @@ const CHUNK_BYTES: usize = 61;
 mod tests {
     use proptest::collection::vec;
     use proptest::prelude::*;
+    use proptest::sample::Index;
 
     use super::*;
 
@@ -143,7 +144,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(2000))]
         #[test]
         fn corrupt_conversations_are_served_or_rejected(
-            changes in vec((any::<prop::sample::Index>(), prop_oneof![0..10_u8, any::<u8>()]), 0..4),
+            changes in vec((any::<Index>(), prop_oneof![0..10_u8, any::<u8>()]), 0..4),
         ) {
             let mut bytes = conversation();
             for (index, byte) in changes {

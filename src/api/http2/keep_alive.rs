@@ -2,7 +2,7 @@
 //!
 //! A silent client is sent a PING. The PING queues behind the responses in the socket buffers of
 //! both sides and of any proxy, where the server cannot observe the client's progress. The timeout
-//! is therefore extended until a client that reads [`READ_BYTES_PER_S`] would have reached the PING.
+//! is therefore extended until a client that reads [`READ_BYTES_PER_S`] would have reached it.
 
 use std::time::Duration;
 

@@ -5,9 +5,9 @@
 //! supported.
 //!
 //! `connection` reads from the socket, and `dispatch` processes each frame. `hpack` and
-//! `header_block` decode the request headers, and `uploads` receives the bodies. Each request runs
-//! in a task, in which `reply` appends the response to the shared output buffer in `streams`, or
-//! waits in `blocked`. The connection sends that buffer in batches.
+//! `header_block` decode the request headers, and `incoming` receives the bodies, within the limits
+//! of `uploads`. Each request runs in a task, in which `reply` appends the response to the shared
+//! output buffer in `streams`, or waits in `blocked`. The connection sends that buffer in batches.
 //!
 //! # Invariants
 //!
@@ -25,6 +25,7 @@ mod fuzz;
 mod header_block;
 mod hpack;
 mod huffman;
+mod incoming;
 mod keep_alive;
 mod limits;
 #[cfg(test)]
@@ -38,5 +39,6 @@ mod uploads;
 pub(super) use account::Quota;
 pub(super) use connection::{PREFACE, serve};
 pub(super) use fuzz::read_frames;
+pub(super) use incoming::Incoming;
 pub(super) use reply::LongLived;
-pub(super) use uploads::{Incoming, OVERDRAFT_PERCENT};
+pub(super) use uploads::OVERDRAFT_PERCENT;

@@ -3,7 +3,7 @@
 //! Each seed draws the memory limits, the requests, the order and sizes of frames, the clients'
 //! windows, resets, and spurious wake-ups of the request tasks. The clients share one quota. After
 //! the random phase they open all windows and then send nothing unnecessary, so a lost wake-up or a
-//! flow-control deadlock leaves a response missing. The seed does not determine the thread schedule.
+//! flow-control deadlock leaves a response missing. The thread schedule is not seeded.
 //!
 //! The handlers measure the memory that they hold, independently of the server's accounting.
 
@@ -310,7 +310,9 @@ impl Client {
             tokio::select! {
                 biased;
                 read = from.read_buf(&mut input), if is_reading => assert!(read.unwrap() > 0),
-                sent = to.write(&self.out), if !self.out.is_empty() => self.out.advance(sent.unwrap()),
+                sent = to.write(&self.out), if !self.out.is_empty() => {
+                    self.out.advance(sent.unwrap());
+                }
                 () = yield_now(), if steps > 0 => {}
                 () = sleep(TIMEOUT) => panic!("these calls made no progress: {:?}", self.calls),
             }

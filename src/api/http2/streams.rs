@@ -181,7 +181,7 @@ impl State {
     fn finish(&mut self, id: u64) {
         let Some((stream, bytes)) = self.close(id) else { return };
         self.account.release(bytes);
-        if stream.upload.is_complete() {
+        if stream.upload.is_complete {
             self.last_ended = Some(id);
         } else {
             frame::reset(&mut self.out, id as u32, ErrorCode::NoError);

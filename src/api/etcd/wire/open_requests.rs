@@ -110,8 +110,8 @@ pub(crate) struct IsStream {
 }
 
 impl OpenRequest {
-    /// Counts a new request, or rejects it if its principal has too many open and it is not a health
-    /// probe.
+    /// Counts a new request, or rejects it if its principal has too many open and it is not a
+    /// health probe.
     pub(crate) fn start(
         budget: &Arc<ConnectionBudget>,
         is_probe: impl FnOnce() -> bool,
