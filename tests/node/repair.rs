@@ -50,8 +50,9 @@ fn files(cluster: &Cluster, node: usize, extension: &str) -> Vec<PathBuf> {
     all
 }
 
-/// Corrupts every shared snapshot file that contains this key.
+/// Corrupts every shared snapshot file that contains this key or one of its nine neighbors.
 fn lose_shard_of(cluster: &Cluster, node: usize, key: &str) {
+    let key = &key[..key.len() - 1];
     for path in files(cluster, node, "values") {
         cluster.cells[node].disk.tamper(&path, |bytes| {
             if bytes.windows(key.len()).any(|window| window == key.as_bytes()) {
