@@ -1,10 +1,10 @@
-//! Issues certificates that expire soon.
+//! Issues certificates that expire soon, or that are not valid at the current time.
 
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use quicraft::pki::Certificate;
+use quicraft::pki::{Certificate, Credentials};
 
 /// Replaces the certificate of `name` by one that expires `lifetime` from now, for the same
 /// identity and key.
@@ -30,6 +30,31 @@ pub fn shorten(certs: &Path, name: &str, lifetime: Duration) -> SystemTime {
     let certificate = params.signed_by(&key, &issuer).unwrap();
     replace(&certs.join(format!("{name}.crt")), (certificate.pem() + &chain).as_bytes());
     expiry
+}
+
+/// Replaces the certificate of `name` in `dir` by one that the intermediate CA in `certs` could
+/// have issued at `issued_at`, for one day and with automatic renewal.
+pub fn reissue(certs: &Path, dir: &Path, name: &str, issued_at: SystemTime) {
+    let read = |path: &Path| fs::read_to_string(path).unwrap();
+    let old = Credentials::load(dir, name).unwrap();
+    let signer = read(&certs.join("signer.ca.crt"));
+    let signer_key = rcgen::KeyPair::from_pem(&read(&certs.join("signer.ca.key"))).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&signer, signer_key).unwrap();
+    let mut params = rcgen::CertificateParams::new(old.certificate().hosts.clone()).unwrap();
+    let uri = old.identity().to_string().try_into().unwrap();
+    params.subject_alt_names.push(rcgen::SanType::URI(uri));
+    params.extended_key_usages = vec![
+        rcgen::ExtendedKeyUsagePurpose::ClientAuth,
+        rcgen::ExtendedKeyUsagePurpose::ServerAuth,
+    ];
+    params.not_before = (issued_at - Duration::from_secs(3600)).into();
+    params.not_after = (issued_at + Duration::from_secs(24 * 3600)).into();
+    let issued_ms =
+        issued_at.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis().to_be_bytes();
+    params.serial_number = Some([&issued_ms[10..], &[7; 9]].concat().into());
+    let key = rcgen::KeyPair::from_pem(&read(&dir.join(format!("{name}.key")))).unwrap();
+    let chain = params.signed_by(&key, &issuer).unwrap().pem() + &signer;
+    replace(&dir.join(format!("{name}.crt")), chain.as_bytes());
 }
 
 fn parse(pem: &str) -> Certificate {

@@ -30,7 +30,7 @@ fn token(cluster: &Cluster, flags: &str) -> String {
 }
 
 /// Enrolls a client, whose certificate directory has its name.
-pub(crate) fn enroll(cluster: &Cluster, name: &str, role: &str) {
+fn enroll(cluster: &Cluster, name: &str, role: &str) {
     let line = token(cluster, &format!("client {name} --role {role}"));
     succeeds(cluster, &format!("{line} --certs {name}"));
 }

@@ -302,3 +302,46 @@ async fn a_used_token_is_replaced_and_commands_work_on_every_machine() {
         until(line, async || works().then_some(())).await;
     }
 }
+
+#[tokio::test]
+async fn an_expired_client_certificate_is_replaced_without_the_ca_key() {
+    let deployment = with_a_key(Bootstrap::Tokens, 1).await;
+    let login = deployment.printed_by("quicraft token client app --role readonly");
+    deployment.run_on(0, &format!("{login} --certs app"));
+    deployment.run_on(0, "cp -rL certs copy");
+    deployment.run_on(0, "rm copy/ca.key");
+    let [certs, app] = ["copy", "app"].map(|dir| deployment.node_dir(0).join(dir));
+    let expired = std::time::SystemTime::now() - std::time::Duration::from_secs(2 * 24 * 3600);
+    crate::harness::short_lived::reissue(&certs, &app, "app", expired);
+    crate::harness::short_lived::reissue(&certs, &certs, "client", expired);
+    // The first machine's administrator has nobody to ask, but has the intermediate CA.
+    let put = "quicraft put key value --certs copy";
+    deployment.run_on(0, &suggested(&deployment.error_of(0, put), "cert renew --certs"));
+    deployment.run_on(0, put);
+    let get = "quicraft get key --certs app --name app";
+    let token = suggested(&deployment.error_of(0, get), "token client --role");
+    assert!(token.ends_with("app --role readonly"), "{token}");
+    deployment.run_on(0, &format!("{} --certs app", deployment.printed_by(&token)));
+    deployment.run_on(0, get);
+}
+
+#[tokio::test]
+async fn the_holder_of_a_used_token_is_revoked() {
+    let mut deployment = Deployment::prepare_by(Bootstrap::Tokens, 1, 1, "").await;
+    deployment.start_node(0);
+    let node = deployment.cluster.token().await;
+    deployment.start_node_with(1, &format!("quicraft node {}", node.join(" ")));
+    deployment.cluster.until_voters(2).await;
+    let login = deployment.printed_by("quicraft token client app");
+    deployment.run_on(0, &format!("{login} --certs app"));
+    let client = login.split(' ').next_back().unwrap();
+    for (token, advice) in [
+        (client, "cert revoke"),
+        (client, "token list"),
+        (&node[3], "member remove"),
+        (&node[3], "cert revoke --node"),
+    ] {
+        let error = deployment.error_of(0, &format!("quicraft token revoke {token}"));
+        deployment.run_on(0, &suggested(&error, advice));
+    }
+}

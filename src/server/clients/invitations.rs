@@ -137,13 +137,12 @@ impl Service {
             if let Some(Joiner { name, .. }) = &invitation.joiner {
                 let is_member = self.members().iter().any(|member| member.name == *name);
                 let command = match invitation.role {
-                    Some(_) => format!("cert revoke {name}"),
-                    None if is_member => format!("member remove {name}"),
-                    None => format!("cert revoke {name} --node"),
+                    Some(_) => format!("`quicraft cert revoke {name}`"),
+                    None if is_member => format!("`quicraft member remove {name}`"),
+                    None => format!("`quicraft cert revoke {name} --node`"),
                 };
                 return Err(invalid(format!(
-                    "{name} has already used the token: revoke its certificate with `quicraft \
-                     {command}`"
+                    "{name} has already used the token: revoke its certificate with {command}"
                 )));
             }
             let op = Op::Users(UsersOp::RevokeInvitation { digest: *digest });

@@ -134,6 +134,15 @@ impl Evidence {
             let joiner = sanitize_fragment(joiner);
             format!("warning: {joiner} enrolled with a token from {name}, and keeps its access.")
         }));
+        let is_unattributed = |it: &&TokenInfo| it.creator.is_none() && it.used_by.is_none();
+        let unattributed = self.tokens.iter().filter(is_unattributed).count();
+        if unattributed > 0 {
+            notes.push(format!(
+                "warning: the creator of {} from before feature level 8 is unknown, and may be \
+                 {name}. See `quicraft token list`.",
+                counted(unattributed as u64, "unused join token")
+            ));
+        }
         if !self.silent.is_empty() {
             notes.push(format!(
                 "warning: no response from {}. A member serves local reads to {name} until it has \
