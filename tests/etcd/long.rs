@@ -8,7 +8,6 @@ mod faults;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod large;
-mod memory;
 mod restart;
 #[allow(dead_code, reason = "shared with main.rs")]
 mod rpc;

@@ -14,6 +14,7 @@ mod generator;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod json;
+mod memory;
 mod metrics;
 mod permissions;
 mod random;
