@@ -38,7 +38,7 @@ mod tests;
 mod tokens;
 
 pub use activity::{Activity, Phase, RecoveryProgress};
-pub use clients::caller::{Caller, RequestBatch};
+pub use clients::caller::{Caller, Encoder, RequestBatch};
 pub use clients::certificates::StreamGrant;
 pub use clients::retry::retry_until;
 pub use clients::service::{ClusterView, Position, Service};

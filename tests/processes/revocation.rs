@@ -138,9 +138,8 @@ async fn cert_revoke_reports_its_effect() {
     fails(&cluster, "quicraft cert revoke n1", "`quicraft member remove n1`");
     assert!(succeeds(&cluster, "quicraft cert revoke n1 --client").contains("n1 is not affected"));
     for _ in 0..2 {
-        let output = succeeds(&cluster, "quicraft cert revoke biling");
+        let output = fails(&cluster, "quicraft cert revoke biling", "misspelling of billing");
         assert!(output.starts_with("no client named biling is known"), "{output}");
-        assert!(output.contains("Did you mean billing?"), "{output}");
     }
     // Certificates issued offline: known from a local file, from a connection, or not at all.
     succeeds(&cluster, "mkdir away && cp certs/ca.crt certs/client.toml away");

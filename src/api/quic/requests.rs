@@ -17,7 +17,7 @@ use crate::proto::handshake::{Hello, TailWith, VERSIONS, Versions};
 use crate::proto::limits::{KEY_BYTES_MAX, key_is_valid};
 use crate::quic::{self, FrameReader};
 use crate::raft::ChangeRefused;
-use crate::server::{Awaited, ClusterView, RequestBatch, Service, check_joining};
+use crate::server::{Awaited, ClusterView, Encoder, RequestBatch, Service, check_joining};
 use crate::task;
 
 /// Reads and handles requests until the stream ends.
@@ -134,7 +134,13 @@ impl Dispatcher {
             FrameKind::Write | FrameKind::WriteAnywhere => {
                 let is_anywhere = frame.kind == FrameKind::WriteAnywhere;
                 let responder = stream.mailbox.responder(number);
-                self.requests.add_write(caller, responder, frame.body, is_anywhere);
+                self.requests.add_write(
+                    caller,
+                    responder,
+                    frame.body,
+                    Encoder::Client,
+                    is_anywhere,
+                );
             }
             FrameKind::Transact | FrameKind::TransactAnywhere | FrameKind::Query => {
                 task::spawn(txn::run(frame, Arc::clone(stream)));

@@ -16,6 +16,7 @@ use crate::proto::client::{Consistency, Get, Scan, ScanMode};
 use crate::proto::command::{Command, Op, Outcome, Principal, SessionId};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::txn::Filter;
+use crate::proto::users::UsersOp;
 use crate::proto::{self, STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, Keyring, Progress, WriterDriver};
 use crate::raft::Index;
@@ -122,6 +123,24 @@ fn open_session(request_id: u64) -> Frame {
     let mut body = Vec::new();
     proto::encode(&Command::OpenSession, &mut body);
     Frame { kind: FrameKind::Write, request_id, body: body.into() }
+}
+
+#[tokio::test]
+async fn an_administrator_cannot_write_a_join_token_directly() {
+    let (frontend, _certs) = Frontend::new();
+    let op = Op::Users(UsersOp::Invite { digest: [1; 32], invitation: Box::default() });
+    let mut body = Vec::new();
+    proto::encode(&Command::WriteOnce { id: 1, since_index: 0, op }, &mut body);
+    let mut stream = frontend.open(true);
+    let frame = Frame { kind: FrameKind::Write, request_id: 1, body: body.clone().into() };
+    stream.send([frame, open_session(2)]);
+    let mut input = Input::default();
+    frontend.service.take_input(&mut input);
+    assert_eq!(input.requests.len(), 1, "only the session is opened");
+    // Transaction frames are submitted this way.
+    let write = frontend.service.write(&frontend.caller, body.into(), true);
+    let response = timeout(Duration::from_secs(60), write).await;
+    assert!(matches!(response, Ok(Response::Refused(_))), "{response:?}");
 }
 
 /// A store with a small value at `k`, and more data than one scan may leave unread.

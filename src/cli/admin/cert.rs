@@ -36,8 +36,9 @@ pub(crate) enum CertCommand {
     /// join tokens that it created are revoked. To admit the client again, run `quicraft token
     /// client NAME`. Requires the admin role.
     ///
-    /// If no certificate with this name is known, the command says so but still succeeds, because
-    /// the cluster does not know the certificates that were issued offline.
+    /// If no certificate with this name is known, the command says so. It still revokes the name,
+    /// because the cluster does not know the certificates that were issued offline, but fails if
+    /// the name looks like a misspelling of a known one.
     Revoke(revoke::RevokeArgs),
 }
 

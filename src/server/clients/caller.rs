@@ -11,7 +11,7 @@ use crate::auth::{self, Access, Permissions, Verb, accesses, authorize};
 use crate::node::{ClientIdentity, Origin, Request, RequestBody, Responder};
 use crate::pki::{Certificate, Identity, IdentityKind, Role};
 use crate::proto::client::Refusal;
-use crate::proto::command::{Command, Principal};
+use crate::proto::command::{Command, Op, Principal};
 use crate::proto::lease::LeaseRequest;
 use crate::proto::users::Login;
 use crate::server::{Account, Accounts};
@@ -104,6 +104,16 @@ pub(super) fn invalid(reason: impl Into<String>) -> Refusal {
     Refusal::Invalid { reason: reason.into() }
 }
 
+/// Who has encoded a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encoder {
+    /// The client. It may not write access control state, or an administrator could forge a join
+    /// token that never expires and that survives its own revocation.
+    Client,
+    /// This node, or the follower that has checked and forwarded the write.
+    Node,
+}
+
 /// A batch of requests that are submitted to the node together.
 #[derive(Default)]
 pub struct RequestBatch {
@@ -117,15 +127,16 @@ impl RequestBatch {
         self.add_authorized(caller.authorize(accesses), request, 0);
     }
 
-    /// Adds a client's encoded write. If `anywhere` is set, a follower forwards it to the leader.
+    /// Adds an encoded write. If `anywhere` is set, a follower forwards it to the leader.
     pub fn add_write(
         &mut self,
         caller: &Caller,
         responder: Responder,
         command: Bytes,
+        encoder: Encoder,
         anywhere: bool,
     ) {
-        let authorized = authorize_command(caller, &command);
+        let authorized = authorize_command(caller, &command, encoder);
         let client = caller.client();
         let bytes = command.len();
         let body = if anywhere {
@@ -155,13 +166,18 @@ impl RequestBatch {
     }
 }
 
-fn authorize_command(caller: &Caller, command: &[u8]) -> Result<(), Refusal> {
+fn authorize_command(caller: &Caller, command: &[u8], encoder: Encoder) -> Result<(), Refusal> {
     let decoded: Command<'_> = crate::proto::decode(command, "command")
         .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
     match decoded {
         // Fast path for single-key writes, which avoids allocating a list of accesses.
         Command::Write { ref op, .. } if let Some(key) = op.key() => {
             caller.authorize(&[Access::key(Verb::Write, key)])
+        }
+        Command::Write { op: Op::Users(_), .. } | Command::WriteOnce { op: Op::Users(_), .. }
+            if encoder == Encoder::Client =>
+        {
+            Err(invalid("users, tokens and revocations cannot be written directly"))
         }
         _ => caller.authorize(&accesses::of_command(&decoded)),
     }

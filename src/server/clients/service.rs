@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use super::caller::{Authentication, Caller, RequestBatch, invalid};
+use super::caller::{Authentication, Caller, Encoder, RequestBatch, invalid};
 use super::inbox::Inbox;
 use super::retry::{Backoff, is_transient, retry_until};
 use super::seen::SeenCertificates;
@@ -169,10 +169,13 @@ impl Service {
         response.await.unwrap_or(Response::Refused(Refusal::Unknown))
     }
 
-    /// Submits a write and waits for its outcome. If `anywhere` is set, a follower forwards it.
+    /// Submits a write that the client has encoded, and waits for its outcome. If `anywhere` is
+    /// set, a follower forwards it.
     pub async fn write(&self, caller: &Caller, command: Bytes, anywhere: bool) -> Response {
-        self.request_with(|batch, responder| batch.add_write(caller, responder, command, anywhere))
-            .await
+        self.request_with(|batch, responder| {
+            batch.add_write(caller, responder, command, Encoder::Client, anywhere)
+        })
+        .await
     }
 
     /// Returns a read view with the given consistency, if the caller may read these ranges.
@@ -356,7 +359,10 @@ impl Service {
         let mut may_be_applied = false;
         let mut backoff = Backoff::default();
         loop {
-            let response = timeout_at(until, self.write(caller, command.clone(), true)).await;
+            let write = self.request_with(|batch, responder| {
+                batch.add_write(caller, responder, command.clone(), Encoder::Node, true);
+            });
+            let response = timeout_at(until, write).await;
             let refusal = match response.unwrap_or(Response::Refused(Refusal::Unknown)) {
                 Response::Applied(Outcome::SessionUnknown) if !may_be_applied => return Ok(None),
                 Response::Applied(Outcome::SessionUnknown | Outcome::SequenceStale) => {

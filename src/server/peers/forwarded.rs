@@ -30,7 +30,7 @@ use crate::proto::{self, Malformed, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, PushError};
 use crate::raft::NodeId;
 use crate::server::clients::caller::Authentication;
-use crate::server::{Account, Caller, RequestBatch, Service};
+use crate::server::{Account, Caller, Encoder, RequestBatch, Service};
 
 /// Handles forwarded requests until the stream ends or `is_allowed` no longer authorizes the peer.
 pub(crate) async fn receive(
@@ -133,7 +133,8 @@ impl Inbound<'_> {
             match self.decode(&frame) {
                 Ok((client, ClientRequest::Write(command))) => {
                     let command = frame.body.slice_ref(command);
-                    self.requests.add_write(&self.callers[client], responder, command, false);
+                    let caller = &self.callers[client];
+                    self.requests.add_write(caller, responder, command, Encoder::Node, false);
                 }
                 Ok((client, ClientRequest::Lease(request))) => {
                     self.requests.add_lease(&self.callers[client], responder, request);

@@ -14,7 +14,7 @@ use crate::api::etcd::tokens;
 use crate::auth::Verb;
 use crate::pki::token_digest;
 use crate::proto::range::{End, KeyRange};
-use crate::proto::users::{Keys, Permission, ROOT, Secret, UsersOp};
+use crate::proto::users::{Keys, Login, Permission, ROOT, Secret, UsersOp};
 
 pub(crate) async fn enable(call: Call, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse> {
     call.change_users(UsersOp::Enable).await?;
@@ -56,6 +56,9 @@ pub(crate) async fn authenticate(
     if !call.shared.passwords.verify(password, hash.clone()).await? {
         return Err(errors::WRONG_PASSWORD.into());
     }
+    // The frontend writes the token, so the leader does not see the client's certificate then.
+    let certified = call.caller.on_behalf_of(Login::Exempt, None);
+    call.service().confirm_access(&certified).await.map_err(errors::of_read)?;
     let token = tokens::generate()?;
     let digest = token_digest(&token);
     let users =

@@ -2,7 +2,8 @@
 //!
 //! The cluster has no list of certificates, because they can be issued offline. A name is *known*
 //! if a member has seen it in a connection or a join token, or if the local certificate directory
-//! contains it. An unknown name is revoked too, but with a warning.
+//! contains it. An unknown name is revoked too, but with a warning, and the command then
+//! fails if it is probably a misspelling of a known name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -26,7 +27,7 @@ pub(crate) struct RevokeArgs {
     /// NAME is a node that never joined; for a member, use `quicraft member remove` instead
     #[arg(long)]
     node: bool,
-    /// NAME is a client, even though a node has the same name
+    /// NAME is a client, even if a node has the same name or another client has a similar one
     #[arg(long = "client", id = "is_client", conflicts_with = "node")]
     is_client: bool,
     #[command(flatten)]
@@ -56,11 +57,19 @@ pub(super) fn run(args: &RevokeArgs) -> Result {
         let kind = if args.node { "node" } else { "client" };
         let text = || match is_known {
             true => format!("revoked all existing certificates of {name}"),
-            false => format!("no {kind} named {name} is known"),
+            false => format!(
+                "no {kind} named {name} is known; any certificates with that name are revoked"
+            ),
         };
         output.line(text, || json!({"name": name, "known": is_known}))?;
         evidence.notes(&owner).iter().for_each(eprint_line);
-        Ok(())
+        match evidence.similar_to(&owner).filter(|_| !is_known && !args.is_client && !args.node) {
+            Some(known) if is_typo(name, &known) => Err(Failure::refused(format!(
+                "{name} looks like a misspelling of {known}, which still has access. If {name} is \
+                 correct, nothing more is needed; --client skips this check"
+            ))),
+            _ => Ok(()),
+        }
     })
 }
 
@@ -113,8 +122,8 @@ impl Evidence {
             let similar = self.similar_to(owner).map(|it| format!(" Did you mean {it}?"));
             notes.push(format!(
                 "warning: {name} has not connected since the nodes started, and has no join token \
-                 and no local certificate file. If certificates with exactly this name exist, they \
-                 are revoked now; otherwise nobody has lost access.{}",
+                 and no local certificate file. Unless a certificate with exactly this name \
+                 exists, nobody has lost access.{}",
                 similar.unwrap_or_default()
             ));
         }
@@ -130,9 +139,16 @@ impl Evidence {
             let tokens = counted(unused.len() as u64, "unused join token");
             notes.push(format!("Also revoked {tokens} that {name} created."));
         }
-        notes.extend(used.iter().filter_map(|token| token.used_by.as_deref()).map(|joiner| {
-            let joiner = sanitize_fragment(joiner);
-            format!("warning: {joiner} enrolled with a token from {name}, and keeps its access.")
+        notes.extend(used.iter().map(|token| {
+            let joiner = sanitize_fragment(token.used_by.as_deref().unwrap_or_default());
+            let access = match token.role {
+                Some(_) => "keeps its access",
+                None => {
+                    "received the intermediate CA's key, which can issue any certificate. Unless \
+                     you trust that machine, rotate the CA, starting with `quicraft ca add`"
+                }
+            };
+            format!("warning: {joiner} enrolled with a token from {name}, and {access}.")
         }));
         let is_unattributed = |it: &&TokenInfo| it.creator.is_none() && it.used_by.is_none();
         let unattributed = self.tokens.iter().filter(is_unattributed).count();
@@ -162,5 +178,35 @@ impl Evidence {
     }
 }
 
+/// Whether two names differ by one typing error, and are not part of a series such as `app1` and
+/// `app2`, or `app-a` and `app-b`.
+fn is_typo(name: &str, known: &str) -> bool {
+    let series = |name: &str| {
+        let name = name.replace(|it: char| it.is_ascii_digit(), "");
+        name.rsplit_once('-')
+            .filter(|(_, last)| last.len() <= 1)
+            .map_or(&*name, |it| it.0)
+            .to_owned()
+    };
+    strsim::osa_distance(name, known) == 1 && series(name) != series(known)
+}
+
 /// How long the revocation waits for a member's list of known names.
 const TIMEOUT: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use super::is_typo;
+
+    #[test]
+    fn a_name_in_a_series_is_not_a_typo() {
+        for (name, known) in [("alcie", "alice"), ("biling", "billing"), ("db-bakup", "db-backup")]
+        {
+            assert!(is_typo(name, known), "{name}");
+        }
+        for (name, known) in [("app2", "app1"), ("app2", "app"), ("web-a", "web-b"), ("api", "web")]
+        {
+            assert!(!is_typo(name, known), "{name}");
+        }
+    }
+}
