@@ -138,12 +138,14 @@ impl Call {
     /// Waits briefly until the local store has every write acknowledged before the call. For
     /// methods that describe this member, and so must respond even if it has no quorum or lags.
     pub(super) async fn try_catch_up(&self) {
+        self.catches_up_within(CATCH_UP_TIMEOUT).await;
+    }
+
+    async fn catches_up_within(&self, limit: Duration) -> bool {
         let service = self.service();
+        let read = || service.read(&self.shared.frontend, &[], Consistency::Linearizable);
         // Do not delay every call on a node that has been without a leader for some time.
-        if service.read_changes().is_ok() {
-            let read = || service.read(&self.shared.frontend, &[], Consistency::Linearizable);
-            let _ = retry_until(Instant::now() + CATCH_UP_TIMEOUT, read).await;
-        }
+        service.read_changes().is_ok() && retry_until(Instant::now() + limit, read).await.is_ok()
     }
 
     /// Applies an operation exactly once, and waits until the local store has applied it.
@@ -367,6 +369,9 @@ pub(super) fn revision(view: &ReadView, wanted: i64) -> Result<Revision> {
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long [`Call::try_catch_up`] waits.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long [`StreamCatchUp`] waits. A lease with the minimum TTL outlasts this delay.
+const STREAM_CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+const STREAM_CATCH_UP_PAUSE: Duration = Duration::from_secs(10);
 /// How long a request waits for a newly started node to find a leader. Shorter than the 5-second
 /// timeout of `etcdctl`, so that the client sees the error.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);

@@ -92,8 +92,8 @@ impl Word {
     /// Parses everything up to the closing quote.
     fn quoted(&mut self, quote: u8, rest: &mut &[u8]) -> Result<Part, String> {
         // In a Windows path such as "C:\temp", `\t` does not denote a tab.
-        let is_path =
-            matches!(rest, [b'A'..=b'Z', b':', b'\\', b'n' | b'r' | b't', b'a'..=b'z', ..]);
+        let is_path = matches!(rest, [drive, b':', b'\\', b'n' | b'r' | b't', a, b, ..]
+            if [drive, a, b].iter().all(|byte| byte.is_ascii_alphabetic()));
         self.has_stray_backslash |= quote == b'"' && is_path;
         let mut bytes = Vec::new();
         let unclosed = || format!("missing closing quote ({})", char::from(quote));
@@ -264,7 +264,7 @@ mod tests {
             let (_, quoted) = error.split_once("as typed, write ").unwrap();
             assert_eq!(words(quoted), [value.as_bytes()], "{error}");
         }
-        for path in [r"C:\temp\new", r"C:\Program Files", r"\u00e9"] {
+        for path in [r"C:\temp\new", r"c:\temp", r"C:\Program Files", r"\u00e9"] {
             let error = split(format!("put k \"{path}\"").as_bytes()).unwrap_err();
             assert!(error.ends_with(&format!("write '{path}'")), "{error}");
         }

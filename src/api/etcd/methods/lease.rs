@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tonic::Status;
 
 use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
-use crate::api::etcd::call::User;
+use crate::api::etcd::call::{StreamCatchUp, User};
 use crate::api::etcd::wire::responses::{self, UnaryResponse};
 use crate::auth::{Access, Permissions, Verb};
 use crate::node::Response;
@@ -145,6 +145,7 @@ pub(crate) async fn keep_alive(
     mut requests: Requests<pb::LeaseKeepAliveRequest>,
     responses: Responses<pb::LeaseKeepAliveResponse>,
 ) -> Result<()> {
+    let mut catch_up = StreamCatchUp::default();
     while let Some(pb::LeaseKeepAliveRequest { id }) = requests.message().await? {
         call.reset_deadline();
         call.confirm_auth().await?;
@@ -155,9 +156,14 @@ pub(crate) async fn keep_alive(
             call.shared.tokens.refresh(token);
         }
         check_revoke(&call, LeaseId(id as u64)).await?;
-        // The renewal does not wait for the header, so a lagging node cannot let the lease expire.
-        let (ttl, header) = tokio::join!(renew(&call, LeaseId(id as u64)), call.header());
-        let (ttl, header) = (ttl?, Some(header?));
+        let term = call.service().position().term;
+        let ttl = renew(&call, LeaseId(id as u64)).await?;
+        // A leader has confirmed its leadership for the renewal, so its own revision is current.
+        let now = call.service().position();
+        if now.term != term || now.leader != Some(call.service().node_id()) {
+            catch_up.run(&call).await;
+        }
+        let header = Some(call.shared.current_header());
         responses.send(pb::LeaseKeepAliveResponse { header, id, ttl }).await;
     }
     Ok(())

@@ -23,6 +23,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::Status;
 
 use super::{Call, Requests, Responses, Result, errors, large_responses, pb};
+use crate::api::etcd::call::StreamCatchUp;
 use crate::api::etcd::keys::{end, key_value};
 use crate::api::etcd::messages::etcdserverpb::watch_create_request::FilterType;
 use crate::api::etcd::messages::etcdserverpb::watch_request::RequestUnion;
@@ -52,6 +53,7 @@ pub(crate) async fn watch(
         watches: BTreeMap::new(),
         next_id: 0,
         ready: VecDeque::new(),
+        catch_up: StreamCatchUp::default(),
     };
     let mut has_requests = true;
     loop {
@@ -82,6 +84,7 @@ struct Stream {
     next_id: i64,
     /// The IDs of watches that may have new events. Some may have been cancelled since.
     ready: VecDeque<i64>,
+    catch_up: StreamCatchUp,
 }
 
 impl Stream {
@@ -95,8 +98,10 @@ impl Stream {
     }
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
-        // Clients resume from the revision in the response, so it must not be stale.
-        self.call.try_catch_up().await;
+        if request.start_revision == 0 {
+            // The watch starts after the revision in the response, so that must not be stale.
+            self.catch_up.run(&self.call).await;
+        }
         // The user may have gained permissions since the stream was opened.
         self.call.recheck_auth()?;
         let id = match request.watch_id {
