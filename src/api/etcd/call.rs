@@ -355,6 +355,22 @@ impl Call {
     }
 }
 
+/// [`Call::try_catch_up`] for the requests of one stream, which are handled one at a time. After a
+/// failure it pauses, so that a lagging node does not hold up keep-alives and watch events.
+#[derive(Default)]
+pub(super) struct StreamCatchUp {
+    failed_at: Option<Instant>,
+}
+
+impl StreamCatchUp {
+    pub(super) async fn run(&mut self, call: &Call) {
+        let is_paused = self.failed_at.is_some_and(|at| at.elapsed() < STREAM_CATCH_UP_PAUSE);
+        if !is_paused && !call.catches_up_within(STREAM_CATCH_UP_TIMEOUT).await {
+            self.failed_at = Some(Instant::now());
+        }
+    }
+}
+
 /// Validates the revision that a request wants to read; 0 means the latest.
 pub(super) fn revision(view: &ReadView, wanted: i64) -> Result<Revision> {
     match u64::try_from(wanted).unwrap_or(0) {
