@@ -34,6 +34,10 @@ pub(super) struct ClusterLimits {
     computed_for: Option<(Term, RoleKind, u64)>,
     /// The smallest `store_max` and its member, if it is below this node's.
     store: Option<(u64, NodeId)>,
+    /// The last entry that may have been accepted under a higher store limit.
+    limited_after: Index,
+    /// Whether entries of earlier terms, which this leader has yet to apply, may fill the store.
+    has_backlog: bool,
     /// The disk headroom that a quorum has, and the member of that quorum with the least.
     disk: Option<(u64, NodeId)>,
     /// Like `disk`, but less what the members need to catch up. Set only on the leader.
@@ -49,17 +53,21 @@ pub(super) struct ClusterLimits {
 #[derive(Debug, Default)]
 struct StorePeaks {
     /// Sizes in descending order, each with the last index at which the store had about that size.
-    /// Consecutive sizes differ by at least 1/32, which bounds their number.
+    /// Except for the current size, they differ by at least 1/32, which bounds their number.
     sizes: VecDeque<(Index, u64)>,
 }
 
 impl StorePeaks {
     fn record(&mut self, index: Index, bytes: u64) {
         while self.sizes.pop_back_if(|(_, peak)| *peak <= bytes).is_some() {}
-        match self.sizes.back_mut() {
-            Some((last, peak)) if bytes > *peak - *peak / 32 => *last = index,
-            _ => self.sizes.push_back((index, bytes)),
+        if let Some(&(_, before)) = self.sizes.iter().nth_back(1)
+            && let Some((last, _)) =
+                self.sizes.pop_back_if(|(_, peak)| *peak > before - before / 32)
+        {
+            self.sizes.pop_back();
+            self.sizes.push_back((last, before));
         }
+        self.sizes.push_back((index, bytes));
     }
 
     fn current(&self) -> u64 {
@@ -103,7 +111,7 @@ impl Node {
         self.limits.reports.extend(input.resources.drain(..).map(|(id, it)| (id, (it, 0))));
         self.update_disk_space();
         self.limits.peaks.record(self.store.applied_index(), self.store.counted_bytes());
-        self.limits.store = self.smallest_store();
+        self.update_store_limit();
         self.limits.disk = self.quorum_headroom(|id| self.is_running(id), |id| self.headroom(id));
         let followers = self.raft.followers();
         self.limits.disk_after_lag = self.headroom_after_lag(&followers);
@@ -133,6 +141,18 @@ impl Node {
         }
     }
 
+    fn update_store_limit(&mut self) {
+        let before = self.store_bytes_max();
+        self.limits.store = self.smallest_store();
+        let max = self.store_bytes_max();
+        if max < before {
+            self.limits.limited_after = self.raft.last_index();
+        }
+        self.limits.has_backlog = self.limits.store.is_some()
+            && !self.has_applied_earlier_terms()
+            && self.store.counted_bytes() + self.raft.log_bytes() > max;
+    }
+
     /// The store size limit of the cluster.
     pub(super) fn store_bytes_max(&self) -> u64 {
         self.limits.store.map_or(self.settings.store_bytes_max, |(bytes, _)| bytes)
@@ -154,14 +174,14 @@ impl Node {
         report.receiver_needs_bytes
     }
 
-    /// Checks that a quorum has disk space for a write of `bytes` after the pending writes.
-    pub(super) fn check_quorum_disks(&self, bytes: u64) -> Result<(), Refusal> {
+    /// Checks that the members have space for a write of `bytes` after the pending writes.
+    pub(super) fn check_cluster_limits(&self, bytes: u64) -> Result<(), Refusal> {
         if self.limits.disk.is_some_and(|(headroom, _)| bytes >= headroom) {
             return Err(Refusal::NoSpace);
         }
         let needed = bytes + self.growth.store_bytes * DISK_BYTES_PER_BYTE;
         let is_short = self.limits.disk_after_lag.is_some_and(|headroom| needed >= headroom);
-        if is_short { Err(Refusal::BUSY) } else { Ok(()) }
+        if is_short || self.limits.has_backlog { Err(Refusal::BUSY) } else { Ok(()) }
     }
 
     /// Whether a member's disk has space for new data, as far as this node knows.
@@ -291,6 +311,11 @@ impl Node {
     fn find_too_small(&self, followers: &[FollowerStatus]) -> BTreeMap<NodeId, u64> {
         let needs = |follower: &FollowerStatus| {
             let position = self.position(follower);
+            if self.raft.membership().is_voter(follower.id) && position >= self.limits.limited_after
+            {
+                // The entries that this voter lacks were accepted within its limit.
+                return None;
+            }
             let is_in_log =
                 position > self.snapshots.newest_index() || self.raft.term_at(position).is_some();
             let start = if is_in_log { position } else { self.snapshots.newest_index() };

@@ -456,7 +456,7 @@ impl Node {
             return Err(Refusal::NoSpace);
         }
         if stays_leader {
-            self.check_quorum_disks(growth.value_bytes)?;
+            self.check_cluster_limits(growth.value_bytes)?;
         }
         let capacity = self.store.capacity();
         if self.store.bytes() + growth.store_bytes > capacity {

@@ -78,11 +78,11 @@ impl Raft {
         if self.hard.voted_for.is_none() || self.leader().is_some() {
             return;
         }
-        let factor = 1 << self.backoff.elections.min(BACKOFF_DOUBLINGS_MAX);
+        let factor: u32 = 1 << self.backoff.elections.min(BACKOFF_DOUBLINGS_MAX);
         self.backoff.elections = self.backoff.elections.saturating_add(1);
         // The election timeout is already randomized over `election_ticks`.
-        let base = self.config.election_ticks;
-        let spread = base.saturating_add(vote_ticks).saturating_mul(factor) - base;
+        let backoff = self.config.election_ticks.saturating_mul(factor - 1);
+        let spread = backoff.saturating_add(vote_ticks);
         if spread > 0 {
             let extra = vote_ticks + (self.random() % u64::from(spread)) as u32;
             self.backoff.wait_ticks = self.election_timeout.saturating_add(extra);

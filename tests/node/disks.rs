@@ -121,7 +121,7 @@ fn fill_small_disks(cluster: &mut Cluster, bytes: u64) -> u64 {
             return seq;
         }
         if is_rejected {
-            (0..5).for_each(|_| cluster.idle());
+            cluster.idle();
         }
         was_rejected = is_rejected;
     }

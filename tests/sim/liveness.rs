@@ -6,7 +6,7 @@
 //!
 //! - With a quorum up, a put commits unless a store or the disks of a quorum are nearly full.
 //! - Deletes and history compaction always commit, and puts succeed again afterwards.
-//! - No store exceeds its node's limit by more than 1/8.
+//! - No node holds more data than its store limit allows, plus one value.
 //! - A running leader keeps its term, unless its disk is full or another node's disk is faster.
 
 use quicraft::node::{ClientIdentity, Node, RequestBody, Response};
@@ -170,8 +170,9 @@ impl Run<'_> {
     fn check_stores(&self) -> Result<(), Violation> {
         for (at, node) in self.world.running() {
             let max = self.world.options.machine(at).store_bytes_max;
-            let bytes = node.status().store_bytes;
-            if bytes > max + max / 8 {
+            // The store's own size is briefly higher while the halves of a shard share an extent.
+            let bytes = node.status().keys * VALUE.len() as u64;
+            if bytes > max + VALUE.len() as u64 {
                 return Err(format!("n{} holds {bytes} bytes, and its limit is {max}", at + 1));
             }
         }
@@ -237,7 +238,7 @@ impl World {
             return true;
         }
         let has_space = |host: &&Host| {
-            host.process.is_some() && machine(host).disk_bytes.is_none_or(|disk| 16 * bytes < disk)
+            host.process.is_some() && machine(host).disk_bytes.is_none_or(|disk| 8 * bytes < disk)
         };
         let is_full = self.hosts.iter().filter(has_space).count() <= self.hosts.len() / 2;
         if is_full {
