@@ -91,7 +91,13 @@ pub enum Body {
     /// The response to [`Body::Verify`] if the follower lacks the entry.
     Missing { index: Index },
     /// Notifies a follower that it must be replaced, because it lost an acknowledged entry.
-    Rejoin { index: Index },
+    Rejoin {
+        index: Index,
+        /// The term of the entry, unless the leader has compacted it.
+        term: Option<Term>,
+    },
+    /// The response to [`Body::Rejoin`] if the follower has the entry after all.
+    Verified { index: Index },
     /// A [`Body::HeartbeatReply`] with the sender's promise not to vote, for lease reads. Built by
     /// the receiver and never sent on the wire: see [`Message::with_promise`].
     #[serde(skip)]

@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use super::Index;
 use super::latency::AckTimer;
+use super::{Index, Term};
 
 #[derive(Debug)]
 pub(super) struct Progress {
@@ -50,7 +50,7 @@ pub(super) enum State {
     /// The entries that the follower needs are compacted, so it is being sent a snapshot.
     Snapshot,
     /// The follower lost the entry at `index`, which it had acknowledged, and must be replaced.
-    Lost { index: Index },
+    Lost { index: Index, term: Option<Term> },
 }
 
 impl Progress {

@@ -24,7 +24,7 @@ impl Raft {
         if let Role::Leader(leader) = &mut self.role
             && let Some(peer) = leader.peers.get_mut(&message.from)
         {
-            if peer.is_lost() {
+            if peer.is_lost() && !matches!(message.body, Body::Verified { .. }) {
                 return;
             }
             peer.on_heard(self.config.election_ticks);
@@ -61,11 +61,12 @@ impl Raft {
                 }
             }
             Body::Missing { index } => self.on_missing(from, index),
-            Body::Rejoin { index } => {
+            Body::Rejoin { index, term: entry_term } => {
                 if self.follow(term, from) {
-                    self.effects.lost = Some((from, index));
+                    self.on_rejoin(from, index, entry_term);
                 }
             }
+            Body::Verified { index } => self.on_verified_entry(from, index),
         }
     }
 
@@ -88,6 +89,7 @@ impl Raft {
             | Body::ReadIndexReply { .. }
             | Body::Verify { .. }
             | Body::Missing { .. }
+            | Body::Verified { .. }
             | Body::Rejoin { .. } => {}
         }
     }
@@ -139,6 +141,7 @@ impl Raft {
             | Body::ReadIndexReply { .. }
             | Body::Verify { .. }
             | Body::Missing { .. }
+            | Body::Verified { .. }
             | Body::Rejoin { .. } => true,
         };
         let kind = message.body.kind();
@@ -174,6 +177,7 @@ impl Body {
             | Body::AppendRejected { .. }
             | Body::HeartbeatReply { .. }
             | Body::Missing { .. }
+            | Body::Verified { .. }
             | Body::Promised { .. } => PeerMessage::Appended,
             Body::TimeoutNow => PeerMessage::TimeoutNow,
             Body::ReadIndex { .. } => PeerMessage::ReadIndex,

@@ -153,8 +153,8 @@ impl Raft {
             .peers
             .iter()
             .map(|(&to, peer)| {
-                if let State::Lost { index } = peer.state {
-                    return (to, Body::Rejoin { index });
+                if let State::Lost { index, term } = peer.state {
+                    return (to, Body::Rejoin { index, term });
                 }
                 let commit_index = commit_index.min(peer.match_index);
                 (to, Body::Heartbeat { commit_index, round })

@@ -11,6 +11,9 @@
 //! follower is a learner, which has no vote, or if no quorum can replace it: with two voters, every
 //! quorum includes the leader, which has lost nothing.
 //!
+//! A copy of a data directory has the same identity as the original, so a follower obeys `Rejoin`
+//! only if it lacks the entry itself. Otherwise it responds [`Body::Verified`], and counts again.
+//!
 //! The proof exists only within one term. A new leader has no acknowledgments from the follower,
 //! and brings it up to date like any other lagging follower.
 
@@ -29,9 +32,31 @@ impl Raft {
     }
 
     pub(super) fn on_verify(&mut self, leader: NodeId, index: Index, term: Option<Term>) {
-        let matches = |own: Term| term.is_none_or(|term| term == own);
-        if index > self.log.base() && !self.log.term_at(index).is_some_and(matches) {
+        if !self.has_entry(index, term) {
             self.send(leader, Body::Missing { index });
+        }
+    }
+
+    pub(super) fn on_rejoin(&mut self, leader: NodeId, index: Index, term: Option<Term>) {
+        if self.has_entry(index, term) {
+            self.send(leader, Body::Verified { index });
+        } else {
+            self.effects.lost = Some((leader, index));
+        }
+    }
+
+    fn has_entry(&self, index: Index, term: Option<Term>) -> bool {
+        let matches = |own: Term| term.is_none_or(|term| term == own);
+        index <= self.log.base() || self.log.term_at(index).is_some_and(matches)
+    }
+
+    pub(super) fn on_verified_entry(&mut self, from: NodeId, index: Index) {
+        let next = self.log.last_index().next();
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(peer) = leader.peers.get_mut(&from) else { return };
+        if matches!(peer.state, State::Lost { index: lost, .. } if lost == index) {
+            *peer = Progress::new(next);
+            self.replicate_to(from);
         }
     }
 
@@ -46,10 +71,11 @@ impl Raft {
         if index == Index(0) || index > peer.match_index {
             return;
         }
-        *peer = Progress::new(next);
+        let index = std::mem::replace(peer, Progress::new(next)).match_index;
         if must_rejoin {
-            peer.state = State::Lost { index };
-            self.send(from, Body::Rejoin { index });
+            let term = self.log.term_at(index);
+            peer.state = State::Lost { index, term };
+            self.send(from, Body::Rejoin { index, term });
         } else {
             self.replicate_to(from);
         }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use quicraft::disk::MemDisk;
 use quicraft::node;
 use quicraft::proto::command::{Level, SessionId};
 use quicraft::raft::{Body, Index, Message, NodeId};
@@ -9,8 +10,9 @@ use quicraft::raft::{Body, Index, Message, NodeId};
 use crate::cluster::Cluster;
 use crate::put;
 
-/// Rolls a follower back by 20 acknowledged writes. Returns the leader, the follower and a session.
-fn roll_back(cluster: &mut Cluster) -> (usize, usize, SessionId) {
+/// Rolls a follower back by 20 acknowledged writes. Returns the leader, the follower, a session and
+/// the follower's former disk.
+fn roll_back(cluster: &mut Cluster) -> (usize, usize, SessionId, MemDisk) {
     let leader = cluster.elect();
     cluster.raise_level(leader);
     let follower = (leader + 1) % cluster.cells.len();
@@ -22,15 +24,15 @@ fn roll_back(cluster: &mut Cluster) -> (usize, usize, SessionId) {
     }
     cluster.expect_equal_states();
     cluster.crash(follower);
-    cluster.cells[follower].disk = image;
+    let current = std::mem::replace(&mut cluster.cells[follower].disk, image);
     cluster.start(follower);
-    (leader, follower, session)
+    (leader, follower, session, current)
 }
 
 #[test]
 fn a_rolled_back_voter_must_rejoin_and_no_longer_counts() {
     let mut cluster = Cluster::new(3);
-    let (leader, follower, _) = roll_back(&mut cluster);
+    let (leader, follower, ..) = roll_back(&mut cluster);
     cluster.run(5);
     assert_eq!(cluster.outdated, [follower].into(), "detected without a write");
     let status = cluster.status(leader);
@@ -47,12 +49,28 @@ fn a_rolled_back_voter_must_rejoin_and_no_longer_counts() {
 }
 
 #[test]
+fn the_current_directory_counts_again_after_an_old_copy_was_started_by_mistake() {
+    let mut cluster = Cluster::new(3);
+    let (leader, follower, session, current) = roll_back(&mut cluster);
+    cluster.run(5);
+    assert_eq!(std::mem::take(&mut cluster.outdated), [follower].into());
+    cluster.crash(follower);
+    cluster.cells[follower].disk = current;
+    cluster.start(follower);
+    cluster.run(5);
+    cluster.crash(3 - leader - follower);
+    cluster.write(leader, &put(session, 21, "key", "value"));
+    assert!(cluster.outdated.is_empty());
+}
+
+#[test]
 fn a_marked_directory_does_not_open_under_any_leader() {
     let mut cluster = Cluster::new(3);
     cluster.elect();
     cluster.crash(2);
     let options = cluster.options(2);
-    node::mark_outdated(&*options.disk, &options.dir, node::data_id(&options).unwrap()).unwrap();
+    let data = node::data_id(&options).unwrap();
+    node::mark_outdated(&*options.disk, &options.dir, data, "").unwrap();
     cluster.cells[2].disk.crash();
     let error = node::open(cluster.options(2)).err().unwrap().to_string();
     assert!(error.contains("quicraft node --rejoin"), "{error}");
@@ -62,7 +80,7 @@ fn a_marked_directory_does_not_open_under_any_leader() {
 #[test]
 fn one_of_two_voters_catches_up_because_it_could_not_be_replaced() {
     let mut cluster = Cluster::new(2);
-    let (leader, _, session) = roll_back(&mut cluster);
+    let (leader, _, session, _) = roll_back(&mut cluster);
     cluster.write(leader, &put(session, 21, "key", "value"));
     cluster.expect_equal_states();
     assert!(cluster.outdated.is_empty());
@@ -71,7 +89,7 @@ fn one_of_two_voters_catches_up_because_it_could_not_be_replaced() {
 #[test]
 fn a_new_leader_brings_a_rolled_back_follower_up_to_date() {
     let mut cluster = Cluster::new(3);
-    let (leader, _, _) = roll_back(&mut cluster);
+    let (leader, ..) = roll_back(&mut cluster);
     cluster.crash(leader);
     cluster.start(leader);
     cluster.elect();

@@ -185,6 +185,8 @@ fn an_image_of_the_first_node_from_before_the_joins_stops_and_rejoins() {
     site.sh(1, "rm -r data && mv image data");
     let error = site.fails(1, 76);
     assert!(error.contains("from before n"), "{error}");
+    let error = site.fails(1, 76);
+    assert!(error.contains("restored from an older copy"), "at every later start: {error}");
     site.rejoin(1, &error);
 }
 

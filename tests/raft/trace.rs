@@ -43,7 +43,8 @@ fn body(body: &Body) -> String {
         }
         Body::Verify { index, .. } => format!("verify {index}"),
         Body::Missing { index } => format!("missing {index}"),
-        Body::Rejoin { index } => format!("rejoin, lost {index}"),
+        Body::Rejoin { index, .. } => format!("rejoin, lost {index}"),
+        Body::Verified { index } => format!("verified {index}"),
         Body::TimeoutNow => "run-now".to_owned(),
         Body::ReadIndex { id } => format!("read? {}", id.0),
         Body::ReadIndexReply { id, index } => format!("read {} at={index}", id.0),

@@ -128,6 +128,7 @@ pub(crate) fn message_name(body: &Body) -> &'static str {
         Body::Verify { .. } => "message: Verify",
         Body::Missing { .. } => "message: Missing",
         Body::Rejoin { .. } => "message: Rejoin",
+        Body::Verified { .. } => "message: Verified",
         Body::TimeoutNow => "message: TimeoutNow",
         Body::ReadIndex { .. } => "message: ReadIndex",
         Body::ReadIndexReply { .. } => "message: ReadIndexReply",

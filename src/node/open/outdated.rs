@@ -1,8 +1,8 @@
 //! The `outdated` file, which marks a data directory that has lost acknowledged entries.
 //!
-//! Only the leader that received the acknowledgments can detect the loss. The file preserves its
-//! verdict across restarts and leader changes, until the member is replaced. It contains the ID of
-//! the data directory as text, so it does not apply to the replacement.
+//! Only another node can detect the loss. The file preserves its verdict across restarts and leader
+//! changes, until the member is replaced. Its first line is the ID of the data directory, so it
+//! does not apply to the replacement. An address to rejoin at follows if the directory lists none.
 
 use std::path::Path;
 
@@ -11,18 +11,32 @@ use crate::node::Error;
 use crate::raft::DataId;
 use crate::wal;
 
-/// Durably marks the data directory, so that it cannot be opened again.
+/// Durably marks the data directory, so that it cannot be opened again. `endpoint` is the client
+/// address of a member, or empty.
 ///
 /// # Errors
 /// I/O errors.
-pub fn mark_outdated(disk: &dyn Disk, dir: &Path, data: DataId) -> Result<(), Error> {
+pub fn mark_outdated(
+    disk: &dyn Disk,
+    dir: &Path,
+    data: DataId,
+    endpoint: &str,
+) -> Result<(), Error> {
     let write = || {
         let file = disk.create(&dir.join(FILE))?;
-        file.write_at(0, text(data).as_bytes())?;
+        file.write_at(0, (text(data) + endpoint).as_bytes())?;
         file.sync()?;
         disk.sync_dir(dir)
     };
     Ok(write().map_err(wal::Error::from)?)
+}
+
+/// The address that [`mark_outdated`] stored, if it is readable.
+pub fn rejoin_endpoint(disk: &dyn Disk, dir: &Path) -> Option<String> {
+    let file = disk.open(&dir.join(FILE)).ok()?;
+    let mut bytes = vec![0; file.bytes().ok()?.min(BYTES_MAX) as usize];
+    file.read_at(0, &mut bytes).ok()?;
+    Some(str::from_utf8(&bytes).ok()?.lines().nth(1)?.to_owned())
 }
 
 /// Rejects a marked data directory.
@@ -45,3 +59,5 @@ fn text(data: DataId) -> String {
 }
 
 const FILE: &str = "outdated";
+/// Maximum number of bytes to read from the file, more than any address needs.
+const BYTES_MAX: u64 = 1024;

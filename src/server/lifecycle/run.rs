@@ -121,9 +121,7 @@ pub async fn run(
             let driver =
                 driver(node, writer, settings, Arc::clone(&service), links, cluster, started)?;
             let ended = driver.run(shutdown).await;
-            if matches!(ended, Err(Error::LostEntries { .. })) {
-                mark_outdated(settings, data);
-            }
+            maybe_mark_outdated(&ended, settings, data);
             after_run(ended, has_others || service.members().len() > 1)
         }
         Opening::Repair(repair) => {
@@ -171,9 +169,15 @@ fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<RunOutcome, E
     }
 }
 
-/// Prevents the data directory from being used again, even under a leader that lacks the proof.
-fn mark_outdated(settings: &Settings, data: DataId) {
-    if let Err(error) = node::mark_outdated(&OsDisk, &settings.data, data) {
+/// Prevents further use of a data directory that another node has proved to be an old copy. That
+/// node may be unreachable at the next start.
+fn maybe_mark_outdated(ended: &Result<(), Error>, settings: &Settings, data: DataId) {
+    let endpoint = match ended {
+        Err(Error::LostEntries { .. }) => "",
+        Err(Error::Outgrown { at, .. }) => at,
+        Ok(()) | Err(_) => return,
+    };
+    if let Err(error) = node::mark_outdated(&OsDisk, &settings.data, data, endpoint) {
         tracing::warn!("cannot mark the data directory as outdated: {error}");
     }
 }

@@ -99,7 +99,8 @@ pub fn other_endpoints(settings: &Settings) -> Vec<String> {
     let joined = Joined::read(&OsDisk, &settings.data).ok().flatten().unwrap_or_default();
     let recorded = known_membership(settings).contacts.into_values();
     let others = recorded.filter(|contact| contact.name != settings.name);
-    known_endpoints(settings, joined, others.map(|contact| contact.client_address))
+    let marked = node::rejoin_endpoint(&OsDisk, &settings.data);
+    known_endpoints(settings, joined, others.map(|contact| contact.client_address).chain(marked))
 }
 
 /// The latest membership in the data directory. It is empty after any error, which the start of the
