@@ -34,6 +34,7 @@ use crate::server::{
     Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings, certificate_hosts,
     certificates,
 };
+use crate::store::snapshot;
 use crate::task::{self, Boxed};
 use crate::wal::{self, Writer};
 
@@ -61,7 +62,7 @@ pub async fn run(
     let cluster = options.identity.cluster;
     let has_others = options.has_peers;
     let store_options = options.store;
-    let mut snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
+    let snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
     let gates = Gates::new(settings.memory);
     let ports = Ports::bind(settings, &credentials, &gates)?;
@@ -69,35 +70,25 @@ pub async fn run(
     let opening = match node::open(options) {
         Err(error @ node::Error::RepairNeedsSpace(_)) => {
             ports.close().await;
-            return Ok(
-                repair::wait_for_space(&error, settings, overview.activity(), shutdown).await
-            );
+            let activity = overview.activity();
+            return Ok(repair::wait_for_space(&error, settings, activity, shutdown).await);
         }
         opened => opened?,
     };
-    let (admission, promise_ms, receiver) = match &opening {
-        Opening::Ready(opened) => {
-            snapshot_dir = snapshot_dir.with_reserve(opened.writer.reserve());
-            let limit = intake::file_bytes_max(settings.snapshot_store_bytes_max);
-            let receiver = Receiver::new(snapshot_dir.clone(), cluster, store_options, limit);
-            (Admission::of(&opened.node), opened.node.core().promise_ms(), Some(receiver))
-        }
-        // A repairing node does not respond to leaders, so it grants no leader lease.
-        Opening::Repair(repair) => (repair.admission(), 0, None),
-    };
-    let former = admission.committed().membership.contacts.get(&own);
+    let (state, promise_ms) = initial_state(&opening, snapshot_dir, store_options.hash_seed);
+    let receiver = matches!(opening, Opening::Ready(_)).then(|| {
+        let limit = intake::file_bytes_max(settings.snapshot_store_bytes_max);
+        Receiver::new(state.snapshot_dir.clone(), cluster, store_options, limit)
+    });
+    let former = state.admission.committed().membership.contacts.get(&own);
     if certificate_hosts::follow(settings, &credentials, former) {
         (keyring, seen) = certificates::load(settings)?;
     }
-    let published = Published::of(&opening);
-    let hash_seed = store_options.hash_seed;
-    let state = InitialState { admission, published, snapshot_dir, hash_seed };
     let peer = Some(ports.peer.clone());
     let service = Arc::new(Service::new(settings, overview, keyring.clone(), gates, peer, state));
     overview.set_service(Some(Arc::clone(&service)));
     let revocations = service.membership.revocations();
-    let endpoints = ports.by_kind();
-    let watch = certificates::watch(settings, keyring.clone(), seen, endpoints, revocations);
+    let watch = certificates::watch(settings, keyring.clone(), seen, ports.by_kind(), revocations);
     let links = Links::new(LinkContext {
         endpoint: ports.peer.clone(),
         own,
@@ -114,9 +105,7 @@ pub async fn run(
     let result = match opening {
         Opening::Ready(opened) => {
             let Opened { node, writer, notes, promise } = *opened;
-            for note in notes {
-                tracing::warn!("{note}");
-            }
+            notes.iter().for_each(|note| tracing::warn!("{note}"));
             background.spawn(Box::pin(shorten_promise(promise)));
             let driver =
                 driver(node, writer, settings, Arc::clone(&service), links, cluster, started)?;
@@ -135,6 +124,20 @@ pub async fn run(
     ports.close().await;
     overview.set_service(None);
     result
+}
+
+/// The state for a new [`Service`], and the duration of the node's lease promise in milliseconds.
+fn initial_state(opening: &Opening, dir: snapshot::Dir, hash_seed: u64) -> (InitialState, u64) {
+    let (admission, promise_ms, snapshot_dir) = match opening {
+        Opening::Ready(opened) => {
+            let dir = dir.with_reserve(opened.writer.reserve());
+            (Admission::of(&opened.node), opened.node.core().promise_ms(), dir)
+        }
+        // A repairing node does not respond to leaders, so it grants no leader lease.
+        Opening::Repair(repair) => (repair.admission(), 0, dir),
+    };
+    let published = Published::of(opening);
+    (InitialState { admission, published, snapshot_dir, hash_seed }, promise_ms)
 }
 
 /// Spawns the background tasks, which are aborted when the returned set is dropped.
