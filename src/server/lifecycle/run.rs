@@ -7,10 +7,11 @@ use quinn::Endpoint;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
+use super::RunOutcome;
 use super::driver::{Driver, Leaderless};
 use super::new_service::InitialState;
 use super::notices::Notices;
-use super::{RunOutcome, repair};
+use super::repair::{self, wait_for_space};
 use crate::disk::OsDisk;
 use crate::node;
 use crate::node::run::Threads;
@@ -70,8 +71,7 @@ pub async fn run(
     let opening = match node::open(options) {
         Err(error @ node::Error::RepairNeedsSpace(_)) => {
             ports.close().await;
-            let activity = overview.activity();
-            return Ok(repair::wait_for_space(&error, settings, activity, shutdown).await);
+            return Ok(wait_for_space(&error, settings, overview.activity(), shutdown).await);
         }
         opened => opened?,
     };
