@@ -255,6 +255,10 @@ impl Call {
     pub(super) async fn initial_catch_up(&self) -> Result<()> {
         let deadline = self.deadline.min(Instant::now() + STARTUP_TIMEOUT);
         let caught_up = self.service().catch_up(&self.shared.frontend, deadline).await;
+        if caught_up.is_err() && self.service().position().leader.is_some() {
+            // The node is still catching up, and clients do not retry a failed put.
+            return self.catch_up_all().await;
+        }
         caught_up.map_err(|_| errors::NO_LEADER.into())
     }
 

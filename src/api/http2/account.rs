@@ -99,7 +99,8 @@ impl Account {
         self.used += bytes;
         let needed = self.needed();
         if needed > self.drawn {
-            let drawn = needed + needed.min(STEP_BYTES);
+            let has_spare = !self.quota.streams.has_reached(100);
+            let drawn = needed + if has_spare { needed.min(STEP_BYTES) } else { 0 };
             self.quota.streams.add(drawn - self.drawn);
             self.drawn = drawn;
         }

@@ -9,6 +9,7 @@ use super::account::Quota;
 use super::dispatch::Frames;
 use super::frame::{self, Header};
 use super::header_block;
+use super::incoming::Progress;
 use super::streams::{AbortOnDrop, State, Streams};
 use crate::quic::Meter;
 
@@ -48,14 +49,14 @@ pub(in crate::api) fn read_frames(input: &[u8]) -> usize {
 /// Stands in for a request's task: reads the body, and sends a short response.
 struct Handler {
     id: u64,
-    has_request: bool,
+    request: Progress,
     has_responded: bool,
     response: &'static [u8],
 }
 
 impl Handler {
     fn new(id: u64) -> Handler {
-        Handler { id, has_request: false, has_responded: false, response: &[0; 100] }
+        Handler { id, request: Progress::default(), has_responded: false, response: &[0; 100] }
     }
 
     fn poll(&mut self, state: &mut State) -> Poll<()> {
@@ -64,8 +65,8 @@ impl Handler {
         if self.id % 4 == 1 {
             self.respond(state);
         }
-        while !self.has_request {
-            let _ = std::task::ready!(state.poll_data(self.id, &mut self.has_request, context));
+        while !self.request.is_finished {
+            let _ = std::task::ready!(state.poll_data(self.id, &mut self.request, context));
         }
         self.respond(state);
         while !self.response.is_empty()

@@ -60,6 +60,8 @@ impl State {
             self.uploads.set_granted(upload, upload.held + window);
             self.uploads.recharge(upload, &mut self.account);
             upload.open_window(id, window, &mut self.out);
+            // The body is awaited again.
+            upload.wake();
         }
         // The connection task sends the updates, and waits for the meter if an upload is starved.
         self.wake();
@@ -111,14 +113,15 @@ impl State {
     pub(super) fn poll_data(
         &mut self,
         id: u64,
-        is_finished: &mut bool,
+        progress: &mut Progress,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Bytes>>> {
         let Some(Stream { upload, .. }) = self.open.get_mut(&id) else {
-            *is_finished = true;
+            progress.is_finished = true;
             return Poll::Ready(Some(Err(io::ErrorKind::ConnectionReset.into())));
         };
-        *is_finished = upload.is_complete;
+        progress.is_finished = upload.is_complete;
+        progress.is_awaited = !upload.is_answered;
         let data = std::mem::take(&mut upload.data);
         if upload.is_answered {
             upload.held = 0;
@@ -134,6 +137,7 @@ impl State {
             self.uploads.replenish(id, upload, &mut self.out);
             self.grant_windows();
             self.wake();
+            progress.is_awaited &= !self.uploads.waiting.contains(&id);
         }
         if data.is_empty() { Poll::Pending } else { Poll::Ready(Some(Ok(data.freeze()))) }
     }
@@ -155,12 +159,25 @@ impl State {
 pub(in crate::api) struct Incoming {
     streams: Arc<Streams>,
     id: u64,
-    is_finished: bool,
+    progress: Progress,
+}
+
+/// The state of a request body when it was last polled.
+#[derive(Default)]
+pub(super) struct Progress {
+    pub(super) is_finished: bool,
+    is_awaited: bool,
 }
 
 impl Incoming {
     pub(super) fn new(streams: Arc<Streams>, id: u64) -> Incoming {
-        Incoming { streams, id, is_finished: false }
+        Incoming { streams, id, progress: Progress::default() }
+    }
+
+    /// Whether the response depends on data that the client is free to send: the response has not
+    /// started, and the body does not wait for memory. Valid after a poll that returned `Pending`.
+    pub(in crate::api) fn is_awaited(&self) -> bool {
+        self.progress.is_awaited
     }
 }
 
@@ -172,21 +189,21 @@ impl Body for Incoming {
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        let Incoming { streams, id, is_finished } = self.get_mut();
-        if *is_finished {
+        let Incoming { streams, id, progress } = self.get_mut();
+        if progress.is_finished {
             return Poll::Ready(None);
         }
-        streams.lock().poll_data(*id, is_finished, context).map_ok(Frame::data)
+        streams.lock().poll_data(*id, progress, context).map_ok(Frame::data)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.is_finished
+        self.progress.is_finished
     }
 }
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        if !self.is_finished {
+        if !self.progress.is_finished {
             self.streams.lock().ignore(self.id);
         }
     }

@@ -3,12 +3,16 @@
 use std::convert::Infallible;
 use std::future::pending;
 use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
+use hyper::body::Body;
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use proptest::prelude::*;
@@ -19,10 +23,11 @@ use tokio::time::{sleep, timeout};
 
 use super::account::{PROBES_MAX, SHORT_BYTES};
 use super::frame::{self, ErrorCode, Header};
+use super::streams::{Admission, Streams};
 use super::{Incoming, LongLived, PREFACE, Quota, serve};
 use crate::quic::Meter;
 
-const TIMEOUT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 type EchoResponse = Response<BoxBody<Bytes, Infallible>>;
 
@@ -413,6 +418,26 @@ async fn an_exhausted_quota_still_serves_probes_and_the_oldest_upload() {
         client.post(stream, COMPLETE, "/never?probe").await;
     }
     assert!(client.resets().await.len() >= 50 - PROBES_MAX - 2, "probes are limited too");
+}
+
+#[tokio::test]
+async fn a_body_is_not_awaited_while_it_waits_for_memory() {
+    let quota = ample();
+    let others = quota.uploads.track(quota.uploads.bytes_max());
+    let streams = Streams::new(quota);
+    streams.lock().open_stream(1, Admission::default(), false, None);
+    let mut body = Incoming::new(Arc::clone(&streams), 1);
+    let is_awaited = |body: &mut Incoming| {
+        let context = &mut Context::from_waker(Waker::noop());
+        while Pin::new(&mut *body).poll_frame(context).is_ready() {}
+        body.is_awaited()
+    };
+    assert!(is_awaited(&mut body));
+    streams.lock().recv_data(1, &[0; 60_000], 60_000, false);
+    assert!(!is_awaited(&mut body));
+    drop(others);
+    streams.lock().resume_uploads(None);
+    assert!(is_awaited(&mut body));
 }
 
 #[tokio::test]

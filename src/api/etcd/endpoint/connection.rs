@@ -34,7 +34,9 @@ use crate::api::etcd::errors;
 use crate::api::etcd::shared::Shared;
 use crate::api::etcd::wire::counted_stream::CountedStream;
 use crate::api::etcd::wire::http1_upload::{Http1Upload, UploadCharge};
-use crate::api::etcd::wire::open_requests::{ConnectionBudget, OpenRequest, ResponseBody};
+use crate::api::etcd::wire::open_requests::{
+    ConnectionBudget, OpenRequest, PartialBody, ResponseBody,
+};
 use crate::api::http::BusyBody;
 use crate::api::http2::{self, LongLived, Quota};
 use crate::api::tls::reject_plaintext;
@@ -52,16 +54,17 @@ pub(crate) async fn serve(
     stream.set_nodelay(true)?;
     let service = &shared.service;
     let Some(acceptors) = &shared.acceptors else {
-        return serve_http(stream, &permit, anonymous(service), &shared).await;
+        return serve_http(stream, false, &permit, anonymous(service), &shared).await;
     };
     if reject_plaintext(&mut stream).await? {
         return Ok(());
     }
     let accepted = acceptors.accept(stream, shared.keyring.current()).await;
     let stream = accepted.inspect_err(|error| service.limits.gates.etcd.failed_tcp(error))?;
+    let chose_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let chain = stream.get_ref().1.peer_certificates().map(<[CertificateDer<'_>]>::to_vec);
     let Some(chain) = chain else {
-        return serve_http(stream, &permit, anonymous(service), &shared).await;
+        return serve_http(stream, chose_http2, &permit, anonymous(service), &shared).await;
     };
     let caller = crate::tls::certificate(&chain).and_then(|found| service.certified_caller(found));
     let caller = caller.map_err(io::Error::other)?;
@@ -73,7 +76,7 @@ pub(crate) async fn serve(
     }
     let who = caller.identity.who.clone();
     tokio::select! {
-        result = serve_http(stream, &permit, caller, &shared) => result,
+        result = serve_http(stream, chose_http2, &permit, caller, &shared) => result,
         reason = quic::chain_invalidated(&chain, &shared.keyring) => {
             tracing::info!("closing an etcd client connection: {reason}");
             Ok(())
@@ -90,8 +93,11 @@ fn anonymous(service: &Service) -> Caller {
     service.caller(Identity::client(&service.status().cluster, ANONYMOUS, Role::Admin))
 }
 
+/// Serves the requests of a client. `chose_http2` means that it negotiated HTTP/2 in its TLS
+/// handshake.
 async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    chose_http2: bool,
     permit: &TcpPermit,
     caller: Caller,
     shared: &Arc<Shared>,
@@ -122,10 +128,15 @@ async fn serve_http(
             found = timeout(PREFACE_TIMEOUT, counted.has_preface(http2::PREFACE)) => found??,
             () = after_idle_grace(&shared.service) => return Ok(()),
         };
-        if !is_http2 {
-            return Box::pin(serve_http1(counted, quota, handler, &shared.service)).await;
+        if !is_http2 && chose_http2 {
+            return Err(io::Error::other("invalid HTTP/2 preface"));
         }
-        let handler = |request: Request<http2::Incoming>| handler(request.map(Body::new));
+        if !is_http2 {
+            return Box::pin(serve_http1(counted, quota, &budget, handler, &shared.service)).await;
+        }
+        let handler = |request: Request<http2::Incoming>| {
+            handler(request.map(|body| Body::new(PartialBody::new(body, &budget))))
+        };
         // On shutdown, calls in progress finish, and the client sends new calls to other nodes.
         http2::serve(counted, quota, handler, stopping(&shared.service)).await
     };
@@ -144,6 +155,7 @@ async fn serve_http(
 async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
     stream: CountedStream,
     quota: Quota,
+    budget: &Arc<ConnectionBudget>,
     handler: impl Fn(Request<Body>) -> F,
     service: &Service,
 ) -> io::Result<()> {
@@ -152,7 +164,8 @@ async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
     let respond = service_fn(|request: Request<Incoming>| {
         is_long_lived.store(false, Ordering::Relaxed);
         let charge = UploadCharge::new(Arc::clone(&quota.uploads));
-        let request = request.map(|body| Body::new(Http1Upload::new(body, &charge)));
+        let request = request
+            .map(|body| Body::new(PartialBody::new(Http1Upload::new(body, &charge), budget)));
         let responding = (!quota.is_for_probes || is_probe(&request)).then(|| handler(request));
         async move {
             let mut response = match responding {

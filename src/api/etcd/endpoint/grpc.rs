@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::wire::framing::{Messages, Requests};
-use crate::api::etcd::wire::open_requests::{IsStream, PartialBody};
+use crate::api::etcd::wire::open_requests::IsStream;
 use crate::api::etcd::wire::responses::{Responses, UnaryResponse};
 use crate::api::etcd::wire::{framing, responses};
 use crate::metrics::Calls;
@@ -172,7 +172,6 @@ async fn within_limits(
     // Pinned, so that the two match arms below share one copy of the future.
     let response = pin!(async move {
         let CallRequest { mut call, request } = *inbound;
-        let request = request.map(|body| PartialBody::new(body, &call.budget));
         let mut messages = Messages::of(request, call.shared.request_bytes_max());
         let message = messages.only().await?;
         // Count the decompressed size against the memory budget: it can be far larger.

@@ -35,7 +35,7 @@ use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::long_reads;
 use crate::api::etcd::wire::HEADER_BYTES;
-use crate::api::etcd::wire::open_requests::{IsStream, PartialBody};
+use crate::api::etcd::wire::open_requests::IsStream;
 
 static MESSAGES: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let bytes = include_bytes!("../messages/descriptors.bin");
@@ -112,7 +112,7 @@ async fn encode(
     let (parts, body) = request.into_parts();
     // Base64 encodes three bytes as four characters.
     let bytes_max = call.shared.request_bytes_max() / 3 * 4;
-    let body = Limited::new(PartialBody::new(body, &call.budget), bytes_max).collect().await;
+    let body = Limited::new(body, bytes_max).collect().await;
     // An error that is not a `Status` can only come from the size limit.
     let body = body.map_err(|error| {
         error.downcast::<Status>().map_or_else(|_| errors::TOO_LARGE.into(), |status| *status)

@@ -4,6 +4,7 @@
 //! While that limit is reached, a long body is not read, so TCP holds the client back. One upload
 //! at a time continues with the meter's overdraft permit.
 
+use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::open_requests::RequestBody;
 use crate::api::http2::OVERDRAFT_PERCENT;
 use crate::lock::Mutex;
 use crate::quic::Meter;
@@ -82,6 +84,12 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Http1Upload<B> {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+impl<B: Body<Data = Bytes, Error: Display> + Unpin> RequestBody for Http1Upload<B> {
+    fn is_awaited(&self) -> bool {
+        self.capacity.is_none()
     }
 }
 

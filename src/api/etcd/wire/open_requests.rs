@@ -3,6 +3,7 @@
 //! A request is counted until its response has been sent or its client has disconnected. Otherwise
 //! a client that opens streams and never reads the responses could exhaust memory.
 
+use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,7 +19,7 @@ use tonic::body::Body;
 
 use super::responses;
 use crate::api::etcd::errors::{self, Result};
-use crate::api::http2::LongLived;
+use crate::api::http2::{self, LongLived};
 use crate::pki::Identity;
 use crate::quic::{Meter, MeterGuard};
 use crate::server::{Account, Awaited, Caller, Service};
@@ -242,10 +243,23 @@ impl Buf for Chunk {
     }
 }
 
+/// The request body of an HTTP/1 or HTTP/2 connection.
+pub(crate) trait RequestBody: HttpBody<Data = Bytes, Error: Display> + Unpin {
+    /// Whether a pending body is the client's fault. It is not while the body waits for memory, or
+    /// if it belongs to a streaming call.
+    fn is_awaited(&self) -> bool;
+}
+
+impl RequestBody for http2::Incoming {
+    fn is_awaited(&self) -> bool {
+        http2::Incoming::is_awaited(self)
+    }
+}
+
 /// A request body that is still being received. Reading it fails if the client takes too long to
 /// send it.
-pub(crate) struct PartialBody {
-    body: Body,
+pub(crate) struct PartialBody<B> {
+    body: B,
     budget: Arc<ConnectionBudget>,
     /// The upload deadline, set when the body first has to wait for the client.
     deadline: Option<Pin<Box<Sleep>>>,
@@ -253,13 +267,13 @@ pub(crate) struct PartialBody {
     waited: Duration,
 }
 
-impl PartialBody {
-    pub(crate) fn new(body: Body, budget: &Arc<ConnectionBudget>) -> PartialBody {
+impl<B> PartialBody<B> {
+    pub(crate) fn new(body: B, budget: &Arc<ConnectionBudget>) -> PartialBody<B> {
         PartialBody { body, budget: Arc::clone(budget), deadline: None, waited: Duration::ZERO }
     }
 }
 
-impl HttpBody for PartialBody {
+impl<B: RequestBody> HttpBody for PartialBody<B> {
     type Data = Bytes;
     type Error = Status;
 
@@ -268,6 +282,10 @@ impl HttpBody for PartialBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>>>> {
         let Poll::Ready(polled) = Pin::new(&mut self.body).poll_frame(context) else {
+            if !self.body.is_awaited() {
+                self.deadline = None;
+                return Poll::Pending;
+            }
             let end = self.deadline.get_or_insert_with(|| Box::pin(sleep(UPLOAD_TIMEOUT)));
             if end.as_mut().poll(context).is_pending() {
                 return Poll::Pending;
@@ -297,7 +315,7 @@ impl HttpBody for PartialBody {
     }
 }
 
-impl Drop for PartialBody {
+impl<B> Drop for PartialBody<B> {
     fn drop(&mut self) {
         self.budget.waited(Awaited::Request, self.waited);
     }
@@ -309,7 +327,7 @@ pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 const INFLATED_PERCENT_MAX: usize = 400;
 /// How long a client may read nothing while other clients are waiting for response memory.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a client may take to send a request body.
+/// How long a client may take to send a request body, from its start or its last wait for memory.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Per-connection limit on unread responses. One message may exceed it.
 const CONNECTION_BYTES_MAX: usize = 16 << 20;
