@@ -268,8 +268,8 @@ mod tests {
         let total = |setting| machine.limited_to(setting).budget(1).total();
         assert_eq!([None, Some(1 << 30), Some(1 << 40)].map(total), [16 << 30, 1 << 30, 16 << 30]);
         let limited = machine.limited_to(Some(1 << 30));
-        assert_eq!(limited.store_bytes(), 576 << 20);
-        assert!(limited.warnings(576 << 20, 1 << 20).is_empty());
+        assert_eq!(limited.store_bytes(), 572 << 20);
+        assert!(limited.warnings(572 << 20, 1 << 20).is_empty());
         assert!(limited.warnings(800 << 20, 1 << 20)[0].contains("1024MiB (memory_max)"));
     }
 

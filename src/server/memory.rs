@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - The shares add up to at most the budget, even if all of them are used at once. The exception
-//!   is a budget below 128 MiB, which the fixed overhead and the smallest buffers almost fill.
+//!   is a budget below 160 MiB, which the fixed overhead and the smallest buffers almost fill.
 //! - A single request or response with a value of the maximum size always fits.
 
 /// The memory that a node may use, and the limits that follow from it. All sizes are in bytes.
@@ -32,7 +32,8 @@ impl MemoryBudget {
     /// compactions and snapshots.
     pub fn store_bytes(&self) -> u64 {
         let connections = 2 * self.connections() as u64 * CONNECTION_BYTES;
-        let others = FIXED_BYTES + self.buffer_bytes() + connections + self.log_index_bytes();
+        let buffers = self.buffer_bytes() + self.value_allowance_bytes();
+        let others = FIXED_BYTES + buffers + connections + self.log_index_bytes();
         (self.total.saturating_sub(others) / 5 * 4).max(self.total / 8)
     }
 
@@ -63,12 +64,12 @@ impl MemoryBudget {
 
     /// Working memory of reads that cannot be streamed, such as sorted ranges and JSON responses.
     pub fn working_bytes(&self) -> usize {
-        self.scaled(384 << 20).max(4 * self.value_bytes_max)
+        self.scaled(WORKING_BYTES_MAX).max(4 * self.value_bytes_max)
     }
 
     /// Partially received requests.
     pub fn partial_request_bytes(&self) -> usize {
-        self.scaled(32 << 20).max(self.value_bytes_max)
+        self.scaled(PARTIAL_BYTES_MAX).max(self.value_bytes_max)
     }
 
     /// HTTP/2 streams of the etcd port, with their headers, short bodies and output buffers.
@@ -116,6 +117,14 @@ impl MemoryBudget {
         (BUFFER_BYTES_MIN + self.total / 8).min(BUFFER_BYTES_MAX)
     }
 
+    /// The memory by which buffers exceed their share, so that the largest value fits. Decompressed
+    /// requests may use 4 times the limit on partial requests.
+    fn value_allowance_bytes(&self) -> u64 {
+        let working = self.working_bytes() - self.scaled(WORKING_BYTES_MAX);
+        let partial = self.partial_request_bytes() - self.scaled(PARTIAL_BYTES_MAX);
+        (working + 4 * partial) as u64
+    }
+
     fn log_index_bytes(&self) -> u64 {
         self.total / 32
     }
@@ -132,6 +141,8 @@ const BUFFER_BYTES_MIN: u64 = 48 << 20;
 /// The memory of all buffers at their maximum sizes: 512 MiB of responses, 384 MiB of working
 /// memory, 768 MiB of requests, 256 MiB of WAL entries and 128 MiB of watches.
 const BUFFER_BYTES_MAX: u64 = 2048 << 20;
+const WORKING_BYTES_MAX: u64 = 384 << 20;
+const PARTIAL_BYTES_MAX: u64 = 32 << 20;
 /// The memory of an idle connection.
 const CONNECTION_BYTES: u64 = 32 << 10;
 /// The memory per entry of a snapshot interval: the log covers two intervals, and each entry takes

@@ -161,11 +161,13 @@ fn memory_that_a_reader_holds_is_not_reused() {
         |cluster: &Cluster| cluster.cells[0].running.as_ref().unwrap().0.stats().pinned_ms;
     cluster.now_ms += 2000;
     cluster.run(200);
-    assert!(pinned_ms(&cluster) > 0);
+    assert_eq!(pinned_ms(&cluster), 0, "no write is waiting for the memory yet");
     let op = Op::Put { key: b"b", value: b"1" };
     let command = Command::WriteOnce { id: 1, since_index: u64::MAX >> 1, op: op.clone() };
     let request = cluster.send_write(0, &command);
     assert_eq!(cluster.wait(0, request), Response::Refused(Refusal::BUSY));
+    cluster.run(10);
+    assert!(pinned_ms(&cluster) > 0);
     drop(reader);
     writer.write(&mut cluster, op).unwrap();
     cluster.run(1);

@@ -5,7 +5,7 @@
 //! `TEST_MEMORY` sets the limit of each cgroup (default `256MiB`), and `SEED` the random kills.
 
 use std::fs::File;
-use std::io::{BufWriter, Write};
+use std::io::{BufRead, BufReader, BufWriter, Write};
 use std::net::SocketAddr;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -327,27 +327,36 @@ impl Torture {
 
     /// Reads the whole history on both ports.
     async fn watch_from_the_oldest_revision(&mut self) {
-        // An almost full store keeps little history, so create some that it has space for.
-        self.import("k/large/", 32, LARGE_VALUE_BYTES);
+        // An almost full store keeps no history, so create one while there is space for it.
+        self.succeed(&["del", "--prefix", "k/", "--yes"]);
+        self.succeed(&["put", "k/first", "1"]);
+        let first = self.settle("before creating a history").await.revision;
+        self.succeed(&["compact", &first.to_string()]);
+        while self.settle("freeing memory").await.store_bytes > self.store_bytes_max / 8 {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            assert!(self.started.elapsed() < 6 * TIMEOUT, "the memory was never freed");
+        }
+        let keys = (self.store_bytes_max / 4).min(OVERWRITTEN_BYTES_MAX / 4) / LARGE_VALUE_BYTES;
+        (0..2).for_each(|_| assert!(self.import("k/large/", keys, LARGE_VALUE_BYTES)));
         let status = self.settle("before watching").await;
         let oldest = status.oldest_revision;
         let args = ["watch", "--prefix", "k/", "--prev", "--rev", &oldest.to_string()];
-        let mut native = self.cli(&args).spawn().unwrap();
+        let mut native = self.cli(&args).stdout(Stdio::piped()).spawn().unwrap();
+        let lines = BufReader::new(native.stdout.take().unwrap()).lines();
         let mut watcher = Connection::open(self.nodes[1].etcd).await;
         let watch = format!("create_request {{ {ALL} prev_kv: true start_revision: {oldest} }}");
-        let mut events = watcher.open_stream("Watch/Watch", &watch).await.unwrap();
-        loop {
-            let response = events.next().await.unwrap().expect("the watch stays open");
+        let mut responses = watcher.open_stream("Watch/Watch", &watch).await.unwrap();
+        self.succeed(&["put", "k/last", "1"]);
+        let mut events = 0;
+        // Each revision has one change, and the last one is the put above.
+        while events < status.revision + 2 - oldest {
+            let response = responses.next().await.unwrap().expect("the watch stays open");
             let field = |name| response.get_field_by_name(name).unwrap();
-            let header = field("header");
-            let revision = header.as_message().unwrap().get_field_by_name("revision").unwrap();
-            let is_last = revision.as_i64() == Some(status.revision as i64);
-            if field("canceled").as_bool().unwrap()
-                || is_last && !field("created").as_bool().unwrap()
-            {
-                break;
-            }
+            assert_eq!(field("canceled").as_bool(), Some(false));
+            events += field("events").as_list().unwrap().len() as u64;
         }
+        assert!(events > 32, "the history has only {events} changes");
+        assert!(lines.map_while(Result::ok).any(|line| line.contains("k/last")), "the watch ended");
         native.kill().unwrap();
         native.wait().unwrap();
         self.settle("watch from the oldest revision").await;

@@ -89,8 +89,10 @@ pub(super) const TOO_MANY_REQUESTS: Error = Error(Code::ResourceExhausted, "too 
 pub(super) const RESPONSE_TOO_LARGE: Error =
     Error(Code::ResourceExhausted, "the response exceeds 4 GiB: request fewer keys");
 /// A streamed response ended early. If the request was a write, it has been applied.
-pub(super) const RESPONSE_INTERRUPTED: Error =
-    Error(Code::Unavailable, "the response was interrupted because it was read too slowly");
+pub(super) const RESPONSE_INTERRUPTED: Error = Error(
+    Code::Unavailable,
+    "the response was interrupted: the client stopped reading, or writes needed the memory",
+);
 pub(super) const TIMED_OUT: Error = Error(Code::Unavailable, "request timed out");
 /// The write may or may not have been applied.
 pub(super) const UNKNOWN_OUTCOME: Error =

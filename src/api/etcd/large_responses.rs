@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::call::Call;
 use super::errors::{self, Result};
@@ -109,7 +109,8 @@ pub(super) async fn wait_for_space(call: &Call, bytes: usize) -> Result<()> {
     if bytes > WHOLE_BYTES_MAX { call.wait_for_capacity().await } else { Ok(()) }
 }
 
-/// Waits until `reservation` covers `bytes` of working memory.
+/// Waits until `reservation` covers `bytes` of working memory. A request that already holds some
+/// does not wait, because two such requests would block each other.
 ///
 /// # Errors
 /// If the node has less working memory, or it does not become available in time.
@@ -121,8 +122,11 @@ pub(super) async fn reserve(
     if bytes <= reservation.bytes() {
         return Ok(());
     }
-    let reserved = call.service().limits.working.reserve(reservation, bytes);
-    let reserved = timeout_at(call.deadline, reserved).await;
+    let working = &call.service().limits.working;
+    // Leave a margin for keys that are written before the response is built.
+    let bytes = (bytes + bytes / 8).min(working.bytes_max()).max(bytes);
+    let deadline = if reservation.is_held() { Instant::now() } else { call.deadline };
+    let reserved = timeout_at(deadline, working.reserve(reservation, bytes)).await;
     reserved.map_err(|_| errors::TOO_MANY_REQUESTS)?.map_err(errors::of_exceeded_pool)
 }
 

@@ -12,7 +12,7 @@ use crate::api::tls::Acceptors;
 use crate::metrics::Calls;
 use crate::pki::{Identity, Role};
 use crate::proto::command::Revision;
-use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
+use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, TXN_TOTAL_FACTOR};
 use crate::quic::Keyring;
 use crate::server::{Caller, EtcdTls, Service, Settings};
 use crate::tls::ClientAuth;
@@ -93,6 +93,11 @@ impl Shared {
         }
     }
 
+    /// An upper bound on the list items of a valid request, such as a transaction's operations.
+    pub(super) fn request_items_max(&self) -> usize {
+        (2 * TXN_TOTAL_FACTOR * self.service.limits.txn_operations_max).max(REQUEST_ITEMS_MIN)
+    }
+
     /// The maximum size of a request message.
     pub(super) fn request_bytes_max(&self) -> usize {
         self.service.limits.value_bytes_max + REQUEST_OVERHEAD_BYTES_MAX
@@ -101,6 +106,8 @@ impl Shared {
 
 /// The client name under which the frontend performs its own writes.
 const FRONTEND_NAME: &str = "etcd-door";
+/// The list items that a request may have, however low `txn_max` is.
+const REQUEST_ITEMS_MIN: usize = 1024;
 /// The allowance for everything in a request except one value, such as a transaction's keys.
 const REQUEST_OVERHEAD_BYTES_MAX: usize = 512 << 10;
 

@@ -54,7 +54,7 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
         // Yield between pages, so that a scan does not delay heartbeats.
         tokio::task::yield_now().await;
         let waited = timeout(READER_TIMEOUT, stream.wait_for_capacity(QUEUED_BYTES_MAX)).await;
-        if waited.is_err() || service.must_release_reader(false) {
+        if waited.is_err() || service.must_release_reader(true) {
             // Drop the store reader, so that the scan does not keep obsolete store memory
             // allocated.
             reader = None;

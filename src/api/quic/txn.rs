@@ -6,8 +6,10 @@
 //! not stall the node's event loop.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
 
 use super::rows;
 use super::streams::{STREAM_REPLY_BYTES, Stream};
@@ -15,7 +17,7 @@ use crate::api::blocking::spawn_blocking_with;
 use crate::auth::accesses;
 use crate::metrics;
 use crate::node::{ReadView, Response};
-use crate::proto::client::{Consistency, Query, Refusal, Reply, StepResult};
+use crate::proto::client::{Consistency, Query, Refusal, Reply, ScanMode, StepResult};
 use crate::proto::command::{Command, Op, Outcome, Revision};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::limits::LARGE_BYTES;
@@ -66,11 +68,12 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
         applied.send(request_id, &txn, stream);
         return Ok(());
     }
+    let has_rows = txn.steps.iter().any(returns_rows);
     drop(txn);
     let Applied { view, done, succeeded } = applied;
     // Drop the read view, so that a stalled client does not keep obsolete store memory allocated.
     drop(view);
-    let Some(permit) = long_read_permit(stream).await else { return Ok(()) };
+    let Some(permit) = long_read_permit(stream, has_rows).await else { return Ok(()) };
     let view = service.read_from(&stream.caller, done.revision).await;
     let view = view.map_err(|refusal| match succeeded {
         None => Reply::Refused(refusal),
@@ -92,19 +95,33 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
 
 /// Waits for a thread, for working memory and for space for the reply. Returns `None` if the client
 /// has disconnected.
-async fn long_read_permit(stream: &Stream) -> Option<(SemaphorePermit<'static>, Reservation)> {
+async fn long_read_permit(
+    stream: &Stream,
+    has_rows: bool,
+) -> Option<(SemaphorePermit<'static>, Reservation)> {
     let working = &stream.service.limits.working;
+    // The rows are collected, converted and encoded.
+    let bytes = if has_rows { 3 * rows_bytes_max(&stream.service) } else { 0 };
     loop {
         stream.wait_for_capacity(STREAM_REPLY_BYTES).await.ok()?;
-        let permit = LONG_READS.acquire().await.expect("LONG_READS must never be closed");
         let mut reservation = Reservation::default();
-        // The rows are collected, converted and encoded.
-        let bytes = (3 * rows_bytes_max(&stream.service)).min(working.bytes_max());
-        working.reserve(&mut reservation, bytes).await.ok()?;
+        let reserved = working.reserve(&mut reservation, bytes.min(working.bytes_max()));
+        if timeout(RESERVE_TIMEOUT, reserved).await.is_err() {
+            continue;
+        }
+        let permit = LONG_READS.acquire().await.expect("LONG_READS must never be closed");
         // Other replies may have used up the space in the meantime.
         if !stream.caller.account.replies.is_full() {
             return Some((permit, reservation));
         }
+    }
+}
+
+fn returns_rows(step: &Step<'_>) -> bool {
+    match step {
+        Step::Select(select) => select.mode != ScanMode::Count,
+        Step::Put { previous, .. } | Step::Delete { previous, .. } => *previous,
+        Step::If { .. } => false,
     }
 }
 
@@ -244,6 +261,8 @@ const RESULTS_UNAVAILABLE: Refusal = Refusal::Unknown;
 const RESULTS_BYTES_MAX: usize = 16 << 20;
 /// The memory limit for result rows. A row without a value takes almost 4 × its encoded size.
 const ROWS_BYTES_MAX: usize = 4 * RESULTS_BYTES_MAX;
+/// How long a transaction waits for working memory before it lets smaller requests go first.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most keys to read inline without delaying heartbeats. More are read on a blocking thread.
 const STEPS_MAX: usize = 4096;
 /// Limits concurrent reads of large results, each of which may occupy a CPU.

@@ -24,8 +24,18 @@ pub(super) struct Backpressure {
     /// The size to which the shards may grow during the running compaction, which duplicates all
     /// writes made in the meantime.
     pub(super) compacting_bytes_max: u64,
-    /// Ticks for which readers have held replaced shards whose memory is needed.
-    pinned_ticks: u32,
+    pin: Option<Pin>,
+}
+
+/// A period in which readers hold replaced shards, and the store cannot grow or be compacted.
+#[derive(Clone, Copy)]
+struct Pin {
+    /// The store size at the start of the period.
+    store_bytes: u64,
+    /// The number of writes that had been rejected at the start of the period.
+    refused: u64,
+    /// Ticks since a write was first rejected, or applying was first paused.
+    needed_ticks: u32,
 }
 
 impl Node {
@@ -74,10 +84,11 @@ impl Node {
             return Some(u64::MAX);
         }
         let bytes = self.store.bytes();
-        if self.must_compact() || self.is_pinned() || bytes > self.compacting_bytes_max() {
+        if self.must_compact() || self.has_outgrown_pin() || bytes > self.compacting_bytes_max() {
             return None;
         }
-        let free = self.ceiling_bytes().saturating_sub(self.store.counted_bytes());
+        let used = self.store.counted_bytes() + self.store.retired_bytes();
+        let free = self.ceiling_bytes().saturating_sub(used);
         let step = free.max(self.limit_bytes() / RECLAIM_DIVISOR);
         Some(bytes.saturating_add(step).min(self.compacting_bytes_max()))
     }
@@ -111,13 +122,31 @@ impl Node {
         retired > 0 && self.store.counted_bytes() + retired > self.ceiling_bytes()
     }
 
+    /// Whether the store has grown noticeably while readers hold needed memory. Entries that add
+    /// little are still applied, so that a follower keeps serving reads.
+    fn has_outgrown_pin(&self) -> bool {
+        let allowance = self.limit_bytes() / RECLAIM_DIVISOR;
+        let has_grown = |pin: Pin| self.store.counted_bytes() > pin.store_bytes + allowance;
+        self.snapshots.backpressure.pin.is_some_and(has_grown)
+    }
+
+    /// Tracks how long writes have been waiting for the memory that readers hold.
     pub(in crate::node) fn count_pinned_ticks(&mut self, ticks: u32) {
-        let so_far = self.pinned_ticks().saturating_add(ticks);
-        self.snapshots.backpressure.pinned_ticks = if self.is_pinned() { so_far } else { 0 };
+        if !self.is_pinned() {
+            self.snapshots.backpressure.pin = None;
+            return;
+        }
+        let is_paused = self.apply_bytes_max().is_none();
+        let refused = self.outcomes.refused;
+        let new = Pin { store_bytes: self.store.counted_bytes(), refused, needed_ticks: 0 };
+        let pin = self.snapshots.backpressure.pin.get_or_insert(new);
+        if is_paused || refused > pin.refused {
+            pin.needed_ticks = pin.needed_ticks.saturating_add(ticks);
+        }
     }
 
     pub(in crate::node) fn pinned_ticks(&self) -> u32 {
-        self.snapshots.backpressure.pinned_ticks
+        self.snapshots.backpressure.pin.map_or(0, |pin| pin.needed_ticks)
     }
 
     pub(super) fn entries_after_snapshot(&self) -> u64 {

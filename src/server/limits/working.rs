@@ -61,6 +61,11 @@ impl WorkingMemory {
 }
 
 impl Reservation {
+    /// Whether the request holds memory of the pool. If so, waiting for more could deadlock.
+    pub fn is_held(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// The memory that the request may use.
     pub fn bytes(&self) -> usize {
         self.0.as_ref().map_or(UNRESERVED_BYTES, |permit| permit.num_permits() * KIB)

@@ -103,8 +103,10 @@ where
     Q: Message + Default + 'static,
     F: Future<Output = Result<UnaryResponse>> + Send + 'static,
 {
-    let handler = move |call, message| -> ResponseFuture {
-        match framing::decode(message) {
+    let is_txn = name == "Txn";
+    let handler = move |call: Call, message: Bytes| -> ResponseFuture {
+        let checked = framing::check_items(&message, is_txn, call.shared.request_items_max());
+        match checked.and_then(|()| framing::decode(message)) {
             Ok(request) => Box::pin(handler(call, request)),
             Err(status) => Box::pin(async { Err(status) }),
         }

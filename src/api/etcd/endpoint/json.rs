@@ -118,6 +118,11 @@ async fn encode(
         error.downcast::<Status>().map_or_else(|_| errors::TOO_LARGE.into(), |status| *status)
     })?;
     let body = body.to_bytes();
+    // Each item takes far more memory once it is parsed. Base64 contains none of these bytes.
+    let separators = body.iter().filter(|byte| matches!(byte, b'{' | b'[' | b',')).count();
+    if separators > SEPARATORS_PER_ITEM * call.shared.request_items_max() {
+        return Err(errors::TOO_MANY_OPERATIONS.into());
+    }
     let framed = frames(&body, &descriptor.input())
         .map_err(|error| Status::invalid_argument(errors::excerpt(&error)))?;
     let mut request = Request::new(Body::new(Full::new(framed)));
@@ -303,5 +308,7 @@ fn http_status(code: Code) -> StatusCode {
     StatusCode::from_u16(number).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
+/// The opening brackets and commas that a request may have for each of its list items.
+const SEPARATORS_PER_ITEM: usize = 8;
 /// A message of this size takes about a millisecond to convert to JSON.
 const LONG_BYTES: usize = 64 << 10;

@@ -212,8 +212,9 @@ async fn list_keys(call: &Call, id: LeaseId, reservation: &mut Reservation) -> R
         if bytes <= bytes_max {
             return large_responses::wait_for_space(call, bytes).await.map(|()| keys);
         }
-        // Leave a margin for keys that are attached in the meantime.
-        large_responses::reserve(call, reservation, bytes + bytes / 8).await?;
+        drop(keys);
+        *reservation = Reservation::default();
+        large_responses::reserve(call, reservation, bytes).await?;
     }
 }
 

@@ -267,7 +267,7 @@ pub(crate) async fn snapshot(
     while let Some(chunk) = chunks.recv().await {
         responses.send(chunk).await;
     }
-    let gone = |_| Status::cancelled("the client disconnected or stopped reading");
+    let gone = |_| Status::from(errors::RESPONSE_INTERRUPTED);
     sent.await.map_err(|_| errors::STOPPED)?.map_err(gone)
 }
 

@@ -96,7 +96,7 @@ async fn send(
     responses.wait_for_capacity().await;
     drop(sending);
     if let Ok(Some(view)) = holder.await
-        && !call.service().must_release_reader(false)
+        && !call.service().must_release_reader(true)
     {
         return Ok(view);
     }

@@ -11,6 +11,7 @@ use crate::api::etcd::large_responses::Output;
 use crate::api::etcd::wire::rows::RowMessage;
 use crate::auth::accesses;
 use crate::node::ReadView;
+use crate::proto::client::ScanMode;
 use crate::proto::range::End;
 use crate::proto::txn::{Select, Sort, Step, Txn};
 use crate::server::Reservation;
@@ -61,15 +62,23 @@ pub(super) async fn reserve_before_write(
     request: &dyn Encode,
 ) -> Result<Reservation> {
     let mut reservation = Reservation::default();
-    let may_be_large = |step: &Step<'_>| match step {
-        Step::Select(Select { keys, .. }) | Step::Delete { keys, previous: true } => {
-            call.is_json || keys.to != End::One
+    let has_many_rows = |step: &Step<'_>| match step {
+        Step::Select(Select { keys, limit, mode, .. }) => {
+            keys.to != End::One && *mode != ScanMode::Count && *limit > FEW_ROWS
         }
-        Step::Put { previous, .. } => call.is_json && *previous,
-        Step::Delete { .. } | Step::If { .. } => false,
+        Step::Delete { keys, previous } => *previous && keys.to != End::One,
+        Step::Put { .. } | Step::If { .. } => false,
     };
-    if txn.steps.iter().any(may_be_large) {
-        let view = call.read_view(&accesses::of_txn(txn), false).await?;
+    let has_rows = |step: &Step<'_>| match step {
+        Step::Select(_) => true,
+        Step::Put { previous, .. } | Step::Delete { previous, .. } => *previous,
+        Step::If { .. } => false,
+    };
+    let is_large = txn.steps.iter().any(has_many_rows);
+    if is_large || call.is_json && txn.steps.iter().any(has_rows) {
+        call.confirm_auth().await?;
+        // A few rows are measured in local state, which saves a round trip to the leader.
+        let view = call.read_view(&accesses::of_txn(txn), !is_large).await?;
         let unchanged = TxnOutcome { revision: view.at, has_changed: false };
         let measured = measure(call, txn, request, (&view, unchanged), &mut reservation).await?;
         // Without a message, the transaction reads a compacted revision and will be rejected.
@@ -134,3 +143,6 @@ async fn measure<'a>(
 pub(super) fn mismatch() -> Status {
     Status::internal("the transaction's results do not match its operations")
 }
+
+/// Over gRPC, a range with a limit up to this needs no working memory, even if it is sorted.
+const FEW_ROWS: u64 = 256;

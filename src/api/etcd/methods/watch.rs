@@ -246,6 +246,8 @@ impl Stream {
             + 2 * bytes
             + large_responses::json_bytes(&self.call, bytes, 2 * events);
         loop {
+            // Wait for the client first, so that no working memory is held while it is not reading.
+            self.responses.wait_for_capacity().await;
             let mut reservation = Reservation::default();
             let working = &self.call.service().limits.working;
             if let Err(ExceedsPool { bytes_max, .. }) =
@@ -265,9 +267,6 @@ impl Stream {
                 watch.large = Some((revision, reservation));
                 return Ok(true);
             }
-            // Do not hold the node's working memory while waiting for this client.
-            drop(reservation);
-            self.responses.wait_for_capacity().await;
         }
     }
 

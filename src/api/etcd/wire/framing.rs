@@ -14,6 +14,7 @@ use http::{HeaderMap, Request};
 use http_body_util::BodyExt;
 use hyper::body::Body as HttpBody;
 use prost::Message;
+use prost::encoding::{self, DecodeContext, WireType};
 use tonic::Status;
 use tonic::body::Body;
 
@@ -64,6 +65,54 @@ impl<Q: Message + Default> Requests<Q> {
         decode(self.0.only().await?)
     }
 }
+
+/// Rejects a large request with more than `items_max` list items, including those of nested
+/// transactions. An item of two bytes takes over 100 bytes once it is decoded.
+///
+/// # Errors
+/// If there are too many items. A malformed message is left to [`decode`].
+pub(crate) fn check_items(message: &[u8], is_txn: bool, items_max: usize) -> Result<()> {
+    if message.len() <= UNCHECKED_BYTES {
+        return Ok(());
+    }
+    let mut items = 0;
+    let mut messages = vec![message];
+    while let Some(message) = messages.pop() {
+        for (tag, item) in length_delimited(message) {
+            items += 1;
+            if is_txn && TXN_BRANCHES.contains(&tag) {
+                let nested = length_delimited(item).filter(|(tag, _)| *tag == NESTED_TXN);
+                messages.extend(nested.map(|(_, txn)| txn).take(items_max + 1));
+            }
+            if items + messages.len() > items_max {
+                return Err(errors::TOO_MANY_OPERATIONS.into());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Iterates over the numbers and contents of a message's length-delimited fields.
+fn length_delimited(mut message: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        loop {
+            let (tag, kind) = encoding::decode_key(&mut message).ok()?;
+            if kind == WireType::LengthDelimited {
+                let length = usize::try_from(encoding::decode_varint(&mut message).ok()?).ok()?;
+                let (content, rest) = message.split_at_checked(length)?;
+                message = rest;
+                return Some((tag, content));
+            }
+            encoding::skip_field(kind, tag, &mut message, DecodeContext::default()).ok()?;
+        }
+    })
+}
+
+/// A request up to this size is decoded without counting its items.
+const UNCHECKED_BYTES: usize = 16 << 10;
+/// Protobuf field numbers: the branches of `TxnRequest`, and `RequestOp.request_txn`.
+const TXN_BRANCHES: [u32; 2] = [2, 3];
+const NESTED_TXN: u32 = 4;
 
 pub(crate) fn decode<Q: Message + Default>(message: Bytes) -> Result<Q> {
     Q::decode(message).map_err(|error| Status::internal(error.to_string()))
@@ -219,6 +268,22 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn items_are_counted_in_nested_transactions_before_decoding() {
+        let field = |tag: u32, content: Vec<u8>| {
+            let mut message = Vec::new();
+            encoding::bytes::encode(tag, &content, &mut message);
+            message
+        };
+        let compares = [0x0a, 0].repeat(10_000);
+        let nested = field(2, field(NESTED_TXN, compares.clone()));
+        for message in [&compares, &nested] {
+            assert!(check_items(message, true, 2048).is_err());
+            assert!(check_items(message, true, 20_000).is_ok());
+        }
+        assert!(check_items(&nested, false, 2048).is_ok(), "a value is not a list");
+    }
     use crate::api::etcd::messages::etcdserverpb::LeaseGrantRequest as Sent;
     use crate::api::etcd::wire::responses::frame;
 
