@@ -33,7 +33,7 @@ pub(super) struct Snapshots {
     backpressure: Backpressure,
     requests: SnapshotRequests,
     /// Bytes appended to the log since the last checkpoint started.
-    log_bytes: u64,
+    pub(super) log_bytes: u64,
     /// Ticks since the last appended entry or client read.
     quiet_ticks: u32,
     /// The index of the last snapshot delivered to a follower, and the ticks since then.
@@ -276,6 +276,8 @@ impl Node {
     fn start_checkpoint(&mut self, is_for_growth: bool) -> Option<CheckpointJob> {
         let applied = self.store.applied_index();
         let term = self.raft.term_at(applied)?;
+        // Record the headroom now: the previous checkpoint may have ended in this same turn.
+        self.update_disk_space();
         self.snapshots.checkpoint = if self.snapshots.is_corrupt {
             CheckpointState::Rewriting
         } else {

@@ -339,15 +339,17 @@ impl Node {
         too_small
     }
 
-    /// Whether a member can hold a store of this size. A member that is as large as the leader
-    /// always can. A voter has a margin, because the last write may exceed the limit, and is not
-    /// paused for data that it already holds.
+    /// Whether a member can hold a store of this size. A member that is as large as the leader can
+    /// hold the leader's full store. A voter has a margin, because the last write may exceed the
+    /// limit, and is not paused for data that it already holds.
     fn fits(&self, id: NodeId, bytes: u64) -> bool {
         let Some(report) = self.report_of(id) else { return true };
         let max = report.store_bytes_max;
         let voter_max = max.max(report.store_bytes).saturating_add(max / 8);
         let is_voter = self.raft.membership().is_voter(id);
-        max >= self.settings.store_bytes_max || bytes <= if is_voter { voter_max } else { max }
+        let own_max = self.settings.store_bytes_max;
+        let is_as_large = max >= own_max && bytes <= own_max.saturating_add(own_max / 4);
+        is_as_large || bytes <= if is_voter { voter_max } else { max }
     }
 
     /// Lets paused members that can hold the current store skip its earlier sizes: takes a snapshot

@@ -20,6 +20,8 @@ pub(super) struct DiskUsage {
     snapshot_bytes: [u64; 2],
     /// The bytes of new data that the disk can take; 0 if it is full.
     pub(super) headroom_bytes: u64,
+    /// The headroom before the snapshot in progress was started.
+    before_snapshot_bytes: u64,
 }
 
 impl Default for DiskUsage {
@@ -29,6 +31,7 @@ impl Default for DiskUsage {
             snapshot_index: None,
             snapshot_bytes: [0; 2],
             headroom_bytes: u64::MAX,
+            before_snapshot_bytes: u64::MAX,
         }
     }
 }
@@ -51,22 +54,26 @@ impl Node {
             let older = usage.snapshot_index.map_or(newest, |_| usage.snapshot_bytes[1]);
             (usage.snapshot_index, usage.snapshot_bytes) = (Some(index), [older, newest]);
         }
-        // The next snapshot replaces the older one if necessary. A snapshot in progress has already
-        // taken an unknown part of its space.
-        let is_writing = self.snapshots.is_writing();
-        let next = self.store.live_bytes() + self.store.keys() * KEY_OVERHEAD_BYTES;
-        let reserved = if is_writing { 0 } else { next.saturating_sub(usage.snapshot_bytes[0]) };
         let (wal_space, wal_bytes) = usage.wal;
-        let headroom_bytes = wal_bytes.saturating_sub(reserved);
+        let headroom_bytes = if self.snapshots.is_writing() {
+            // The snapshot has taken an unknown part of the space that was set aside for it.
+            wal_bytes.min(usage.before_snapshot_bytes.saturating_sub(self.snapshots.log_bytes))
+        } else {
+            // The next snapshot replaces the older one if necessary.
+            let next = self.store.live_bytes() + self.store.keys() * KEY_OVERHEAD_BYTES;
+            wal_bytes.saturating_sub(next.saturating_sub(usage.snapshot_bytes[0]))
+        };
         // `snapshot_log_bytes` scales with the disk, so a small disk is not full from the start.
         let least = (self.settings.value_bytes_max as u64).min(self.settings.snapshot_log_bytes);
-        let is_low = headroom_bytes < least || is_writing && usage.headroom_bytes == 0;
         self.disk_space = match wal_space {
-            DiskSpace::Available if is_low => DiskSpace::Low,
+            DiskSpace::Available if headroom_bytes < least => DiskSpace::Low,
             space => space,
         };
         let is_available = self.disk_space == DiskSpace::Available;
         usage.headroom_bytes = if is_available { headroom_bytes } else { 0 };
+        if !self.snapshots.is_writing() {
+            usage.before_snapshot_bytes = usage.headroom_bytes;
+        }
     }
 
     /// Whether a new snapshot would free disk space: by allowing a WAL segment to be purged, or by

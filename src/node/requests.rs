@@ -219,6 +219,7 @@ impl Node {
             return;
         }
         if self.log.unpersisted_bytes() >= self.settings.memory.unsynced_bytes_max {
+            self.step(Event::DiskBlocking, None, output);
             self.refuse_writes(writes, &Refusal::BUSY);
             return;
         }

@@ -195,6 +195,7 @@ impl Raft {
             transfer: None,
             lease: LeaderLease::default(),
             syncs: AckTimer::default(),
+            is_disk_blocking: false,
             uncommitted_bytes: 0,
             uncommitted: VecDeque::new(),
         }));

@@ -10,6 +10,7 @@
 //!
 //! Nothing here shortens a timeout or changes a lease promise, so lease reads are unaffected.
 
+use super::progress::{Progress, State};
 use super::role::Role;
 use super::{Index, NodeId, Raft};
 
@@ -93,9 +94,21 @@ impl Raft {
     /// entries and its vote before the leader hears from it.
     pub(super) fn transfer_timeout(&self, to: NodeId) -> u32 {
         let Role::Leader(leader) = &self.role else { return 0 };
-        let peak_ticks = leader.peers.get(&to).map_or(0, |peer| peer.acks.peak_ticks);
+        // A transferee is silent only while it persists its vote, which follows the last entry.
+        let is_expected = |peer: &&Progress| {
+            peer.silent_ticks < self.config.election_ticks
+                || peer.match_index == self.log.last_index()
+        };
+        let peer = leader.peers.get(&to).filter(is_expected);
+        let peak_ticks = peer.map_or(0, |peer| peer.acks.peak_ticks);
         let sync_ticks = peak_ticks.saturating_mul(TRANSFER_SYNCS).min(TRANSFER_TICKS_MAX);
         self.config.election_ticks.saturating_add(sync_ticks)
+    }
+
+    pub(super) fn on_disk_blocking(&mut self) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.is_disk_blocking = true;
+        }
     }
 
     /// Advances the leader's latency measurements by one tick. Returns a voter that should take
@@ -108,11 +121,13 @@ impl Raft {
         let Role::Leader(leader) = &mut self.role else { return None };
         let measured = leader.syncs.on_tick(durable, last);
         let waiting = leader.syncs.waiting_ticks;
+        let is_blocked = std::mem::take(&mut leader.is_disk_blocking);
+        let persistence = if is_blocked { PERSISTENCE_IF_BLOCKED } else { PERSISTENTLY_FASTER };
         let mut fastest = None;
         for (&id, peer) in &mut leader.peers {
-            if peer.silent_ticks >= timeout {
-                // The time for which a follower is unreachable says nothing about its disk.
-                peer.acks.waiting_ticks = peer.acks.waiting_ticks.map(|_| 0);
+            if peer.silent_ticks >= timeout || peer.state == State::Snapshot {
+                // The time that a follower needs to return and catch up is not a disk latency.
+                (peer.acks.index, peer.acks.waiting_ticks) = (last, None);
                 peer.faster_ticks = 0;
                 continue;
             }
@@ -124,7 +139,7 @@ impl Raft {
                 _ => peer.faster_ticks.saturating_add(u32::from(waiting.is_some())),
             };
             let is_faster = waiting.is_some_and(|ticks| ticks >= slow)
-                && peer.faster_ticks >= slow.saturating_mul(PERSISTENTLY_FASTER);
+                && peer.faster_ticks >= slow.saturating_mul(persistence);
             let may_lead = voters.contains(&id) && !self.restrictions.contains_key(&id);
             if is_faster && may_lead && peer.match_index > durable {
                 // If the transfer fails, the next attempt needs new measurements.
@@ -151,3 +166,5 @@ const CLEARLY_FASTER: u32 = 4;
 /// A leader transfers leadership after waiting this many times the duration of a slow write, with
 /// no faster write in between: about 5 seconds with default settings and a healthy voter.
 const PERSISTENTLY_FASTER: u32 = 16;
+/// Replaces [`PERSISTENTLY_FASTER`] while the leader's disk causes writes to be rejected.
+const PERSISTENCE_IF_BLOCKED: u32 = 3;

@@ -196,6 +196,8 @@ pub enum Event {
     },
     /// Sends the commit index to the followers now, rather than with the next entry or heartbeat.
     BroadcastCommit,
+    /// The caller rejected writes because too many are waiting for this node's own disk.
+    DiskBlocking,
     /// Replaces the restrictions on members.
     Restrict(BTreeMap<NodeId, super::Restriction>),
     /// Transfers leadership to this voter, or to the most up-to-date one.

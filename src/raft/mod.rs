@@ -447,6 +447,7 @@ impl Raft {
                 self.on_snapshot_received(from, data, term, index, index_term, membership);
             }
             Event::BroadcastCommit => self.send_heartbeats(),
+            Event::DiskBlocking => self.on_disk_blocking(),
             Event::Restrict(restrictions) => self.on_restrict(restrictions),
             Event::Transfer(to) => self.on_transfer(to),
             Event::MembershipReported(members) => self.on_membership_reported(members),

@@ -54,6 +54,8 @@ pub(super) struct Leader {
     pub(super) lease: LeaderLease,
     /// The latency of the leader's own disk.
     pub(super) syncs: AckTimer,
+    /// Whether writes were rejected since the last tick because that disk is behind.
+    pub(super) is_disk_blocking: bool,
     pub(super) uncommitted_bytes: u64,
     /// Last index and bytes of each proposal that is not yet committed.
     pub(super) uncommitted: VecDeque<(Index, u64)>,

@@ -153,6 +153,18 @@ fn a_leader_transfers_leadership_only_if_its_disk_stays_slower() {
 }
 
 #[test]
+fn a_leader_whose_hung_disk_blocks_writes_transfers_leadership_sooner() {
+    let mut cluster = SlowCluster::new(&[FAST; 3], 1);
+    let (leader, _) = cluster.elect();
+    cluster.set_disk(leader, (1 << 30, 1 << 30));
+    for _ in 0..4 * ELECTION_TICKS {
+        cluster.cluster.step(leader, Event::DiskBlocking);
+        cluster.write_for(1);
+    }
+    assert_eq!(cluster.term(), Term(2));
+}
+
+#[test]
 fn a_faster_voter_without_space_does_not_take_over() {
     let mut cluster = SlowCluster::new(&[FAST; 2], 1);
     let (leader, _) = cluster.elect();

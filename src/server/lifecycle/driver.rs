@@ -110,8 +110,8 @@ impl Driver {
     /// because etcd clients never retry a write that may be in flight.
     fn should_delay_shutdown(&self, waited: Duration) -> bool {
         let calls = self.service.metrics.calls.get();
-        waited < TRANSFER_TIMEOUT && self.node.is_transferring()
-            || waited < DRAIN_TIMEOUT && calls.is_some_and(|calls| calls.has_connections())
+        let has_connections = calls.is_some_and(|calls| calls.has_connections());
+        waited < DRAIN_TIMEOUT && (self.node.is_transferring() || has_connections)
     }
 
     /// Collects all input that arrived since the last event-loop iteration.
@@ -400,9 +400,7 @@ impl Leaderless {
     }
 }
 
-/// How long shutdown waits for a leadership transfer.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long shutdown waits for etcd connections to drain.
+/// How long shutdown waits for a leadership transfer, and for etcd connections to drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a node without a leader keeps its watches open.
 const LEADERLESS_WATCH_TIMEOUT: Duration = Duration::from_secs(2);
