@@ -125,6 +125,10 @@ impl Raft {
         let persistence = if is_blocked { PERSISTENCE_IF_BLOCKED } else { PERSISTENTLY_FASTER };
         let mut fastest = None;
         for (&id, peer) in &mut leader.peers {
+            if peer.silent_ticks == u32::MAX {
+                // The follower has yet to respond in this term.
+                continue;
+            }
             if peer.silent_ticks >= timeout || peer.state == State::Snapshot {
                 // The time that a follower needs to return and catch up is not a disk latency.
                 (peer.acks.index, peer.acks.waiting_ticks) = (last, None);
