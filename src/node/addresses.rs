@@ -11,6 +11,9 @@
 //!   over from a member that is still connected.
 //! - That has been so for [`UNDISPUTED_TICKS`], or the log has no address to replace.
 //!
+//! A node also announces its addresses to itself, so that it verifies them before it records them
+//! as leader.
+//!
 //! Every known address is dialed, accepted or not. The certificate verifies that the right node was
 //! reached.
 
@@ -180,6 +183,9 @@ impl Node {
             return;
         }
         let own = self.settings.configured.get(&self.settings.name);
+        // A peer address that replaces one which other members rely on must be verified first.
+        let before = logged.contacts.get(&self.raft.id()).filter(|_| logged.contacts.len() > 1);
+        let own = own.filter(|own| before.is_none_or(|it| it.peer_address == own.peer_address));
         let own = own.map(|contact| (self.raft.id(), contact));
         let current = self.announcements.accepted().chain(own);
         let changed = current.filter(|(id, contact)| logged.contacts.get(id) != Some(*contact));

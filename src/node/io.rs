@@ -64,7 +64,7 @@ pub struct Input {
     pub was_read: bool,
 }
 
-/// An event on an incoming peer connection.
+/// An event on an incoming peer connection, or on the one that stands for this node itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AddressEvent {
     /// The member opened the connection and announced these addresses.

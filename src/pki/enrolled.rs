@@ -69,6 +69,16 @@ impl NewKey {
         Ok(NewKey { path, pem: key.serialize_pem(), public: key.subject_public_key_info() })
     }
 
+    /// Generates a key that has no file, for a request that obtains no certificate.
+    ///
+    /// # Errors
+    /// [`Error`] if no key can be generated.
+    pub fn in_memory() -> Result<NewKey, Error> {
+        let key = new_key()?;
+        let public = key.subject_public_key_info();
+        Ok(NewKey { path: PathBuf::new(), pem: key.serialize_pem(), public })
+    }
+
     /// Signs a message with the private key.
     ///
     /// # Errors

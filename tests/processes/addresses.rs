@@ -100,7 +100,11 @@ fn an_unreachable_advertised_address_does_not_replace_the_committed_one() {
     let typo = format!("{net}.33:7101");
     reconfigure(&mut third, &format!("peer = \"{net}.3:7101"), &format!("peer = \"{typo}"));
     run_until(&first.dir, "cat log", |log| log.contains("keeping the previous address of db3"));
+    // Nor does the node record the address itself as leader.
+    run_until(&third.dir, "cat log", |log| log.contains("keeping the previous address of db3"));
+    run_until(&first.dir, "quicraft transfer db3", |_| true);
     run_until(&first.dir, "quicraft put greeting hello", |_| true);
+    run_until(&first.dir, "quicraft transfer db1", |_| true);
     let list = format!("quicraft member list --endpoints {net}.1:7001");
     run_until(&first.dir, &list, |list| list.contains(&format!("{net}.3:7101")));
 }

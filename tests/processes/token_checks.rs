@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::addresses::{stop, three_nodes};
-use crate::harness::documents::{run, run_until};
+use crate::harness::documents::{run, run_until, shell};
 use crate::join_tokens::{Machines, voters};
 
 const NEW: &str = "quicraft node --new --name db1";
@@ -47,6 +47,21 @@ fn a_token_is_rejected_in_a_directory_of_another_cluster() {
     let _joined = machines.start(5, &new.next);
     stop(&mut new);
     refused(&dir, &line, "certs belongs to another cluster");
+}
+
+#[test]
+fn a_restart_with_the_join_command_needs_no_new_key_and_no_running_peer() {
+    let machines = Machines::new();
+    let mut first = machines.start(1, NEW);
+    let mut second = machines.start(2, &first.next);
+    stop(&mut second);
+    stop(&mut first);
+    // No key file can be created or read at this path.
+    fs::create_dir(second.dir.join("certs/new.ca.key")).unwrap();
+    let log = fs::File::create(second.dir.join("log")).unwrap();
+    let mut restart = shell(&second.dir, &format!("exec {}", first.next));
+    second.process = restart.stderr(log).spawn().unwrap();
+    run_until(&second.dir, "cat log", |log| log.contains("ready: "));
 }
 
 #[test]

@@ -106,7 +106,12 @@ impl World {
         if !has_moves || location.ticks % UPDATE_TICKS != 1 {
             return;
         }
-        let Some(process) = &self.hosts[node].process else { return };
+        let Host { location, process: Some(process), .. } = &mut self.hosts[node] else { return };
+        if location.ticks == 1 {
+            let own = AddressEvent::Announced(id_of(node), location.contact.clone());
+            let events = [own, AddressEvent::Verified];
+            process.input.addresses.extend(events.map(|event| (2 * node as u64, event)));
+        }
         let known: Vec<String> = process.node.known_nodes().into_values().flatten().collect();
         for other in (0..self.hosts.len()).filter(|other| *other != node) {
             let Location { contact, moves, .. } = &self.hosts[other].location;

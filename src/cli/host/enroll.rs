@@ -71,7 +71,8 @@ pub(super) async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
     };
     let own = settings.members.iter().find(|member| member.name == *name).cloned();
     let own = own.expect("a valid configuration lists this node");
-    let key = NewKey::load_or_generate(certs)?;
+    // A restart must write nothing, because the disk may be full or read-only.
+    let key = NewKey::in_memory()?;
     let request = NodeRequest {
         request: Request {
             name: (exists || given.is_given("name")).then(|| name.clone()),
@@ -84,15 +85,16 @@ pub(super) async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
         client_address: own.client_address,
         step: Step::Query,
     };
-    let enrollment = Enrollment { via, token, key, request, settings };
+    let mut enrollment = Enrollment { via, token, key, request, settings };
     if is_enrolled {
-        let is_new = enrollment.is_new_token().await;
-        let is_new = is_new.and_then(|is_new| check_host(keys, host_given).map(|()| is_new));
-        if !matches!(is_new, Ok(true)) {
-            enrollment.key.remove();
-            return is_new;
+        let is_new = enrollment.is_new_token().await?;
+        check_host(keys, host_given)?;
+        if !is_new {
+            return Ok(false);
         }
     }
+    enrollment.key = NewKey::load_or_generate(certs)?;
+    enrollment.request.request.public_key.clone_from(&enrollment.key.public);
     listeners::check_free(&given.settings)?;
     let has_fixed_data = exists || given.is_given("data");
     let plan = enrollment.check(has_fixed_data).await?;

@@ -32,7 +32,7 @@ use crate::server::peers::links::Links;
 use crate::server::peers::{accept, addresses, intake};
 use crate::server::setup::{open_options, own_member};
 use crate::server::{
-    Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings, certificate_hosts,
+    Error, Gates, JoinFn, Member, Overview, Phase, Published, Service, Settings, certificate_hosts,
     certificates,
 };
 use crate::store::snapshot;
@@ -100,8 +100,7 @@ pub async fn run(
     let peers = accept::PeerListener { receiver, service: Arc::clone(&service) };
     task::spawn(Arc::new(peers).accept(ports.peer.clone()));
     start_frontends(Arc::clone(&service), ports.client.clone(), keyring);
-    let mut background = spawn_background(&service, overview, watch);
-    background.spawn(addresses::watch_own(Arc::clone(&service), own_member(settings)?.clone()));
+    let mut background = spawn_background(&service, overview, watch, own_member(settings)?);
     let result = match opening {
         Opening::Ready(opened) => {
             let Opened { node, writer, notes, promise } = *opened;
@@ -145,9 +144,11 @@ fn spawn_background(
     service: &Arc<Service>,
     overview: &Overview,
     certificates: Boxed<'static, ()>,
+    own: &Member,
 ) -> JoinSet<()> {
-    let work: [Boxed<'static, ()>; 4] = [
+    let work: [Boxed<'static, ()>; 5] = [
         certificates,
+        Box::pin(addresses::watch_own(Arc::clone(service), own.clone())),
         Box::pin(housekeeping(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),
         Box::pin(evaluation::run(Arc::clone(service), Arc::clone(&overview.finding_log))),

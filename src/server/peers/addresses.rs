@@ -9,6 +9,7 @@ use quinn::Connection;
 use tokio::time::sleep;
 
 use crate::node::AddressEvent;
+use crate::proto::address::check_address;
 use crate::raft::{Contact, NodeId};
 use crate::server::{Member, Service};
 use crate::text;
@@ -57,22 +58,42 @@ async fn verify(service: &Service, member: NodeId, contact: &Contact) {
     }
 }
 
-/// Keeps track of whether this machine has lost the node's peer address. Runs until dropped.
+/// Verifies this node's own addresses, and watches for their loss. Runs until dropped.
+pub(crate) async fn watch_own(service: Arc<Service>, own: Member) {
+    let Member { name, peer_address, client_address, .. } = own;
+    let contact = Contact { name, peer_address, client_address };
+    tokio::join!(announce_own(&service, &contact), watch_for_loss(&service, &contact));
+}
+
+async fn announce_own(service: &Service, contact: &Contact) {
+    if check_address(&contact.peer_address).is_err() {
+        return;
+    }
+    let own = service.membership.admission.borrow().own();
+    let report =
+        |event| service.inbox.update(|input| input.addresses.push((OWN_CONNECTION, event)));
+    report(AddressEvent::Announced(own, contact.clone()));
+    verify(service, own, contact).await;
+    report(AddressEvent::Verified);
+}
+
+/// Keeps track of whether this machine has lost the node's peer address.
 ///
 /// An address that is not assigned to the machine may still be forwarded to it. It is therefore
 /// considered lost only if no peer is connected and the node cannot reach itself there.
-pub(crate) async fn watch_own(service: Arc<Service>, own: Member) {
-    let Member { name, peer_address, .. } = own;
+async fn watch_for_loss(service: &Service, Contact { name, peer_address, .. }: &Contact) {
     let dial_back = &service.enrollment.dial_back;
     loop {
         let is_lost = !service.monitoring.traffic.has_incoming()
-            && dial_back.is_unassigned(&peer_address).await
-            && dial_back.reach(&service.credentials(), &name, &peer_address).await.is_err();
+            && dial_back.is_unassigned(peer_address).await
+            && dial_back.reach(&service.credentials(), name, peer_address).await.is_err();
         *service.monitoring.lost_address.lock() = is_lost.then(|| peer_address.clone());
         sleep(OWN_CHECK_INTERVAL).await;
     }
 }
 
+/// The connection ID of this node's own announcement. The IDs of real connections are never 0.
+const OWN_CONNECTION: u64 = 0;
 /// The delay between attempts to reach a member at its announced address.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A new DNS name or route may need a few seconds to work.
