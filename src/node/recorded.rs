@@ -72,6 +72,14 @@ impl Node {
     }
 }
 
+/// Deletes the membership file, if there is one.
+pub(super) fn remove(disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
+    match disk.remove(&wal::membership_path(&dir.join("wal"))) {
+        Err(error) if error.is_not_found() => Ok(()),
+        removed => Ok(removed.and_then(|()| disk.sync_dir(dir)).map_err(wal::Error::from)?),
+    }
+}
+
 /// The latest membership that a stopped node knew, without loading its data. A directory that an
 /// older version wrote has no membership file, so its WAL is scanned instead.
 ///

@@ -160,6 +160,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "revocation: revoked client at a lagging node",
     "revocation: write with a new certificate",
     "role: leader",
+    "salvage: accepted",
     "salvage: refused",
     "session: non-owner's close ignored",
     "session: non-owner's write ignored",

@@ -208,13 +208,20 @@ impl World {
     fn check_salvage(&mut self, node: usize, members: &BTreeSet<NodeId>) -> Result<(), Violation> {
         let options = self.options_on(node, &self.hosts[node].image());
         let disk: Arc<dyn Disk> = Arc::clone(&options.disk);
-        if let Err(node::Error::MembershipLost { .. }) =
-            node::truncate_log(&disk, &options.dir, options.log)
-        {
-            self.coverage.count("salvage: refused");
-            return Ok(());
+        match node::truncate_log(&disk, &options.dir, options.log) {
+            Ok(Some(_)) => self.coverage.count("salvage: accepted"),
+            Err(node::Error::MembershipLost { .. }) => {
+                self.coverage.count("salvage: refused");
+                return Ok(());
+            }
+            other => return Err(format!("n{}: salvage ends with {other:?}", node + 1)),
         }
-        let Ok(Opening::Ready(opened)) = node::open(options) else { return Ok(()) };
+        let opened = match node::open(options) {
+            Ok(Opening::Ready(opened)) => opened,
+            Ok(Opening::Repair(_)) | Err(_) => {
+                return Err(format!("n{} does not start after a salvage", node + 1));
+            }
+        };
         match opened.node.core().membership().members() {
             left if left == *members => Ok(()),
             left => Err(format!("n{}: salvage leaves {left:?} of {members:?}", node + 1)),

@@ -8,6 +8,8 @@ impl World {
     /// Adds the other nodes, and runs until all of them are voters. Faults start afterwards.
     pub(crate) fn join_by_tokens(&mut self) -> Result<(), Violation> {
         self.coverage.count("tokens: cluster built");
+        // Busy clients would spend many times the seed's event budget on the joins.
+        let think_us = std::mem::replace(&mut self.options.think_us, THINK_US);
         for node in 1..self.options.nodes {
             let mut next_request = self.now + self.rng.below(RETRY_US);
             self.run_until("addition", |world| {
@@ -25,7 +27,7 @@ impl World {
             membership.is_some_and(|it| it.voters.len() == world.options.nodes && !it.is_joint())
         })?;
         // Leave the whole event budget to the faults.
-        self.events = 0;
+        (self.events, self.options.think_us) = (0, think_us);
         Ok(())
     }
 
@@ -47,4 +49,6 @@ impl World {
 
 /// The interval at which a joining node repeats its request.
 const RETRY_US: u64 = 50_000;
+/// The clients' think time while nodes join.
+const THINK_US: u64 = 100_000;
 const TIMEOUT_US: u64 = 60_000_000;

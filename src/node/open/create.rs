@@ -119,10 +119,7 @@ fn create_directory(options: &OpenOptions) -> Result<wal::OpenedLog, Error> {
     if !is_blank(&opened.recovered) {
         return Err(Error::NotEmpty(options.dir.clone()));
     }
-    match options.disk.remove(&wal::membership_path(&options.dir.join("wal"))) {
-        Err(error) if !error.is_not_found() => return Err(wal::Error::from(error).into()),
-        Ok(()) | Err(_) => {}
-    }
+    recorded::remove(&*options.disk, &options.dir)?;
     snapshots_dir(&options.disk, &options.dir).create()?;
     Ok(opened)
 }

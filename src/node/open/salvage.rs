@@ -206,6 +206,8 @@ pub fn truncate_log(
     };
     log.discard_through(covered);
     let Some(last) = log.salvage()? else { return Ok(None) };
+    // The record may refer to a discarded address change. The next start writes it again.
+    recorded::remove(&**disk, dir)?;
     log.repair()?;
     Ok(Some(last))
 }
