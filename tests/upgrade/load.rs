@@ -80,11 +80,14 @@ impl Load {
         let rounds = |worker: &Worker| worker.rounds.load(Ordering::Relaxed);
         let before: Vec<u64> = self.workers.iter().map(rounds).collect();
         for (worker, before) in self.workers.iter().zip(before) {
-            until(&worker.name, async || {
-                assert!(!worker.task.is_finished(), "a request of {} failed", worker.name);
-                (rounds(worker) >= before + 10).then_some(())
-            })
-            .await;
+            // Each round has its own timeout, so only a client that stops making progress fails.
+            for round in before + 1..=before + 10 {
+                until(&worker.name, async || {
+                    assert!(!worker.task.is_finished(), "a request of {} failed", worker.name);
+                    (rounds(worker) >= round).then_some(())
+                })
+                .await;
+            }
         }
     }
 
