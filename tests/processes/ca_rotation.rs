@@ -161,7 +161,7 @@ fn etcd_load(
     })
 }
 
-pub(crate) async fn etcd_put(certs: &Path, address: &str) -> std::io::Result<String> {
+async fn etcd_put(certs: &Path, address: &str) -> std::io::Result<String> {
     let read_certs = |file: &str| -> Vec<CertificateDer<'static>> {
         let pem = fs::read(certs.join(file)).unwrap();
         CertificateDer::pem_slice_iter(&pem).map(Result::unwrap).collect()

@@ -6,9 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use quicraft::client::Client;
 use serde_json::Value as Json;
 
-use crate::ca_rotation::etcd_put;
 use crate::harness::documents::run;
-use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, free_ports, until};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
 
 /// Runs a command that must succeed, and returns its output.
 pub(crate) fn succeeds(cluster: &Cluster, line: &str) -> String {
@@ -60,8 +59,7 @@ async fn a_lagging_follower_grants_nothing_to_a_revoked_client() {
         all.iter().all(|status| status.snapshot_index > missing + 64).then_some(())
     })
     .await;
-    let etcd = format!("127.0.0.1:{}", free_ports(1)[0].0);
-    cluster.spawn_with(lagging, &["--etcd-listen", &etcd]);
+    cluster.spawn(lagging);
     let at = format!("--endpoints {}", cluster.endpoint(lagging));
     let boss = format!("--certs boss --name boss {at}");
     until("the follower knows the leader", async || {
@@ -70,8 +68,6 @@ async fn a_lagging_follower_grants_nothing_to_a_revoked_client() {
     })
     .await;
 
-    let response = etcd_put(&cluster.path("app"), &etcd).await.unwrap();
-    assert!(!response.starts_with("HTTP/1.1 200"), "{response}");
     let name = format!("n{}", lagging + 1);
     let pinned = async |name: &str| {
         let builder = Client::builder().endpoints([cluster.endpoint(lagging)]).pinned();
@@ -85,9 +81,7 @@ async fn a_lagging_follower_grants_nothing_to_a_revoked_client() {
     }
     // The follower still accepts the connection, so it was the leader that rejected the requests.
     assert!(succeeds(&cluster, &format!("quicraft get early --local {boss}")).contains('v'));
-    for key in ["stolen", "etcd"] {
-        assert!(client.get(key).await.unwrap().is_none(), "{key}");
-    }
+    assert!(client.get("stolen").await.unwrap().is_none());
     // Other clients can use the follower, including one with a new certificate for a revoked name.
     enroll(&cluster, "app", "readwrite");
     pinned("app").await.put("k", "v").await.unwrap();

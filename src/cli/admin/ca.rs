@@ -104,10 +104,11 @@ fn check_complete(survey: &Survey) -> Result {
     for (name, state) in survey {
         match state {
             Ok(_) => {}
-            Err(error @ (client::Error::Denied { .. } | client::Error::Invalid { .. })) => {
-                return Err(Failure::refused(format!("{name}: {error}")));
+            Err(client::Error::Timeout { .. } | client::Error::Unreachable { .. }) => {
+                down.push(&**name);
             }
-            Err(_) => down.push(&**name),
+            // The member is running, so removing it would not help.
+            Err(error) => return Err(Failure::refused(format!("{name}: {error}"))),
         }
     }
     if down.is_empty() {
