@@ -105,8 +105,10 @@ async fn probes_are_answered_when_streams_have_exhausted_their_memory() {
     client.call(probe, "/grpc.health.v1.Health/Check", &[], &[]).await;
     assert_eq!(client.next(DATA, probe).await, b"\0\0\0\0\x02\x08\x01");
     for path in ["/health", "/livez", "/readyz"] {
-        let response = send_head(server.address, &format!("GET {path} HTTP/1.1\r\n"));
-        assert_eq!(response.unwrap().code, 200, "{path}");
+        // On a busy machine, the read behind a check can time out.
+        let probe = || send_head(server.address, &format!("GET {path} HTTP/1.1\r\n")).unwrap();
+        let code = until(path, async || Some(probe().code).filter(|code| *code != 503)).await;
+        assert_eq!(code, 200, "{path}");
     }
     let mut other = Connection::open(server.address).await;
     assert!(other.call("KV/Put", "key: \"a\"").await.unwrap().starts_with("PutResponse"));

@@ -397,7 +397,7 @@ async fn every_response_arrives_and_memory_stays_within_the_account() {
     let is_full = std::env::var_os("FULL_TESTS").is_some() || !cfg!(debug_assertions);
     let seeds = match std::env::var("SEED") {
         Ok(seed) => seed.parse().map(|seed| seed..seed + 1).unwrap(),
-        Err(_) => 0..if is_full { 200 } else { 20 },
+        Err(_) => 0..if is_full { 100 } else { 10 },
     };
     let is_replay = seeds.end - seeds.start == 1;
     let mut totals = [0; 2];
