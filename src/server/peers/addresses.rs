@@ -2,6 +2,7 @@
 //!
 //! The event loop decides which announced addresses to accept and to record in the Raft log.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,23 +40,39 @@ pub(super) async fn track(
 async fn verify(service: &Service, member: NodeId, contact: &Contact) {
     let Contact { name, peer_address, .. } = contact;
     for attempt in 1_u64.. {
-        let admission = service.membership.admission.borrow().clone();
-        let logged = admission.committed().membership.contacts.get(&member);
-        if logged.is_some_and(|logged| logged.peer_address == *peer_address) {
-            return;
+        // The outgoing link usually provides the proof, which saves a handshake.
+        for _ in 0..POLLS_PER_ATTEMPT {
+            let is_logged = logged_address(service, member).as_ref() == Some(peer_address);
+            if is_logged || is_linked_at(service, member, peer_address) {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
         }
         let credentials = service.credentials();
         let reached = service.enrollment.dial_back.reach(&credentials, name, peer_address).await;
         let Err(why) = reached else { return };
-        if attempt == ATTEMPTS_BEFORE_WARNING && logged.is_some() {
+        if attempt == ATTEMPTS_BEFORE_WARNING && logged_address(service, member).is_some() {
             tracing::warn!(
                 "keeping the previous address of {name}, because it is unreachable at the address \
                  that it advertises, {}: {why}. Correct `peer` in the [[members]] entry on {name}",
                 text::sanitize_fragment(peer_address)
             );
         }
-        sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// A member's peer address in the committed membership.
+fn logged_address(service: &Service, member: NodeId) -> Option<String> {
+    let admission = service.membership.admission.borrow();
+    admission.committed().membership.contacts.get(&member).map(|it| it.peer_address.clone())
+}
+
+/// Whether the outgoing link to a member is connected to `address`, if that is an IP address.
+fn is_linked_at(service: &Service, member: NodeId, address: &str) -> bool {
+    let canonical = |addr: SocketAddr| (addr.ip().to_canonical(), addr.port());
+    let link = service.monitoring.traffic.link(member);
+    let linked = link.map(|link| canonical(link.remote_address()));
+    address.parse::<SocketAddr>().is_ok_and(|address| Some(canonical(address)) == linked)
 }
 
 /// Verifies this node's own addresses, and watches for their loss. Runs until dropped.
@@ -94,8 +111,9 @@ async fn watch_for_loss(service: &Service, Contact { name, peer_address, .. }: &
 
 /// The connection ID of this node's own announcement. The IDs of real connections are never 0.
 const OWN_CONNECTION: u64 = 0;
-/// The delay between attempts to reach a member at its announced address.
-const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often, and how many times before each dial, an announced address is compared with the link.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const POLLS_PER_ATTEMPT: usize = 10;
 /// A new DNS name or route may need a few seconds to work.
-const ATTEMPTS_BEFORE_WARNING: u64 = 3;
+const ATTEMPTS_BEFORE_WARNING: u64 = 5;
 const OWN_CHECK_INTERVAL: Duration = Duration::from_secs(3);
