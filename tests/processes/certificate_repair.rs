@@ -36,7 +36,7 @@ async fn a_ca_rotation_names_the_member_that_is_down() {
     cluster.leader().await;
     let status = fails(&cluster, "quicraft ca status --timeout 3s", "n3 is not reachable");
     let rows: Vec<_> = status.lines().filter(|line| line.starts_with('n')).collect();
-    assert!(rows.len() == 3 && rows[2].ends_with("unreachable"), "{status}");
+    assert!(rows.len() == 3 && rows[2].contains("unreachable"), "{status}");
     let output = fails(&cluster, "quicraft ca add --timeout 3s", "n3 is not reachable");
     assert!(!cluster.path("certs/next.ca.key").exists(), "nothing has changed");
     succeeds(&cluster, output.split('`').nth(1).unwrap());

@@ -50,11 +50,11 @@ async fn a_lagging_follower_grants_nothing_to_a_revoked_client() {
     cluster.term(lagging).await;
     cluster.until_inactive(lagging).await;
     succeeds(&cluster, "quicraft cert revoke boss && quicraft cert revoke app");
-    for number in 0..64 {
+    for number in 0..64_u8 {
         client.put(format!("key {number}"), vec![number; 64 << 10]).await.unwrap();
     }
     until("snapshots on the other nodes", async || {
-        client.put("filler", vec![0; 16 << 10]).await.unwrap();
+        client.put("filler", vec![0_u8; 16 << 10]).await.unwrap();
         let all = cluster.statuses().await;
         all.iter().all(|status| status.snapshot_index > missing + 64).then_some(())
     })

@@ -338,8 +338,8 @@ async fn the_holder_of_a_used_token_is_revoked() {
     for (token, advice) in [
         (client, "cert revoke"),
         (client, "token list"),
-        (&node[3], "member remove"),
-        (&node[3], "cert revoke --node"),
+        (node[3].as_str(), "member remove"),
+        (node[3].as_str(), "cert revoke --node"),
     ] {
         let error = deployment.error_of(0, &format!("quicraft token revoke {token}"));
         deployment.run_on(0, &suggested(&error, advice));
