@@ -32,6 +32,7 @@ const CASES: &[Case] = &[
     ("snapshot_fails: n3's snapshots…", |n3| {
         report(n3).snapshot_failure = Some(Failure::default());
     }),
+    ("too_small: n3 is too small…", |n3| report(n3).store_bytes_needed = Some(1 << 40)),
     ("data_differs: n3's data…", |n3| report(n3).is_corrupt = true),
     ("certificate_expired: the CA's certificate…", |n3| {
         report(n3).status.certificates.iter_mut().for_each(|it| it.days_left = -1);
@@ -40,6 +41,10 @@ const CASES: &[Case] = &[
         report(n3).status.certificates.iter_mut().for_each(|it| it.days_left = 1);
     }),
 ];
+
+/// Like [`CASES`], with a change to every member's view.
+const CLUSTER_CASES: &[Case] =
+    &[("unconfirmed: … is the leader…", |view| report(view).uncommitted_ms = Some(600_000))];
 
 fn report(view: &mut MemberView) -> &mut Report {
     view.report.as_mut().unwrap()
@@ -60,9 +65,10 @@ async fn the_commands_of_rare_findings_work(bootstrap: Bootstrap) {
         (has_settled && evaluate(&state).tolerance == 1).then_some(state)
     })
     .await;
-    for (expected, change) in CASES {
+    let cases = CASES.iter().map(|case| (case, 2));
+    for ((expected, change), first) in cases.chain(CLUSTER_CASES.iter().map(|case| (case, 0))) {
         let mut state = healthy.clone();
-        change(&mut state.members[2]);
+        state.members[first..].iter_mut().for_each(*change);
         let findings = evaluate(&state).findings;
         let found = findings.iter().find(|it| {
             it.command.is_some() && matches_pattern(&format!("{}: {}", it.name, it.text), expected)

@@ -40,6 +40,13 @@ async fn upgrade(bootstrap: Bootstrap) {
     let load = Load::start(&cluster, &etcd).await;
     load.until_progress().await;
 
+    // A node can be rolled back until the feature level rises.
+    let follower = (cluster.leader().await + 1) % 3;
+    for binary in [QUICRAFT.into(), cluster.binary.clone()] {
+        cluster.binary = binary;
+        restart(&mut cluster, &load, follower).await;
+    }
+
     cluster.binary = QUICRAFT.into();
     let mut remaining = vec![0, 1, 2];
     while !remaining.is_empty() {
@@ -53,13 +60,7 @@ async fn upgrade(bootstrap: Bootstrap) {
         }
         let levels: Vec<Level> = cluster.statuses().await.iter().map(|it| it.level).collect();
         assert!(levels.iter().all(|level| *level == supported), "raised too early: {levels:?}");
-        load.drain(node, async {
-            assert!(cluster.term(node).await.success());
-            cluster.spawn(node);
-            until_healthy(&cluster).await;
-        })
-        .await;
-        load.until_progress().await;
+        restart(&mut cluster, &load, node).await;
     }
 
     until_level(&mut cluster, Levels::OWN.highest).await;
@@ -67,6 +68,17 @@ async fn upgrade(bootstrap: Bootstrap) {
     let requests = load.finish(&cluster).await;
     cluster.converge().await;
     println!("{bootstrap:?}: level {supported} to {}, {requests}", Levels::OWN.highest);
+}
+
+/// Restarts a node with the cluster's current binary, and waits until all clients make progress.
+async fn restart(cluster: &mut Cluster, load: &Load, node: usize) {
+    load.drain(node, async {
+        assert!(cluster.term(node).await.success());
+        cluster.spawn(node);
+        until_healthy(cluster).await;
+    })
+    .await;
+    load.until_progress().await;
 }
 
 /// Starts three nodes of the previous release. Also returns the addresses of their etcd ports.
