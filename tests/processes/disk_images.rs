@@ -58,7 +58,7 @@ impl Site {
 
     fn wait_for_key(&self, number: usize, key: &str) {
         let at = self.endpoint(number);
-        let line = format!("quicraft get {key} --local --timeout 1s --endpoints {at}");
+        let line = format!("quicraft get {key} --local --endpoints {at}");
         run_until(&self.dir(1), &line, |_| true);
     }
 
