@@ -323,7 +323,10 @@ fn a_leader_with_a_hung_disk_limits_its_unsynced_writes() {
     let done = responses.iter().filter(is_done).count();
     let busy = responses.iter().filter(is_busy).count();
     assert!((60..70).contains(&done) && done + busy == 80, "{done} applied, {busy} held back");
-    // Once the disk has been hung for long enough, another node is the leader.
-    cluster.run(200);
+    // While its disk blocks writes, the leader waits for three election timeouts.
+    for seq in 81..=120 {
+        cluster.send_write(leader, &put(session, seq, "k", "v"));
+        cluster.run(1);
+    }
     assert_ne!(cluster.elect(), leader);
 }

@@ -207,7 +207,7 @@ pub(crate) fn kind(kind: MemberKind) -> &'static str {
     }
 }
 
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
 const TRANSFER_POLL: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
