@@ -39,10 +39,11 @@ const RESOURCE_EXHAUSTED: &str = "8";
 
 pub(crate) fn trial() -> Trial {
     Trial::ignorable_test("memory_torture", || {
-        let size = std::env::var("TEST_MEMORY").unwrap_or_else(|_| "256MiB".to_owned());
-        let bytes = parse_size(&size).expect("TEST_MEMORY is a size such as 1GiB");
+        let size = std::env::var("TEST_MEMORY").ok();
+        let bytes = parse_size(size.as_deref().unwrap_or("256MiB"));
+        let bytes = bytes.expect("TEST_MEMORY is a size such as 1GiB");
         let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
-        if !IS_OPTIMIZED {
+        if !IS_OPTIMIZED && size.is_none() {
             return Ok(Completion::ignored_with("needs an optimized binary: set TEST_BINARY"));
         }
         let groups = match ["n1", "n2"].map(|name| Cgroup::create(name, bytes)) {
@@ -231,7 +232,7 @@ impl Torture {
         assert!(!self.import("k/more/", keys, LARGE_VALUE_BYTES), "the store never became full");
     }
 
-    /// Waits until all running nodes are voters with the same state, and returns its status.
+    /// Waits until all running nodes have the same state, and returns the leader's status.
     async fn settle(&mut self, step: &str) -> Status {
         let deadline = Instant::now() + TIMEOUT;
         let status = loop {
