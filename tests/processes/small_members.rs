@@ -65,8 +65,11 @@ async fn a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits() {
     until("the explanation in the logs", is_told).await;
     let message = rejection(&cluster, &["member", "promote", "n2"]);
     assert!(message.contains("n2 is too small to be a voter"), "{message}");
-    let message = rejection(&cluster, &["status", "--check"]);
-    assert!(message.contains("n2 is too small for the data"), "{message}");
+    until("the finding", async || {
+        let status = String::from_utf8(cluster.cli(&["status"]).stdout).unwrap();
+        status.contains("n2 is too small for the data").then_some(())
+    })
+    .await;
     assert_eq!(client.status(2).await.unwrap().keys, 0);
     client.put("more", VALUE).await.expect("a learner that is too small imposes no limit");
 
