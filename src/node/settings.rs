@@ -33,7 +33,7 @@ pub struct Settings {
 #[derive(Clone, Copy, Debug)]
 pub struct MemoryLimits {
     /// Maximum bytes waiting for this node's own fsync, above which clients get `Busy`. Followers
-    /// can commit without the leader's disk, so the limit on uncommitted bytes does not cover these.
+    /// can commit without the leader's disk, so the limit on uncommitted bytes excludes these.
     pub unsynced_bytes_max: usize,
     /// The number of entries that triggers a snapshot, however short they are.
     pub snapshot_entries: u64,

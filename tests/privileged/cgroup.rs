@@ -6,7 +6,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A cgroup with a memory limit and no swap. Dropping it removes it, once its processes have exited.
+/// A cgroup with a memory limit and no swap. Drop it after its processes have exited.
 pub(crate) struct Cgroup {
     dir: PathBuf,
 }

@@ -73,7 +73,7 @@ impl Reservation {
 }
 
 const KIB: usize = 1 << 10;
-/// A request may use this much without a reservation, so that small reads never wait for large ones.
+/// A request may use this much without a reservation, so that small reads never wait.
 const UNRESERVED_BYTES: usize = 32 << 10;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! Transaction evaluation: which steps run, and what they return.
 //!
 //! [`TxnPath::find`] evaluates the comparisons and selects the steps, which the store applies.
-//! [`Reader::step_views`] later computes the results on any thread, from the revisions just before and
-//! after the transaction. This keeps the replicated outcome small, and the results reflect the
+//! [`Reader::step_views`] later computes the results on any thread, from the revisions just before
+//! and after the transaction. This keeps the replicated outcome small, and the results reflect the
 //! state at the time of the transaction no matter when they are read.
 
 use std::cmp::Ordering;

@@ -10,9 +10,9 @@
 //!   revision is at least that of every response this node sent before the progress request.
 //! - The fragments of a revision are consecutive: the Go client drops responses between them.
 //! - A client that stops reading blocks only its own stream, and no events are read for it.
-//! - Unless the client allows fragments, a large revision is one message, which is built in reserved
-//!   working memory. If the node has too little, the watch is canceled as if it were compacted, so
-//!   that the client lists the keys again.
+//! - Unless the client allows fragments, a large revision is one message, which is built in
+//!   reserved working memory. If the node has too little, the watch is canceled as if it were
+//!   compacted, so that the client lists the keys again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

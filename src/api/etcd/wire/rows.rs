@@ -242,7 +242,8 @@ mod tests {
             let count = rows.len() as i64;
             let expected = responses::frame(&RangeResponse { header, kvs, more, count }).unwrap();
             if rows.len() <= 1 && !more {
-                prop_assert_eq!(&frame_one(header.unwrap(), rows.first().copied()).unwrap(), &expected);
+                let one = frame_one(header.unwrap(), rows.first().copied()).unwrap();
+                prop_assert_eq!(&one, &expected);
             }
             let mut message = RowMessage::of(&RangeResponse { header, ..Default::default() });
             message.add_rows(RANGE_ROWS, RowList::Collected(rows));
