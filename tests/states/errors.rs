@@ -5,6 +5,9 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use quicraft::disk::ReadDisk;
+use quicraft::wal::{self, Item, RecordContent};
+
 use crate::deployment::Deployment;
 use crate::harness::joiner::run_until_exit;
 use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
@@ -148,15 +151,21 @@ async fn a_node_that_lost_acknowledged_entries_rejoins() {
 
 const LOST: &str = "lost_entries: n";
 
-/// Overwrites `text` in the WAL segments in `dir`.
+/// Corrupts the entry that contains `text` in the WAL in `dir`. Entries are masked on disk, so the
+/// files cannot be searched for it.
 fn corrupt(dir: &Path, text: &[u8]) {
-    for path in crate::files::files(dir, "wal") {
-        let bytes = fs::read(&path).unwrap();
-        if let Some(at) = bytes.windows(text.len()).position(|window| window == text) {
-            let file = fs::File::options().write(true).open(path).unwrap();
-            file.write_all_at(&vec![0xa5; text.len()], at as u64).unwrap();
+    let mut segment = None;
+    wal::dump(&ReadDisk::default(), dir, &mut |item| match item {
+        Item::Segment { path, .. } => segment = Some(path),
+        Item::Record { offset, content: RecordContent::Entry { body, .. }, .. }
+            if body.windows(text.len()).any(|window| window == text) =>
+        {
+            let file = fs::File::options().write(true).open(segment.as_ref().unwrap()).unwrap();
+            file.write_all_at(b"XXXX", offset + 20).unwrap();
         }
-    }
+        Item::Record { .. } | Item::Corruption(_) => {}
+    })
+    .unwrap();
 }
 
 /// A machine with an empty directory, whose `quicraft node` uses free ports.
