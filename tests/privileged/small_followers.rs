@@ -20,14 +20,20 @@ pub(crate) async fn filled_followers(log_io: &str) {
     let client = cluster.client().await;
     let value = vec![b'v'; 500_000];
     let mut keys = 0;
-    until("a rejection that names a follower", async || {
-        while keys < 200 {
+    let mut fill = async || {
+        loop {
             match client.put(format!("key{keys}"), &value[..]).await {
                 Ok(_) => keys += 1,
                 Err(Error::NoSpace) => break,
                 Err(error) => panic!("{error}"),
             }
+            assert!(keys < 200, "the followers cannot hold {keys} values");
         }
+    };
+    fill().await;
+    // A snapshot may free some space after the first rejection.
+    until("a rejection that names the followers", async || {
+        fill().await;
         let message = String::from_utf8(cluster.cli(&["put", "more", "1"]).stderr).unwrap();
         message.contains("out of space: 2 disks are full (n2, n3)").then_some(())
     })
