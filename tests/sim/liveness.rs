@@ -44,6 +44,7 @@ pub(crate) fn options(seed: u64) -> Options {
         },
     };
     Options {
+        by_tokens: false,
         machines: (0..nodes).map(machine).collect(),
         nodes,
         clients: 0,

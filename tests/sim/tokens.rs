@@ -10,6 +10,8 @@ impl World {
         self.coverage.count("tokens: cluster built");
         // Busy clients would spend many times the seed's event budget on the joins.
         let think_us = std::mem::replace(&mut self.options.think_us, THINK_US);
+        // A learner whose fsync outlasts the election timeout is not promoted while clients write.
+        self.hosts.iter_mut().for_each(|host| host.sync_us = self.options.disk.sync_us);
         for node in 1..self.options.nodes {
             let mut next_request = self.now + self.rng.below(RETRY_US);
             self.run_until("addition", |world| {
@@ -26,6 +28,9 @@ impl World {
             let membership = world.oracle.membership();
             membership.is_some_and(|it| it.voters.len() == world.options.nodes && !it.is_joint())
         })?;
+        for host in &mut self.hosts {
+            host.sync_us = self.options.machine(host.id).sync_us;
+        }
         // Leave the whole event budget to the faults.
         (self.events, self.options.think_us) = (0, think_us);
         Ok(())
@@ -50,5 +55,5 @@ impl World {
 /// The interval at which a joining node repeats its request.
 const RETRY_US: u64 = 50_000;
 /// The clients' think time while nodes join.
-const THINK_US: u64 = 100_000;
+const THINK_US: u64 = 300_000;
 const TIMEOUT_US: u64 = 60_000_000;
