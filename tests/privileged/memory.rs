@@ -36,6 +36,8 @@ const OVERWRITTEN_BYTES_MAX: u64 = 1 << 30;
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// The gRPC status of a response that is rejected for its size.
 const RESOURCE_EXHAUSTED: &str = "8";
+/// The gRPC status of a write whose outcome is unknown.
+const UNAVAILABLE: &str = "14";
 
 pub(crate) fn trial() -> Trial {
     Trial::ignorable_test("memory_torture", || {
@@ -312,6 +314,9 @@ impl Torture {
         let (bytes, code) = drain(self.nodes[0].etcd, "KV/DeleteRange", request).await;
         if code == RESOURCE_EXHAUSTED {
             assert_eq!(self.settle("rejected deletion").await.keys, before.keys);
+            self.succeed(&["del", "--prefix", "k/", "--yes"]);
+        } else if code == UNAVAILABLE && (!IS_OPTIMIZED || before.keys > 1_000_000) {
+            eprintln!("deleting {} keys took longer than the etcd request timeout", before.keys);
             self.succeed(&["del", "--prefix", "k/", "--yes"]);
         } else {
             assert!(code == "0" && bytes > before.store_bytes / 8, "{code}: {bytes}");
