@@ -116,10 +116,17 @@ pub(crate) async fn transfer(name: &str, client: &Client, output: &Output) -> Re
     let to = named(&client.current_members().await?, name, is_voter)?.id;
     client.manage(&Manage::Transfer { to }).await?;
     let deadline = Instant::now() + TRANSFER_TIMEOUT;
+    let mut requested = Instant::now();
     while client.status(to).await?.leader != Some(to) {
         if Instant::now() >= deadline {
             let text = format!("leadership transfer to {name} failed: another node is the leader");
             return Err(Failure::refused(text));
+        }
+        if requested.elapsed() >= TRANSFER_RETRY {
+            // The transfer may have been aborted. Ignore a rejection, because a transferee does not
+            // respond to the leader while it persists its vote.
+            let _ = client.manage(&Manage::Transfer { to }).await;
+            requested = Instant::now();
         }
         tokio::time::sleep(TRANSFER_POLL).await;
     }
@@ -207,7 +214,9 @@ pub(crate) fn kind(kind: MemberKind) -> &'static str {
     }
 }
 
+/// How long a leadership transfer may take. It needs several fsyncs, which may be slow.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(15);
+const TRANSFER_RETRY: Duration = Duration::from_secs(2);
 const TRANSFER_POLL: Duration = Duration::from_millis(20);
 
 #[cfg(test)]
