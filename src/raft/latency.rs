@@ -12,7 +12,7 @@
 
 use super::progress::{Progress, State};
 use super::role::Role;
-use super::{Index, NodeId, Raft};
+use super::{NodeId, Raft};
 
 /// Delays the next campaign while an election may still be waiting for disks. It is reset as soon
 /// as there is a leader, so it never delays the first election after a leader is lost.
@@ -34,41 +34,6 @@ impl ElectionBackoff {
 
     pub(super) fn is_waiting(&self) -> bool {
         self.wait_ticks > 0
-    }
-}
-
-/// Measures how long one node takes to persist the leader's entries, one entry at a time. It is
-/// sampled on ticks, so it adds nothing to the cost of a write.
-#[derive(Debug, Default)]
-pub(super) struct AckTimer {
-    /// The entry that is being timed, or was timed last.
-    index: Index,
-    /// Ticks for which that entry has been waiting; `None` once it is durable.
-    waiting_ticks: Option<u32>,
-    /// The longest recent measurement. It decays by 25% with each shorter one.
-    peak_ticks: u32,
-}
-
-impl AckTimer {
-    /// Advances by one tick. Returns a measurement if one has completed.
-    fn on_tick(&mut self, durable: Index, last: Index) -> Option<u32> {
-        if durable < self.index {
-            self.waiting_ticks = self.waiting_ticks.map(|ticks| ticks.saturating_add(1));
-            return None;
-        }
-        let measured = self.waiting_ticks.take();
-        if let Some(ticks) = measured {
-            self.peak_ticks = ticks.max(self.peak_ticks - self.peak_ticks.div_ceil(4));
-        }
-        if last > self.index {
-            (self.index, self.waiting_ticks) = (last, Some(0));
-        }
-        measured
-    }
-
-    /// The recent latency, including the wait in progress.
-    fn latency_ticks(&self) -> u32 {
-        self.peak_ticks.max(self.waiting_ticks.unwrap_or(0))
     }
 }
 

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Change, Contact, DataId, EntryKind, Index, Membership, MembershipAt, NodeId, Term};
+use super::{
+    Change, Contact, DataId, EntryKind, Index, Membership, MembershipAt, NodeId, Restriction, Term,
+};
 
 /// A Raft message. The sender's core sets `from`, and the receiver's transport verifies it against
 /// the sender's certificate.
@@ -199,7 +201,7 @@ pub enum Event {
     /// The caller rejected writes because too many are waiting for this node's own disk.
     DiskBlocking,
     /// Replaces the restrictions on members.
-    Restrict(BTreeMap<NodeId, super::Restriction>),
+    Restrict(BTreeMap<NodeId, Restriction>),
     /// Transfers leadership to this voter, or to the most up-to-date one.
     Transfer(Option<NodeId>),
     /// A committed membership, reported by a node whose name and address the operator configured.

@@ -24,6 +24,7 @@
 //! - Input from peers never triggers an assertion. The core's own state is asserted after every
 //!   event (`check_invariants`).
 
+mod ack_timer;
 mod change;
 mod durability;
 mod effects;
@@ -54,10 +55,10 @@ pub use membership::{Bootstrap, Change, Contact, Learner, Membership, Membership
 pub use message::{Body, EntryMeta, Event, Message, Payload, ReadId, WriteId};
 pub use permissions::{PeerMessage, PeerState, Roster};
 pub use refusal::ChangeRefused;
-pub use restriction::Restriction;
 pub use role::RoleKind;
 pub use types::{
-    DataId, EntryKind, FENCED_MAX, HardState, INDEX_MAX, Index, MEMBERS_MAX, NodeId, Term,
+    DataId, EntryKind, FENCED_MAX, HardState, INDEX_MAX, Index, MEMBERS_MAX, NodeId, Restriction,
+    Term,
 };
 
 use durability::Durability;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::latency::AckTimer;
+use super::ack_timer::AckTimer;
 use super::{Index, Term};
 
 #[derive(Debug)]

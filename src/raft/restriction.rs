@@ -7,16 +7,7 @@ use std::collections::BTreeMap;
 
 use super::progress::State;
 use super::role::Role;
-use super::{NodeId, Raft};
-
-/// What a leader withholds from a member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Restriction {
-    /// The member is not promoted to voter, and is not made leader for having a faster disk.
-    Unfit,
-    /// The member is unfit, and is sent heartbeats but no entries or snapshots.
-    Paused,
-}
+use super::{NodeId, Raft, Restriction};
 
 impl Raft {
     /// The members that are currently restricted.

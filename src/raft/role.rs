@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::latency::AckTimer;
+use super::ack_timer::AckTimer;
 use super::progress::Progress;
 use super::{DataId, Index, NodeId, ReadId};
 

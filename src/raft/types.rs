@@ -122,6 +122,15 @@ impl EntryKind {
     }
 }
 
+/// What a leader withholds from a member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restriction {
+    /// The member is not promoted to voter, and is not made leader for having a faster disk.
+    Unfit,
+    /// The member is unfit, and is sent heartbeats but no entries or snapshots.
+    Paused,
+}
+
 pub const MEMBERS_MAX: usize = 64;
 /// Maximum number of removed member names. Every membership entry contains all of them.
 pub const FENCED_MAX: usize = 1024;
