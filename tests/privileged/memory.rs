@@ -321,7 +321,11 @@ impl Torture {
         } else {
             assert!(code == "0" && bytes > before.store_bytes / 8, "{code}: {bytes}");
         }
-        events.next().await.unwrap().expect("the watch reports the deletion or is canceled");
+        if events.next().await.unwrap().is_none() {
+            // A long deletion can cause an election, and a node without a leader closes watches.
+            let error = events.error();
+            assert!(error.starts_with(&format!("error {UNAVAILABLE}:")), "{error}");
+        }
         for node in &mut self.nodes {
             node.check();
             node.kill9();
