@@ -3,8 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::ack_timer::AckTimer;
 use super::effects::Write;
-use super::latency::{AckTimer, ElectionBackoff};
+use super::latency::ElectionBackoff;
 use super::progress::Progress;
 use super::role::{Candidate, Leader, LeaderLease, ReadIndexState, Role, Transfer};
 use super::{Body, DataId, EntryMeta, Index, Message, NodeId, Payload, Raft, Term};
