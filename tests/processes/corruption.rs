@@ -31,6 +31,15 @@ async fn fill(client: &Client, round: usize) {
     }
 }
 
+/// Like [`fill`], but the writes share their fsyncs, so a slow disk does not exhaust a timeout.
+async fn fill_concurrently(client: &Client, round: usize) {
+    let puts = (0..KEYS).map(|key| {
+        let client = client.clone();
+        async move { client.put(format!("k{key:03}"), value(round, key)).await.unwrap() }
+    });
+    puts.collect::<JoinSet<_>>().join_all().await;
+}
+
 fn value(round: usize, key: usize) -> String {
     format!("{round}/{key}/").repeat(20)
 }
@@ -313,7 +322,7 @@ async fn with_purged_wal(bootstrap: Bootstrap, nodes: usize, extra: &str) -> (Cl
     let client = cluster.client().await;
     let first = files(&cluster, nodes - 1, "wal").remove(0);
     until("the first WAL segment is purged", async || {
-        fill(&client, 1).await;
+        fill_concurrently(&client, 1).await;
         (!first.exists()).then_some(())
     })
     .await;
@@ -367,12 +376,7 @@ async fn a_node_rejoins_if_the_history_of_its_corrupt_shard_was_compacted(bootst
     let (mut cluster, client) = with_corrupt_keys(bootstrap, "history_revisions = 1\n").await;
     let killed_at = cluster.statuses().await.iter().map(|it| it.applied_index).max().unwrap();
     until("the other nodes have compacted their stores", async || {
-        // Concurrent writes share their fsyncs, so a slow disk does not exhaust the timeout.
-        let puts = (0..KEYS).map(|key| {
-            let client = client.clone();
-            async move { client.put(format!("k{key:03}"), value(2, key)).await.unwrap() }
-        });
-        puts.collect::<JoinSet<_>>().join_all().await;
+        fill_concurrently(&client, 2).await;
         // Compact explicitly, because automatic history compaction runs only once per second.
         client.compact(client.put("k", "v").await.ok()?).await.ok()?;
         let statuses = cluster.statuses().await;

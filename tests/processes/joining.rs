@@ -147,7 +147,12 @@ async fn a_client_stays_with_its_cluster() {
     let config = fs::read_to_string(cluster.path(&format!("{name}.toml"))).unwrap();
     let settings = config.split("[[members]]").next().unwrap();
     fs::write(cluster.path(&format!("{name}.toml")), settings).unwrap();
+    // `--init` finds the running cluster through client.toml.
+    assert!(!cluster.node_command(lost).arg("--init").status().unwrap().success());
+    let endpoints = fs::read_to_string(cluster.path("certs/client.toml")).unwrap();
+    fs::remove_file(cluster.path("certs/client.toml")).unwrap();
     assert!(cluster.node_command(lost).arg("--init").status().unwrap().success());
+    fs::write(cluster.path("certs/client.toml"), endpoints + "# Edited by hand.\n").unwrap();
     cluster.spawn(lost);
     let lone = client_at(&cluster, &cluster.endpoint(lost)).await;
     lone.put("lone", "1").await.unwrap();
