@@ -252,8 +252,7 @@ impl Files<'_> {
         certificate.identity().map_err(at)?;
         // Check the CAs first: if they have expired, renewing the certificate would not help.
         let (roots, mut left_out) = self.trusted(authorities)?;
-        check_validity(&certificate, self.certificate)
-            .map_err(|error| self.explain_expiry(error, &certificate))?;
+        check_validity(&certificate, self.certificate)?;
         let mut credentials =
             Credentials::assemble(&roots, chain, key).map_err(|error| match error {
                 rustls::Error::InconsistentKeys(_) => Error::KeyMismatch {
@@ -288,21 +287,6 @@ impl Files<'_> {
             },
         })?;
         Ok(Credentials { left_out, ..credentials })
-    }
-
-    /// Replaces the advice to renew an expired client certificate if that needs a key that its
-    /// holder does not have.
-    fn explain_expiry(&self, error: Error, certificate: &Certificate) -> Error {
-        let is_client = certificate.owner().is_some_and(|owner| !owner.is_node);
-        let has = |key| self.certificate.with_file_name(key).exists();
-        match error {
-            Error::Expired { path, not_after }
-                if is_client && certificate.is_auto_renewed() && !has("signer.ca.key") =>
-            {
-                Error::EnrollmentExpired { path, not_after, advice: certificate.renewal_advice() }
-            }
-            error => error,
-        }
     }
 
     /// Returns the currently valid CAs (at least one), and a warning for each ignored certificate.

@@ -51,7 +51,7 @@ mod token;
 mod trust;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 #[cfg(feature = "server")]
 pub(crate) use self::{
@@ -212,17 +212,6 @@ pub enum Error {
         /// The expiry time.
         not_after: String,
     },
-    /// A certificate that was issued for a join token has expired, and its directory has no CA key
-    /// with which to renew it.
-    #[error("the certificate {path} expired on {not_after}: {advice}")]
-    EnrollmentExpired {
-        /// The certificate file.
-        path: PathBuf,
-        /// The expiry time.
-        not_after: String,
-        /// How to obtain a new certificate.
-        advice: String,
-    },
     /// The CA has revoked the certificate.
     #[error("the certificate {path} was revoked by its CA: request a new one")]
     Revoked {
@@ -258,7 +247,10 @@ pub enum Error {
 }
 
 /// What to do about the expired certificate in this file.
-fn expiry_advice(path: &std::path::Path) -> String {
+fn expiry_advice(path: &Path) -> String {
+    if let Some(certificate) = enrolled_client(path) {
+        return certificate.renewal_advice();
+    }
     let is_file = path.extension().is_some_and(|extension| extension == "crt");
     let name = path.file_stem().and_then(|stem| stem.to_str()).filter(|_| is_file);
     match name {
@@ -276,6 +268,16 @@ fn expiry_advice(path: &std::path::Path) -> String {
         },
         None => "renew it with `quicraft cert renew`".to_owned(),
     }
+}
+
+/// The certificate in this file, if it was issued to a client for a join token and its directory
+/// has no CA key with which to renew it.
+fn enrolled_client(path: &Path) -> Option<Certificate> {
+    let chain = files::parse_certificates(path, &files::read(path, "").ok()?).ok()?;
+    let certificate = Certificate::parse(chain.first()?).ok()?;
+    let is_client = certificate.owner().is_some_and(|owner| !owner.is_node);
+    let has_key = path.with_file_name("signer.ca.key").exists();
+    (is_client && certificate.is_auto_renewed() && !has_key).then_some(certificate)
 }
 
 impl Error {
