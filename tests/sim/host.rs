@@ -187,10 +187,7 @@ impl Host {
             }
             Err(error) => return Err(format!("n{} failed to start: {error}", self.id + 1)),
         };
-        coverage.count(how_recovered(&opened.notes));
-        if opened.node.newest_snapshot().is_some() {
-            coverage.count("recovery: snapshot and log");
-        }
+        count_recovery(&opened, coverage);
         self.durable = self.durable.max(opened.node.core().durable_index().0);
         let snapshots = self.snapshots().with_reserve(opened.writer.reserve());
         self.process = Some(Process {
@@ -338,6 +335,13 @@ impl Host {
             initial_members: bootstrap_config(options).members,
             has_peers: if options.by_tokens { self.id > 0 } else { options.nodes > 1 },
         }
+    }
+}
+
+fn count_recovery(opened: &node::Opened, coverage: &mut Coverage) {
+    coverage.count(how_recovered(&opened.notes));
+    if opened.node.newest_snapshot().is_some() {
+        coverage.count("recovery: snapshot and log");
     }
 }
 

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use clap::{Arg, Args, Command};
 
+use super::client_file;
+use super::client_name::{self, ClientName};
 use super::failure::{Failure, Result};
 use super::output::{Format, Output};
 use super::stderr;
 use super::tasks::runtime;
-use super::{client_file, client_name};
 use crate::client::{Builder, Client, Options};
 use crate::config::TIMEOUT;
 use crate::task::LocalBoxed;
@@ -28,11 +29,12 @@ pub(crate) struct ClientFlags {
     /// Directory that contains ca.crt and the client's NAME.crt and NAME.key
     #[arg(long, env = "QUICRAFT_CERTS", value_name = "DIR", default_value = "certs")]
     pub(crate) certs: PathBuf,
-    /// Client name; selects the certificate DIR/NAME.crt [default: client, or the only certificate
-    /// in DIR]
+    /// Client name; selects the certificate DIR/NAME.crt. If the default does not exist, the only
+    /// certificate in DIR is used
     // The explicit ID avoids a clash with commands that have their own `name` argument.
     #[arg(id = "client_name", long = "name", env = "QUICRAFT_CLIENT", value_name = "NAME")]
-    name: Option<String>,
+    #[arg(default_value = client_name::DEFAULT, value_parser = client_name::Parser)]
+    name: ClientName,
     /// Timeout for each operation, such as 500ms or 5s
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = TIMEOUT)]
     pub(crate) timeout: Duration,
@@ -92,7 +94,10 @@ impl ClientFlags {
 
     /// The name of the certificate to use.
     pub(crate) fn name(&self) -> Result<String> {
-        self.name.clone().map_or_else(|| client_name::select(&self.certs), Ok)
+        match &self.name {
+            ClientName::Default => client_name::select(&self.certs),
+            ClientName::Explicit(name) => Ok(name.clone()),
+        }
     }
 
     /// Checks that the CA and client certificates exist. The error must not suggest `cert init`,
@@ -152,7 +157,7 @@ mod tests {
         let flags = ClientFlags {
             endpoints: vec!["a:1".into()],
             certs: dir.path().into(),
-            name: Some("alice".into()),
+            name: ClientName::Explicit("alice".into()),
             timeout: Duration::from_secs(1),
             output: Format::Text,
             json: false,

@@ -53,7 +53,7 @@ pub(crate) async fn run(
     let mut ticker = interval(TICK);
     let mut pending: Option<(NodeId, Receiver<RepairData>)> = None;
     let mut replacement: Option<Replacement> = None;
-    let mut next_log = Instant::now();
+    let mut next_log = started;
     let mut logged = BTreeSet::new();
     loop {
         tokio::select! {
@@ -111,9 +111,7 @@ pub(crate) async fn run(
                     && let Some((to, want)) = repair.next_request()
                     && let Some(connection) = links.connection(to)
                 {
-                    let (sender, receiver) = mpsc::channel(1);
-                    pending = Some((to, receiver));
-                    task::spawn(fetch_from(connection, want, sender));
+                    pending = Some((to, start_fetch(connection, want)));
                 }
             }
         }
@@ -195,6 +193,13 @@ fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<RunOut
     joining::finish_replacing(settings, &service.credentials())?;
     tracing::warn!("restarting as new member {}", new.id.unwrap_or_default());
     Ok(RunOutcome::Restart)
+}
+
+/// Starts a fetch in the background. Dropping the receiver cancels it.
+fn start_fetch(connection: Connection, wanted: RepairRequest) -> Receiver<RepairData> {
+    let (sender, receiver) = mpsc::channel(1);
+    task::spawn(fetch_from(connection, wanted, sender));
+    receiver
 }
 
 /// Fetches from a peer, and streams the response into the channel until the receiver is dropped.

@@ -61,8 +61,7 @@ pub async fn run(
     let own = options.raft.id;
     let data = node::data_id(&options)?;
     let cluster = options.identity.cluster;
-    let has_others = options.has_peers;
-    let store_options = options.store;
+    let (has_others, store_options) = (options.has_peers, options.store);
     let snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
     let gates = Gates::new(settings.memory);

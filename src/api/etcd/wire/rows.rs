@@ -237,12 +237,13 @@ mod tests {
                 }
             };
             let rows: Vec<_> = texts.iter().map(row).collect();
-            let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
+            let first = ResponseHeader { revision: 7, ..ResponseHeader::default() };
+            let header = Some(first);
             let kvs = rows.iter().map(keys::row).collect();
             let count = rows.len() as i64;
             let expected = responses::frame(&RangeResponse { header, kvs, more, count }).unwrap();
             if rows.len() <= 1 && !more {
-                let one = frame_one(header.unwrap(), rows.first().copied()).unwrap();
+                let one = frame_one(first, rows.first().copied()).unwrap();
                 prop_assert_eq!(&one, &expected);
             }
             let mut message = RowMessage::of(&RangeResponse { header, ..Default::default() });
