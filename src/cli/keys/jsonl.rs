@@ -298,6 +298,9 @@ struct Fields {
     _created: Option<IgnoredAny>,
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
+    /// Set by `log salvage --keys`.
+    #[serde(rename = "uncommitted")]
+    _uncommitted: Option<IgnoredAny>,
 }
 
 fn parse(line: &[u8]) -> Result<Line, String> {
@@ -323,9 +326,9 @@ fn explain(line: &[u8], error: &serde_json::Error) -> String {
         Ok(_) => return NOT_AN_OBJECT.to_owned(),
         Err(error) => return format!("invalid JSON at byte {} of the line", error.column()),
     };
-    let known = ["key", "value", "lease", "revision", "created", "version"];
+    let known = ["key", "value", "lease", "revision", "created", "version", "uncommitted"];
     let unknown = fields.keys().find(|name| !known.contains(&name.as_str()));
-    let convert = "to import only keys and values, convert the file with `jq -c '{key, value}'`";
+    let convert = "to drop the other fields, convert the file with `jq -c '{key, value, lease}'`";
     match unknown {
         _ if !fields.contains_key("key") => "missing field \"key\"".to_owned(),
         Some(name) if name == "ttl" => format!(
@@ -368,6 +371,12 @@ fn conversion_hint(line: &[u8]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_salvaged_line_is_accepted() {
+        let line = parse(br#"{"key": "a", "value": "1", "lease": null, "uncommitted": true}"#);
+        assert!(line.is_ok_and(|line| line.key == b"a" && !line.has_lease));
+    }
 
     #[test]
     fn import_accepts_exported_lines_and_rejects_invalid_ones() {
