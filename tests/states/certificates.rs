@@ -9,14 +9,15 @@ use crate::harness::short_lived::shorten;
 use crate::harness::{Bootstrap, test_each_bootstrap};
 
 test_each_bootstrap! {
-    a_certificate_expires,
     a_clock_is_wrong,
 }
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-async fn a_certificate_expires(bootstrap: Bootstrap) {
-    let mut deployment = Deployment::start_by(bootstrap, 3, "").await;
+/// Certificates that were issued for join tokens renew themselves, and do not reach this state.
+#[tokio::test]
+async fn a_certificate_expires() {
+    let mut deployment = Deployment::start_by(Bootstrap::Configuration, 3, "").await;
     let certs = deployment.node_dir(2).join("certs");
     shorten(&certs, "n3", DAY * 10);
     let expiring =
