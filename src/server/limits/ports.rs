@@ -1,5 +1,7 @@
 //! The node's two QUIC ports (client and peer): their endpoints and connection limits.
 
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,16 +43,30 @@ impl Ports {
         [(PortKind::Client, self.client.clone()), (PortKind::Peer, self.peer.clone())]
     }
 
-    /// Closes both endpoints, and waits briefly for the final packets to be sent.
+    /// Closes both endpoints, waits briefly for the final packets to be sent, and frees the ports.
     pub(crate) async fn close(&self) {
         self.peer.close(Closing::Stopping.into(), b"stopping");
         self.client.close(Closing::Done.into(), b"stopping");
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, async {
+        let drained = tokio::time::timeout(CLOSE_TIMEOUT, async {
             self.peer.wait_idle().await;
             self.client.wait_idle().await;
         })
         .await;
+        if drained.is_err() {
+            for endpoint in [&self.client, &self.peer] {
+                // On failure, a restart retries the port until the connections have drained.
+                let _ = release_port(endpoint);
+            }
+        }
     }
+}
+
+/// Moves a closed endpoint to an ephemeral port. A closed connection keeps its socket for three
+/// probe timeouts (RFC 9000 10.2), which is minutes if a pause has inflated its RTT estimate.
+fn release_port(endpoint: &Endpoint) -> io::Result<()> {
+    let ephemeral = SocketAddr::new(endpoint.local_addr()?.ip(), 0);
+    // An endpoint also keeps its previous socket, so the original one is closed by the second move.
+    (0..2).try_for_each(|_| endpoint.rebind(UdpSocket::bind(ephemeral)?))
 }
 
 /// Admission control for the node's ports.
