@@ -134,7 +134,8 @@ impl Raft {
 
     /// A learner is caught up when it has persisted every entry that existed at the start of the
     /// current check-quorum window. It then lags by at most one election timeout (thesis 4.2.1), so
-    /// promoting it does not stall the cluster. On slow disks, all committed entries are enough.
+    /// promoting it does not stall the cluster. On slow disks, it is enough to have all committed
+    /// entries, or to lag by no more than two fsyncs.
     fn check_caught_up(&self, id: NodeId) -> Result<(), ChangeRefused> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeRefused::NotReady) };
         let peer = leader.peers.get(&id).ok_or(ChangeRefused::Unknown(id))?;
@@ -142,7 +143,9 @@ impl Raft {
             return Err(ChangeRefused::Restricted(id));
         }
         let is_active = peer.silent_ticks < self.config.election_ticks;
-        if is_active && peer.match_index >= leader.window_index.min(self.hard.commit_index) {
+        let is_current = peer.match_index >= leader.window_index.min(self.hard.commit_index);
+        let ack_ticks = self.config.election_ticks.saturating_add(peer.acks.peak_ticks);
+        if is_active && (is_current || peer.pace.kept_up_within(ack_ticks)) {
             return Ok(());
         }
         let last_index = self.log.last_index();

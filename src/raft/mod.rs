@@ -34,6 +34,7 @@ mod lease;
 mod log;
 mod membership;
 mod message;
+mod pace;
 mod permissions;
 mod progress;
 mod quorum;

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use super::ack_timer::AckTimer;
+use super::pace::Pace;
 use super::{Index, Term};
 
 #[derive(Debug)]
@@ -26,6 +27,7 @@ pub(super) struct Progress {
     pub(super) probe: Option<LivenessProbe>,
     /// The latency of the follower's acknowledgments.
     pub(super) acks: AckTimer,
+    pub(super) pace: Pace,
     /// Ticks that the leader has waited for its disk since it was last about as fast as this one.
     pub(super) faster_ticks: u32,
     /// Failed snapshot transfers since the follower last made progress. Determines the backoff.
@@ -67,6 +69,7 @@ impl Progress {
             silent_ticks: u32::MAX,
             probe: None,
             acks: AckTimer::default(),
+            pace: Pace::default(),
             faster_ticks: 0,
             failed_snapshots: 0,
             snapshot_backoff_ticks: 0,
@@ -159,6 +162,7 @@ impl Progress {
     pub(super) fn become_snapshot(&mut self) {
         self.become_probe(Index(0));
         self.state = State::Snapshot;
+        self.pace = Pace::default();
     }
 
     /// Records a message from the follower. If it was offline, the snapshot backoff is reset.
@@ -166,6 +170,7 @@ impl Progress {
         if self.silent_ticks >= timeout_ticks {
             self.failed_snapshots = 0;
             self.snapshot_backoff_ticks = self.snapshot_backoff_ticks.min(1);
+            self.pace = Pace::default();
         }
         self.silent_ticks = 0;
     }
@@ -182,6 +187,7 @@ impl Progress {
     /// Advances the timers. Returns whether the messages in flight have timed out.
     pub(super) fn on_tick(&mut self, timeout_ticks: u32) -> bool {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
+        self.pace.on_tick();
         if let Some(probe) = &mut self.probe {
             probe.age_ticks = probe.age_ticks.saturating_add(1);
         }

@@ -86,6 +86,7 @@ impl Raft {
             return;
         }
         if peer.on_match(match_index) {
+            peer.pace.on_ack(match_index, last);
             self.maybe_commit();
             self.maybe_finish_transfer();
         }
