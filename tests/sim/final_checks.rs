@@ -141,14 +141,19 @@ impl World {
                 let core = process.node.core();
                 let applied = process.node.applied().0;
                 format!(
-                    "n{}: {:?} {:?} applied {applied} last {} durable {} members {:?} {:?}",
+                    "n{}: {:?} {:?} applied {applied} last {} durable {} members {:?} {:?} \
+                     learners {:?} restricted {:?} disk full {} store bytes {}",
                     host.id + 1,
                     core.role(),
                     core.hard_state(),
                     core.last_index(),
                     core.durable_index(),
                     core.membership().voters,
-                    core.membership().outgoing
+                    core.membership().outgoing,
+                    core.membership().learners.keys(),
+                    core.restrictions(),
+                    process.node.stats().is_disk_full,
+                    process.node.status().store_bytes
                 )
             }
         };

@@ -26,6 +26,8 @@ pub(crate) struct Arguments {
     wan: bool,
     /// Check liveness on unequal machines in every seed.
     liveness: bool,
+    /// Continue after a failing seed, and print one line per failure.
+    keep_going: bool,
 }
 
 impl Arguments {
@@ -39,6 +41,7 @@ impl Arguments {
             single: false,
             wan: false,
             liveness: false,
+            keep_going: false,
         };
         let mut words = words;
         while let Some(word) = words.next() {
@@ -57,6 +60,7 @@ impl Arguments {
                     (arguments.seeds, arguments.single) = (1, true);
                 }
                 "--liveness" => arguments.liveness = true,
+                "--keep-going" => arguments.keep_going = true,
                 "--wan" => arguments.wan = true,
                 // Ignore the arguments that `cargo test` passes to every test binary.
                 "--nocapture" | "--quiet" | "-q" | "--show-output" => {}
@@ -84,23 +88,12 @@ struct Outcome {
 }
 
 pub(crate) fn all(arguments: &Arguments) -> ExitCode {
-    if let Err(problem) =
-        linearizability::self_test(if cfg!(debug_assertions) { 2000 } else { 20_000 })
-    {
+    if let Err(problem) = check_before_seeds(arguments) {
         eprintln!("{problem}");
         return ExitCode::FAILURE;
     }
-    if !arguments.single {
-        match wan::check() {
-            Ok(table) => println!("{table}"),
-            Err(problem) => {
-                eprintln!("{problem}");
-                return ExitCode::FAILURE;
-            }
-        }
-        if arguments.wan {
-            return ExitCode::SUCCESS;
-        }
+    if arguments.wan && !arguments.single {
+        return ExitCode::SUCCESS;
     }
     let start = Instant::now();
     let next = AtomicU64::new(0);
@@ -111,7 +104,8 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
             scope.spawn(|| {
                 loop {
                     let number = next.fetch_add(1, Ordering::Relaxed);
-                    if number >= arguments.seeds || failed.load(Ordering::Relaxed) {
+                    let must_stop = !arguments.keep_going && failed.load(Ordering::Relaxed);
+                    if number >= arguments.seeds || must_stop {
                         return;
                     }
                     let seed = arguments.first + number;
@@ -131,7 +125,8 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
             });
         }
     });
-    if failed.into_inner() {
+    let failed = failed.into_inner();
+    if failed && !arguments.keep_going {
         return ExitCode::FAILURE;
     }
     let (coverage, events, simulated_us) = totals.into_inner().unwrap();
@@ -153,10 +148,23 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
         eprintln!("never reached: {}", missing.join(", "));
         return ExitCode::FAILURE;
     }
-    ExitCode::SUCCESS
+    if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+/// Tests the linearizability checker, and measures multi-region latency.
+fn check_before_seeds(arguments: &Arguments) -> Result<(), Violation> {
+    linearizability::self_test(if cfg!(debug_assertions) { 2000 } else { 20_000 })?;
+    if !arguments.single {
+        println!("{}", wan::check()?);
+    }
+    Ok(())
 }
 
 fn report(seed: u64, arguments: &Arguments, violation: &str) {
+    if arguments.keep_going {
+        eprintln!("seed {seed} failed: {}", violation.lines().next().unwrap_or_default());
+        return;
+    }
     eprintln!("seed {seed} failed: {violation}");
     eprintln!("{:#?}", arguments.options(seed));
     let events = arguments.events;
