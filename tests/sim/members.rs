@@ -79,6 +79,10 @@ impl World {
         while (self.hosts.len() as u64) < last_id {
             let id = self.hosts.len();
             let mut host = Host::new(id, &self.options);
+            if self.is_healed {
+                // Healing has made the disks of all other nodes fast.
+                host.sync_us = self.options.disk.sync_us;
+            }
             host.location.join(id, self.oracle.membership());
             host.init_learner(&self.options);
             self.options.clock_permille.push(1000);
