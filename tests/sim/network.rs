@@ -74,6 +74,13 @@ impl Network {
         self.net.delay_us = self.net.delay_us.min(2000);
     }
 
+    /// Stops all faults, and also reordering, by giving every message the same delay.
+    pub(crate) fn deliver_in_order(&mut self) {
+        self.stop_faults();
+        let nodes = self.cut.len();
+        self.net.distances = vec![vec![self.net.delay_us; nodes]; nodes];
+    }
+
     /// Partitions the nodes into two groups, according to `side`.
     pub(crate) fn split(&mut self, side: &[bool]) {
         for (from, row) in self.cut.iter_mut().enumerate() {

@@ -69,6 +69,16 @@ impl World {
         }
     }
 
+    /// Ends the pause of every client that has no request in flight.
+    pub(crate) fn wake_idle_clients(&mut self) {
+        for client in 0..self.clients.len() {
+            if self.clients[client].is_idle() {
+                let request = self.new_request(client);
+                self.schedule(1000, Event::ClientSend { client, request });
+            }
+        }
+    }
+
     fn new_request(&mut self, client: usize) -> u64 {
         self.next_request += 1;
         self.clients[client].first_request = self.next_request;

@@ -8,10 +8,8 @@ impl World {
     /// Adds the other nodes, and runs until all of them are voters. Faults start afterwards.
     pub(crate) fn join_by_tokens(&mut self) -> Result<(), Violation> {
         self.coverage.count("tokens: cluster built");
-        // Busy clients would spend many times the seed's event budget on the joins.
-        let think_us = std::mem::replace(&mut self.options.think_us, THINK_US);
-        // A learner whose fsync outlasts the election timeout is not promoted while clients write.
-        self.hosts.iter_mut().for_each(|host| host.sync_us = self.options.disk.sync_us);
+        let think_us = self.options.think_us;
+        self.options.think_us = self.think_us_while_joining();
         for node in 1..self.options.nodes {
             let mut next_request = self.now + self.rng.below(RETRY_US);
             self.run_until("addition", |world| {
@@ -28,12 +26,23 @@ impl World {
             let membership = world.oracle.membership();
             membership.is_some_and(|it| it.voters.len() == world.options.nodes && !it.is_joint())
         })?;
-        for host in &mut self.hosts {
-            host.sync_us = self.options.machine(host.id).sync_us;
-        }
         // Leave the whole event budget to the faults.
         (self.events, self.options.think_us) = (0, think_us);
+        self.wake_idle_clients();
         Ok(())
+    }
+
+    /// Busy clients would spend many times the seed's event budget on the joins. A slow disk also
+    /// persists only one replication window per fsync, and cannot catch up if clients write more.
+    fn think_us_while_joining(&self) -> u64 {
+        let protocol = &self.options.protocol;
+        let write_bytes = WRITE_BYTES + protocol.padding as u64;
+        let writes_per_sync = (protocol.window_bytes_max / write_bytes).clamp(1, 64);
+        THINK_US.max(2 * self.clients.len() as u64 * self.slowest_sync_us() / writes_per_sync)
+    }
+
+    fn slowest_sync_us(&self) -> u64 {
+        self.hosts.iter().map(|host| host.sync_us).max().unwrap_or(0)
     }
 
     fn run_until(
@@ -41,10 +50,13 @@ impl World {
         what: &str,
         mut is_done: impl FnMut(&mut World) -> bool,
     ) -> Result<(), Violation> {
-        let started = self.now;
+        let deadline = self.now + TIMEOUT_US + TIMEOUT_SYNCS * self.slowest_sync_us();
         while !is_done(self) {
-            if self.now > started + TIMEOUT_US {
-                return Err(format!("the {what} of a joining node made no progress"));
+            if self.now > deadline {
+                return Err(format!(
+                    "the {what} of a joining node made no progress: {}",
+                    self.summary()
+                ));
             }
             self.step()?;
         }
@@ -54,6 +66,10 @@ impl World {
 
 /// The interval at which a joining node repeats its request.
 const RETRY_US: u64 = 50_000;
-/// The clients' think time while nodes join.
+/// The clients' minimum think time while nodes join.
 const THINK_US: u64 = 300_000;
+/// The approximate log bytes per client request, without padding.
+const WRITE_BYTES: u64 = 250;
 const TIMEOUT_US: u64 = 60_000_000;
+/// Extends the timeout on slow disks: up to six promotions, each with several entries to persist.
+const TIMEOUT_SYNCS: u64 = 60;

@@ -90,8 +90,9 @@ impl World {
             world.schedule(1000, Event::Watch { number });
         }
         if world.options.by_tokens {
-            // Lost messages would only slow down the joins. Other seeds add members under faults.
-            world.network.stop_faults();
+            // Each lost or reordered message costs a learner one fsync, so one with a slow disk
+            // would never catch up. Other seeds add members under faults.
+            world.network.deliver_in_order();
             world.join_by_tokens()?;
             world.network =
                 Network::new(world.options.net.clone(), world.options.nodes + JOINERS_MAX);
