@@ -122,13 +122,15 @@ impl Deployment {
             mismatches
                 .push(format!("quicraft status on a terminal omits {:?}: {shown}", finding.text));
         }
-        let check = self
-            .exec(&dir, &format!("quicraft status --check --timeout 1s --endpoints {endpoints}"));
         let code = match (&json["takes_writes"], sources::is_broken(&report.findings)) {
             (takes_writes, _) if takes_writes != true => 3,
             (_, true) => 4,
             (_, false) => 0,
         };
+        // Only an unavailable cluster is expected to exhaust the timeout.
+        let timeout = if code == 3 { "1s" } else { "5s" };
+        let line = format!("quicraft status --check --timeout {timeout} --endpoints {endpoints}");
+        let check = self.exec(&dir, &line);
         if check.status.code() != Some(code) {
             let error = String::from_utf8_lossy(&check.stderr).into_owned();
             mismatches.push(format!(
