@@ -4,7 +4,8 @@
 //! After a power failure, the same holds as of the last time the idle WAL was synced.
 
 use quicraft::disk::Disk;
-use quicraft::node::{Input, Output};
+use quicraft::node::{Input, Node, Output};
+use quicraft::store::Pace;
 
 use crate::host::Host;
 use crate::oracle::Violation;
@@ -112,14 +113,11 @@ impl World {
             if host.is_corrupt || host.is_misconfigured {
                 continue;
             }
-            let mut output = Output { has_more_work: true, ..Output::default() };
-            while std::mem::take(&mut output.has_more_work) {
-                process.node.step_in(&mut Input::default(), &mut output);
-                process.node.step_out(&mut output);
-            }
+            replay(&mut process.node);
             let applied = process.node.applied().0;
             if applied != before {
-                return Err(format!("n{} applied {applied} of {before} without peers", at + 1));
+                let (n, commit) = (at + 1, process.node.core().hard_state().commit_index);
+                return Err(format!("n{n} alone applied {applied} of {before}, commit {commit}"));
             }
             self.oracle.check_content(at, &process.node)?;
             self.coverage.count("check: isolated node recovers all writes");
@@ -127,3 +125,27 @@ impl World {
         Ok(())
     }
 }
+
+/// Lets a restarted node apply its log. Replay waits for a memory compaction whenever the store
+/// exceeds its limit, so compactions run too. Snapshots fail, which leaves the disk unchanged.
+fn replay(node: &mut Node) {
+    let mut input = Input::default();
+    for _ in 0..REPLAY_TURNS_MAX {
+        let mut output = Output::default();
+        node.step_in(&mut input, &mut output);
+        node.step_out(&mut output);
+        let compacted = output.compaction.map(|job| job.compaction.run(&Pace::default()).ok());
+        input.compacted.extend(compacted);
+        input.compacted.extend(output.catch_up.map(|part| Some(part.run())));
+        input.checkpoints.extend(output.checkpoint.map(|_| None));
+        if !output.has_more_work && input.compacted.is_empty() && input.checkpoints.is_empty() {
+            if node.applied().0 >= node.core().hard_state().commit_index {
+                return;
+            }
+            // Replay is paused, and resumes on a later tick.
+            input.ticks = 1;
+        }
+    }
+}
+
+const REPLAY_TURNS_MAX: usize = 1000;
