@@ -81,7 +81,10 @@ impl World {
     /// joins is recognized as soon as a member connects to it.
     pub(crate) fn clone_disk(&mut self, node: usize) -> Result<(), Violation> {
         let host = &self.hosts[node];
-        if let Some(original) = host.idle_node().filter(|it| it.leader().is_some()) {
+        // A membership is recorded before its entry is durable, so a learner whose log is empty
+        // after a crash may still have that record.
+        let has_joined = |it: &&Node| it.leader().is_some() && it.core().last_index() > Index(0);
+        if let Some(original) = host.idle_node().filter(has_joined) {
             let OpenOptions { disk, dir, identity, .. } = self.options_on(node, &host.image());
             let known =
                 node::known_membership(&disk, &dir, identity).map_err(|it| it.to_string())?;
