@@ -138,7 +138,8 @@ impl World {
         };
         let tick_us = TICK_US * 1000 / self.options.clock_permille[at];
         // Half of the minimum that Raft waits, because a response may have been in flight.
-        let silence_us = u64::from(election_ticks) * 5 * tick_us;
+        // That minimum is 10 election timeouts, but at most 500 ticks.
+        let silence_us = u64::from(election_ticks * 10).min(500) / 2 * tick_us;
         for (id, learner) in &core.membership().learners {
             let Some(owner) = learner.replaces.filter(|_| id.0 > before) else { continue };
             let responded = process.bindings.responded_us.get(&owner).copied();
