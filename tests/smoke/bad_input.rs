@@ -88,7 +88,7 @@ async fn a_directory_or_port_in_use_is_rejected() {
     };
     let (client, peer) = free_ports(1)[0];
     let line = second(client, peer, 4);
-    assert!(line.contains("data/n1"), "{line}");
+    assert!(line.contains("n1 is already running at"), "{line}");
     let taken = cluster.endpoint(0);
     let line = second(taken.rsplit(':').next().unwrap().parse().unwrap(), peer, 2);
     assert!(line.contains(&taken) && line.contains("in use"), "{line}");
