@@ -23,8 +23,8 @@ pub enum Error {
     /// and later ones are recognized by their snapshot format.
     #[error(
         "{0} was written by an older quicraft, and this version cannot run on it. Nothing was \
-         changed. Run `quicraft snapshot restore {0}` to migrate all of its data into a new \
-         cluster"
+         changed. To migrate all of its data into a new cluster, rename it to {0}.old and run \
+         `quicraft snapshot restore {0}.old`"
     )]
     Older(PathBuf),
     #[error(

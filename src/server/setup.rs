@@ -40,7 +40,7 @@ pub(super) fn load_credentials(settings: &Settings) -> Result<Credentials, Error
     Err(Error::WrongCertificate { certificate: identity.to_string(), name: name.clone() })
 }
 
-/// Renews the node's certificate if [`needs_renewal`], as a running node would.
+/// Renews the node's certificate if it is not valid at the current time, as a running node would.
 ///
 /// # Errors
 /// If the certificate cannot be renewed.

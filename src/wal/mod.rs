@@ -261,7 +261,7 @@ pub enum Error {
     Version { path: PathBuf, version: u16 },
     /// The directory belongs to another node or cluster.
     #[error(
-        "{} belongs to node {} of cluster {}, but this is node {} of cluster {}: check the data \
+        "{} belongs to {} of cluster {}, but this is {} of cluster {}: check the data \
          directory in the configuration",
         path.display(), found.node, hex(&found.cluster), expected.node, hex(&expected.cluster)
     )]

@@ -90,7 +90,7 @@ async fn the_data_of_each_release_can_be_upgraded() {
             let message = String::from_utf8_lossy(&refused.stderr);
             assert_eq!(refused.status.code(), Some(2), "{message}");
             // The hint must name the whole directory: a snapshot alone lacks the WAL's entries.
-            assert!(message.contains("`quicraft snapshot restore data/n1`"), "{message}");
+            assert!(message.contains("`quicraft snapshot restore data/n1.old`"), "{message}");
             assert_eq!(digest(&data), digest(&release.join("data")), "the node changed its data");
             fs::remove_dir_all(&data).unwrap();
             node.restore("old");

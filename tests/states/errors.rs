@@ -225,12 +225,13 @@ async fn a_certificate_that_lacks_the_etcd_host_is_issued_again() {
 #[tokio::test]
 async fn data_in_an_old_format_is_restored() {
     let mut deployment = empty_machine();
-    let old = Path::new("tests/golden/data-v1").canonicalize().unwrap();
+    let old = Path::new("tests/released/b5d0f59/data").canonicalize().unwrap();
     deployment.run_on(0, &format!("cp -r {} data", old.display()));
     for line in ["cert init", "cert node n1 --host 127.0.0.1", "cert client"] {
         deployment.run_on(0, &format!("quicraft {line}"));
     }
     let restore = suggested(&deployment.error_of(0, "quicraft node"), "snapshot restore");
+    deployment.run_on(0, "mv data data.old");
     deployment.run_on(0, &restore);
     deployment.start_node(0);
     deployment.cluster.leader().await;
