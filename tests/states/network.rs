@@ -43,7 +43,12 @@ async fn the_network_is_partitioned(bootstrap: Bootstrap) {
     deployment.make_n1_leader().await;
 
     (0..3).for_each(|i| deployment.relay().isolate(i, true));
-    let none = ["no_leader: no leader has a quorum: writes are blocked"];
+    let none = [
+        "link_down: n1 and n2 are running but not connected: writes are blocked",
+        "link_down: n1 and n3 are running but not connected: writes are blocked",
+        "link_down: n2 and n3 are running but not connected: writes are blocked",
+        "no_leader: no leader has a quorum: writes are blocked",
+    ];
     let isolated_view = [1, 2, 3].map(|i| {
         let effect = format!("writes are blocked, or succeed without n{i}");
         format!("cut_off: n{i} cannot reach any other member: {effect}")
