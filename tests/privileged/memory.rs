@@ -341,7 +341,10 @@ impl Torture {
         self.succeed(&["del", "--prefix", "k/", "--yes"]);
         self.succeed(&["put", "k/first", "1"]);
         let first = self.settle("before creating a history").await.revision;
-        self.succeed(&["compact", &first.to_string()]);
+        // The command fails if the node has compacted its history already.
+        let mut compact = self.cli(&["compact", &first.to_string()]).spawn().unwrap();
+        self.wait_for(&mut compact);
+        assert_eq!(self.settle("compact").await.oldest_revision, first);
         while self.settle("freeing memory").await.store_bytes > self.store_bytes_max / 8 {
             tokio::time::sleep(Duration::from_secs(1)).await;
             assert!(self.started.elapsed() < 6 * TIMEOUT, "the memory was never freed");
