@@ -23,6 +23,9 @@ pub(crate) type Violation = String;
 
 #[derive(Default)]
 pub(crate) struct Oracle {
+    /// Whether a shard was fetched from a peer. That peer may have applied a later history
+    /// compaction, which then takes effect early on the repaired node and in its snapshots.
+    pub(crate) has_fetched_shard: bool,
     /// The term of each committed entry, starting at index 1.
     terms: Vec<Term>,
     /// For each entry, the term of the first node seen to commit it. The entry was committed in
@@ -120,7 +123,8 @@ impl Oracle {
             }
             let oldest = node.reader().oldest();
             let expected = self.model.state.oldest_at(applied.0);
-            if oldest.0 != expected {
+            let horizon = if self.has_fetched_shard { u64::MAX } else { applied.0 };
+            if !(expected..=self.model.state.oldest_at(horizon)).contains(&oldest.0) {
                 let n = at + 1;
                 return Err(format!("n{n}: oldest revision {oldest} at {applied}, not {expected}"));
             }

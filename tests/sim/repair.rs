@@ -28,6 +28,7 @@ impl World {
             RepairStatus::Repairable => {
                 let repair = self.hosts[at].repair.take().expect("a repair is in progress");
                 let is_of_snapshot = repair.is_snapshot_repair();
+                self.oracle.has_fetched_shard |= is_of_snapshot;
                 let opening = repair.finish();
                 if opening.is_ok() {
                     self.coverage.count(match is_of_snapshot {
