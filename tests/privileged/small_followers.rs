@@ -20,24 +20,22 @@ pub(crate) async fn filled_followers(log_io: &str) {
     let client = cluster.client().await;
     let value = vec![b'v'; 500_000];
     let mut keys = 0;
-    let mut fill = async || {
-        loop {
+    // Each snapshot may free some space after a rejection, so the disks fill up in several steps.
+    let mut is_full = false;
+    while !is_full {
+        assert!(keys < 200, "the followers cannot hold {keys} values");
+        is_full = until("a write, or a rejection that names the followers", async || {
             match client.put(format!("key{keys}"), &value[..]).await {
-                Ok(_) => keys += 1,
-                Err(Error::NoSpace) => break,
+                Ok(_) => return Some(false),
+                Err(Error::NoSpace) => {}
                 Err(error) => panic!("{error}"),
             }
-            assert!(keys < 200, "the followers cannot hold {keys} values");
-        }
-    };
-    fill().await;
-    // A snapshot may free some space after the first rejection.
-    until("a rejection that names the followers", async || {
-        fill().await;
-        let message = String::from_utf8(cluster.cli(&["put", "more", "1"]).stderr).unwrap();
-        message.contains("out of space: 2 disks are full (n2, n3)").then_some(())
-    })
-    .await;
+            let message = String::from_utf8(cluster.cli(&["put", "more", "1"]).stderr).unwrap();
+            message.contains("out of space: 2 disks are full (n2, n3)").then_some(true)
+        })
+        .await;
+        keys += usize::from(!is_full);
+    }
     let mut revision = 0;
     for key in 0..keys {
         revision = client.delete(format!("key{key}")).await.unwrap().revision;
