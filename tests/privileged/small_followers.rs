@@ -18,14 +18,15 @@ pub(crate) async fn filled_followers(log_io: &str) {
     })
     .await;
     let client = cluster.client().await;
-    let value = vec![b'v'; 500_000];
+    // Snapshots store equal data only once, so each key gets a different value.
+    let value = |key: usize| format!("{key:05}").repeat(100_000);
     let mut keys = 0;
     // Each snapshot may free some space after a rejection, so the disks fill up in several steps.
     let mut is_full = false;
     while !is_full {
         assert!(keys < 200, "the followers cannot hold {keys} values");
         is_full = until("a write, or a rejection that names the followers", async || {
-            match client.put(format!("key{keys}"), &value[..]).await {
+            match client.put(format!("key{keys}"), value(keys)).await {
                 Ok(_) => return Some(false),
                 Err(Error::NoSpace) => {}
                 Err(error) => panic!("{error}"),
@@ -42,7 +43,7 @@ pub(crate) async fn filled_followers(log_io: &str) {
     }
     client.compact(revision).await.unwrap();
     client.manage(&Manage::Remove { id: 3 }).await.unwrap();
-    until("a successful put", async || client.put("again", &value[..]).await.ok()).await;
+    until("a successful put", async || client.put("again", value(0)).await.ok()).await;
     for i in 0..3 {
         if cluster.is_running(i) {
             cluster.kill9(i);
