@@ -113,6 +113,7 @@ impl World {
             if host.is_corrupt || host.is_misconfigured {
                 continue;
             }
+            let term = process.node.core().hard_state().term;
             replay(&mut process.node);
             let applied = process.node.applied().0;
             if applied != before {
@@ -121,6 +122,11 @@ impl World {
             }
             self.oracle.check_content(at, &process.node)?;
             self.coverage.count("check: isolated node recovers all writes");
+            if process.node.core().hard_state().term != term {
+                // A single voter has started an election, which `replay` does not persist.
+                host.crash(true, false, &mut self.rng, &mut self.coverage);
+                host.start(&self.options, &mut self.coverage)?;
+            }
         }
         Ok(())
     }
