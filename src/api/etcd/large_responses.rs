@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::call::Call;
 use super::errors::{self, Result};
 use super::long_reads;
-use super::wire::chunked;
+use super::wire::chunked::{self, RESERVED_STALL_TIMEOUT, STALL_TIMEOUT};
 use super::wire::open_requests::CHUNK_BYTES;
 use super::wire::responses::{self, UnaryResponse};
 use super::wire::rows::RowMessage;
@@ -73,7 +73,9 @@ impl Output {
             return Ok(if call.is_json { holding(frame, reservation) } else { frame });
         }
         let service = Arc::clone(&call.shared.service);
-        let (mut chunks, response) = chunked::start(message.bytes(), service)?;
+        let is_reserved = sort_bytes > WHOLE_BYTES_MAX;
+        let stall_timeout = if is_reserved { RESERVED_STALL_TIMEOUT } else { STALL_TIMEOUT };
+        let (mut chunks, response) = chunked::start(message.bytes(), service, stall_timeout)?;
         // One chunk is being filled and one is queued. The connection counts the one that it sends.
         let _memory_charge = call.budget.replies.track(2 * CHUNK_BYTES + self.request_bytes);
         self.started.send(response).map_err(|_| errors::STOPPED)?;

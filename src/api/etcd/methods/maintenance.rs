@@ -16,7 +16,7 @@ use crate::api::blocking::spawn_blocking_with;
 use crate::api::etcd::call::revision;
 use crate::api::etcd::messages::etcdserverpb::alarm_request::AlarmAction;
 use crate::api::etcd::messages::etcdserverpb::downgrade_request::DowngradeAction;
-use crate::api::etcd::wire::chunked::send_while_reading;
+use crate::api::etcd::wire::chunked::{RESERVED_STALL_TIMEOUT, send_while_reading};
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::auth::Verb;
 use crate::migration::Snapshot;
@@ -259,8 +259,8 @@ pub(crate) async fn snapshot(
             let blob = Bytes::from(chunk);
             let response =
                 pb::SnapshotResponse { header: None, remaining_bytes: left, blob, version };
-            let queued = runtime.block_on(send_while_reading(&service, &sending, response));
-            queued.map_err(|_| io::ErrorKind::TimedOut.into())
+            let queued = send_while_reading(&service, &sending, response, RESERVED_STALL_TIMEOUT);
+            runtime.block_on(queued).map_err(|_| io::ErrorKind::TimedOut.into())
         })
     });
     // Relay chunks through this task, because the gRPC deadline is checked only when it is polled.

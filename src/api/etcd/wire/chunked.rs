@@ -23,13 +23,20 @@ use crate::server::Service;
 ///
 /// # Errors
 /// If the message exceeds the maximum size of a gRPC message.
-pub(crate) fn start(length: usize, service: Arc<Service>) -> Result<(ChunkSender, UnaryResponse)> {
+pub(crate) fn start(
+    length: usize,
+    service: Arc<Service>,
+    stall_timeout: Duration,
+) -> Result<(ChunkSender, UnaryResponse)> {
     let mut buffer = ChunkSender::new_buffer();
     buffer.put_u8(0);
     buffer.put_u32(frame_length(length)?);
     let (sender, chunks) = mpsc::channel(1);
     let body = ChunkedBody { chunks, left: HEADER_BYTES + length, is_finished: false };
-    Ok((ChunkSender { buffer, sender, service }, UnaryResponse::Chunked(Body::new(body))))
+    Ok((
+        ChunkSender { buffer, sender, service, stall_timeout },
+        UnaryResponse::Chunked(Body::new(body)),
+    ))
 }
 
 /// Writes a message in chunks, at the client's pace.
@@ -37,6 +44,7 @@ pub(crate) struct ChunkSender {
     buffer: BytesMut,
     sender: mpsc::Sender<Bytes>,
     service: Arc<Service>,
+    stall_timeout: Duration,
 }
 
 impl ChunkSender {
@@ -74,7 +82,7 @@ impl ChunkSender {
             return Ok(());
         }
         let chunk = std::mem::replace(&mut self.buffer, ChunkSender::new_buffer());
-        send_while_reading(&self.service, &self.sender, chunk.freeze()).await
+        send_while_reading(&self.service, &self.sender, chunk.freeze(), self.stall_timeout).await
     }
 }
 
@@ -86,8 +94,9 @@ pub(crate) async fn send_while_reading<T>(
     service: &Service,
     sender: &mpsc::Sender<T>,
     part: T,
+    stall_timeout: Duration,
 ) -> Result<()> {
-    for stalled_s in 0..STALLED_S_MAX {
+    for stalled_s in 0..stall_timeout.as_secs() {
         if service.must_release_reader(stalled_s > 0) {
             break;
         }
@@ -129,5 +138,8 @@ impl HttpBody for ChunkedBody {
     }
 }
 
-/// The seconds for which a client may accept no chunk of a response that holds a store reader.
-const STALLED_S_MAX: u32 = 30;
+/// How long a client may accept no chunk of a response. A slow client can need minutes to make
+/// space in the socket buffers, although it never stops reading.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The same limit for a response that holds working memory, for which other requests may wait.
+pub(crate) const RESERVED_STALL_TIMEOUT: Duration = Duration::from_secs(30);
