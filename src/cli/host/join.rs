@@ -382,8 +382,8 @@ fn others(settings: &Settings) -> Vec<String> {
     others.map(|member| member.client_address.clone()).collect()
 }
 
-/// Returns `endpoints`, or those of the other members in `client.toml` if there are none. That file
-/// is the only record of the other members once a node that joined with a token has lost its data.
+/// Returns `endpoints`, or the other members' endpoints in `client.toml` if there are none. That
+/// file is the only record of the members once a node that joined with a token has lost its data.
 fn or_client_file(settings: &Settings, endpoints: Vec<String>) -> Vec<String> {
     match settings.members.iter().find(|member| member.name == settings.name) {
         Some(own) if endpoints.is_empty() => {

@@ -44,7 +44,7 @@ pub(super) fn adopt(
         keys.extend(model.etcd_insecure.then(|| ("etcd_insecure", true.to_string())));
     }
     if let Some(like) = model.http.filter(|_| !given.is_given("http_listen")) {
-        // Derive the port from the peer port, which differs even from that of a stopped node.
+        // Derive the port from the peer port, which is unique even among stopped nodes.
         let derived = peer.port().checked_add(HTTP_PORT_OFFSET).unwrap_or(HTTP_PORT);
         let first = if like.ip().is_loopback() { derived } else { like.port() };
         keys.push(("http_listen", choose(like, first)));
