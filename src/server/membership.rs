@@ -51,6 +51,12 @@ impl Membership {
         }
     }
 
+    /// The leader and its term, if known. Unlike the node's published status, which is updated at
+    /// the end of a turn, this changes before any request is forwarded to a new leader.
+    pub fn leader(&self) -> Option<(NodeId, Term)> {
+        *self.leader.lock()
+    }
+
     /// Requests shutdown with this error. A peer's claim that this member is bound to another data
     /// directory is ignored if the local Raft log proves otherwise.
     pub(super) fn shut_down(&self, shutdown_reason: Error) {

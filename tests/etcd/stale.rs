@@ -33,6 +33,8 @@ const WITH_FALLBACK: &[&str] = &[
     "Maintenance/HashKV",
     "Watch/Watch",
 ];
+/// The earliest fallback: the shortest timeout, less the last pause between attempts.
+const FALLBACK_AFTER: Duration = Duration::from_millis(900);
 
 #[tokio::test]
 async fn every_header_includes_the_writes_that_a_new_leader_has_acknowledged() {
@@ -64,7 +66,7 @@ async fn every_header_includes_the_writes_that_a_new_leader_has_acknowledged() {
         let resumed = Instant::now();
         cluster.resume(old);
         for (method, response, at) in calls.join_all().await {
-            let is_late = WITH_FALLBACK.contains(method) && at - resumed >= Duration::from_secs(1);
+            let is_late = WITH_FALLBACK.contains(method) && at - resumed >= FALLBACK_AFTER;
             if !is_late && !response.starts_with("error 14") {
                 assert!(revision(&response) >= acknowledged, "{method}: {response}");
             }

@@ -298,10 +298,11 @@ impl Driver {
             self.service.auth_is_current.store(false, Ordering::Relaxed);
         }
         if has_leader {
-            leaderless.since = now;
+            (leaderless.since, leaderless.noticed) = (now, None);
             return self.service.watches.set_leaderless(false);
         }
-        self.service.watches.set_leaderless(now >= leaderless.since + LEADERLESS_WATCH_TIMEOUT);
+        let noticed = *leaderless.noticed.get_or_insert(now);
+        self.service.watches.set_leaderless(now >= noticed + LEADERLESS_WATCH_TIMEOUT);
         let membership = self.node.core().membership();
         let is_blank = membership.members().is_empty();
         let is_bootstrapping = membership.is_bootstrapping();
@@ -388,6 +389,8 @@ pub(crate) struct Leaderless {
     timeout: Duration,
     /// When the node last had a leader.
     since: Instant,
+    /// When the node found that it has no leader, which is much later if it was suspended.
+    noticed: Option<Instant>,
     next_discovery: Instant,
     /// When to next log the initial members that are unreachable.
     next_log: Instant,
@@ -396,7 +399,8 @@ pub(crate) struct Leaderless {
 impl Leaderless {
     pub(crate) fn new(timeout: Duration) -> Leaderless {
         let now = Instant::now();
-        Leaderless { timeout, since: now, next_discovery: now, next_log: now + BOOTSTRAP_GRACE }
+        let next_log = now + BOOTSTRAP_GRACE;
+        Leaderless { timeout, since: now, noticed: None, next_discovery: now, next_log }
     }
 }
 

@@ -233,7 +233,7 @@ impl PeerListener {
 
     /// Whether to accept a non-Raft message of this kind from this peer.
     fn is_allowed(&self, kind: PeerMessage, peer: &RemotePeer) -> bool {
-        let leader = self.service.membership.leader.lock().map(|(leader, _)| leader);
+        let leader = self.service.membership.leader().map(|(leader, _)| leader);
         let leads = leader == Some(peer.hello.from);
         self.service.membership.admission.borrow().is_allowed(kind, &peer.hello, leads)
     }

@@ -186,7 +186,7 @@ impl Receiver {
         by: &RemotePeer,
         service: &Service,
     ) -> Result<(), Error> {
-        if *service.membership.leader.lock() != Some((by.hello.from, header.term)) {
+        if service.membership.leader() != Some((by.hello.from, header.term)) {
             return Err(Error::NotFromLeader);
         }
         let bytes = header.bytes;

@@ -156,11 +156,11 @@ pub(crate) async fn keep_alive(
             call.shared.tokens.refresh(token);
         }
         check_revoke(&call, LeaseId(id as u64)).await?;
-        let term = call.service().position().term;
+        let leader = call.service().membership.leader();
         let ttl = renew(&call, LeaseId(id as u64)).await?;
         // A leader has confirmed its leadership for the renewal, so its own revision is current.
-        let now = call.service().position();
-        if now.term != term || now.leader != Some(call.service().node_id()) {
+        let was_leader = leader.is_some_and(|(id, _)| id == call.service().node_id());
+        if !was_leader || call.service().membership.leader() != leader {
             catch_up.run(&call).await;
         }
         let header = Some(call.shared.current_header());
