@@ -60,6 +60,17 @@ fn sanitize(text: &str, chars_max: usize) -> String {
     safe
 }
 
+/// Quotes a word for the shell, if necessary.
+#[cfg(feature = "server")]
+pub(crate) fn shell_quote(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@%+=:,./_-".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        text.to_owned()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

@@ -16,6 +16,9 @@ pub mod quic;
 mod subscription;
 mod tls;
 
+#[cfg(feature = "etcd")]
+pub(crate) use self::etcd_ids::VERSION as ETCD_VERSION;
+
 use std::io;
 use std::sync::Arc;
 

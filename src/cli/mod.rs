@@ -5,8 +5,8 @@
 //! override environment variables, which override configuration files. An invalid value produces a
 //! one-line error that lists the allowed values.
 //!
-//! Each command is a file in `keys`, `admin` or `host`, and `console` handles their input and
-//! output. `data` lists the commands that are also available in the shell.
+//! Each command is a file in `keys`, `admin`, `host` or `etcd`, and `console` handles their input
+//! and output. `data` lists the commands that are also available in the shell.
 
 // `println!` and `eprintln!` panic if the write fails. Use `print_line` and `eprint_line` instead.
 #![warn(clippy::print_stdout, clippy::print_stderr)]
@@ -14,6 +14,8 @@
 mod admin;
 mod console;
 mod data;
+#[cfg(feature = "etcd")]
+mod etcd;
 mod host;
 mod keys;
 mod shell;
@@ -44,10 +46,12 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    // `Cluster` and `Node` have no doc comments, because clap would show those instead of the help
-    // text on their argument structs.
+    // `Cluster`, `Node` and `Etcd` have no doc comments, because clap would show those instead of
+    // the help text on their argument structs.
     Cluster(host::cluster::ClusterArgs),
     Node(Box<host::node::NodeArgs>),
+    #[cfg(feature = "etcd")]
+    Etcd(etcd::EtcdArgs),
     /// Manage TLS certificates
     #[command(subcommand, alias = "certs")]
     Cert(admin::cert::CertCommand),
@@ -124,6 +128,10 @@ pub fn main() -> ExitCode {
     if let Some(code) = console::command::watchdog::main() {
         return code;
     }
+    #[cfg(feature = "etcd")]
+    if let Some(code) = etcd::main() {
+        return code;
+    }
     let mut definition = definition();
     definition.build();
     match prepare(&definition) {
@@ -141,6 +149,8 @@ pub fn main() -> ExitCode {
         Ok(Cli { command }) => match command {
             Command::Cluster(args) => host::cluster::run(&args),
             Command::Node(args) => return host::node::run(*args),
+            #[cfg(feature = "etcd")]
+            Command::Etcd(args) => return etcd::run(&args.flags),
             Command::Cert(command) => admin::cert::run(command),
             Command::Login(args) => admin::login::run(&args),
             Command::Client(command) => match run_client_command(command, &matches) {

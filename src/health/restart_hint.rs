@@ -46,6 +46,8 @@ pub(super) fn start(facts: &ClusterState, down: &MemberView, found: Finding) -> 
             let unit = words.clone().next().unwrap_or_else(|| "quicraft".to_owned());
             with_command(found, format!("sudo systemctl {verb} {unit}"), &location)
         }
+        // Such a node is managed by a program that was written for etcd, and has no native port.
+        ("etcd", _) => found,
         (_, true) => with_command(found, line("quicraft node"), &format!("{location}{dir}")),
         // This command shows whether the node is running, and why it may be unreachable.
         (_, false) => with_command(
@@ -56,13 +58,7 @@ pub(super) fn start(facts: &ClusterState, down: &MemberView, found: Finding) -> 
     }
 }
 
-/// Quotes a word for the shell, if necessary.
-fn shell_quote(text: &str) -> String {
-    let text = text::sanitize_fragment(text);
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "@%+=:,./_-".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        text
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
+/// Quotes a word from another node for the shell.
+fn shell_quote(word: &str) -> String {
+    text::shell_quote(&text::sanitize_fragment(word))
 }

@@ -38,6 +38,8 @@ fn no_command_line_causes_a_panic_or_hang() {
 
     let mut commands = Vec::new();
     find_commands(&[], &mut commands);
+    // It would open etcd's default ports. Its parser has property tests of its own.
+    commands.retain(|command| command.path != ["etcd"]);
     assert!(commands.len() > 25, "too few commands in the help: {commands:?}");
 
     let sandbox = Sandbox::new();

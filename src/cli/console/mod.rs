@@ -34,6 +34,8 @@ pub(super) use self::output::{
     Format, Output, bytes_of, counted, human_bytes, json_bytes, json_value, keys, print_bytes,
     print_line, push_field, terminal_text,
 };
+#[cfg(feature = "etcd")]
+pub(super) use self::signals::terminate_by;
 pub(super) use self::signals::{SIGNAL_DEBOUNCE, Signals};
 pub(super) use self::stderr::eprint_line;
 pub(super) use self::table::{Column, table, terminal_width, wrap};

@@ -12,7 +12,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         &["put", "get", "del", "append", "scan", "txn", "watch", "undelete", "compact", "shell"],
     ),
     ("Coordination", &["lease", "lock", "elect"]),
-    ("Cluster", &["cluster", "node", "member", "transfer"]),
+    ("Cluster", &["cluster", "node", "etcd", "member", "transfer"]),
     ("Security", &["token", "login", "cert", "ca"]),
     ("Backup", &["snapshot", "export", "import"]),
     ("Diagnostics", &["status", "health", "ui", "log-level", "debug", "log", "bench"]),
@@ -33,7 +33,8 @@ pub(crate) fn add_to(definition: Command) -> Command {
     for (group, names) in GROUPS {
         let _ = write!(help, "\n{header}{group}:{header:#}\n");
         for name in *names {
-            let command = definition.find_subcommand(name).expect("unknown command name in GROUPS");
+            // A build without the `etcd` feature lacks that command.
+            let Some(command) = definition.find_subcommand(name) else { continue };
             let about = command.get_about().expect("every command must have a help summary");
             let _ = writeln!(help, "  {literal}{name:12}{literal:#}{about}");
         }

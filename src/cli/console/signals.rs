@@ -74,6 +74,17 @@ fn listen(number: Number) -> io::Result<Signal> {
     signal(kind)
 }
 
+/// Terminates this process with `signal`, as if it had no handler. Returns if this is the first
+/// process of a container, which the kernel protects from such signals.
+#[cfg(feature = "etcd")]
+pub(crate) fn terminate_by(signal: Number) {
+    // SAFETY: restoring the default action and raising a signal involve no memory of this process.
+    unsafe {
+        libc::signal(signal.as_raw(), libc::SIG_DFL);
+        libc::raise(signal.as_raw());
+    }
+}
+
 /// Whether this process ignores `signal`, according to `/proc/self/status`.
 fn is_ignored(signal: Number) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();

@@ -60,6 +60,9 @@ pub(super) async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
         return check_host(keys, host).map(|()| false);
     }
     let token = parse_token(token, JoinKind::Node)?;
+    if !is_enrolled {
+        super::etcd_data::check_config(&given)?;
+    }
     let render = |name: &str, host: &str, model: &Listeners| {
         first_config(&given, name, host, JOINER_ID, model)
     };

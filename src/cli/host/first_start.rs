@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use super::etcd_data;
 use super::listeners::{self, listen_ip};
 use crate::cli::admin::token::node_line;
 use crate::cli::console::{
@@ -41,11 +42,13 @@ pub(crate) fn bootstrap(keys: &NodeFlags, host: Option<&str>) -> Result<bool> {
         )
     })?;
     let given = keys.load_without_file()?;
+    etcd_data::check_config(&given)?;
     let host_name = host_name().filter(|_| !given.is_given("name"));
     let name = host_name.unwrap_or_else(|| given.settings.name.clone());
     check_node_name(&name).map_err(Failure::usage)?;
     let text = first_config(&given, &name, host, BOOTSTRAP_ID, &listeners::of_new_cluster())?;
     let settings = Config::parse(&file, &text)?.settings;
+    etcd_data::check(&settings.data)?;
     check_new(&settings)?;
     create_certificates(&settings, host)?;
     remember_signer(&settings.certs);

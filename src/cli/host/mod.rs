@@ -3,10 +3,11 @@
 
 pub(super) mod cluster;
 mod enroll;
+pub(super) mod etcd_data;
 mod first_start;
 mod join;
 mod listeners;
 pub(super) mod log;
 pub(super) mod node;
 mod plan;
-mod stop;
+pub(super) mod stop;

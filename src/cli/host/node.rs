@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use self::notify::SystemdNotifier;
 use super::enroll::{TokenJoin, enroll};
-use super::{first_start, join, log, stop};
+use super::{etcd_data, first_start, join, log, stop};
 use crate::cli::admin::debug::Archive;
 use crate::cli::console::{
     Failure, Format, NodeFlags, Output, Result, client_file, environment, eprint_line, print_line,
@@ -121,7 +121,11 @@ pub(crate) struct NodeArgs {
 /// Runs `quicraft node` and returns the exit code.
 #[must_use]
 pub(crate) fn run(args: NodeArgs) -> ExitCode {
-    let ended = serve(args);
+    finish(serve(args))
+}
+
+/// Logs how a node ended, flushes the logs, and returns the exit code.
+pub(crate) fn finish(ended: Result) -> ExitCode {
     let code = ended.as_ref().err().map_or(0, Failure::code);
     stop::exit_after_timeout(move || process::exit(code.into()));
     let is_logged = ended.as_ref().is_err_and(|error| diagnostics::log_exit(error));
@@ -138,14 +142,7 @@ fn serve(args: NodeArgs) -> Result {
     // `quicraft cluster` starts nodes through /proc/self/exe, so the process name would be "exe".
     // Ignore the error: systems without this file show the right name anyway.
     let _ = std::fs::write("/proc/self/comm", "quicraft");
-    environment::check_files(FILES_MIN).map_err(Failure::usage)?;
-    let runtime = Builder::new_current_thread().enable_all().build().map_err(runtime_failure)?;
-    // Install the handler early, so that SIGHUP never kills the process. Once the node is running,
-    // SIGHUP reloads its certificates.
-    let _hangups = {
-        let _context = runtime.enter();
-        signal(SignalKind::hangup()).map_err(runtime_failure)?
-    };
+    let runtime = new_runtime()?;
     let is_start = !(args.check || args.print_config || args.report.is_some());
     let host = args.host.as_deref();
     let is_first = match (&args.join, &args.token) {
@@ -161,25 +158,64 @@ fn serve(args: NodeArgs) -> Result {
         return print(&config.to_toml());
     }
     let needs_data = !(args.init || args.rejoin || args.join.is_some() || args.init_or_join);
-    if args.check {
-        return check(&config, needs_data);
-    }
     if let Some(file) = args.report {
         return report(&config, needs_data, file);
+    }
+    etcd_data::check_config(&config)?;
+    if args.check {
+        return check(&config, needs_data);
     }
     if args.init {
         runtime.block_on(join::check_bootstrap(&config.settings))?;
         return Ok(server::init(&config.settings)?);
     }
+    let is_supervised = args.stop_on_stdin_eof;
+    let start = current_start(is_supervised);
+    let how = Launch { start, is_supervised, joins_late: args.init_or_join };
+    let prepare = |overview| prepare_data(&config.settings, &args, is_first, overview);
+    launch(runtime, &config, how, Box::new(prepare))
+}
+
+/// Checks the open-file limit, and creates the runtime of a node.
+pub(crate) fn new_runtime() -> Result<Runtime> {
+    environment::check_files(FILES_MIN).map_err(Failure::usage)?;
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(runtime_failure)?;
+    // Install the handler early, so that SIGHUP never kills the process; it stays installed when
+    // the listener is dropped. Once the node is running, SIGHUP reloads its certificates.
+    let context = runtime.enter();
+    drop(signal(SignalKind::hangup()).map_err(runtime_failure)?);
+    drop(context);
+    Ok(runtime)
+}
+
+/// How a node was started.
+pub(crate) struct Launch {
+    pub(crate) start: Start,
+    /// Whether `quicraft cluster` started the node, which then exits when standard input closes.
+    pub(crate) is_supervised: bool,
+    /// Whether the node joins its cluster if the other nodes bootstrap without it.
+    pub(crate) joins_late: bool,
+}
+
+/// Creates a node's data if it has none. It runs while the node responds to health probes.
+pub(crate) type Prepare<'a> = Box<dyn FnOnce(Arc<Overview>) -> LocalBoxed<'a, Result> + 'a>;
+
+/// Starts logging and signal handling, and runs a node until it shuts down.
+pub(crate) fn launch(
+    runtime: Runtime,
+    config: &Config,
+    how: Launch,
+    prepare: Prepare<'_>,
+) -> Result {
     abort_on_panic();
-    diagnostics::start(about(&config), config.log_format, config.log_level);
+    diagnostics::start(about(config), config.log_format, config.log_level);
     install_sigbus_handler(diagnostics::fatal_line(BUS_ERROR)).map_err(runtime_failure)?;
-    let shutdown = stop::shutdown(args.stop_on_stdin_eof).map_err(runtime_failure)?;
+    let shutdown = stop::shutdown(how.is_supervised).map_err(runtime_failure)?;
     config.notes.iter().for_each(|note| info!(target: LOG_TARGET, "{note}"));
     config.warnings.iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
     // Joining and the checks before it connect to other nodes with the certificate.
     server::renew_if_invalid(&config.settings)?;
-    let ended = run_with_restarts(&runtime, &config, is_first, &args, shutdown);
+    let ended = run_with_restarts(&runtime, config, how, prepare, shutdown);
     // Do not wait for blocking tasks: a DNS lookup may still be in progress.
     runtime.shutdown_background();
     ended
@@ -205,7 +241,8 @@ fn about(config: &Config) -> diagnostics::NodeInfo {
 fn prepare_data<'a>(
     settings: &'a Settings,
     args: &'a NodeArgs,
-    overview: &'a Overview,
+    is_first: bool,
+    overview: Arc<Overview>,
 ) -> LocalBoxed<'a, Result> {
     Box::pin(async move {
         if args.init_or_join {
@@ -215,7 +252,11 @@ fn prepare_data<'a>(
             overview.activity().enter(Phase::Joining);
             join::join(settings, args.join.clone(), args.rejoin).await?;
         }
-        join::check_not_running(settings).await
+        join::check_not_running(settings).await?;
+        if is_first {
+            task::spawn(first_start::print_join_command(overview));
+        }
+        Ok(())
     })
 }
 
@@ -223,14 +264,14 @@ fn prepare_data<'a>(
 fn run_with_restarts(
     runtime: &Runtime,
     config: &Config,
-    is_first: bool,
-    args: &NodeArgs,
+    Launch { start, is_supervised, joins_late }: Launch,
+    prepare: Prepare<'_>,
     shutdown: impl Future<Output = ()>,
 ) -> Result {
     runtime.block_on(async {
         let mut shutdown = std::pin::pin!(shutdown);
         // Bind the ports before joining, so that health probes get a response meanwhile.
-        let overview = Arc::new(Overview::new(current_start(args.stop_on_stdin_eof)));
+        let overview = Arc::new(Overview::new(start));
         let _notifier = SystemdNotifier::start(&overview).unwrap_or_else(|error| {
             warn!(target: LOG_TARGET, "cannot send status notifications to systemd: {error}");
             None
@@ -238,17 +279,14 @@ fn run_with_restarts(
         let frontends =
             api::Frontends::bind(&config.settings, Arc::clone(&overview)).map_err(bind_failure)?;
         tokio::select! {
-            prepared = prepare_data(&config.settings, args, &overview) => prepared?,
+            prepared = prepare(Arc::clone(&overview)) => prepared?,
             () = &mut shutdown => return Ok(()),
         }
-        if is_first {
-            task::spawn(first_start::print_join_command(Arc::clone(&overview)));
-        }
         // `quicraft cluster` maintains the client.toml that its nodes share.
-        if !args.stop_on_stdin_eof {
+        if !is_supervised {
             task::spawn(follow_endpoints(config.settings.certs.clone(), Arc::clone(&overview)));
         }
-        if args.init_or_join {
+        if joins_late {
             task::spawn(join::watch_bootstrap(config.settings.clone(), Arc::clone(&overview)));
         }
         let rejoin = join::rejoin_callback(&config.settings);
@@ -265,7 +303,7 @@ fn run_with_restarts(
             drop(open);
             // Do not restart for a repair during a shutdown: the next start repairs the data.
             let is_stopping = overview.activity().phase() == Phase::Stopping;
-            let may_join = args.init_or_join && restarts == 0 && !is_stopping;
+            let may_join = joins_late && restarts == 0 && !is_stopping;
             match ended {
                 Ok(RunOutcome::Stopped) => return Ok(()),
                 Ok(_) if is_stopping => return Ok(()),
@@ -404,12 +442,19 @@ fn current_start(is_supervised: bool) -> Start {
     let flags: Vec<String> = args.skip_while(|arg| arg != "node").skip(1).collect();
     if is_supervised {
         Start { by: "cluster".to_owned(), words: cluster_flags(&flags), dir }
-    } else if std::env::var_os("NOTIFY_SOCKET").is_some() {
-        let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        Start { by: "systemd".to_owned(), words: systemd_unit(&groups).into_iter().collect(), dir }
+    } else if let Some(start) = systemd_start() {
+        Start { dir, ..start }
     } else {
         Start { by: "shell".to_owned(), words: restart_flags(&flags), dir }
     }
+}
+
+/// Records the systemd unit that launched this node, if there is one.
+pub(crate) fn systemd_start() -> Option<Start> {
+    std::env::var_os("NOTIFY_SOCKET")?;
+    let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let words = systemd_unit(&groups).into_iter().collect();
+    Some(Start { by: "systemd".to_owned(), words, dir: String::new() })
 }
 
 /// Returns the flags that `quicraft cluster` needs to find this node's supervisor: `--data`, unless

@@ -10,9 +10,11 @@
 
 use std::future::pending;
 use std::io::{self, Read};
+use std::sync::OnceLock;
 use std::time::Duration;
 use std::{process, thread};
 
+use rustix::process::Signal as Number;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -24,6 +26,15 @@ use crate::diagnostics;
 
 /// Log target from earlier releases, kept so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::cli::machine::stop";
+
+/// The signal that requested the shutdown.
+static RECEIVED: OnceLock<Number> = OnceLock::new();
+
+/// The signal that requested the shutdown, if one did.
+#[cfg(feature = "etcd")]
+pub(crate) fn received_signal() -> Option<Number> {
+    RECEIVED.get().copied()
+}
 
 /// Returns a future that completes when the node should shut down: on a signal or, if
 /// `on_stdin_end` is set, when standard input closes.
@@ -53,10 +64,12 @@ async fn listen(
     stop: oneshot::Sender<oneshot::Sender<()>>,
 ) {
     let mut next = async || {
-        tokio::select! {
-            _ = terminate.recv() => "SIGTERM",
-            _ = interrupt.recv() => "SIGINT",
-        }
+        let (number, name) = tokio::select! {
+            _ = terminate.recv() => (Number::TERM, "SIGTERM"),
+            _ = interrupt.recv() => (Number::INT, "SIGINT"),
+        };
+        RECEIVED.get_or_init(|| number);
+        name
     };
     let why = tokio::select! {
         why = next() => why,

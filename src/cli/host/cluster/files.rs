@@ -13,6 +13,7 @@ use super::ports::{self, Listen, ReservedPorts};
 use super::show;
 use crate::cli::admin::snapshot::SKIP_REVISIONS_DEFAULT;
 use crate::cli::console::{Failure, Result, source, write_text};
+use crate::cli::host::etcd_data;
 use crate::cli::host::first_start::certificate_hosts;
 use crate::config::{Config, MEMORY_BYTES_MIN};
 use crate::node;
@@ -202,6 +203,8 @@ fn plan_node(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<
         let text = config_text(args, members, member)?;
         let settings = Config::parse(&config, &text)?.settings;
         if args.restore.is_none() {
+            etcd_data::check(&args.data)?;
+            etcd_data::check(&settings.data)?;
             show::line(format_args!("creating the data directory {}", settings.data.display()));
         }
         match server::init(&settings) {

@@ -1,0 +1,233 @@
+//! Translates etcd's flags into node settings, except for the cluster's, which `cluster` adds.
+
+use std::ffi::OsString;
+use std::ops::RangeInclusive;
+use std::path::Path;
+use std::time::Duration;
+
+use super::options::Options;
+use super::url::Url;
+use super::values::{self, Values};
+use crate::cli::console::Result;
+use crate::config::{Config, KEYS, show_size};
+use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
+
+/// Node settings in the form that [`Config::load`] takes.
+#[derive(Debug, Default)]
+pub(super) struct Translation {
+    pub(super) keys: Vec<(&'static str, String)>,
+    pub(super) warnings: Vec<String>,
+}
+
+pub(super) fn translate(
+    values: &Values,
+    options: &Options,
+    environment: &[(OsString, OsString)],
+) -> Result<Translation> {
+    let mut translation = Translation::default();
+    for key in KEYS.iter().filter(|key| NATIVE_KEYS.contains(&key.name)) {
+        let variable = environment.iter().find(|(name, _)| *name == *key.variable());
+        translation.set_some(key.name, variable.map(|(_, value)| value.to_string_lossy()));
+    }
+    translation.store_quota(values)?;
+    translation.set("data", options.data_dir.display());
+    translation.set("certs", options.data_dir.join("certs").display());
+    translation.listeners(options);
+    translation.client_tls(values, options)?;
+    translation.timeouts(values)?;
+    translation.history(values)?;
+    translation.limits(values);
+    translation.set_some("log_level", values.choice("log-level", &LOG_LEVELS)?);
+    let format = values.choice("log-format", &[("json", "json"), ("console", "text")])?;
+    translation.set("log_format", format.unwrap_or("json"));
+    Ok(translation)
+}
+
+impl Translation {
+    fn set(&mut self, key: &'static str, value: impl ToString) {
+        self.keys.push((key, value.to_string()));
+    }
+
+    fn set_some(&mut self, key: &'static str, value: Option<impl ToString>) {
+        self.keys.extend(value.map(|value| (key, value.to_string())));
+    }
+
+    fn set_list(&mut self, key: &'static str, items: &[impl ToString]) {
+        let items: Vec<_> = items.iter().map(ToString::to_string).collect();
+        self.set_some(key, Some(items.join(",")).filter(|list| !list.is_empty()));
+    }
+
+    /// Sets a file name in a form that cannot be mistaken for the keyword `off`.
+    fn set_file(&mut self, key: &'static str, file: Option<&Path>) {
+        self.set_some(key, file.map(|file| Path::new(".").join(file).display().to_string()));
+    }
+
+    /// Sets a number, followed by `unit`, to the nearest value within `range`.
+    fn set_within(
+        &mut self,
+        key: &'static str,
+        wanted: i128,
+        range: RangeInclusive<i128>,
+        unit: &str,
+    ) {
+        let value = wanted.clamp(*range.start(), *range.end());
+        if value != wanted {
+            self.warnings.push(format!("{key} is {value}{unit}, the nearest to {wanted}{unit}"));
+        }
+        self.set(key, format!("{value}{unit}"));
+    }
+
+    fn listeners(&mut self, options: &Options) {
+        self.set("client_listen", "off");
+        self.set_list("etcd_listen", &options.listen_client_urls);
+        self.set_list("etcd_advertise", &options.advertise_client_urls);
+        self.set_list("etcd_metrics_listen", &options.listen_metrics_urls);
+        // An http:// URL is an explicit request for plaintext.
+        self.set("etcd_insecure", true);
+        self.set("http_hosts", "*");
+    }
+
+    fn client_tls(&mut self, values: &Values, options: &Options) -> Result {
+        let tls = &options.client_tls;
+        let min = values.choice("tls-min-version", &TLS_VERSIONS)?;
+        let max = values.choice("tls-max-version", &TLS_VERSIONS)?;
+        if max.is_some() && min > max {
+            return Err(values.error("tls-max-version", "it is lower than --tls-min-version"));
+        }
+        let is_tls = |url: &Url| url.is_tls;
+        if !options.listen_client_urls.iter().chain(&options.listen_metrics_urls).any(is_tls) {
+            self.set("etcd_tls", "off");
+            return Ok(());
+        }
+        // etcd requires a client certificate whenever it has a CA, even without --client-cert-auth.
+        self.set("etcd_tls", if tls.trusted_ca_file.is_some() { "mutual" } else { "server" });
+        self.set("etcd_cert_users", tls.client_cert_auth);
+        self.set_file("etcd_cert", tls.cert_file.as_deref());
+        self.set_file("etcd_key", tls.key_file.as_deref());
+        self.set_file("etcd_ca", tls.trusted_ca_file.as_deref());
+        self.set_file("etcd_crl", tls.crl_file.as_deref());
+        self.set_list("etcd_allowed_hosts", &tls.allowed_hosts);
+        self.set_some("etcd_tls_min", min);
+        self.set_some("etcd_tls_max", max);
+        self.set_list("etcd_ciphers", &values.list("cipher-suites"));
+        Ok(())
+    }
+
+    fn timeouts(&mut self, values: &Values) -> Result {
+        let heartbeat = values.integer("heartbeat-interval").unwrap_or(100);
+        let election = values.integer("election-timeout").unwrap_or(1000);
+        if heartbeat < 1 {
+            return Err(values.error("heartbeat-interval", "it must be at least 1"));
+        }
+        if !(5 * heartbeat..=ELECTION_TIMEOUT_MS_MAX).contains(&election) {
+            let why = format!(
+                "{election} is invalid; expected at least 5 times --heartbeat-interval \
+                 ({heartbeat}), and at most {ELECTION_TIMEOUT_MS_MAX}"
+            );
+            return Err(values.error("election-timeout", why));
+        }
+        self.set("heartbeat", format!("{heartbeat}ms"));
+        self.set("election_timeout", format!("{election}ms"));
+        // In each of these flags, 0 selects the default.
+        let millis = |name| values.duration(name).filter(|time| !time.is_zero()).map(as_millis);
+        let progress = millis("watch-progress-notify-interval").unwrap_or(600_000);
+        self.set_within("etcd_progress", progress, 100..=86_400_000, "ms");
+        let slow = millis("warning-unary-request-duration").unwrap_or(300);
+        self.set_within("slow_request", slow, 1..=3_600_000, "ms");
+        let ttl = values.integer("auth-token-ttl").filter(|ttl| *ttl != 0).unwrap_or(300);
+        self.set_within("etcd_token_ttl", ttl, 1..=YEAR_S, "s");
+        Ok(())
+    }
+
+    fn history(&mut self, values: &Values) -> Result {
+        const RETENTION: &str = "auto-compaction-retention";
+        let modes = [("periodic", false), ("revision", true)];
+        let is_by_revision = values.choice("auto-compaction-mode", &modes)?.unwrap_or(false);
+        let text = values.text(RETENTION).unwrap_or("0");
+        let invalid = |expected| values.error(RETENTION, format!("{text:?} is not {expected}"));
+        let count = text.parse::<u32>().ok().map(i128::from);
+        let (revisions, age_ms) = match (is_by_revision, count) {
+            (true, Some(revisions)) => (revisions, 0),
+            (true, None) => return Err(invalid("a number of revisions")),
+            (false, Some(hours)) => (0, hours * 3_600_000),
+            (false, None) => {
+                let age = values::duration(text);
+                (0, as_millis(age.ok_or_else(|| invalid("a duration or a number of hours"))?))
+            }
+        };
+        if revisions == 0 {
+            self.set("history_revisions", "unlimited");
+        } else {
+            self.set("history_revisions", revisions);
+            // etcd compacts this often, so clients can rely on at least that much history.
+            self.set("history_interval", "5m");
+        }
+        if age_ms == 0 {
+            self.set("history_age", "unlimited");
+        } else {
+            self.set_within("history_age", age_ms, 1..=10_000 * YEAR_S, "ms");
+        }
+        Ok(())
+    }
+
+    fn limits(&mut self, values: &Values) {
+        let request = values.integer("max-request-bytes").filter(|bytes| *bytes != 0);
+        let range = 1..=VALUE_BYTES_CEILING as i128;
+        self.set_within("value_max", request.unwrap_or(REQUEST_BYTES), range, "B");
+        let operations = values.integer("max-txn-ops").filter(|count| *count != 0);
+        self.set_within(
+            "txn_max",
+            operations.unwrap_or(128),
+            1..=TXN_OPERATIONS_CEILING as i128,
+            "",
+        );
+    }
+
+    /// Sets `store_max` to the quota, unless the default, which is what fits in memory, is lower.
+    fn store_quota(&mut self, values: &Values) -> Result {
+        let fitting = Config::load(None, |_| None, &self.keys, None)?.settings.store_bytes_max;
+        let given = values.integer("quota-backend-bytes").filter(|bytes| *bytes != 0);
+        match given.unwrap_or(QUOTA_BYTES) {
+            // A negative quota disables it.
+            ..0 => {}
+            quota if quota < i128::from(fitting) => self.set("store_max", quota.max(1 << 20)),
+            _ => self.warnings.extend(given.map(|quota| {
+                let fitting = show_size(fitting);
+                format!("the quota of {quota} bytes does not fit in memory: using {fitting}")
+            })),
+        }
+        Ok(())
+    }
+}
+
+fn as_millis(time: Duration) -> i128 {
+    i128::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(i128::MAX)
+}
+
+/// Settings without a counterpart in etcd, which are read from their `QUICRAFT_*` variables.
+const NATIVE_KEYS: [&str; 8] = [
+    "api_threads",
+    "etcd_role",
+    "lease_reads",
+    "log_io",
+    "memory_max",
+    "segment",
+    "snapshot_after",
+    "transfer_rate",
+];
+const LOG_LEVELS: [(&str, &str); 7] = [
+    ("debug", "debug"),
+    ("info", "info"),
+    ("warn", "warn"),
+    ("error", "error"),
+    ("dpanic", "error"),
+    ("panic", "error"),
+    ("fatal", "error"),
+];
+const TLS_VERSIONS: [(&str, &str); 2] = [("TLS1.2", "1.2"), ("TLS1.3", "1.3")];
+const ELECTION_TIMEOUT_MS_MAX: i128 = 50_000;
+const YEAR_S: i128 = 31_557_600;
+/// etcd's default for `--max-request-bytes`.
+const REQUEST_BYTES: i128 = 3 << 19;
+/// etcd's default for `--quota-backend-bytes`.
+const QUOTA_BYTES: i128 = 2 << 30;

@@ -1,0 +1,177 @@
+//! The values of etcd's flags, whichever source they came from, and their Go syntax.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::flags::{Flag, Treatment};
+use crate::cli::console::{Failure, Result};
+
+/// The flags that were given. A boolean, integer or duration has been checked to be one.
+#[derive(Debug, Default)]
+pub(super) struct Values {
+    given: BTreeMap<&'static str, Value>,
+    /// Warnings about input that was ignored.
+    pub(super) warnings: Vec<String>,
+}
+
+#[derive(Debug)]
+struct Value {
+    flag: Flag,
+    text: String,
+    /// The flag, the variable, or the file's line and key, for messages.
+    origin: String,
+}
+
+impl Values {
+    /// Checks the syntax of a value and sets it, replacing an earlier one.
+    pub(super) fn set(&mut self, flag: Flag, text: &str, origin: String) -> Result {
+        let invalid = |expected| {
+            Failure::usage(format!("{origin}: {text:?} is invalid; expected {expected}"))
+        };
+        let text = match flag.placeholder {
+            "N" if integer(text).is_none() => return Err(invalid("an integer")),
+            "DURATION" if duration(text).is_none() => {
+                return Err(invalid("a duration, such as 5s"));
+            }
+            // The flags that etcd ignores take any value.
+            "" if flag.row.treatment != Treatment::NoEffect => {
+                boolean(text).ok_or_else(|| invalid("true or false"))?.to_string()
+            }
+            _ => text.to_owned(),
+        };
+        self.given.insert(flag.name, Value { flag, text, origin });
+        Ok(())
+    }
+
+    /// Where a flag was set, if it was.
+    pub(super) fn origin(&self, name: &str) -> Option<&str> {
+        self.given.get(name).map(|value| value.origin.as_str())
+    }
+
+    /// The names of the flags that were given.
+    pub(super) fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.given.keys().copied()
+    }
+
+    /// Fails if a rejected flag was given. Returns a note for each flag that has no effect.
+    pub(super) fn check_treatments(&self) -> Result<Vec<String>> {
+        let mut notes = Vec::new();
+        for Value { flag, text, origin } in self.given.values().filter(|it| !it.text.is_empty()) {
+            let note = flag.row.note;
+            match flag.row.treatment {
+                Treatment::NoEffect => notes.push(format!("{origin} has no effect. {note}")),
+                Treatment::Rejected(except) if text != except => {
+                    return Err(Failure::usage(format!("{origin} is not supported. {note}")));
+                }
+                Treatment::Honored | Treatment::Rejected(_) => {}
+            }
+        }
+        Ok(notes)
+    }
+
+    /// The value of an honored flag, unless it is absent or empty.
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        debug_assert!(
+            Flag::find(name).is_some_and(|flag| flag.row.treatment == Treatment::Honored),
+            "--{name} must be honored in the table of flags"
+        );
+        self.given.get(name).map(|value| value.text.as_str()).filter(|text| !text.is_empty())
+    }
+
+    pub(super) fn is_true(&self, name: &str) -> bool {
+        self.text(name) == Some("true")
+    }
+
+    pub(super) fn integer(&self, name: &str) -> Option<i128> {
+        self.text(name).and_then(integer)
+    }
+
+    pub(super) fn duration(&self, name: &str) -> Option<Duration> {
+        self.text(name).and_then(duration)
+    }
+
+    pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
+        self.text(name).map(PathBuf::from)
+    }
+
+    /// The items of a comma-separated list, without empty and repeated ones.
+    pub(super) fn list(&self, name: &str) -> Vec<String> {
+        let mut items = Vec::new();
+        for item in self.text(name).unwrap_or_default().split(',').map(str::trim) {
+            if !item.is_empty() && !items.iter().any(|known| known == item) {
+                items.push(item.to_owned());
+            }
+        }
+        items
+    }
+
+    /// The counterpart of a flag's value in `choices`.
+    pub(super) fn choice<T: Copy>(&self, name: &str, choices: &[(&str, T)]) -> Result<Option<T>> {
+        let Some(text) = self.text(name) else { return Ok(None) };
+        let found = choices.iter().find(|(word, _)| *word == text);
+        found.map(|(_, value)| Some(*value)).ok_or_else(|| {
+            let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
+            self.error(name, format!("{text:?} is invalid; expected one of {}", words.join(", ")))
+        })
+    }
+
+    /// An error that says where the flag was set.
+    pub(super) fn error(&self, name: &str, why: impl Display) -> Failure {
+        let origin = self.origin(name).map_or_else(|| format!("--{name}"), str::to_owned);
+        Failure::usage(format!("{origin}: {why}"))
+    }
+}
+
+fn boolean(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
+    }
+}
+
+/// Parses a signed or unsigned 64-bit integer, whose prefix gives the base as in Go.
+pub(super) fn integer(text: &str) -> Option<i128> {
+    let (sign, rest) = match text.strip_prefix('-') {
+        Some(rest) => (-1, rest),
+        None => (1, text.strip_prefix('+').unwrap_or(text)),
+    };
+    let rest = rest.replace('_', "").to_ascii_lowercase();
+    let bases = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)];
+    let prefixed =
+        bases.iter().find_map(|(prefix, base)| Some((rest.strip_prefix(prefix)?, *base)));
+    let (digits, base) = prefixed.filter(|_| rest != "0").unwrap_or((&rest, 10));
+    let number = u64::from_str_radix(digits, base).ok().filter(|_| !digits.starts_with('+'))?;
+    Some(sign * i128::from(number))
+}
+
+/// Parses a Go duration that is not negative, such as `1h30m` or `1.5s`.
+pub(super) fn duration(text: &str) -> Option<Duration> {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    let mut sum = Duration::ZERO;
+    if rest == "0" {
+        return Some(sum);
+    }
+    loop {
+        let (number, after) = rest.split_at(rest.find(|c| !is_numeric(c))?);
+        let (unit, after) = after.split_at(after.find(is_numeric).unwrap_or(after.len()));
+        let unit_s = match unit {
+            "ns" => 1e-9,
+            "us" | "\u{b5}s" | "\u{3bc}s" => 1e-6,
+            "ms" => 1e-3,
+            "s" => 1.0,
+            "m" => 60.0,
+            "h" => 3600.0,
+            _ => return None,
+        };
+        let part = Duration::try_from_secs_f64(number.parse::<f64>().ok()? * unit_s).ok()?;
+        sum = sum.checked_add(part)?;
+        if after.is_empty() {
+            return Some(sum);
+        }
+        rest = after;
+    }
+}
