@@ -11,8 +11,8 @@
 //!
 //! - Reads and writes are positional, so threads share no file cursor.
 //! - A name is durable only after [`Disk::sync_dir`] of its directory, and data only after
-//!   [`File::sync`] (or [`Map::sync`] of its range). Only [`File::allocate`] and
-//!   [`File::write_durable`] sync implicitly.
+//!   [`File::sync`] (or [`Map::sync`] of its range). Only [`File::allocate`],
+//!   [`File::write_zeros`] and [`File::write_durable`] sync implicitly.
 //! - Files have mode 0600 and directories 0700. A symbolic link in the last path component is never
 //!   followed, except by the read-only [`ReadDisk`].
 //! - A failed fsync must never be retried: after one failure the kernel may report success for
@@ -38,6 +38,7 @@ mod system;
 
 use std::fmt::{self, Debug};
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -197,9 +198,17 @@ pub trait File: Debug + Send + Sync {
     /// will be mapped: a writable map benefits from having the pages in the page cache, whereas
     /// [`File::write_durable`] does not need them there.
     ///
+    /// Returns the number of leading bytes that were written. The remaining blocks read as zeros
+    /// too, but the first write to each also changes file system metadata, and is slower.
+    ///
     /// # Errors
     /// [`Error::NoSpace`] if the disk is full. The caller removes the file.
-    fn allocate(&self, bytes: u64, access: Access) -> Result<()>;
+    fn allocate(&self, bytes: u64, access: Access) -> Result<u64>;
+    /// Durably writes zeros to a block-aligned range of an allocated file, so that later writes
+    /// there change no metadata. After a failure the file must not be written.
+    fn write_zeros(&self, range: Range<u64>) -> Result<()> {
+        self.write_durable(range.start, &vec![0; (range.end - range.start) as usize])
+    }
     /// Grows the file to `bytes` in order to reserve the disk space. The content is unspecified.
     ///
     /// # Errors

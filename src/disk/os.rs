@@ -4,6 +4,7 @@
 use std::fmt::Debug;
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -155,9 +156,9 @@ pub(super) fn names(
 pub(super) struct OsFile {
     file: Handle<fs::File>,
     path: PathBuf,
-    /// A second handle to the file for direct I/O (O_DIRECT, O_DSYNC). `None` if the file system
-    /// does not support direct I/O.
-    direct: OnceLock<Option<Handle<fs::File>>>,
+    /// A second handle to the file for direct I/O (O_DIRECT, O_DSYNC), if the file was allocated
+    /// for it and the file system supports it.
+    direct: OnceLock<Handle<fs::File>>,
     /// The I/O counters, if the file was opened through a [`CountedDisk`].
     counters: Option<Arc<IoCounters>>,
 }
@@ -215,19 +216,26 @@ impl File for OsFile {
         Ok(self.done("stat", self.file.metadata())?.len())
     }
 
-    fn allocate(&self, bytes: u64, access: Access) -> Result<()> {
+    fn allocate(&self, bytes: u64, access: Access) -> Result<u64> {
         assert!(bytes > 0, "cannot allocate a file of zero bytes");
-        match rustix::fs::fallocate(&*self.file, FallocateFlags::empty(), 0, bytes) {
-            // If fallocate is unsupported, writing the zeros below still detects a full disk.
-            Ok(()) | Err(rustix::io::Errno::OPNOTSUPP) => {}
+        let first = bytes.min(BLOCK_BYTES as u64);
+        let zeroed = match rustix::fs::fallocate(&*self.file, FallocateFlags::empty(), 0, bytes) {
+            Ok(()) => first,
+            // Without fallocate, only writing the zeros reserves the space.
+            Err(rustix::io::Errno::OPNOTSUPP) => bytes,
             Err(e) => return self.done("allocate", Err(e.into())),
-        }
-        // fallocate leaves the extents marked as unwritten. Write them now, so that later appends
-        // change no metadata.
-        if access == Access::ReadWrite || !self.zero_directly(bytes)? {
-            self.zero(0, bytes)?;
-        }
-        self.done("sync", self.file.sync_all())
+        };
+        let is_aligned = bytes.is_multiple_of(BLOCK_BYTES as u64);
+        let is_direct = access == Access::Read && is_aligned && self.open_direct()?;
+        self.zero(if is_direct { first } else { 0 }, zeroed)?;
+        self.done("sync", self.file.sync_all())?;
+        Ok(zeroed)
+    }
+
+    fn write_zeros(&self, range: Range<u64>) -> Result<()> {
+        self.zero(range.start, range.end)?;
+        // Direct writes are already durable.
+        if self.direct.get().is_some() { Ok(()) } else { self.sync() }
     }
 
     fn reserve(&self, bytes: u64) -> Result<()> {
@@ -252,7 +260,7 @@ impl File for OsFile {
             "a durable write at offset {offset} is not block-aligned"
         );
         match self.direct.get() {
-            Some(Some(direct)) if blocks.as_ptr().align_offset(BLOCK_BYTES) == 0 => {
+            Some(direct) if blocks.as_ptr().align_offset(BLOCK_BYTES) == 0 => {
                 self.done("write and sync", direct.write_all_at(blocks, offset))
             }
             Some(_) | None => {
@@ -273,55 +281,49 @@ impl File for OsFile {
 }
 
 impl OsFile {
-    /// Writes zeros to `offset..bytes` through the page cache, one page per write: a longer write
-    /// would leave a large folio in the cache, which every append would write out in full. Syncs
-    /// incrementally, so that the fsyncs of other files are not delayed for long.
-    fn zero(&self, mut offset: u64, bytes: u64) -> Result<()> {
-        let zeros = [0; BLOCK_BYTES];
-        while offset < bytes {
-            let part = (bytes - offset).min(BLOCK_BYTES as u64);
-            self.write_at(offset, &zeros[..part as usize])?;
-            offset += part;
-            if offset.is_multiple_of(ALLOCATE_STEP_BYTES) {
+    /// Writes zeros to `offset..end`, with direct I/O if possible, which saves cache pages and a
+    /// copy. Syncs incrementally, so that the fsyncs of other files are not delayed for long.
+    fn zero(&self, mut offset: u64, end: u64) -> Result<()> {
+        let direct = self.direct.get();
+        // A write of several pages would leave a large folio in the page cache, which every append
+        // would write out in full.
+        let step = if direct.is_some() { ALLOCATE_STEP_BYTES } else { BLOCK_BYTES as u64 };
+        let mut zeros = aligned_zeros(step.min(end.saturating_sub(offset)));
+        let zeros = zeros.padded();
+        while offset < end {
+            let part = &zeros[..(end - offset).min(step) as usize];
+            match direct {
+                Some(direct) => self.done("write zeros to", direct.write_all_at(part, offset))?,
+                None => self.write_at(offset, part)?,
+            }
+            offset += part.len() as u64;
+            if direct.is_none() && offset.is_multiple_of(ALLOCATE_STEP_BYTES) {
                 self.sync()?;
             }
         }
         Ok(())
     }
 
-    /// Zeroes the file with direct I/O, which saves cache pages and a copy, and keeps the handle
-    /// for later writes. Returns false if direct I/O is not supported.
-    fn zero_directly(&self, bytes: u64) -> Result<bool> {
+    /// Opens the handle for direct I/O, and zeroes the first block with it. Returns false if direct
+    /// I/O is not supported.
+    fn open_direct(&self) -> Result<bool> {
         let flags = (OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::DIRECT | OFlags::DSYNC).bits();
         let opened = fs::OpenOptions::new().write(true).custom_flags(flags as i32).open(&self.path);
-        let direct = match opened {
-            Ok(direct) if bytes.is_multiple_of(BLOCK_BYTES as u64) => direct,
-            Ok(_) | Err(_) => {
-                self.direct.get_or_init(|| None);
-                return Ok(false);
-            }
-        };
-        let mut zeros = AlignedBuffer::default();
-        zeros.extend(&vec![0; bytes.min(ALLOCATE_STEP_BYTES) as usize]);
-        let zeros = zeros.padded();
-        let mut offset = 0;
-        while offset < bytes {
-            // Probe with a single block, the smallest later write. A device with larger blocks
-            // rejects it.
-            let longest = if offset == 0 { BLOCK_BYTES } else { zeros.len() };
-            let part = (bytes - offset).min(longest as u64);
-            match direct.write_all_at(&zeros[..part as usize], offset) {
-                Ok(()) => offset += part,
-                Err(error) if offset == 0 && error.kind() == io::ErrorKind::InvalidInput => {
-                    self.direct.get_or_init(|| None);
-                    return Ok(false);
-                }
-                Err(error) => return self.done("write zeros to", Err(error)),
-            }
+        let Ok(direct) = opened else { return Ok(false) };
+        // One block is the smallest later write. A device with larger blocks rejects it.
+        match direct.write_all_at(aligned_zeros(BLOCK_BYTES as u64).padded(), 0) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(false),
+            written => self.done("write zeros to", written)?,
         }
-        self.direct.get_or_init(|| Some(Handle::new(direct)));
+        self.direct.get_or_init(|| Handle::new(direct));
         Ok(true)
     }
+}
+
+fn aligned_zeros(bytes: u64) -> AlignedBuffer {
+    let mut zeros = AlignedBuffer::default();
+    zeros.extend(&vec![0; (bytes as usize).max(BLOCK_BYTES)]);
+    zeros
 }
 
 /// The number of bytes zeroed between two fsyncs while a file is allocated.

@@ -21,6 +21,8 @@ pub(super) struct ActiveSegment {
     pub(super) buffer: Vec<u8>,
     /// The bytes already written to the disk block that contains offset `end`.
     pub(super) blocks: AlignedBuffer,
+    /// The offset up to which zeros have been written.
+    zeroed: u64,
 }
 
 impl ActiveSegment {
@@ -32,8 +34,8 @@ impl ActiveSegment {
         end: usize,
         blocks: AlignedBuffer,
     ) -> ActiveSegment {
-        let BlankSegment { file, map, bytes, .. } = blank;
-        ActiveSegment { seq, bytes, codec, file, map, end, buffer: Vec::new(), blocks }
+        let BlankSegment { file, map, bytes, zeroed, .. } = blank;
+        ActiveSegment { seq, bytes, codec, file, map, end, buffer: Vec::new(), blocks, zeroed }
     }
 
     /// Whether `bytes` more bytes fit in the segment.
@@ -46,6 +48,7 @@ impl ActiveSegment {
         if self.buffer.is_empty() {
             return Ok(());
         }
+        self.zero_ahead(io)?;
         match io {
             LogIo::Write => {
                 self.blocks.extend(&self.buffer);
@@ -65,6 +68,26 @@ impl ActiveSegment {
         self.end += self.buffer.len();
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_RETAINED);
+        Ok(())
+    }
+
+    /// Whether so much has been written that the next segment will probably be needed.
+    pub(super) fn is_filling(&self) -> bool {
+        self.end as u64 >= FILLING_BYTES.min(self.bytes / 4)
+    }
+
+    /// Writes zeros ahead of the records in a segment that was not zeroed completely, so that only
+    /// one append in many changes file system metadata. A large write amortizes that cost itself.
+    fn zero_ahead(&mut self, io: LogIo) -> disk::Result<()> {
+        // The block that contains `end` holds durable records.
+        let from = self.zeroed.max(self.end.next_multiple_of(BLOCK_BYTES) as u64);
+        let needed = (self.end + self.buffer.len()).next_multiple_of(BLOCK_BYTES) as u64;
+        let is_large = io == LogIo::Write && self.buffer.len() as u64 >= ZERO_AHEAD_BYTES / 2;
+        if needed > from && !is_large {
+            let to = needed.max(from + ZERO_AHEAD_BYTES).min(self.bytes);
+            self.file.write_zeros(from..to)?;
+            self.zeroed = to;
+        }
         Ok(())
     }
 
@@ -90,3 +113,7 @@ impl ActiveSegment {
 
 /// The capacity to which a segment's write buffers shrink after a large batch of records.
 pub(super) const BUFFER_BYTES_RETAINED: usize = 4 << 20;
+/// The number of bytes that are zeroed at a time ahead of the records.
+const ZERO_AHEAD_BYTES: u64 = 256 << 10;
+/// The used size of the active segment at which the next segment is zeroed.
+const FILLING_BYTES: u64 = 2 << 20;

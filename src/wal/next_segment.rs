@@ -1,21 +1,27 @@
-//! Preallocates the next WAL segment while the active one fills, because zeroing 64 MiB takes far
-//! too long for the write path.
+//! Prepares the next WAL segment while the active one fills, because zeroing 64 MiB takes far too
+//! long for the write path.
+//!
+//! The disk space is allocated immediately, so that a full disk is detected early. The zeros are
+//! written only once the active segment is in use, so a node that receives few writes stays cheap.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use super::segment::{self, TEMPORARY};
 use super::{Error, LogDir, LogIo};
 use crate::disk::{Access, File, Map, Reserve};
 
-/// A zeroed, synced segment file that still has a temporary name.
-#[derive(Debug)]
+/// An allocated, synced segment file that reads as zeros and still has a temporary name.
+#[derive(Clone, Debug)]
 pub(super) struct BlankSegment {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn File>,
     pub(super) map: Arc<dyn Map>,
     pub(super) bytes: u64,
+    /// The number of leading bytes to which zeros have been written.
+    pub(super) zeroed: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -27,13 +33,25 @@ pub(super) struct SegmentSpec {
 }
 
 impl SegmentSpec {
-    /// Creates and zeroes the segment file. On failure the file is removed.
+    /// Creates and allocates the segment file. On failure the file is removed.
     pub(super) fn preallocate(&self) -> Result<BlankSegment, Error> {
         let path = segment::path(&self.log_dir.dir, self.seq, TEMPORARY);
-        self.create(&path).inspect_err(|_| {
-            // Best effort: recovery also removes temporary files.
-            let _ = self.log_dir.disk.remove(&path);
-        })
+        self.create(&path).inspect_err(|_| self.discard(&path))
+    }
+
+    /// Writes zeros to the rest of `blank`, until `stop` is set. On failure the file is removed.
+    fn zero(&self, mut blank: BlankSegment, stop: &AtomicBool) -> Result<BlankSegment, Error> {
+        while blank.zeroed < blank.bytes && !stop.load(Ordering::Relaxed) {
+            let end = (blank.zeroed + 1).next_multiple_of(ZERO_STEP_BYTES).min(blank.bytes);
+            blank.file.write_zeros(blank.zeroed..end).inspect_err(|_| self.discard(&blank.path))?;
+            blank.zeroed = end;
+        }
+        Ok(blank)
+    }
+
+    fn discard(&self, path: &Path) {
+        // Best effort: recovery also removes temporary files.
+        let _ = self.log_dir.disk.remove(path);
     }
 
     fn create(&self, path: &Path) -> Result<BlankSegment, Error> {
@@ -42,9 +60,9 @@ impl SegmentSpec {
             LogIo::Write => Access::Read,
             LogIo::Map => Access::ReadWrite,
         };
-        file.allocate(self.bytes, access)?;
+        let zeroed = file.allocate(self.bytes, access)?;
         let map = file.map(access)?;
-        Ok(BlankSegment { path: path.to_owned(), file, map, bytes: self.bytes })
+        Ok(BlankSegment { path: path.to_owned(), file, map, bytes: self.bytes, zeroed })
     }
 }
 
@@ -53,7 +71,7 @@ impl SegmentSpec {
 pub(super) enum NextSegment {
     /// Preallocation has not started, or its result was already taken.
     Idle,
-    /// A thread is preallocating the segment. The flag is set if the previous attempt failed.
+    /// A thread is allocating or zeroing the segment. The flag is set if the last attempt failed.
     Working(Worker, bool),
     Ready(BlankSegment),
     /// The disk was full. A later attempt may succeed.
@@ -69,22 +87,48 @@ impl NextSegment {
         on_thread: bool,
         is_retry: bool,
     ) -> NextSegment {
-        let prepare = move || {
-            if reserve.refill(spec.bytes) { spec.preallocate().map(Some) } else { Ok(None) }
-        };
+        NextSegment::run(on_thread, is_retry, move |stop| {
+            if !reserve.refill(spec.bytes) {
+                return Ok(None);
+            }
+            let blank = spec.preallocate()?;
+            // Some file systems report that they are still full only when the zeros are written.
+            if is_retry { spec.zero(blank, stop).map(Some) } else { Ok(Some(blank)) }
+        })
+    }
+
+    /// Whether the segment is allocated, and [`NextSegment::start_zeroing`] has work to do.
+    pub(super) fn needs_zeroing(&self) -> bool {
+        matches!(self, NextSegment::Ready(blank) if blank.zeroed < blank.bytes)
+    }
+
+    /// Starts writing zeros to an allocated segment, in the background if `on_thread`.
+    pub(super) fn start_zeroing(&mut self, spec: SegmentSpec, on_thread: bool) {
+        let NextSegment::Ready(blank) = self else { return };
+        let blank = blank.clone();
+        let zero = move |stop: &AtomicBool| spec.zero(blank.clone(), stop).map(Some);
+        *self = NextSegment::run(on_thread, false, zero);
+    }
+
+    fn run(
+        on_thread: bool,
+        is_retry: bool,
+        work: impl Fn(&AtomicBool) -> Outcome + Clone + Send + 'static,
+    ) -> NextSegment {
+        let stop = Arc::new(AtomicBool::new(false));
         if on_thread {
             let thread = std::thread::Builder::new().name("wal-ahead".into());
-            let copy = prepare.clone();
-            if let Ok(handle) = thread.spawn(copy) {
-                return NextSegment::Working(Worker(Some(handle)), is_retry);
+            let (work, flag) = (work.clone(), Arc::clone(&stop));
+            if let Ok(handle) = thread.spawn(move || work(&flag)) {
+                return NextSegment::Working(Worker { handle: Some(handle), stop }, is_retry);
             }
         }
-        NextSegment::from_outcome(prepare())
+        NextSegment::from_outcome(work(&stop))
     }
 
     /// Collects the result if the preallocation thread has finished. Does not block.
     pub(super) fn poll(&mut self) {
-        if matches!(self, NextSegment::Working(Worker(Some(handle)), _) if handle.is_finished()) {
+        if matches!(self, NextSegment::Working(worker, _) if worker.is_finished()) {
             self.wait();
         }
     }
@@ -100,7 +144,8 @@ impl NextSegment {
         matches!(self, NextSegment::Failed)
     }
 
-    /// Waits for preallocation, and takes the segment if it succeeded. The state becomes `Idle`.
+    /// Waits for the allocation, interrupts the zeroing, and takes the segment if there is one. The
+    /// state becomes `Idle`.
     pub(super) fn take(&mut self) -> Option<BlankSegment> {
         self.wait();
         match std::mem::replace(self, NextSegment::Idle) {
@@ -110,16 +155,16 @@ impl NextSegment {
     }
 
     fn wait(&mut self) {
-        let NextSegment::Working(Worker(handle), _) = self else { return };
-        let Some(handle) = handle.take() else { return };
-        match handle.join() {
+        let NextSegment::Working(worker, _) = self else { return };
+        let Some(joined) = worker.stop() else { return };
+        match joined {
             Ok(done) => *self = NextSegment::from_outcome(done),
             Err(panic) => std::panic::resume_unwind(panic),
         }
     }
 
     /// Converts a preallocation result to a state. Errors are not fatal: segment rotation retries.
-    fn from_outcome(outcome: Result<Option<BlankSegment>, Error>) -> NextSegment {
+    fn from_outcome(outcome: Outcome) -> NextSegment {
         match outcome {
             Ok(Some(blank)) => NextSegment::Ready(blank),
             Ok(None) | Err(Error::NoSpace { .. }) => NextSegment::Failed,
@@ -131,15 +176,34 @@ impl NextSegment {
     }
 }
 
+/// The result of a preallocation; `None` if the emergency disk reserve could not be refilled.
+type Outcome = Result<Option<BlankSegment>, Error>;
+
 /// The preallocation thread, which is joined on drop.
 #[derive(Debug)]
-pub(super) struct Worker(Option<JoinHandle<Result<Option<BlankSegment>, Error>>>);
+pub(super) struct Worker {
+    handle: Option<JoinHandle<Outcome>>,
+    stop: Arc<AtomicBool>,
+}
+
+impl Worker {
+    fn is_finished(&self) -> bool {
+        self.handle.as_ref().is_some_and(JoinHandle::is_finished)
+    }
+
+    /// Interrupts the zeroing and joins the thread. `None` if it has been joined already.
+    fn stop(&mut self) -> Option<std::thread::Result<Outcome>> {
+        self.stop.store(true, Ordering::Relaxed);
+        self.handle.take().map(JoinHandle::join)
+    }
+}
 
 impl Drop for Worker {
     fn drop(&mut self) {
-        if let Some(handle) = self.0.take() {
-            // This runs during drop, so a preallocation failure can no longer be reported.
-            let _ = handle.join();
-        }
+        // This runs during drop, so a preallocation failure can no longer be reported.
+        let _ = self.stop();
     }
 }
+
+/// The number of bytes zeroed between two checks for an interruption.
+const ZERO_STEP_BYTES: u64 = 1 << 20;

@@ -290,6 +290,7 @@ impl Writer {
             self.persisted = self.unsynced.encoded;
         }
         self.purge()?;
+        self.maybe_zero_next();
         Ok(self.report())
     }
 
@@ -581,7 +582,7 @@ impl Writer {
     ) -> Result<MovedRecords, Error> {
         self.mark_durable();
         self.unsynced.carried = tail;
-        // Keep the first segment small, so that zeroing it does not delay startup.
+        // Keep the first segment small, because it is zeroed in the write path.
         let preferred_bytes = self.options.segment_bytes.min(FIRST_SEGMENT_BYTES_MAX);
         let op = "create a segment in";
         let path = self.log_dir.dir.clone();
@@ -732,6 +733,15 @@ impl Writer {
         let reserve = Arc::clone(&self.reserve);
         self.next_segment =
             NextSegment::start(spec, reserve, self.options.prepare_on_thread, is_retry);
+    }
+
+    fn maybe_zero_next(&mut self) {
+        self.next_segment.poll();
+        let is_filling = self.active.as_ref().is_some_and(ActiveSegment::is_filling);
+        if is_filling && self.next_segment.needs_zeroing() {
+            let spec = self.spec(self.options.segment_bytes);
+            self.next_segment.start_zeroing(spec, self.options.prepare_on_thread);
+        }
     }
 
     fn spec(&self, bytes: u64) -> SegmentSpec {

@@ -210,6 +210,22 @@ fn reopening_with_background_preallocation_loses_nothing() {
 }
 
 #[test]
+fn zeroing_ahead_of_small_and_large_appends_overwrites_no_record() {
+    for_each_io(|io| {
+        let dir = tempfile::tempdir().unwrap();
+        let options = Options { segment_bytes: 2 << 20, prepare_on_thread: true, ..options(io) };
+        let mut rig = Rig::open(Arc::new(OsDisk), dir.path(), options).unwrap();
+        for bytes in [100, 300_000, 100, 5000, 120_000, 131_072, 100].repeat(9) {
+            rig.append(1, 1, bytes);
+            rig.sync();
+        }
+        assert!(rig.files(".wal").len() >= 3, "the log rotated");
+        let before = rig.contents();
+        assert!(rig.reopen().contents() == before);
+    });
+}
+
+#[test]
 fn opening_over_and_over_does_not_fill_the_disk() {
     let (_disk, mut rig) = Rig::memory(LogIo::Write);
     rig.append(5, 1, 100);
