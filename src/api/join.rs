@@ -27,7 +27,7 @@ pub(super) fn bind(settings: &Settings) -> Option<Port> {
     if !has_signer(&settings.certs) {
         return None;
     }
-    let port = Port::bind(settings.client_listen, "enrollment requests");
+    let port = Port::bind(settings.client_listen?, true, "enrollment requests");
     port.inspect_err(|error| tracing::warn!("this node cannot accept join tokens: {error}")).ok()
 }
 
@@ -38,7 +38,7 @@ pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::PortG
     let refusals = Arc::new(RejectionLog::default());
     service.enrollment.issuer.open();
     let acquire = move || limiter.acquire();
-    port.serve("join", 1, acquire, move |stream, _| {
+    port.serve("join", 1, acquire, move |stream, _, _| {
         let acceptors = Arc::clone(&acceptors);
         let service = Arc::clone(&service);
         let refusals = Arc::clone(&refusals);

@@ -26,6 +26,7 @@ use quinn::Endpoint;
 
 use crate::quic::Keyring;
 use crate::server::{Overview, Service, Settings};
+use crate::tls::ExternalKeyring;
 
 /// The frontends of a node, with the TCP listeners that they bind. The HTTP frontend is served as
 /// soon as it is bound, and stays available while the node is being repaired.
@@ -33,6 +34,7 @@ pub struct Frontends {
     #[cfg(feature = "etcd")]
     site: Arc<http::Site>,
     _http: Option<port::PortGuard>,
+    _etcd_metrics: Option<port::PortGuard>,
     join: Option<port::Port>,
     #[cfg(feature = "etcd")]
     etcd: Option<etcd::Port>,
@@ -48,18 +50,22 @@ impl Frontends {
     /// Binds the TCP ports and starts serving health probes from `overview`.
     ///
     /// # Errors
-    /// If a port cannot be bound, or if this build does not support a configured port.
+    /// If a port cannot be bound, its TLS files are unusable, or this build does not support it.
     pub fn bind(settings: &Settings, overview: Arc<Overview>) -> io::Result<Frontends> {
         let site = Arc::new(http::Site::new(settings, overview).map_err(io::Error::other)?);
         #[cfg(not(feature = "etcd"))]
-        if settings.etcd.listen.is_some() {
-            let reason = "this binary was built without the etcd feature: remove etcd_listen";
+        if !settings.etcd.listen.is_empty() || !settings.etcd.metrics_listen.is_empty() {
+            let reason = "this binary was built without the etcd feature: remove etcd_listen and \
+                          etcd_metrics_listen";
             return Err(io::Error::new(io::ErrorKind::Unsupported, reason));
         }
+        let external = ExternalKeyring::load(settings.etcd.external.clone());
+        let external = Arc::new(external.map_err(io::Error::other)?);
         Ok(Frontends {
             #[cfg(feature = "etcd")]
-            etcd: etcd::Port::bind(settings)?,
+            etcd: etcd::Port::bind(settings, Arc::clone(&external))?,
             _http: http::open(settings, &site)?,
+            _etcd_metrics: http::open_etcd_metrics(&settings.etcd, &site, external)?,
             join: join::bind(settings),
             #[cfg(feature = "etcd")]
             site,
@@ -70,7 +76,7 @@ impl Frontends {
     pub fn open(
         &self,
         service: Arc<Service>,
-        endpoint: Endpoint,
+        endpoint: Option<Endpoint>,
         keyring: Keyring,
     ) -> FrontendsGuard {
         #[cfg(feature = "etcd")]
@@ -88,7 +94,9 @@ impl Frontends {
                 })
                 .ok()
         });
-        quic::open(service, endpoint, keyring);
+        if let Some(endpoint) = endpoint {
+            quic::open(service, endpoint, keyring);
+        }
         FrontendsGuard { _etcd: etcd, _join: join }
     }
 }

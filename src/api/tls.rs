@@ -1,4 +1,4 @@
-//! TLS for the TCP ports. New connections always use the node's current certificates.
+//! TLS for the TCP ports. New connections always use the current certificates.
 
 use std::io;
 use std::sync::Arc;
@@ -12,20 +12,43 @@ use tokio_rustls::server::TlsStream;
 
 use crate::lock::Mutex;
 use crate::pki::Credentials;
-use crate::tls::{self, ClientAuth};
+use crate::server::{EtcdPort, EtcdTls};
+use crate::tls::{self, ClientAuth, External, ExternalKeyring, TlsPolicy};
 
 /// Accepts TLS connections on one port.
 pub(super) struct Acceptors {
     protocols: &'static [&'static [u8]],
     clients: ClientAuth,
-    /// The cached acceptor, and the credentials from which it was built.
-    cached: Mutex<Option<(Arc<Credentials>, TlsAcceptor)>>,
+    policy: TlsPolicy,
+    /// The files that replace the node's own certificate and CA.
+    external: Option<Arc<ExternalKeyring>>,
+    cached: Mutex<Option<Cached>>,
+}
+
+/// An acceptor, and what it was built from.
+struct Cached {
+    credentials: Arc<Credentials>,
+    external: Option<Arc<External>>,
+    acceptor: TlsAcceptor,
 }
 
 impl Acceptors {
     /// Creates acceptors that offer these ALPN protocols.
     pub(super) fn new(protocols: &'static [&'static [u8]], clients: ClientAuth) -> Acceptors {
-        Acceptors { protocols, clients, cached: Mutex::default() }
+        let policy = TlsPolicy::default();
+        Acceptors { protocols, clients, policy, external: None, cached: Mutex::default() }
+    }
+
+    /// Creates acceptors with the TLS settings of the etcd port.
+    pub(super) fn for_etcd(
+        protocols: &'static [&'static [u8]],
+        etcd: &EtcdPort,
+        external: Arc<ExternalKeyring>,
+    ) -> Acceptors {
+        let is_mutual = etcd.tls == EtcdTls::Mutual;
+        let clients = if is_mutual { ClientAuth::Required } else { ClientAuth::Off };
+        let policy = etcd.policy.clone();
+        Acceptors { policy, external: Some(external), ..Acceptors::new(protocols, clients) }
     }
 
     /// Performs the TLS handshake on a connection, using the given credentials.
@@ -41,16 +64,20 @@ impl Acceptors {
         timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await?
     }
 
-    fn acceptor(&self, current: Arc<Credentials>) -> Result<TlsAcceptor, rustls::Error> {
+    fn acceptor(&self, credentials: Arc<Credentials>) -> Result<TlsAcceptor, rustls::Error> {
+        let external = self.external.as_ref().map(|keyring| keyring.current());
         let mut cached = self.cached.lock();
-        if let Some((credentials, acceptor)) = &*cached
-            && Arc::ptr_eq(credentials, &current)
+        if let Some(cached) = &*cached
+            && Arc::ptr_eq(&cached.credentials, &credentials)
+            && cached.external.as_ref().map(Arc::as_ptr) == external.as_ref().map(Arc::as_ptr)
         {
-            return Ok(acceptor.clone());
+            return Ok(cached.acceptor.clone());
         }
-        let settings = tls::tcp_server(self.protocols, self.clients, &current)?;
+        let files = external.clone().unwrap_or_default();
+        let settings =
+            tls::tcp_server(self.protocols, self.clients, &self.policy, &credentials, &files)?;
         let acceptor = TlsAcceptor::from(Arc::new(settings));
-        *cached = Some((current, acceptor.clone()));
+        *cached = Some(Cached { credentials, external, acceptor: acceptor.clone() });
         Ok(acceptor)
     }
 }

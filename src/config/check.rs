@@ -7,7 +7,7 @@ use super::machine::Machine;
 use super::{Config, Error, Origin};
 use crate::proto::address::check_address;
 use crate::proto::limits::MEMBERS_MAX;
-use crate::server::{EtcdPort, EtcdTls, Settings};
+use crate::server::{EtcdPort, EtcdTls, EtcdUrl, Settings, TlsVersion};
 
 /// More members than this slow down every write and add little fault tolerance.
 const MEMBERS_RECOMMENDED_MAX: usize = 7;
@@ -17,7 +17,7 @@ const HEARTBEATS_PER_ELECTION_MIN: u32 = 5;
 /// Checks all validation rules.
 pub(super) fn check(config: &Config, machine: Machine) -> Result<(), Error> {
     let settings = &config.settings;
-    let same = settings.peer_listen == settings.client_listen;
+    let same = Some(settings.peer_listen) == settings.client_listen;
     refuse(same, config.origin(first_given(config, "client_listen", "peer_listen")), || {
         format!("client_listen and peer_listen are both {}; they must differ", settings.peer_listen)
     })?;
@@ -38,20 +38,62 @@ pub(super) fn check(config: &Config, machine: Machine) -> Result<(), Error> {
     if let Some(rule) = machine.address_space_error(settings.store_bytes_max) {
         return Err(Error::Rule { origin: config.origin("store_max"), rule });
     }
-    let etcd = &settings.etcd;
-    let is_open = etcd.tls == EtcdTls::Off && is_exposed(etcd) && !etcd.is_insecure;
-    refuse(is_open, config.origin("etcd_tls"), || {
-        "etcd_tls is \"off\" but etcd_listen is reachable from other machines, which could read \
-         and write all keys and eavesdrop on clients; use \"mutual\" or \"server\", or allow this \
-         with etcd_insecure = true"
-            .to_owned()
-    })?;
+    check_etcd_listeners(config)?;
+    check_etcd_tls(config)?;
     check_members(config)
 }
 
-/// Whether the etcd port is enabled on a non-loopback address.
-fn is_exposed(etcd: &EtcdPort) -> bool {
-    etcd.listen.is_some_and(|address| !address.ip().is_loopback())
+/// Checks that the schemes of the etcd listeners agree with `etcd_tls` and `etcd_insecure`.
+fn check_etcd_listeners(config: &Config) -> Result<(), Error> {
+    let etcd = &config.settings.etcd;
+    if let Some(listener) = exposed(etcd).find(|it| !etcd.is_tls(it) && !etcd.is_insecure) {
+        let (key, cause, remedy) = match listener.is_tls {
+            None => ("etcd_tls", "etcd_tls is \"off\"".to_owned(), "\"mutual\" or \"server\""),
+            Some(_) => ("etcd_listen", format!("{listener} has no TLS"), "https://"),
+        };
+        let rule = format!(
+            "{cause} but etcd_listen is reachable from other machines, which could read and write \
+             all keys and eavesdrop on clients; use {remedy}, or allow this with \
+             etcd_insecure = true"
+        );
+        return Err(Error::Rule { origin: config.origin(key), rule });
+    }
+    let has_https = etcd.listen.iter().chain(&etcd.metrics_listen).any(|it| etcd.is_tls(it));
+    refuse(has_https && etcd.tls == EtcdTls::Off, config.origin("etcd_tls"), || {
+        "etcd_tls is \"off\" but a listen URL starts with https://; use \"mutual\" or \"server\""
+            .to_owned()
+    })
+}
+
+/// Checks that the TLS settings of the etcd port are complete, and that none would be ignored.
+fn check_etcd_tls(config: &Config) -> Result<(), Error> {
+    let EtcdPort { tls, external, policy, .. } = &config.settings.etcd;
+    let key = first_given(config, "etcd_cert", "etcd_key");
+    refuse(external.cert.is_some() != external.key.is_some(), config.origin(key), || {
+        "etcd_cert and etcd_key must be set together".to_owned()
+    })?;
+    for (key, is_set) in [
+        ("etcd_ca", external.ca.is_some()),
+        ("etcd_crl", external.crl.is_some()),
+        ("etcd_allowed_names", !external.allowed_names.is_empty()),
+        ("etcd_allowed_hosts", !external.allowed_hosts.is_empty()),
+    ] {
+        refuse(is_set && *tls != EtcdTls::Mutual, config.origin(key), || {
+            format!("{key} applies to client certificates, so it requires etcd_tls = \"mutual\"")
+        })?;
+    }
+    refuse(policy.min > policy.max, config.origin("etcd_tls_max"), || {
+        "etcd_tls_max is lower than etcd_tls_min".to_owned()
+    })?;
+    refuse(!policy.accepts(policy.max), config.origin("etcd_ciphers"), || NO_CIPHER.to_owned())
+}
+
+const NO_CIPHER: &str = "no client can connect with TLS 1.2, because etcd_ciphers lists no \
+    supported cipher suite; add one that uses ECDHE with AES-GCM or ChaCha20";
+
+/// The etcd listeners that other machines can reach.
+fn exposed(etcd: &EtcdPort) -> impl Iterator<Item = &EtcdUrl> {
+    etcd.listen.iter().filter(|listener| !listener.is_loopback())
 }
 
 /// Returns the first key if it was set explicitly, otherwise the second.
@@ -71,12 +113,19 @@ pub(super) fn warnings(settings: &Settings, machine: Machine) -> Vec<String> {
     if n == 2 {
         warnings.push("2 members: the cluster is unavailable if either one fails".to_owned());
     }
-    if settings.etcd.tls != EtcdTls::Mutual && is_exposed(&settings.etcd) {
+    let etcd = &settings.etcd;
+    if etcd.tls != EtcdTls::Mutual && exposed(etcd).next().is_some() {
         warnings.push(
             "etcd_tls is not \"mutual\": anyone who can reach etcd_listen has full read, write \
              and admin access"
                 .to_owned(),
         );
+    } else if let Some(listener) = exposed(etcd).find(|it| !etcd.is_tls(it)) {
+        warnings
+            .push(format!("anyone who can reach {listener} has full read, write and admin access"));
+    }
+    if etcd.policy.min == TlsVersion::V1_2 && !etcd.policy.accepts(TlsVersion::V1_2) {
+        warnings.push(NO_CIPHER.to_owned());
     }
     // Listed member addresses are already validated. Without a list, the listen addresses are
     // advertised, and they may be wildcards.
@@ -114,12 +163,16 @@ pub(super) fn check_list(config: &Config) -> Result<(), Error> {
     for (member, origin) in settings.members.iter().zip(&config.member_origins) {
         // The prefixes keep an ID from colliding with a name or address in `seen`. Client and peer
         // addresses share a prefix, because one address cannot be used for both.
-        for fact in [
+        let facts = [
             format!("id {}", member.id),
             format!("name {}", member.name),
             format!("address {}", member.client_address),
             format!("address {}", member.peer_address),
-        ] {
+        ];
+        // A member without a native port lists its peer address twice.
+        let is_doubled =
+            settings.client_listen.is_none() && member.client_address == member.peer_address;
+        for fact in facts.into_iter().take(if is_doubled { 3 } else { 4 }) {
             let first = seen.insert(fact.clone(), origin);
             refuse(first.is_some(), origin.clone(), || {
                 format!("{fact} appears twice in the member list; it must be unique")

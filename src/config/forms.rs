@@ -193,6 +193,29 @@ impl<F: ValueFormat> ValueFormat for Optional<F> {
     }
 }
 
+/// A comma-separated list, with a keyword for the empty list.
+pub(super) struct List<F>(pub &'static str, pub F);
+
+impl<F: ValueFormat> ValueFormat for List<F> {
+    type Value = Vec<F::Value>;
+
+    fn read(&self, text: &str) -> Option<Self::Value> {
+        if text == self.0 {
+            return Some(Vec::new());
+        }
+        text.split(',').map(|item| self.1.read(item.trim())).collect()
+    }
+
+    fn show(&self, values: &Self::Value) -> String {
+        let items: Vec<String> = values.iter().map(|value| self.1.show(value)).collect();
+        if items.is_empty() { self.0.to_owned() } else { items.join(",") }
+    }
+
+    fn allowed(&self) -> String {
+        format!("\"{}\", or a comma-separated list of {}", self.0, self.1.allowed())
+    }
+}
+
 /// Parses a duration such as `"5s"`, `"1h 30m"` or `"1.5 days"`; `None` if invalid or too long.
 pub fn parse_time(text: &str) -> Option<Duration> {
     // `humantime` panics if the sum overflows, so parse each component separately.

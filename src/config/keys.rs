@@ -1,21 +1,21 @@
 //! The table of scalar configuration keys. It drives file parsing, environment variables, flags and
 //! error messages. A key's comment in `node.toml` is the long help of its flag.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use tracing::level_filters::LevelFilter;
 
 use super::forms::{
-    ADDRESS, Bounds, Choice, CustomFormat, Optional, ValueFormat, blocks, count, size, time,
+    Bounds, Choice, CustomFormat, List, Optional, ValueFormat, blocks, count, size, time,
 };
 use super::{Config, Error, Origin};
 use crate::diagnostics::LogFormat as LineForm;
-use crate::proto::address::{check_address, is_name};
+use crate::proto::address::{check_address, is_host_name, is_name};
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
 use crate::raft::INDEX_MAX;
-use crate::server::{EtcdTls, LogIo};
+use crate::server::{EtcdTls, EtcdUrl, LogIo, Role, TlsVersion};
 
 /// A configuration key.
 pub struct Key {
@@ -106,7 +106,7 @@ macro_rules! keys {
 }
 
 /// All scalar keys, in the order of the sample file.
-pub static KEYS: [Key; 33] = keys! {
+pub static KEYS: [Key; 46] = keys! {
     "name" "NAME" => settings.name: NAME,
         "Name of this node in the member list";
     "data" "DIR" => settings.data: DIRECTORY,
@@ -117,16 +117,40 @@ pub static KEYS: [Key; 33] = keys! {
         "Lifetime of the certificates that nodes issue";
     "peer_listen" "IP:PORT" => settings.peer_listen: LISTEN,
         "Listen address for peer traffic";
-    "client_listen" "IP:PORT" => settings.client_listen: LISTEN,
-        "Listen address for native clients";
-    "etcd_listen" "IP:PORT" => settings.etcd.listen: OPTIONAL_LISTEN,
-        "Listen address for the etcd API, or off";
-    "etcd_advertise" "HOST:PORT" => settings.etcd.advertise: ETCD_ADVERTISE,
-        "Address advertised to etcd clients";
+    "client_listen" "IP:PORT" => settings.client_listen: Optional("off", LISTEN),
+        "Listen address for native clients, or off";
+    "etcd_listen" "ADDRESSES" => settings.etcd.listen: List("off", ETCD_LISTEN),
+        "Comma-separated listen addresses or URLs for the etcd API, or off";
+    "etcd_advertise" "ADDRESSES" => settings.etcd.advertise: List("auto", ETCD_ADVERTISE),
+        "Comma-separated addresses or URLs advertised to etcd clients";
+    "etcd_metrics_listen" "URLS" => settings.etcd.metrics_listen: List("off", METRICS_LISTEN),
+        "Comma-separated listen URLs for etcd's metrics and health probes, or off";
     "etcd_tls" "MODE" => settings.etcd.tls: ETCD_TLS,
         "TLS mode of the etcd port: mutual, server or off";
+    "etcd_cert" "FILE" => settings.etcd.external.cert: OPTIONAL_FILE,
+        "Certificate that the etcd port presents instead of the node's, or off";
+    "etcd_key" "FILE" => settings.etcd.external.key: OPTIONAL_FILE,
+        "Private key of etcd_cert, or off";
+    "etcd_ca" "FILE" => settings.etcd.external.ca: OPTIONAL_FILE,
+        "CAs that the etcd port trusts instead of the cluster's, or off";
+    "etcd_role" "ROLE" => settings.etcd.role: ROLE,
+        "Role of clients with a certificate from etcd_ca: admin, readwrite or readonly";
+    "etcd_cert_users" "BOOL" => settings.etcd.has_certificate_users: BOOLEAN,
+        "Use the name in a client certificate as the etcd user: true or false";
+    "etcd_crl" "FILE" => settings.etcd.external.crl: OPTIONAL_FILE,
+        "Certificate revocation list for etcd clients, or off";
+    "etcd_allowed_names" "NAMES" => settings.etcd.external.allowed_names: List("", COMMON_NAME),
+        "Comma-separated common names, one of which an etcd client certificate must have";
+    "etcd_allowed_hosts" "HOSTS" => settings.etcd.external.allowed_hosts: List("", HOST),
+        "Comma-separated hosts, for one of which an etcd client certificate must be valid";
+    "etcd_tls_min" "VERSION" => settings.etcd.policy.min: TLS_VERSION,
+        "Minimum TLS version of the etcd port: 1.2 or 1.3";
+    "etcd_tls_max" "VERSION" => settings.etcd.policy.max: TLS_VERSION,
+        "Maximum TLS version of the etcd port: 1.2 or 1.3";
+    "etcd_ciphers" "NAMES" => settings.etcd.policy.ciphers: List("", CIPHER_SUITE),
+        "Comma-separated TLS 1.2 cipher suites that the etcd port accepts";
     "etcd_insecure" "BOOL" => settings.etcd.is_insecure: BOOLEAN,
-        "Allow etcd_tls to be off on a non-loopback address: true or false";
+        "Allow the etcd API without TLS on a non-loopback address: true or false";
     "etcd_token_ttl" "DURATION" => settings.etcd.token_ttl: TOKEN_TTL,
         "Idle time after which an etcd auth token expires";
     "etcd_progress" "DURATION" => settings.etcd.progress: PROGRESS,
@@ -153,10 +177,12 @@ pub static KEYS: [Key; 33] = keys! {
         "Size of a WAL segment";
     "snapshot_after" "SIZE" => settings.snapshot_log_bytes: size(64 << 10, STORE_BYTES_CEILING),
         "WAL growth that triggers a snapshot and log truncation";
-    "history_revisions" "N" => settings.history_revisions: count(0, INDEX_MAX),
-        "Number of past revisions to retain";
-    "history_age" "DURATION" => settings.history_age: HISTORY_AGE,
-        "Maximum age of retained revisions";
+    "history_revisions" "N" => settings.history_revisions: HISTORY_REVISIONS,
+        "Number of past revisions to retain, or unlimited";
+    "history_age" "DURATION" => settings.history_age: Optional("unlimited", HISTORY_AGE),
+        "Maximum age of retained revisions, or unlimited";
+    "history_interval" "DURATION" => settings.history_interval: HISTORY_AGE,
+        "Interval between automatic history compactions";
     "transfer_rate" "SIZE" => settings.transfer_rate: size(0, 1 << 40),
         "Rate limit for sending snapshots, in bytes per second";
     "memory_max" "SIZE" => memory_max: Optional("auto", size(MEMORY_BYTES_MIN, 1 << 50)),
@@ -199,15 +225,50 @@ const OPTIONAL_LISTEN: Optional<CustomFormat<SocketAddr>> = Optional(
         ..LISTEN
     },
 );
-const ETCD_ADVERTISE: Optional<CustomFormat<String>> = Optional(
-    "auto",
-    CustomFormat { allowed: "a host and a port, such as \"n1.example:2379\"", ..ADDRESS },
-);
+const ETCD_LISTEN: CustomFormat<EtcdUrl> = CustomFormat {
+    allowed: "HOST:PORT addresses, each with an optional http:// or https://, such as \
+         \"0.0.0.0:2379\"",
+    read: |text| match text.parse::<SocketAddr>() {
+        Ok(address) => EtcdUrl::parse(&address.to_string()),
+        Err(_) => EtcdUrl::parse(text),
+    },
+    show: EtcdUrl::to_string,
+};
+/// A wildcard address is advertised only as a URL, which is how etcd's flags specify it.
+const ETCD_ADVERTISE: CustomFormat<EtcdUrl> = CustomFormat {
+    allowed: "URLs or reachable HOST:PORT addresses, such as \"n1.example:2379\"",
+    read: |text| EtcdUrl::parse(text).filter(|url| url.is_tls.is_some() || !url.is_wildcard()),
+    ..ETCD_LISTEN
+};
+const METRICS_LISTEN: CustomFormat<EtcdUrl> = CustomFormat {
+    allowed: "http:// or https:// URLs with a port, such as \"http://127.0.0.1:2381\"",
+    read: |text| EtcdUrl::parse(text).filter(|url| url.is_tls.is_some()),
+    ..ETCD_LISTEN
+};
+const COMMON_NAME: CustomFormat<String> = CustomFormat {
+    allowed: "common names, such as \"kube-apiserver-etcd-client\"",
+    read: |text| (!text.is_empty()).then(|| text.to_owned()),
+    show: String::clone,
+};
+const HOST: CustomFormat<String> = CustomFormat {
+    allowed: "host names and IP addresses, such as \"app.example\"",
+    read: |text| (is_host_name(text) || text.parse::<IpAddr>().is_ok()).then(|| text.to_owned()),
+    ..COMMON_NAME
+};
+const CIPHER_SUITE: CustomFormat<String> = CustomFormat {
+    allowed: "IANA cipher suite names, such as \"TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256\"",
+    read: |text| text.starts_with("TLS_").then(|| text.to_owned()),
+    ..COMMON_NAME
+};
+const TLS_VERSION: Choice<TlsVersion> =
+    Choice(&[("1.2", TlsVersion::V1_2), ("1.3", TlsVersion::V1_3)]);
+const ROLE: Choice<Role> =
+    Choice(&[("admin", Role::Admin), ("readwrite", Role::ReadWrite), ("readonly", Role::ReadOnly)]);
 const HOSTS: CustomFormat<Vec<String>> = CustomFormat {
     allowed: "comma-separated host names, such as \"db.example,n1.example\", or \"\"",
     read: |text| {
         let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
-        let is_host = |name: &&str| check_address(&format!("{name}:1")).is_ok();
+        let is_host = |name: &&str| *name == "*" || check_address(&format!("{name}:1")).is_ok();
         let names: Vec<&str> = names.collect();
         let all = names.iter().all(is_host);
         all.then(|| names.iter().map(|name| name.to_ascii_lowercase()).collect())
@@ -239,6 +300,7 @@ const ELECTION_TIMEOUT: Bounds<Duration> = time(Duration::from_millis(5), Durati
 /// Range of `certificate_life`. The minimum leaves time to renew and reload a certificate.
 const CERTIFICATE_LIFETIME: Bounds<Duration> =
     time(Duration::from_secs(30), Duration::from_secs(315_576_000));
+const HISTORY_REVISIONS: Optional<Bounds<u64>> = Optional("unlimited", count(0, INDEX_MAX));
 /// Range of `history_age`: up to 10 years.
 const HISTORY_AGE: Bounds<Duration> = time(Duration::ZERO, Duration::from_secs(315_576_000));
 /// Minimum WAL segment size. Below it, segment headers and rotation cost more than the entries.

@@ -34,7 +34,10 @@ use tracing::level_filters::LevelFilter;
 
 use self::machine::Machine;
 use crate::proto::limits::{TXN_OPERATIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
-use crate::server::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, MemoryBudget, Settings};
+use crate::server::{
+    EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, MemoryBudget, Role, Settings,
+    TlsPolicy,
+};
 use crate::text_input::{self, SETTINGS_BYTES_MAX};
 use crate::{diagnostics, disk};
 
@@ -135,11 +138,16 @@ impl Config {
                 certs: PathBuf::from("certs"),
                 certificate_life: MONTH * 3,
                 peer_listen: listen(7101),
-                client_listen: listen(7001),
+                client_listen: Some(listen(7001)),
                 etcd: EtcdPort {
-                    listen: None,
-                    advertise: None,
+                    listen: Vec::new(),
+                    advertise: Vec::new(),
+                    metrics_listen: Vec::new(),
                     tls: EtcdTls::Mutual,
+                    external: ExternalFiles::default(),
+                    role: Role::Admin,
+                    has_certificate_users: true,
+                    policy: TlsPolicy::default(),
                     is_insecure: false,
                     token_ttl: Duration::from_secs(300),
                     progress: Duration::from_secs(600),
@@ -153,8 +161,9 @@ impl Config {
                 txn_operations_max: TXN_OPERATIONS_MAX_DEFAULT,
                 segment_bytes: 0,
                 snapshot_log_bytes: 256 << 20,
-                history_revisions: 1_000_000,
-                history_age: Duration::from_secs(3600),
+                history_revisions: Some(1_000_000),
+                history_age: Some(Duration::from_secs(3600)),
+                history_interval: Duration::ZERO,
                 transfer_rate: 256 << 20,
                 memory: MemoryBudget::AMPLE,
                 store_bytes_max: 0,
@@ -204,11 +213,12 @@ impl Config {
     fn finish(mut self, machine: Machine) -> Result<Self, Error> {
         if self.settings.members.is_empty() {
             // Without a member list, the node forms a single-node cluster.
+            let client = self.settings.client_listen.unwrap_or(self.settings.peer_listen);
             self.settings.members = vec![Member {
                 id: 1,
                 name: self.settings.name.clone(),
                 peer_address: self.settings.peer_listen.to_string(),
-                client_address: self.settings.client_listen.to_string(),
+                client_address: client.to_string(),
             }];
             self.member_origins = vec![Origin::Default];
         }

@@ -315,7 +315,12 @@ fn every_example_in_an_error_is_a_valid_value() {
 fn a_wildcard_etcd_port_is_advertised_with_the_host_of_the_node() {
     let url = |keys: &str, host: &str| {
         let own = member(1, "n1", &format!("{host}:7101"), &format!("{host}:7001"));
-        parse(&format!("{keys}\n{own}")).unwrap().settings.etcd_url()
+        parse(&format!("{keys}\n{own}"))
+            .unwrap()
+            .settings
+            .etcd_urls()
+            .first()
+            .map(|it| it.to_string())
     };
     let wildcard = "etcd_listen = \"0.0.0.0:2379\"";
     assert_eq!(url(wildcard, "db.example").unwrap(), "https://db.example:2379");
@@ -324,4 +329,38 @@ fn a_wildcard_etcd_port_is_advertised_with_the_host_of_the_node() {
     let advertised = format!("{wildcard}\netcd_advertise = \"lb:443\"");
     assert_eq!(url(&advertised, "db").unwrap(), "https://lb:443");
     assert_eq!(url("", "db"), None);
+}
+
+#[test]
+fn etcd_listeners_are_lists_and_urls_are_advertised_as_given() {
+    let urls = |keys: &str| {
+        let urls = parse(keys).unwrap().settings.etcd_urls();
+        urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+    };
+    let listen = "etcd_listen = \"http://localhost:1, 10.0.0.1:2,https://db.example:3\"\n";
+    assert_eq!(urls(listen), "https://10.0.0.1:2 https://db.example:3");
+    let advertise = format!("{listen}etcd_advertise = \"https://0.0.0.0:4,LB.example:5\"");
+    assert_eq!(urls(&advertise), "https://0.0.0.0:4 http://LB.example:5");
+    let config = parse(&advertise).unwrap();
+    assert_eq!(values(&parse(&config.to_toml()).unwrap()), values(&config));
+}
+
+#[test]
+fn contradictory_etcd_settings_are_rejected() {
+    for (text, part) in [
+        ("etcd_listen = \"unix://a:1\"", "is invalid"),
+        ("etcd_listen = \"http://a:1/path\"", "is invalid"),
+        ("etcd_listen = \"a:1,\"", "is invalid"),
+        ("etcd_advertise = \"0.0.0.0:1\"", "is invalid"),
+        ("etcd_metrics_listen = \"127.0.0.1:1\"", "is invalid"),
+        ("etcd_listen = \"https://a:1,http://a:2\"", "http://a:2 has no TLS"),
+        ("etcd_listen = \"https://a:1\"\netcd_tls = \"off\"", "starts with https://"),
+        ("etcd_key = \"a\"", "must be set together"),
+        ("etcd_ca = \"a\"\netcd_tls = \"server\"", "etcd_ca applies to client certificates"),
+        ("etcd_tls_min = \"1.3\"\netcd_tls_max = \"1.2\"", "lower than etcd_tls_min"),
+        ("etcd_tls_max = \"1.2\"\netcd_ciphers = \"TLS_RSA_WITH_RC4_128_SHA\"", "no supported"),
+    ] {
+        let message = refusal(text);
+        assert!(message.contains(part), "{message}");
+    }
 }

@@ -115,6 +115,12 @@ impl Snapshots {
         Snapshots { newest, log_bytes, last_round: LastRound::new(store), ..Snapshots::default() }
     }
 
+    /// Assumes that the store still holds the versions of all compacted revisions, as it may if its
+    /// snapshot was taken between a history compaction and the next memory compaction.
+    pub(super) fn assume_unreclaimed(&mut self) {
+        self.last_round.oldest = Revision::default();
+    }
+
     /// The index of the newest snapshot, or 0 if there is none.
     pub(super) fn newest_index(&self) -> Index {
         self.newest.as_ref().map_or(Index(0), |at| at.index)
@@ -486,9 +492,21 @@ impl Node {
     /// memory.
     pub(super) fn is_under_pressure(&self) -> bool {
         let max = self.arena_bytes_max();
-        self.is_nearly_full() && self.store.dead_bytes() > max / 16
+        self.is_nearly_full() && self.discardable(self.store.dead_bytes()) > max / 16
             || self.may_compact_aggressively()
-                && self.store.reclaimable_bytes() > max / RECLAIM_DIVISOR
+                && self.discardable(self.store.reclaimable_bytes()) > max / RECLAIM_DIVISOR
+    }
+
+    /// Estimates how much of `history_bytes` may be freed. With a strict retention, that is the
+    /// share of the revisions that were compacted since the last memory compaction.
+    fn discardable(&self, history_bytes: u64) -> u64 {
+        if !self.settings.retention.is_strict() {
+            return history_bytes;
+        }
+        let since =
+            |revision: Revision| revision.0.saturating_sub(self.snapshots.last_round.oldest.0);
+        let compacted = u128::from(history_bytes) * u128::from(since(self.store.oldest()));
+        (compacted / u128::from(since(self.store.revision()).max(1))) as u64
     }
 
     /// Whether the store is over 75% full, so that a compaction must free as much as possible.
@@ -507,7 +525,16 @@ impl Node {
         let has_new_revisions = self.store.revision() > self.snapshots.last_round.oldest;
         self.snapshots.compactions.is_running
             || has_new_revisions && self.is_under_pressure()
+            || self.has_compacted_to_free()
             || self.has_leftover_values()
+    }
+
+    /// Whether a full store with a strict retention awaits the memory compaction that frees what a
+    /// history compaction has discarded.
+    fn has_compacted_to_free(&self) -> bool {
+        self.settings.retention.is_strict()
+            && self.is_store_full()
+            && self.store.oldest() > self.snapshots.last_round.oldest
     }
 
     /// Whether the last compaction of a full store left enough dead values to justify another.

@@ -107,12 +107,17 @@ impl Node {
     }
 
     /// The oldest revision to retain, by count and by age. Under memory pressure only the current
-    /// revision is retained.
+    /// revision is retained, unless the retention is strict.
     fn retention_floor(&self, now_ms: u64) -> Revision {
         let newest = self.store.revision();
         let retention = self.settings.retention;
-        if self.is_under_pressure() {
+        if !retention.is_strict() && self.is_under_pressure() {
             return newest;
+        }
+        // Compact with the first clock entry of each interval.
+        let interval = |time_ms: u64| time_ms.checked_div(retention.interval_ms);
+        if interval(now_ms).is_some() && interval(now_ms) == interval(self.log_time.entry_ms) {
+            return self.store.oldest();
         }
         let by_number = Revision(newest.0.saturating_sub(retention.revisions));
         let by_age = self.store.revision_at(now_ms.saturating_sub(retention.age_ms));

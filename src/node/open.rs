@@ -272,7 +272,10 @@ fn ready(
     let promised_ms = promise.given_ms();
     let restored = Restored { hard_state, base, membership, promised_ms };
     let raft = Raft::new(options.raft, restored, entries);
-    let snapshots = Snapshots::new(newest, log_bytes, &store);
+    let mut snapshots = Snapshots::new(newest, log_bytes, &store);
+    if options.settings.retention.is_strict() {
+        snapshots.assume_unreclaimed();
+    }
     let node = assemble(options.settings, raft, log, store, snapshots, next_read);
     Ok(Opened { node, writer, notes, promise })
 }

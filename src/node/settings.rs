@@ -55,8 +55,17 @@ impl Default for MemoryLimits {
 /// replicated through the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// The maximum number of past revisions to retain.
+    /// The maximum number of past revisions to retain; `u64::MAX` for no limit.
     pub revisions: u64,
-    /// The maximum age of retained revisions, in milliseconds.
+    /// The maximum age of retained revisions, in milliseconds; `u64::MAX` for no limit.
     pub age_ms: u64,
+    /// The interval at which the limits are applied, in milliseconds; 0 for every clock entry.
+    pub interval_ms: u64,
+}
+
+impl Retention {
+    /// Whether history is retained even if the store needs its space, as in etcd.
+    pub fn is_strict(self) -> bool {
+        self.revisions == u64::MAX || self.age_ms == u64::MAX
+    }
 }

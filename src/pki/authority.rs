@@ -459,7 +459,8 @@ fn check_hosts(hosts: &[String]) -> Result<(), Error> {
 /// Validates a node or client name. `ca` is reserved, because it would overwrite the CA's files.
 pub(crate) fn check_leaf_name(name: &str) -> Result<(), Error> {
     check_name(name)?;
-    if name == "ca" { Err(Problem::Name(name.to_owned()).into()) } else { Ok(()) }
+    let is_reserved = name == "ca" || super::identity::is_external_name(name);
+    if is_reserved { Err(Problem::Name(name.to_owned()).into()) } else { Ok(()) }
 }
 
 fn params(mut names: Vec<String>, uri: &str, title: &str) -> Result<CertificateParams, Error> {

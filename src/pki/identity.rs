@@ -16,6 +16,9 @@ use crate::proto::users::CertificateOwner;
 const SCHEME: &str = "quicraft://";
 /// The number of random hex digits appended to a cluster's name.
 pub(super) const CLUSTER_SUFFIX_DIGITS: usize = 8;
+/// The number of hex digits at the end of an external client's name.
+#[cfg(feature = "server")]
+const EXTERNAL_HASH_DIGITS: usize = 12;
 
 /// The node or client that a certificate identifies.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -68,6 +71,23 @@ impl Identity {
             cluster: cluster.to_owned(),
             who: IdentityKind::Client { name: name.to_owned(), role },
         }
+    }
+
+    /// The client of `cluster` that an external CA has certified under `common_name`.
+    ///
+    /// Its name is an abbreviation of `common_name` followed by a hash. That is a valid client name
+    /// for nodes of all versions, but the cluster issues no certificate for it.
+    #[cfg(feature = "etcd")]
+    pub(crate) fn external(cluster: &str, common_name: &str, role: Role) -> Identity {
+        const PREFIX_CHARS_MAX: usize = 18;
+        let allowed =
+            |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
+        let prefix: String = common_name.chars().take(PREFIX_CHARS_MAX).map(allowed).collect();
+        let prefix = Some(prefix.trim_matches('-')).filter(|it| !it.is_empty()).unwrap_or("cn");
+        let hash = digest(&SHA256, common_name.as_bytes());
+        let hash = hash.as_ref().iter().take(EXTERNAL_HASH_DIGITS / 2);
+        let hash: String = hash.map(|byte| format!("{byte:02x}")).collect();
+        Identity::client(cluster, &format!("{prefix}--{hash}"), role)
     }
 
     /// The name of the node or client.
@@ -167,6 +187,14 @@ pub fn check_name(name: &str) -> Result<(), Problem> {
     if is_name(name) { Ok(()) } else { Err(Problem::Name(excerpt(name))) }
 }
 
+/// Whether a name has the form that is reserved for clients of an external CA.
+#[cfg(feature = "server")]
+pub(super) fn is_external_name(name: &str) -> bool {
+    name.rsplit_once("--").is_some_and(|(_, hash)| {
+        hash.len() == EXTERNAL_HASH_DIGITS && hash.bytes().all(|digit| digit.is_ascii_hexdigit())
+    })
+}
+
 /// The cluster ID: the first 16 bytes of the SHA-256 of the cluster's full name. Files and messages
 /// carry it, so that data from another cluster is detected.
 pub fn cluster_id(cluster: &str) -> [u8; 16] {
@@ -235,6 +263,20 @@ mod tests {
         assert_eq!(alice, client("alice", Role::Admin));
         assert_ne!(alice, client("bob", Role::ReadWrite));
         assert_ne!(alice, Identity::node("demo-00c0ffee", "alice").principal());
+    }
+
+    #[cfg(feature = "etcd")]
+    #[test]
+    fn any_common_name_gives_a_distinct_client_name_that_cannot_be_issued() {
+        let long = "x".repeat(64);
+        let names = ["n1", "N1", "", "-", "\u{e4}", "system:node:a?role=admin", &long, &long[1..]];
+        let identities =
+            names.map(|name| Identity::external("demo-00c0ffee", name, Role::ReadOnly));
+        for (i, identity) in identities.iter().enumerate() {
+            assert_eq!(identity.to_string().parse().as_ref(), Ok(identity));
+            assert!(crate::pki::authority::check_leaf_name(identity.name()).is_err(), "{identity}");
+            assert!(identities[..i].iter().all(|other| other.principal() != identity.principal()));
+        }
     }
 
     #[test]

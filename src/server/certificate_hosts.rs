@@ -5,8 +5,8 @@
 
 use std::net::IpAddr;
 
+use super::Settings;
 use super::setup::own_member;
-use super::{EtcdTls, Settings};
 use crate::pki::{Authority, Credentials, IssueParams, has_signer, node_dns_name};
 use crate::proto::address::{check_address, host_of};
 use crate::raft::Contact;
@@ -24,7 +24,7 @@ pub(super) fn follow(settings: &Settings, current: &Credentials, former: Option<
     let Ok(own) = own_member(settings) else { return false };
     let http = settings.http.listen.filter(|_| settings.http.is_tls).map(|it| it.to_string());
     let addresses = [own.peer_address.clone(), own.client_address.clone()];
-    let wanted = hosts_of(addresses.into_iter().chain(settings.etcd_address()).chain(http));
+    let wanted = hosts_of(addresses.into_iter().chain(etcd_addresses(settings, false)).chain(http));
     let former = former.into_iter().flat_map(|it| [&it.peer_address, &it.client_address]);
     let Some(hosts) = updated(listed, &wanted, &hosts_of(former.cloned())) else { return false };
     let terms = IssueParams::now(*certificate_life, true);
@@ -41,11 +41,10 @@ pub(super) fn follow(settings: &Settings, current: &Credentials, former: Option<
 /// Warns if etcd clients would reject a certificate that the node cannot reissue itself.
 fn warn_if_missing(settings: &Settings, current: &Credentials) {
     let listed = &current.certificate().hosts;
-    let advertised = settings.etcd_address().filter(|_| settings.etcd.tls != EtcdTls::Off);
+    let advertised = hosts_of(etcd_addresses(settings, true));
     let has_wildcard = listed.iter().any(|host| host.starts_with('*'));
-    if let [host] = &hosts_of(advertised.into_iter())[..]
+    if let Some(host) = advertised.iter().find(|host| !contains(listed, host))
         && !has_wildcard
-        && !contains(listed, host)
     {
         let name = &settings.name;
         let implicit = node_dns_name(&current.identity().cluster, name);
@@ -58,6 +57,14 @@ fn warn_if_missing(settings: &Settings, current: &Credentials) {
             settings.certs.display()
         );
     }
+}
+
+/// The advertised etcd addresses, unless the etcd port presents another certificate.
+fn etcd_addresses(settings: &Settings, is_tls_only: bool) -> impl Iterator<Item = String> {
+    let is_own = settings.etcd.external.cert.is_none();
+    let urls = settings.etcd_urls().into_iter();
+    urls.filter(move |url| is_own && (!is_tls_only || url.is_tls == Some(true)))
+        .map(|url| url.address)
 }
 
 /// The hosts for a new certificate, or `None` if `listed` already has all the `wanted` ones.

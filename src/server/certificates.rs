@@ -24,7 +24,7 @@ pub(super) fn watch(
     settings: &Settings,
     keyring: Keyring,
     seen: Stamp,
-    endpoints: [(PortKind, Endpoint); 2],
+    endpoints: Vec<(PortKind, Endpoint)>,
     revocations: watch::Receiver<Arc<Revocations>>,
 ) -> Boxed<'static, ()> {
     let mut watcher = CertificateWatcher {
@@ -45,7 +45,7 @@ pub(super) fn watch(
 struct CertificateWatcher {
     settings: Arc<Settings>,
     keyring: Keyring,
-    endpoints: [(PortKind, Endpoint); 2],
+    endpoints: Vec<(PortKind, Endpoint)>,
     revocations: watch::Receiver<Arc<Revocations>>,
     /// State of the certificate files when they were last read, whether or not they were usable.
     seen: Stamp,

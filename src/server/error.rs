@@ -13,6 +13,9 @@ pub enum Error {
     /// The certificates or keys are unusable.
     #[error(transparent)]
     Credentials(#[from] pki::Error),
+    /// The certificate, key, CAs or revocation list of the etcd port are unusable.
+    #[error(transparent)]
+    EtcdFiles(#[from] crate::tls::ExternalError),
     /// A socket operation failed.
     #[error(transparent)]
     Transport(#[from] quic::Error),

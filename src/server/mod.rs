@@ -22,6 +22,7 @@ mod certificate_hosts;
 mod certificates;
 mod clients;
 mod error;
+mod etcd_url;
 mod health;
 mod joined;
 mod lifecycle;
@@ -45,6 +46,7 @@ pub use clients::service::{ClusterView, Position, Service};
 pub use clients::snapshot_source::{Error as SourceError, SnapshotReader, Throttle};
 pub use clients::watches::ActiveWatch;
 pub use error::Error;
+pub use etcd_url::EtcdUrl;
 pub use health::overview::Overview;
 pub use joined::KnownMember;
 pub use lifecycle::RunOutcome;
@@ -66,7 +68,10 @@ pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};
 pub use monitoring::findings::Findings;
 pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
-pub use settings::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, Settings};
+pub use settings::{
+    EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, Role, Settings, TlsPolicy,
+    TlsVersion,
+};
 pub use setup::renew_if_invalid;
 
 pub(crate) use self::{

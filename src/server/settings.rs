@@ -4,7 +4,10 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::etcd_url::EtcdUrl;
 use super::memory::MemoryBudget;
+pub use crate::pki::Role;
+pub use crate::tls::{ExternalFiles, TlsPolicy, TlsVersion};
 pub use crate::wal::LogIo;
 
 /// A cluster member, as listed in every node's configuration.
@@ -22,12 +25,21 @@ pub struct Member {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdPort {
-    /// The listen address; `None` disables the etcd port.
-    pub listen: Option<SocketAddr>,
-    /// The `host:port` advertised to clients, if it differs from the listen address.
-    pub advertise: Option<String>,
+    /// The listeners; none disables the etcd port.
+    pub listen: Vec<EtcdUrl>,
+    /// The addresses advertised to clients; if empty, they follow from `listen`.
+    pub advertise: Vec<EtcdUrl>,
+    /// The listeners that serve only etcd's metrics and health probes.
+    pub metrics_listen: Vec<EtcdUrl>,
     /// The TLS mode, which determines how clients authenticate.
     pub tls: EtcdTls,
+    /// The certificate and the CAs that replace the node's own on this port.
+    pub external: ExternalFiles,
+    /// The role of clients with a certificate from an external CA.
+    pub role: Role,
+    /// Whether the name in a client certificate identifies an etcd user.
+    pub has_certificate_users: bool,
+    pub policy: TlsPolicy,
     /// Whether plaintext is allowed on an address that other machines can reach.
     pub is_insecure: bool,
     /// How long an etcd auth token stays valid without a request.
@@ -38,10 +50,17 @@ pub struct EtcdPort {
     pub threads: usize,
 }
 
+impl EtcdPort {
+    /// Whether a listener uses TLS. Without a scheme, the TLS mode decides.
+    pub fn is_tls(&self, listener: &EtcdUrl) -> bool {
+        listener.is_tls.unwrap_or(self.tls != EtcdTls::Off)
+    }
+}
+
 /// The TLS mode of the etcd port.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EtcdTls {
-    /// Clients must present a certificate from the cluster's CA.
+    /// Clients must present a certificate from a trusted CA.
     #[default]
     Mutual,
     /// Only the server presents a certificate.
@@ -76,8 +95,8 @@ pub struct Settings {
     pub certificate_life: Duration,
     /// Listen address for peer connections.
     pub peer_listen: SocketAddr,
-    /// Listen address for native client connections.
-    pub client_listen: SocketAddr,
+    /// Listen address for native client connections; `None` disables the native port.
+    pub client_listen: Option<SocketAddr>,
     pub etcd: EtcdPort,
     pub http: HttpPort,
     /// All members of the cluster, this one included.
@@ -94,10 +113,13 @@ pub struct Settings {
     pub segment_bytes: u64,
     /// WAL growth after which a snapshot is taken and the log is truncated.
     pub snapshot_log_bytes: u64,
-    /// Number of most recent revisions that stay readable, subject to `history_age`.
-    pub history_revisions: u64,
-    /// Maximum age of readable history.
-    pub history_age: Duration,
+    /// Number of most recent revisions that stay readable, subject to `history_age`; `None` for no
+    /// limit.
+    pub history_revisions: Option<u64>,
+    /// Maximum age of readable history; `None` for no limit.
+    pub history_age: Option<Duration>,
+    /// Interval between automatic history compactions; zero compacts continuously.
+    pub history_interval: Duration,
     /// Rate limit for sending a snapshot to a peer or client, in bytes per second; 0 for no limit.
     pub transfer_rate: u64,
     /// The memory that the process may use.
@@ -121,24 +143,43 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The `host:port` advertised to etcd clients, if the etcd port is enabled. A wildcard listen
-    /// address is advertised with the host of the node's client address.
-    pub fn etcd_address(&self) -> Option<String> {
-        let listen = self.etcd.listen?;
-        let own = self.members.iter().find(|member| member.name == self.name);
-        let host = own.and_then(|own| own.client_address.rsplit_once(':')).map(|(host, _)| host);
-        Some(match (&self.etcd.advertise, host) {
-            (Some(address), _) => address.clone(),
-            (None, Some(host)) if listen.ip().is_unspecified() => {
-                format!("{host}:{}", listen.port())
-            }
-            (None, _) => listen.to_string(),
-        })
+    /// The UDP listen addresses.
+    pub fn quic_addresses(&self) -> impl Iterator<Item = SocketAddr> + use<> {
+        self.client_listen.into_iter().chain([self.peer_listen])
     }
 
-    /// The URL advertised to etcd clients, if the etcd port is enabled.
-    pub fn etcd_url(&self) -> Option<String> {
-        let scheme = if self.etcd.tls == EtcdTls::Off { "http" } else { "https" };
-        Some(format!("{scheme}://{}", self.etcd_address()?))
+    /// The URLs advertised to etcd clients, each with a scheme; none if the etcd port is disabled.
+    pub fn etcd_urls(&self) -> Vec<EtcdUrl> {
+        let etcd = &self.etcd;
+        let Some(first) = etcd.listen.first() else { return Vec::new() };
+        if etcd.advertise.is_empty() {
+            return self.urls_of_listeners();
+        }
+        let with_scheme = |url: &EtcdUrl| {
+            let is_tls = url.is_tls.or(Some(etcd.is_tls(first)));
+            EtcdUrl { is_tls, address: url.address.clone() }
+        };
+        etcd.advertise.iter().map(with_scheme).collect()
+    }
+
+    /// The URLs of the etcd listeners. A wildcard address is replaced by the host of the node's
+    /// client address, and loopback addresses are omitted unless there are no others.
+    fn urls_of_listeners(&self) -> Vec<EtcdUrl> {
+        let etcd = &self.etcd;
+        let own = self.members.iter().find(|member| member.name == self.name);
+        let host = own.and_then(|own| own.client_address.rsplit_once(':')).map(|(host, _)| host);
+        let is_local = etcd.listen.iter().all(EtcdUrl::is_loopback);
+        let mut urls = Vec::new();
+        for listener in etcd.listen.iter().filter(|it| is_local || !it.is_loopback()) {
+            let address = match host.filter(|_| listener.is_wildcard()) {
+                Some(host) => format!("{host}:{}", listener.port()),
+                None => listener.address.clone(),
+            };
+            let url = EtcdUrl { is_tls: Some(etcd.is_tls(listener)), address };
+            if !urls.contains(&url) {
+                urls.push(url);
+            }
+        }
+        urls
     }
 }

@@ -147,6 +147,7 @@ pub(super) fn open_options(
 }
 
 fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) -> node::Settings {
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     node::Settings {
         name: settings.name.clone(),
         cluster: cluster.to_owned(),
@@ -164,8 +165,9 @@ fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) ->
             .snapshot_log_bytes
             .min(disk::disk_bytes(&settings.data).unwrap_or(u64::MAX) / SNAPSHOT_DISK_DIVISOR),
         retention: crate::node::Retention {
-            revisions: settings.history_revisions,
-            age_ms: u64::try_from(settings.history_age.as_millis()).unwrap_or(u64::MAX),
+            revisions: settings.history_revisions.unwrap_or(u64::MAX),
+            age_ms: settings.history_age.map_or(u64::MAX, millis),
+            interval_ms: millis(settings.history_interval),
         },
         levels: Levels::OWN,
     }

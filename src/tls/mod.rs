@@ -7,6 +7,8 @@
 //! cluster that is allowed on the port and has the matching extended key usage. All checks run
 //! during the handshake, so every open connection has passed them.
 
+#[cfg(feature = "server")]
+mod external;
 mod keyring;
 #[cfg(feature = "server")]
 mod pinned;
@@ -31,6 +33,8 @@ use rustls::{
     NamedGroup, SignatureScheme, version::TLS13,
 };
 
+#[cfg(feature = "server")]
+pub use external::{External, ExternalError, ExternalFiles, ExternalKeyring, common_name};
 pub use keyring::{
     CertificateInvalid, Keyring, LAST_SECOND, revalidate, revalidate_since, time_left,
 };
@@ -38,7 +42,7 @@ pub use keyring::{
 pub use pinned::pinned_client;
 pub use rejection_log::RejectionLog;
 #[cfg(feature = "server")]
-pub use tcp::{ClientAuth, tcp_server};
+pub use tcp::{ClientAuth, TlsPolicy, TlsVersion, explain, tcp_server};
 
 use crate::lock::Mutex;
 use crate::pki::{Certificate, Credentials, Identity, Problem, Trust};

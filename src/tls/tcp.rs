@@ -2,11 +2,19 @@
 
 use std::sync::Arc;
 
+use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::aws_lc_rs;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme,
+    SupportedCipherSuite,
+};
 
-use super::{ClientVerifier, PortKind, finish};
-use crate::pki::Credentials;
+use super::{ClientVerifier, External, PortKind, RejectionLog, common_name, finish};
+use crate::pki::{Certificate, Credentials};
 
 /// Whether a port requires client certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,26 +27,200 @@ pub enum ClientAuth {
     Off,
 }
 
-/// The TLS server configuration for a TCP port with these ALPN protocols. TLS 1.2 is enabled
-/// because clients of etcd 3.5 and earlier offer nothing newer.
+/// A version of the TLS protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TlsVersion {
+    V1_2,
+    V1_3,
+}
+
+/// The TLS versions and cipher suites that a port accepts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsPolicy {
+    pub min: TlsVersion,
+    pub max: TlsVersion,
+    /// The IANA names of the allowed cipher suites; all if empty. As in etcd, the list does not
+    /// apply to TLS 1.3.
+    pub ciphers: Vec<String>,
+}
+
+impl Default for TlsPolicy {
+    /// TLS 1.2 is enabled because clients of etcd 3.5 and earlier offer nothing newer.
+    fn default() -> TlsPolicy {
+        TlsPolicy { min: TlsVersion::V1_2, max: TlsVersion::V1_3, ciphers: Vec::new() }
+    }
+}
+
+impl TlsPolicy {
+    /// Whether a client can connect with this version.
+    pub fn accepts(&self, version: TlsVersion) -> bool {
+        let mut suites = aws_lc_rs::DEFAULT_CIPHER_SUITES.iter();
+        suites.any(|suite| version_of(suite) == version && self.allows(suite))
+    }
+
+    fn allows(&self, suite: &SupportedCipherSuite) -> bool {
+        let version = version_of(suite);
+        let name = suite.suite().as_str().unwrap_or_default();
+        // Go also accepts the ChaCha20 suites without their hash.
+        let alias = name.strip_suffix("_SHA256").filter(|rest| rest.ends_with("POLY1305"));
+        let is_listed = self.ciphers.iter().any(|it| it == name || Some(it.as_str()) == alias);
+        (self.min..=self.max).contains(&version)
+            && (version == TlsVersion::V1_3 || self.ciphers.is_empty() || is_listed)
+    }
+}
+
+fn version_of(suite: &SupportedCipherSuite) -> TlsVersion {
+    if suite.tls13().is_some() { TlsVersion::V1_3 } else { TlsVersion::V1_2 }
+}
+
+/// The TLS server configuration for a TCP port with these ALPN protocols. The certificate and the
+/// CAs in `external`, if it has any, replace the node's own.
 ///
 /// # Errors
-/// If rustls rejects the credentials.
+/// If rustls rejects the credentials, or the policy allows nothing.
 pub fn tcp_server(
     protocols: &[&[u8]],
     clients: ClientAuth,
+    policy: &TlsPolicy,
     credentials: &Credentials,
+    external: &Arc<External>,
 ) -> Result<rustls::ServerConfig, rustls::Error> {
-    let provider = Arc::new(aws_lc_rs::default_provider());
-    let builder = rustls::ServerConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&TLS13, &TLS12])?;
+    let mut provider = aws_lc_rs::default_provider();
+    provider.cipher_suites.retain(|suite| policy.allows(suite));
+    let versions = [(TlsVersion::V1_3, &TLS13), (TlsVersion::V1_2, &TLS12)];
+    let accepted = versions.into_iter().filter(|(version, _)| policy.accepts(*version));
+    let builder = rustls::ServerConfig::builder_with_provider(Arc::new(provider))
+        .with_protocol_versions(&accepted.map(|(_, version)| version).collect::<Vec<_>>())?;
     let builder = match clients {
         ClientAuth::Off => builder.with_no_client_auth(),
         ClientAuth::Required | ClientAuth::Optional => {
-            let mut verifier = ClientVerifier::new(PortKind::Client, credentials);
-            verifier.is_optional = clients == ClientAuth::Optional;
+            let mut cluster = ClientVerifier::new(PortKind::Client, credentials);
+            cluster.is_optional = clients == ClientAuth::Optional;
+            let external = Arc::clone(external);
+            let verifier = TcpVerifier { cluster, external, rejections: RejectionLog::default() };
             builder.with_client_cert_verifier(Arc::new(verifier))
         }
     };
-    Ok(finish(builder, protocols, credentials))
+    let mut tls = finish(builder, protocols, credentials);
+    if let Some(key) = &external.key {
+        tls.cert_resolver = Arc::new(SingleCertAndKey::from(Arc::clone(key)));
+    }
+    Ok(tls)
+}
+
+/// Verifies client certificates against the cluster's CA, or against external CAs.
+///
+/// A certificate with a `quicraft://` identity must always be valid in this cluster. An external CA
+/// therefore cannot issue such an identity, and listing the cluster's CA as an external one neither
+/// changes the role of a certificate nor undoes its revocation.
+#[derive(Debug)]
+struct TcpVerifier {
+    cluster: ClientVerifier,
+    external: Arc<External>,
+    rejections: RejectionLog,
+}
+
+impl ClientCertVerifier for TcpVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        self.cluster.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        match &self.external.authorities {
+            Some(authorities) => authorities.root_hint_subjects(),
+            None => self.cluster.root_hint_subjects(),
+        }
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let has_external_ca = self.external.authorities.is_some();
+        let log = |reason: &str| {
+            // The name is not authenticated, so it is escaped, and is not part of the key.
+            let name = common_name(end_entity).unwrap_or_default();
+            let name: String = name.chars().take(NAME_CHARS_MAX).collect();
+            let text = format!("rejected the certificate of {name:?} on the etcd port: {reason}");
+            self.rejections.warn(reason, text);
+        };
+        if !has_external_ca || Certificate::parse(end_entity).is_ok() {
+            let verified = self.cluster.verify_client_cert(end_entity, intermediates, now);
+            if verified.is_err() && has_external_ca {
+                log("it has a quicraft:// identity that is not valid in this cluster");
+            }
+            verified?;
+        }
+        let verified = self.external.verify_client(end_entity, intermediates, now);
+        verified.inspect_err(|error| log(explain(error)))?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.cluster.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.cluster.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.cluster.supported_verify_schemes()
+    }
+}
+
+/// Explains an error of [`External::verify_client`], without text that the client controls.
+pub fn explain(error: &rustls::Error) -> &'static str {
+    use CertificateError as E;
+    match error {
+        rustls::Error::InvalidCertificate(E::UnknownIssuer | E::BadSignature) => {
+            "it was not signed by a trusted CA"
+        }
+        rustls::Error::InvalidCertificate(
+            E::Expired | E::ExpiredContext { .. } | E::NotValidYet | E::NotValidYetContext { .. },
+        ) => "it has expired or is not valid yet",
+        rustls::Error::InvalidCertificate(E::Revoked) => "it is on the revocation list",
+        rustls::Error::InvalidCertificate(E::ApplicationVerificationFailure) => {
+            "it has none of the allowed common names or host names"
+        }
+        rustls::Error::InvalidCertificate(E::InvalidPurpose | E::InvalidPurposeContext { .. }) => {
+            "its extended key usage does not include client authentication"
+        }
+        _ => "it must be an X.509 v3 certificate that is not a CA, signed with SHA-256 or stronger",
+    }
+}
+
+/// The length to which a common name is truncated in the logs.
+const NAME_CHARS_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cipher_suites_restrict_only_tls_1_2_and_have_the_names_of_go() {
+        let allowed = |names: &[&str]| {
+            let ciphers = names.iter().map(|name| (*name).to_owned()).collect();
+            let policy = TlsPolicy { ciphers, ..TlsPolicy::default() };
+            assert!(policy.accepts(TlsVersion::V1_3));
+            let suites = aws_lc_rs::DEFAULT_CIPHER_SUITES.iter();
+            suites.filter(|suite| suite.tls13().is_none() && policy.allows(suite)).count()
+        };
+        assert_eq!(allowed(&[]), 6);
+        assert_eq!(allowed(&["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]), 1);
+        assert_eq!(allowed(&["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"]), 1);
+        assert_eq!(allowed(&["TLS_RSA_WITH_AES_128_CBC_SHA", "TLS_AES_128_GCM_SHA256"]), 0);
+    }
 }

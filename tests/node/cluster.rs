@@ -171,7 +171,7 @@ impl Cluster {
                 store_bytes_max: *self.smaller_stores.get(&node).unwrap_or(&self.store_bytes_max),
                 memory: self.memory,
                 snapshot_log_bytes: self.snapshot_log_bytes,
-                retention: node::Retention { revisions: 1000, age_ms: 3_600_000 },
+                retention: node::Retention { revisions: 1000, age_ms: 3_600_000, interval_ms: 0 },
                 levels: self.levels[node],
             },
             initial_members: std::collections::BTreeMap::new(),

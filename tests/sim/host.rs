@@ -328,6 +328,7 @@ impl Host {
                 snapshot_log_bytes: protocol.snapshot_log_bytes,
                 retention: node::Retention {
                     revisions: protocol.history_revisions,
+                    interval_ms: 0,
                     age_ms: 60_000,
                 },
                 levels: self.levels,

@@ -98,6 +98,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
         "server",
         &[
             "memory.rs",
+            "etcd_url.rs",
             "settings.rs",
             "joined.rs",
             "error.rs",
@@ -155,6 +156,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "tokens.rs",
             "keys.rs",
             "passwords.rs",
+            "certificates.rs",
             "wire",
             "shared.rs",
             "long_reads.rs",
@@ -268,7 +270,7 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
     Restriction {
         path: "std::fs",
         reason: "file access goes through `disk`, which tests replace",
-        allowed_in: &["cli", "config", "diagnostics/report.rs", "disk", "pki"],
+        allowed_in: &["cli", "config", "diagnostics/report.rs", "disk", "pki", "tls/external.rs"],
     },
 ];
 

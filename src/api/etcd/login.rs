@@ -60,8 +60,7 @@ async fn find(
             let name = name.filter(|_| call.shared.tokens.touch(token, digest));
             name.ok_or(errors::INVALID_TOKEN)?.to_owned()
         }
-        None if call.shared.has_certificates => call.caller.identity.name().to_owned(),
-        None => return Err(errors::USER_EMPTY.into()),
+        None => call.caller.certificate_user.as_deref().ok_or(errors::USER_EMPTY)?.to_owned(),
     };
     let permissions = permissions_of(&users, &name);
     let token = token.map(|(_, digest)| digest);

@@ -1,4 +1,4 @@
-//! The etcd frontend: the etcd v3 API (gRPC over HTTP/2) on one TCP port.
+//! The etcd frontend: the etcd v3 API (gRPC over HTTP/2) on one or more TCP listeners.
 //!
 //! [`Port::bind`] binds the port, and `Port::open` serves it on dedicated threads. `endpoint`
 //! routes each request to its handler in `methods`. A handler validates the request, calls
@@ -16,6 +16,7 @@
 //! - Connections, streams per connection, open requests and memory per principal are bounded.
 
 mod call;
+mod certificates;
 mod endpoint;
 mod errors;
 mod keys;
@@ -36,6 +37,7 @@ use super::http::Site;
 use super::port;
 use crate::quic::Keyring;
 use crate::server::{Phase, Service, Settings, TcpLimiter};
+use crate::tls::ExternalKeyring;
 pub use endpoint::fuzz;
 use endpoint::routes;
 use shared::Shared;
@@ -44,6 +46,7 @@ use shared::Shared;
 pub struct Port {
     port: port::Port,
     settings: Settings,
+    external: Arc<ExternalKeyring>,
 }
 
 impl Port {
@@ -51,10 +54,9 @@ impl Port {
     ///
     /// # Errors
     /// If the address cannot be bound, for example because it is in use.
-    pub fn bind(settings: &Settings) -> io::Result<Option<Port>> {
-        let Some(address) = settings.etcd.listen else { return Ok(None) };
-        let port = port::Port::bind(address, "etcd clients")?;
-        Ok(Some(Port { port, settings: settings.clone() }))
+    pub fn bind(settings: &Settings, external: Arc<ExternalKeyring>) -> io::Result<Option<Port>> {
+        let port = port::Port::bind_urls(&settings.etcd.listen, &settings.etcd, "etcd clients")?;
+        Ok(port.map(|port| Port { port, settings: settings.clone(), external }))
     }
 
     /// Serves the port.
@@ -68,15 +70,21 @@ impl Port {
         keyring: Keyring,
     ) -> io::Result<port::PortGuard> {
         let activity = Arc::clone(&service.activity);
-        let shared = Shared::new(service, site, &self.settings, keyring, routes::calls);
+        let external = Arc::clone(&self.external);
+        let shared = Shared::new(service, site, &self.settings, keyring, external, routes::calls);
         let shared = Arc::new(shared);
         let limiter = TcpLimiter::for_etcd(self.settings.memory);
         let acquire = move || match activity.phase() {
             Phase::Stopping => None,
             _ => Some(limiter.acquire_or_restrict()),
         };
-        self.port.serve("api", self.settings.etcd.threads, acquire, move |stream, permit| {
-            endpoint::connection::serve(stream, Arc::clone(&shared), permit)
-        })
+        self.port.serve(
+            "api",
+            self.settings.etcd.threads,
+            acquire,
+            move |stream, permit, is_tls| {
+                endpoint::connection::serve(stream, is_tls, Arc::clone(&shared), permit)
+            },
+        )
     }
 }

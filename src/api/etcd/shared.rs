@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::certificates::ClientCertificates;
 use super::messages::etcdserverpb::ResponseHeader;
 use super::passwords::Passwords;
 use super::tokens::Tokens;
@@ -14,23 +15,20 @@ use crate::pki::{Identity, Role};
 use crate::proto::command::Revision;
 use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, TXN_TOTAL_FACTOR};
 use crate::quic::Keyring;
-use crate::server::{Caller, EtcdTls, Service, Settings};
-use crate::tls::ClientAuth;
+use crate::server::{Caller, Service, Settings};
+use crate::tls::ExternalKeyring;
 
 /// State shared by all requests on the etcd port.
 pub(super) struct Shared {
     pub(super) service: Arc<Service>,
-    /// The TLS acceptors; `None` if TLS is off.
-    pub(super) acceptors: Option<Acceptors>,
-    pub(super) keyring: Keyring,
+    pub(super) acceptors: Acceptors,
+    pub(super) certificates: ClientCertificates,
     /// The state for serving plain HTTP paths.
     pub(super) site: Arc<Site>,
     /// Per-method call metrics, in the order of `routes::ALL`.
     pub(super) calls: Arc<Calls>,
     pub(super) tokens: Tokens,
     pub(super) passwords: Passwords,
-    /// Whether every client must present a certificate (mutual TLS).
-    pub(super) has_certificates: bool,
     /// The interval between progress notifications on an idle watch.
     pub(super) progress: Duration,
     /// The admin identity with which the etcd frontend performs its own internal operations.
@@ -46,23 +44,18 @@ impl Shared {
         site: Arc<Site>,
         settings: &Settings,
         keyring: Keyring,
+        external: Arc<ExternalKeyring>,
         calls: fn() -> Arc<Calls>,
     ) -> Shared {
-        let clients = match settings.etcd.tls {
-            EtcdTls::Mutual => Some(ClientAuth::Required),
-            EtcdTls::Server => Some(ClientAuth::Off),
-            EtcdTls::Off => None,
-        };
         let name = service.status().cluster;
         let cluster_id = cluster_id(&name);
         let member_id = member_id(cluster_id, service.node_id());
         Shared {
-            acceptors: clients.map(|clients| Acceptors::new(&[b"h2", b"http/1.1"], clients)),
-            keyring,
+            acceptors: Acceptors::for_etcd(PROTOCOLS, &settings.etcd, Arc::clone(&external)),
+            certificates: ClientCertificates::new(&settings.etcd, keyring, external),
             calls: Arc::clone(service.metrics.calls.get_or_init(calls)),
             tokens: Tokens::new(settings.etcd.token_ttl),
             passwords: Passwords::new(),
-            has_certificates: settings.etcd.tls == EtcdTls::Mutual,
             progress: settings.etcd.progress,
             frontend: Arc::new(service.caller(Identity::client(&name, FRONTEND_NAME, Role::Admin))),
             service,
@@ -104,6 +97,7 @@ impl Shared {
     }
 }
 
+const PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
 /// The client name under which the frontend performs its own writes.
 const FRONTEND_NAME: &str = "etcd-door";
 /// The list items that a request may have, however low `txn_max` is.

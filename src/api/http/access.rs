@@ -11,7 +11,6 @@ use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use rustls::pki_types::CertificateDer;
 use tokio::time::Instant;
 
-use super::hosts;
 use super::page::ApiRequest;
 use super::query::Query;
 use super::response::{Body, text};
@@ -26,6 +25,8 @@ pub(crate) enum Requester {
     /// may identify an etcd user with fewer permissions than its role.
     #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "this build has no etcd port"))]
     EtcdPort,
+    /// A client on a listener for etcd's metrics and probes.
+    MetricsPort,
     /// A client on the HTTP port, with its certificate chain (empty if it presented none).
     HttpPort(Vec<CertificateDer<'static>>),
 }
@@ -46,7 +47,7 @@ pub(super) fn authenticate<'a, B>(
     let admitted = match (token(request.headers()), requester) {
         (Some(token), _) => service.token_holder(token),
         (None, Requester::HttpPort(chain)) => by_certificate(&service, chain),
-        (None, Requester::EtcdPort) => None,
+        (None, Requester::EtcdPort | Requester::MetricsPort) => None,
     };
     let Some((caller, until)) = admitted else {
         return Err(unauthorized("not authenticated: run `quicraft ui` to get a new link\n"));
@@ -54,12 +55,18 @@ pub(super) fn authenticate<'a, B>(
     Ok(ApiRequest { service, caller, until, query: Query::of(request), headers: request.headers() })
 }
 
-/// Whether the request may read the metrics.
+/// Whether the request may read the metrics on the etcd port.
+#[cfg(feature = "etcd")]
 pub(crate) fn may_scrape<B>(site: &Site, request: &Request<B>) -> bool {
+    has_metrics_token(site, request)
+        && super::hosts::are_allowed(request, |name| site.is_own_name(name))
+}
+
+/// Whether the request has the metrics token, or none is required.
+pub(super) fn has_metrics_token<B>(site: &Site, request: &Request<B>) -> bool {
     let token = token(request.headers());
     let matches = |expected: &Token| token.is_some_and(|token| expected.matches(token));
     site.metrics_token.as_ref().is_none_or(matches)
-        && hosts::are_allowed(request, |name| site.is_own_name(name))
 }
 
 /// Builds a 401 response that asks for a bearer token.

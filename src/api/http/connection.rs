@@ -19,30 +19,42 @@ use super::access::Requester;
 use super::response::BusyBody;
 use super::routes;
 use super::site::Site;
-use crate::api::tls::reject_plaintext;
+use crate::api::tls::{Acceptors, reject_plaintext};
 use crate::server::TcpPermit;
+
+/// What the connections of a port share.
+pub(super) struct Listener {
+    pub(super) site: Arc<Site>,
+    pub(super) acceptors: Acceptors,
+    /// Whether the port serves only etcd's metrics and probes.
+    pub(super) is_etcd_metrics: bool,
+}
 
 /// Serves a connection until it is closed.
 pub(super) async fn serve(
     mut stream: TcpStream,
-    site: Arc<Site>,
+    is_tls: bool,
+    listener: Arc<Listener>,
     permit: Arc<TcpPermit>,
 ) -> io::Result<()> {
+    let Listener { site, acceptors, is_etcd_metrics } = &*listener;
+    let requester =
+        |chain| if *is_etcd_metrics { Requester::MetricsPort } else { Requester::HttpPort(chain) };
     stream.set_nodelay(true)?;
-    if site.acceptors.is_some() && reject_plaintext(&mut stream).await? {
+    if is_tls && reject_plaintext(&mut stream).await? {
         return Ok(());
     }
     let mut stream = TimeoutStream::new(stream);
     stream.set_write_timeout(Some(WRITE_TIMEOUT));
     let stream = Box::pin(stream);
-    let Some(acceptors) = &site.acceptors else {
-        return serve_http(stream, &site, &permit, Requester::HttpPort(Vec::new())).await;
-    };
+    if !is_tls {
+        return serve_http(stream, site, &permit, requester(Vec::new())).await;
+    }
     let credentials = site.credentials().ok_or(io::ErrorKind::NotFound)?;
     let stream = acceptors.accept(stream, credentials).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let requester = Requester::HttpPort(chain.iter().map(|it| it.clone().into_owned()).collect());
-    serve_http(stream, &site, &permit, requester).await
+    let chain = chain.iter().map(|it| it.clone().into_owned()).collect();
+    serve_http(stream, site, &permit, requester(chain)).await
 }
 
 async fn serve_http<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(

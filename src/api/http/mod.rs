@@ -12,7 +12,8 @@
 //! | `/api/v1/…` | the data for the status page (`page`) | UI token or certificate (`access`) |
 //! | `/api/v1/whoami` | the authenticated identity, and how long it remains valid | UI token or certificate (`access`) |
 //!
-//! The etcd port serves these paths too, but accepts only a UI token for `/api/v1/`.
+//! The etcd port serves these paths too, but accepts only a UI token for `/api/v1/`. The listeners
+//! of `etcd_metrics_listen` serve only the probes, and etcd's metric names at `/metrics`.
 //!
 //! A [`Site`] is created before the node starts, and `open` serves it on a dedicated thread.
 //! `routes` maps each path to its handler. No path modifies the cluster.
@@ -48,8 +49,11 @@ pub(super) use response::{BusyBody, full};
 pub(super) use routes::{is_probe, respond};
 pub use site::Site;
 
+use self::connection::Listener;
 use super::port::{self, Port};
-use crate::server::{Settings, TcpLimiter};
+use super::tls::Acceptors;
+use crate::server::{EtcdPort, Settings, TcpLimiter};
+use crate::tls::{ClientAuth, ExternalKeyring};
 
 /// Binds and serves the HTTP port, if one is configured.
 ///
@@ -57,9 +61,39 @@ use crate::server::{Settings, TcpLimiter};
 /// If the address cannot be bound, or the thread cannot be started.
 pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<port::PortGuard>> {
     let Some(address) = settings.http.listen else { return Ok(None) };
-    let limiter = TcpLimiter::for_http();
-    let site = Arc::clone(site);
-    // One dedicated thread is enough, and it responds however busy the other frontends are.
-    let handler = move |stream, permit| connection::serve(stream, Arc::clone(&site), permit);
-    Port::bind(address, "HTTP")?.serve("http", 1, move || limiter.acquire(), handler).map(Some)
+    let port = Port::bind(address, settings.http.is_tls, "HTTP")?;
+    let acceptors = Acceptors::new(PROTOCOLS, ClientAuth::Optional);
+    serve(&port, Listener { site: Arc::clone(site), acceptors, is_etcd_metrics: false }).map(Some)
 }
+
+/// Binds and serves the listeners for etcd's metrics and probes, if any are configured.
+///
+/// # Errors
+/// As [`open`].
+pub(super) fn open_etcd_metrics(
+    etcd: &EtcdPort,
+    site: &Arc<Site>,
+    external: Arc<ExternalKeyring>,
+) -> io::Result<Option<port::PortGuard>> {
+    let Some(port) = Port::bind_urls(&etcd.metrics_listen, etcd, "etcd metrics")? else {
+        return Ok(None);
+    };
+    let acceptors = Acceptors::for_etcd(PROTOCOLS, etcd, external);
+    serve(&port, Listener { site: Arc::clone(site), acceptors, is_etcd_metrics: true }).map(Some)
+}
+
+fn serve(port: &Port, listener: Listener) -> io::Result<port::PortGuard> {
+    let limiter = TcpLimiter::for_http();
+    let listener = Arc::new(listener);
+    // One dedicated thread is enough, and it responds however busy the other frontends are.
+    port.serve(
+        "http",
+        1,
+        move || limiter.acquire(),
+        move |stream, permit, is_tls| {
+            connection::serve(stream, is_tls, Arc::clone(&listener), permit)
+        },
+    )
+}
+
+const PROTOCOLS: &[&[u8]] = &[b"http/1.1"];

@@ -5,7 +5,7 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::access::{Requester, authenticate, may_scrape, unauthorized};
+use super::access::{Requester, authenticate, has_metrics_token, unauthorized};
 use super::page::{self, Endpoint, File};
 use super::query::Query;
 use super::response::{Body, add_security_headers, json, text};
@@ -49,6 +49,14 @@ impl Route<'_> {
             }
         })
     }
+
+    /// The endpoint that a path refers to on a listener for etcd's metrics and probes.
+    fn on_metrics_port(path: &str) -> Option<Route<'_>> {
+        match path {
+            "/metrics" => Some(Route::MetricsOfEtcd),
+            _ => Route::of(path).filter(|_| is_probe(path)),
+        }
+    }
 }
 
 /// Handles a request. No path takes a body.
@@ -85,11 +93,14 @@ fn with_allow(mut response: Response<Body>) -> Response<Body> {
 }
 
 /// Whether the request's `Host` is acceptable. `/health` on the etcd port accepts any host, because
-/// load balancers use arbitrary names.
+/// load balancers use arbitrary names. So does a metrics listener, which exposes no keys.
 fn is_host_allowed<B>(site: &Site, requester: &Requester, request: &Request<B>) -> bool {
-    let is_for_balancers =
-        matches!(requester, Requester::EtcdPort) && request.uri().path() == "/health";
-    is_for_balancers || hosts::are_allowed(request, |name| site.is_own_name(name))
+    let accepts_any = match requester {
+        Requester::EtcdPort => request.uri().path() == "/health",
+        Requester::MetricsPort => true,
+        Requester::HttpPort(_) => false,
+    };
+    accepts_any || hosts::are_allowed(request, |name| site.is_own_name(name))
 }
 
 /// Calls the handler for the request's path. The error is the response to a rejected request.
@@ -99,7 +110,11 @@ async fn dispatch<B>(
     request: &Request<B>,
 ) -> Result<Response<Body>, Response<Body>> {
     let not_found = || text(StatusCode::NOT_FOUND, "404 page not found\n");
-    let route = Route::of(request.uri().path()).ok_or_else(not_found)?;
+    let route = match requester {
+        Requester::MetricsPort => Route::on_metrics_port(request.uri().path()),
+        Requester::EtcdPort | Requester::HttpPort(_) => Route::of(request.uri().path()),
+    };
+    let route = route.ok_or_else(not_found)?;
     let query = Query::of(request);
     if ![Method::GET, Method::HEAD, Method::OPTIONS].contains(request.method()) {
         return Err(with_allow(text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")));
@@ -115,7 +130,7 @@ async fn dispatch<B>(
         Route::Version => {
             json(StatusCode::OK, concat!("{\"quicraft\":\"", env!("CARGO_PKG_VERSION"), "\"}"))
         }
-        Route::Metrics | Route::MetricsOfEtcd if !may_scrape(site, request) => {
+        Route::Metrics | Route::MetricsOfEtcd if !has_metrics_token(site, request) => {
             return Err(unauthorized("the node's metrics_token is required\n"));
         }
         Route::Metrics => metrics::native(site, request.headers()).await,

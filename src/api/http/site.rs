@@ -4,11 +4,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::page::StatusCache;
-use crate::api::tls::Acceptors;
 use crate::lock::Mutex;
 use crate::pki::{self, Credentials, Stamp, Token};
+use crate::proto::address::host_of;
 use crate::server::{HttpPort, Overview, Settings};
-use crate::tls::ClientAuth;
 
 /// The state that the HTTP frontend serves, and the settings of its port.
 pub struct Site {
@@ -19,8 +18,6 @@ pub struct Site {
     pub(super) metrics_token: Option<Token>,
     /// The cached status of all members.
     pub(super) cache: Arc<StatusCache>,
-    /// The TLS acceptors; `None` if TLS is off.
-    pub(super) acceptors: Option<Acceptors>,
     files: Files,
 }
 
@@ -41,18 +38,19 @@ impl Site {
         let dir = settings.certs.clone();
         let name = settings.name.clone();
         let files = Files { dir, name, read: Mutex::default() };
-        let settings = settings.http.clone();
-        let acceptors = || Acceptors::new(&[b"http/1.1"], ClientAuth::Optional);
-        let acceptors = settings.is_tls.then(acceptors);
+        let etcd_urls = settings.etcd.listen.iter().chain(&settings.etcd.advertise);
+        let mut settings = settings.http.clone();
+        settings.hosts.extend(etcd_urls.map(|url| host_of(&url.address).to_owned()));
         let metrics_token = settings.metrics_token.as_deref().map(Token::load).transpose()?;
-        Ok(Site { overview, settings, metrics_token, cache: Arc::default(), acceptors, files })
+        Ok(Site { overview, settings, metrics_token, cache: Arc::default(), files })
     }
 
-    /// Whether `name` is one of the host names in the node's certificate or in `http_hosts`.
+    /// Whether `name` is one of the host names in the node's certificate, its etcd URLs or
+    /// `http_hosts`.
     pub(super) fn is_own_name(&self, name: &str) -> bool {
         let credentials = self.credentials();
         let hosts = credentials.iter().flat_map(|it| &it.certificate().hosts);
-        hosts.chain(&self.settings.hosts).any(|own| own.eq_ignore_ascii_case(name))
+        hosts.chain(&self.settings.hosts).any(|own| own == "*" || own.eq_ignore_ascii_case(name))
     }
 
     /// Returns the node's certificate and key. `None` if they are unusable, which stops the node.

@@ -265,6 +265,7 @@ fn server_code(error: &server::Error) -> u8 {
         // A transient failure to load certificates: exit with 1 so that the node is restarted.
         Server::Credentials(error) if error.is_transient() => 1,
         Server::Credentials(_)
+        | Server::EtcdFiles(_)
         | Server::WrongCertificate { .. }
         | Server::NotAMember(_)
         | Server::ReadOnly(_)

@@ -155,7 +155,7 @@ impl Enrollment<'_> {
 
     /// Runs all checks. Returns `None` if the node at `via` is too old to take part in them.
     async fn check(&self, has_fixed_data: bool) -> Result<Option<JoinPlan>> {
-        drop(PathProbe::open(self.settings.client_listen)?);
+        drop(self.settings.client_listen.map(PathProbe::open).transpose()?);
         let probe = PathProbe::open(self.settings.peer_listen)?;
         let mut deadline = None;
         loop {

@@ -204,6 +204,9 @@ pub(super) fn first_config(
     model: &Listeners,
 ) -> Result<String> {
     let Settings { client_listen, peer_listen, data, .. } = &config.settings;
+    let client_listen = client_listen.as_ref().ok_or_else(|| {
+        Failure::usage("--new and --token need the native port: remove client_listen = \"off\"")
+    })?;
     let listen = |key: &str, usual: &SocketAddr| {
         if config.is_given(key) { *usual } else { SocketAddr::new(listen_ip(host), usual.port()) }
     };

@@ -11,7 +11,7 @@ use crate::cli::console::{Failure, Result};
 use crate::config::Config;
 use crate::enrollment::Listeners;
 use crate::proto::address::explain_bind;
-use crate::server::Settings;
+use crate::server::{EtcdUrl, Settings};
 
 /// The listeners of a node that has no other node to adopt them from.
 pub(super) fn of_new_cluster() -> Listeners {
@@ -28,8 +28,8 @@ pub(super) fn adopt(
 ) -> Vec<(&'static str, String)> {
     let Settings { etcd, http, .. } = &given.settings;
     // Enrollment uses the client port's number for TCP.
-    let mut taken: Vec<u16> =
-        [Some(client), etcd.listen, http.listen].iter().flatten().map(SocketAddr::port).collect();
+    let mut taken: Vec<u16> = [client].iter().chain(&http.listen).map(SocketAddr::port).collect();
+    taken.extend(etcd.listen.iter().chain(&etcd.metrics_listen).map(EtcdUrl::port));
     let mut choose = |like: SocketAddr, first: u16| {
         let ip = ip_like(like.ip(), host, peer.ip());
         let is_free = |port: &u16| !taken.contains(port) && !is_in_use((ip, *port).into());
@@ -88,8 +88,16 @@ fn is_in_use(address: SocketAddr) -> bool {
 
 /// Checks that the etcd and HTTP ports in the settings can be bound.
 pub(super) fn check_free(Settings { etcd, http, .. }: &Settings) -> Result {
-    for (key, address) in [("etcd_listen", etcd.listen), ("http_listen", http.listen)] {
-        let Some(address) = address else { continue };
+    let mut addresses = Vec::from_iter(http.listen.map(|address| ("http_listen", address)));
+    for (key, urls) in
+        [("etcd_listen", &etcd.listen), ("etcd_metrics_listen", &etcd.metrics_listen)]
+    {
+        for url in urls {
+            addresses
+                .push((key, url.resolve().map_err(|error| Failure::usage(error.to_string()))?));
+        }
+    }
+    for (key, address) in addresses {
         TcpListener::bind(address).map_err(|error| {
             Failure::usage(format!("cannot open {key} {address}: {}", explain_bind(&error)))
         })?;

@@ -21,6 +21,8 @@ pub struct Caller {
     pub identity: Identity,
     /// The presented certificate, if the connection supports certificate renewal.
     pub certificate: Option<Certificate>,
+    /// The etcd user that the client's certificate identifies.
+    pub certificate_user: Option<Arc<str>>,
     /// The account that tracks the caller's resource usage.
     pub account: Arc<Account>,
     /// What the leader needs to authorize the caller's requests.
@@ -61,7 +63,7 @@ impl Caller {
             login,
             origin,
         });
-        Caller { identity, certificate: None, account, client, principal }
+        Caller { identity, certificate: None, certificate_user: None, account, client, principal }
     }
 
     /// The principal that owns the caller's sessions.
@@ -88,6 +90,7 @@ impl Caller {
         Caller {
             identity: self.identity.clone(),
             certificate: None,
+            certificate_user: self.certificate_user.clone(),
             account: Arc::clone(&self.account),
             client: Arc::new(ClientIdentity { login, ..(*self.client).clone() }),
             principal: auth::Principal { user, ..self.principal.clone() },

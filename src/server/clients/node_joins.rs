@@ -16,7 +16,7 @@ use crate::proto::client::{Manage, MemberInfo, Refusal};
 use crate::proto::users::Invitation;
 use crate::raft::NodeId;
 use crate::server::membership::check_contact;
-use crate::server::{EtcdTls, Settings};
+use crate::server::{EtcdTls, EtcdUrl, ExternalFiles, Settings, TlsPolicy};
 
 impl Service {
     /// Handles one step of a node's enrollment.
@@ -157,7 +157,11 @@ impl Service {
 
 /// The listeners that joining nodes adopt from a node with these settings.
 pub(crate) fn listeners(Settings { etcd, http, .. }: &Settings) -> Listeners {
+    // A joining node adopts no TLS files or policy, so its etcd port would be less restricted.
+    let is_plain = etcd.external == ExternalFiles::default() && etcd.policy == TlsPolicy::default();
+    let first = etcd.listen.first().filter(|_| is_plain);
     let etcd_tls = match etcd.tls {
+        _ if first.is_some_and(|first| !etcd.is_tls(first)) => "off",
         EtcdTls::Mutual => "mutual",
         EtcdTls::Server => "server",
         EtcdTls::Off => "off",
@@ -166,7 +170,7 @@ pub(crate) fn listeners(Settings { etcd, http, .. }: &Settings) -> Listeners {
     let on_loopback = |listen: SocketAddr| SocketAddr::from((Ipv4Addr::LOCALHOST, listen.port()));
     let is_protected = http.metrics_token.is_some();
     Listeners {
-        etcd: etcd.listen,
+        etcd: first.and_then(EtcdUrl::socket_address),
         etcd_tls: etcd_tls.to_owned(),
         etcd_insecure: etcd.is_insecure,
         http: if is_protected { http.listen.map(on_loopback) } else { http.listen },

@@ -62,8 +62,8 @@ pub struct Service {
     pub(crate) watches: Watches,
     /// Reads snapshot files for sending to clients and peers.
     pub snapshots: SnapshotSource,
-    /// The URL that this node advertises to etcd clients.
-    pub(crate) etcd_url: Option<String>,
+    /// The URLs that this node advertises to etcd clients.
+    pub(crate) etcd_urls: Vec<String>,
 
     /// Set when a client has performed a local read, bypassing the event loop.
     pub(crate) was_read: AtomicBool,

@@ -13,27 +13,36 @@ use super::service::{ClusterView, Service};
 use crate::node::{RequestBody, Response};
 use crate::pki::{Identity, Role};
 use crate::proto::command::Op;
+use crate::proto::limits::URL_BYTES_MAX;
 use crate::proto::users::UsersOp;
-use crate::server::Settings;
 use crate::server::membership::check_contact;
-use crate::text;
+use crate::server::{EtcdUrl, Settings};
 
-/// This node's advertised URL, if remote clients can use it.
-pub(crate) fn advertised(settings: &Settings) -> Option<String> {
-    let url = settings.etcd_url()?;
-    if let Err(why) = check(&url) {
-        tracing::warn!("not advertising this node to etcd clients: {why}; set etcd_advertise");
-        return None;
+/// The URLs that this node advertises.
+pub(crate) fn advertised(settings: &Settings) -> Vec<String> {
+    let mut urls = settings.etcd_urls();
+    // A wildcard address is advertised only if the operator has asked for it.
+    urls.retain(|url| match check_contact([&url.address]) {
+        Err(why) if settings.etcd.advertise.is_empty() => {
+            tracing::warn!("not advertising this node to etcd clients: {why}; set etcd_advertise");
+            false
+        }
+        Ok(()) | Err(_) => true,
+    });
+    let urls: Vec<String> = urls.iter().map(EtcdUrl::to_string).collect();
+    if urls.join(",").len() > URL_BYTES_MAX {
+        tracing::warn!(
+            "the other members advertise only the first {URL_BYTES_MAX} bytes of this node's etcd \
+             URLs: shorten etcd_advertise"
+        );
     }
-    Some(url)
+    urls
 }
 
-/// Checks that clients can use the URL.
-fn check(url: &str) -> Result<(), String> {
-    match url.split_once("://") {
-        Some(("http" | "https", address)) => check_contact([&address.to_owned()]),
-        _ => Err(format!("{} is not a valid etcd client URL", text::sanitize_fragment(url))),
-    }
+/// The replicated form of a member's URLs: as many as fit, separated by commas.
+fn join(urls: &[String]) -> Option<String> {
+    let mut lists = (1..=urls.len()).rev().map(|count| urls[..count].join(","));
+    lists.find(|list| list.len() <= URL_BYTES_MAX)
 }
 
 /// Keeps the replicated URLs up to date. Runs until dropped.
@@ -65,14 +74,20 @@ pub(crate) async fn run(service: Arc<Service>) {
 }
 
 impl Service {
-    /// The URL that a member advertises to etcd clients, if any.
-    pub fn etcd_url(&self, member: u64) -> Option<String> {
+    /// The URLs that a member advertises to etcd clients.
+    pub fn etcd_urls(&self, member: u64) -> Vec<String> {
         if member == self.node_id() {
-            return self.etcd_url.clone();
+            return self.etcd_urls.clone();
         }
-        // Validate the URL: an administrator could have written any value to the log.
-        let usable = |url: &&String| check(url).is_ok();
-        self.users()?.urls.get(&self.url_key(member)).filter(usable).cloned()
+        let users = self.users();
+        let list = users.as_ref().and_then(|users| users.urls.get(&self.url_key(member)));
+        // Validate the URLs: an administrator could have written any value to the log.
+        let is_url = |url: &&str| EtcdUrl::parse(url).is_some_and(|url| url.is_tls.is_some());
+        list.into_iter()
+            .flat_map(|list| list.split(','))
+            .filter(is_url)
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns an operation that corrects one outdated replicated URL, if there is one.
@@ -82,8 +97,9 @@ impl Service {
         let members: Vec<u64> = members.iter().map(|member| self.url_key(member.id)).collect();
         let id = self.node_id();
         let own = self.url_key(id);
-        if members.contains(&own) && users.urls.get(&own) != self.etcd_url.as_ref() {
-            return Some(UsersOp::SetUrl { member: own, url: self.etcd_url.clone() });
+        let url = join(&self.etcd_urls);
+        if members.contains(&own) && users.urls.get(&own) != url.as_ref() {
+            return Some(UsersOp::SetUrl { member: own, url });
         }
         let mut former = users.urls.keys().filter(|number| !members.contains(number));
         let former = former.next().filter(|_| leader == Some(id))?;

@@ -2,6 +2,7 @@
 
 use crate::server::setup::{load_credentials, needs_renewal, open_options};
 use crate::server::{Error, Settings};
+use crate::tls::External;
 use crate::{node, quic, wal};
 
 /// Checks each startup precondition without changing anything, and returns one result for each. If
@@ -17,6 +18,11 @@ pub fn check(settings: &Settings, must_exist: bool) -> Vec<Result<String, Error>
         Err(error) => return [Err(error)].into_iter().chain(ports(settings)).collect(),
     };
     let mut results = vec![Ok(format!("certificates of {}", credentials.identity()))];
+    let external = &settings.etcd.external;
+    if external.paths().next().is_some() {
+        let loaded = External::load(external).map_err(Error::from);
+        results.push(loaded.map(|_| "TLS files of the etcd port".to_owned()));
+    }
     let data = settings.data.display();
     let checked = if must_exist {
         open_options(settings, &credentials)
@@ -40,6 +46,7 @@ pub fn check(settings: &Settings, must_exist: bool) -> Vec<Result<String, Error>
 }
 
 fn ports(settings: &Settings) -> impl Iterator<Item = Result<String, Error>> {
-    let addresses = [settings.client_listen, settings.peer_listen].into_iter();
-    addresses.map(|addr| Ok(quic::bind(addr, true).map(|_| format!("port {addr}"))?))
+    settings
+        .quic_addresses()
+        .map(|addr| Ok(quic::bind(addr, true).map(|_| format!("port {addr}"))?))
 }

@@ -78,7 +78,7 @@ impl Service {
             session_pool: SessionPool::default(),
             watches: Watches::new(state.hash_seed),
             snapshots: SnapshotSource { dir: state.snapshot_dir, rate: settings.transfer_rate },
-            etcd_url: urls::advertised(settings),
+            etcd_urls: urls::advertised(settings),
             was_read: false.into(),
             auth_is_current: false.into(),
             has_caught_up: false.into(),

@@ -49,7 +49,7 @@ use crate::wal::{self, Writer};
 pub async fn run(
     settings: &Settings,
     overview: &Overview,
-    start_frontends: impl FnOnce(Arc<Service>, Endpoint, Keyring),
+    start_frontends: impl FnOnce(Arc<Service>, Option<Endpoint>, Keyring),
     shutdown: &mut (impl Future<Output = ()> + Unpin),
     join: &JoinFn<'_>,
 ) -> Result<RunOutcome, Error> {
@@ -215,9 +215,9 @@ fn driver(
     let threads = Threads::start(writer, dir, cluster, wake, &service.metrics);
     let threads = threads.map_err(Error::Threads)?;
     let last = node.core().last_index();
+    let clients = settings.client_listen.map(|at| format!("clients at {at}, ")).unwrap_or_default();
     tracing::info!(
-        "ready: last log index {last}, clients at {}, peers at {}; quicraft {}",
-        settings.client_listen,
+        "ready: last log index {last}, {clients}peers at {}; quicraft {}",
         settings.peer_listen,
         env!("QUICRAFT_VERSION")
     );

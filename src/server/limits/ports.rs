@@ -16,7 +16,8 @@ use crate::server::{Error, MemoryBudget, Settings};
 
 /// The QUIC endpoints for clients and peers.
 pub(crate) struct Ports {
-    pub(crate) client: Endpoint,
+    /// `None` if the native port is disabled.
+    pub(crate) client: Option<Endpoint>,
     pub(crate) peer: Endpoint,
 }
 
@@ -34,26 +35,30 @@ impl Ports {
         let bind = |kind, address, gate: &Gate| {
             quic::server_endpoint(kind, address, credentials, Some(secret), gate.dropped())
         };
-        let client = bind(PortKind::Client, settings.client_listen, &gates.client)?;
+        let client = settings.client_listen.map(|at| bind(PortKind::Client, at, &gates.client));
+        let client = client.transpose()?;
         let peer = bind(PortKind::Peer, settings.peer_listen, &gates.peer)?;
         Ok(Ports { client, peer })
     }
 
-    pub(crate) fn by_kind(&self) -> [(PortKind, Endpoint); 2] {
-        [(PortKind::Client, self.client.clone()), (PortKind::Peer, self.peer.clone())]
+    pub(crate) fn by_kind(&self) -> Vec<(PortKind, Endpoint)> {
+        let client = self.client.clone().map(|client| (PortKind::Client, client));
+        client.into_iter().chain([(PortKind::Peer, self.peer.clone())]).collect()
     }
 
     /// Closes both endpoints, waits briefly for the final packets to be sent, and frees the ports.
     pub(crate) async fn close(&self) {
         self.peer.close(Closing::Stopping.into(), b"stopping");
-        self.client.close(Closing::Done.into(), b"stopping");
+        self.client.iter().for_each(|client| client.close(Closing::Done.into(), b"stopping"));
         let drained = tokio::time::timeout(CLOSE_TIMEOUT, async {
             self.peer.wait_idle().await;
-            self.client.wait_idle().await;
+            if let Some(client) = &self.client {
+                client.wait_idle().await;
+            }
         })
         .await;
         if drained.is_err() {
-            for endpoint in [&self.client, &self.peer] {
+            for endpoint in self.client.iter().chain([&self.peer]) {
                 // On failure, a restart retries the port until the connections have drained.
                 let _ = release_port(endpoint);
             }

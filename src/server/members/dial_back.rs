@@ -111,8 +111,7 @@ async fn wait_for_free_ports(settings: &Settings) {
 
 /// Whether both of the node's QUIC ports can be bound.
 pub fn has_free_ports(settings: &Settings) -> bool {
-    let mut addresses = [settings.client_listen, settings.peer_listen].into_iter();
-    addresses.all(|address| quic::bind(address, true).is_ok())
+    settings.quic_addresses().all(|address| quic::bind(address, true).is_ok())
 }
 
 /// Verifies the addresses of a joining node before it becomes a member, and of a member that moves.

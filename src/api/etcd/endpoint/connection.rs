@@ -42,32 +42,31 @@ use crate::api::http2::{self, LongLived, Quota};
 use crate::api::tls::reject_plaintext;
 use crate::pki::{Identity, Role};
 use crate::proto::users::Login;
-use crate::quic;
 use crate::server::{Caller, ConnectionGuard, Phase, Service, TcpPermit};
 
 /// Serves a connection until it is closed.
 pub(crate) async fn serve(
     mut stream: TcpStream,
+    is_tls: bool,
     shared: Arc<Shared>,
     permit: Arc<TcpPermit>,
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let service = &shared.service;
-    let Some(acceptors) = &shared.acceptors else {
+    if !is_tls {
         return serve_http(stream, false, &permit, anonymous(service), &shared).await;
-    };
+    }
     if reject_plaintext(&mut stream).await? {
         return Ok(());
     }
-    let accepted = acceptors.accept(stream, shared.keyring.current()).await;
+    let accepted = shared.acceptors.accept(stream, service.credentials()).await;
     let stream = accepted.inspect_err(|error| service.limits.gates.etcd.failed_tcp(error))?;
     let chose_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let chain = stream.get_ref().1.peer_certificates().map(<[CertificateDer<'_>]>::to_vec);
     let Some(chain) = chain else {
         return serve_http(stream, chose_http2, &permit, anonymous(service), &shared).await;
     };
-    let caller = crate::tls::certificate(&chain).and_then(|found| service.certified_caller(found));
-    let caller = caller.map_err(io::Error::other)?;
+    let caller = shared.certificates.caller(service, &chain).map_err(io::Error::other)?;
     if !permit.assign_to(&caller.account) {
         let text =
             format!("refused on the etcd port: {} has too many connections", caller.identity);
@@ -77,7 +76,7 @@ pub(crate) async fn serve(
     let who = caller.identity.who.clone();
     tokio::select! {
         result = serve_http(stream, chose_http2, &permit, caller, &shared) => result,
-        reason = quic::chain_invalidated(&chain, &shared.keyring) => {
+        reason = shared.certificates.invalidated(&chain) => {
             tracing::info!("closing an etcd client connection: {reason}");
             Ok(())
         }
@@ -88,7 +87,7 @@ pub(crate) async fn serve(
     }
 }
 
-/// The caller for clients without a certificate: an admin, since the operator disabled mutual TLS.
+/// The caller for clients without a certificate: an admin, since the listener has no mutual TLS.
 fn anonymous(service: &Service) -> Caller {
     service.caller(Identity::client(&service.status().cluster, ANONYMOUS, Role::Admin))
 }

@@ -104,12 +104,11 @@ fn current_members(call: &Call) -> (Option<pb::ResponseHeader>, Vec<pb::Member>)
 }
 
 fn describe(call: &Call, member: &MemberInfo) -> pb::Member {
-    let url = call.service().etcd_url(member.id);
     pb::Member {
         id: call.shared.member_id(member.id),
         name: member.name.clone(),
         peer_ur_ls: vec![format!("https://{}", member.peer_address)],
-        client_ur_ls: url.into_iter().collect(),
+        client_ur_ls: call.service().etcd_urls(member.id),
         is_learner: member.kind == MemberKind::Learner,
     }
 }

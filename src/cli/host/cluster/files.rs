@@ -219,9 +219,10 @@ fn plan_node(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<
 
 /// Returns all addresses that a node listens on.
 fn listening(node: &Settings) -> impl Iterator<Item = Listen> {
-    let udp = [node.client_listen, node.peer_listen].map(Listen::Udp);
-    let tcp = [node.etcd.listen, node.http.listen].into_iter().flatten().map(Listen::Tcp);
-    udp.into_iter().chain(tcp)
+    let udp = node.quic_addresses().map(Listen::Udp);
+    let etcd = node.etcd.listen.iter().filter_map(|url| url.socket_address());
+    let tcp: Vec<_> = etcd.chain(node.http.listen).map(Listen::Tcp).collect();
+    udp.chain(tcp)
 }
 
 pub(super) fn config_path(data: &Path, name: &str) -> PathBuf {

@@ -108,8 +108,8 @@ impl Supervisor {
 
     /// Prints the `etcdctl` flags for connecting to this cluster.
     fn show_etcd(&self) {
-        let urls = self.plan.nodes.iter().filter_map(|node| node.etcd_url());
-        let urls: Vec<_> = urls.collect();
+        let urls = self.plan.nodes.iter().flat_map(|node| node.etcd_urls());
+        let urls: Vec<_> = urls.map(|url| url.to_string()).collect();
         let Some(first) = urls.first() else { return };
         let mut line = format!("etcd clients: --endpoints {}", urls.join(","));
         if first.starts_with("https:") {

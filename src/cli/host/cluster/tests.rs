@@ -80,7 +80,10 @@ fn missing_files_are_created_and_existing_files_are_kept() {
     drop(plan);
     let first = settings(&args, "n1");
     assert_eq!((first.name.as_str(), first.members.len()), ("n1", 2));
-    assert_eq!(first.peer_listen.port(), first.client_listen.port() + ports::PEER_PORT_OFFSET);
+    assert_eq!(
+        first.peer_listen.port(),
+        first.client_listen.unwrap().port() + ports::PEER_PORT_OFFSET
+    );
 
     let read = |name: &str| std::fs::read(args.certs.join(name)).unwrap();
     let before = (read("ca.crt"), read("n1.key"), read("client.toml"));
@@ -123,7 +126,7 @@ fn clusters_pick_free_ports_automatically() {
     let plans = dirs
         .each_ref()
         .map(|dir| prepare(&ClusterArgs { base_port: None, ..args(dir.path()) }).unwrap());
-    let ports = plans.each_ref().map(|plan| plan.nodes[0].client_listen.port());
+    let ports = plans.each_ref().map(|plan| plan.nodes[0].client_listen.unwrap().port());
     assert_ne!(ports[0], ports[1]);
     // The chosen ports depend on what other processes on this machine are using.
     for (plan, port) in plans.iter().zip(ports) {
@@ -153,7 +156,7 @@ fn a_cluster_whose_port_is_taken_can_move() {
     drop(plan);
     let second = settings(&args, "n2");
     assert_eq!(second.heartbeat.as_millis(), 20);
-    assert_eq!(second.client_listen.port(), new + 1);
+    assert_eq!(second.client_listen.unwrap().port(), new + 1);
     assert_eq!(second.members, settings(&args, "n1").members);
     let client = std::fs::read_to_string(args.certs.join("client.toml")).unwrap();
     assert!(client.contains(&format!("127.0.0.1:{new}")), "{client}");
@@ -169,7 +172,7 @@ fn two_clusters_sharing_a_ca_do_not_overwrite_client_toml() {
     let before = client();
     let second = ClusterArgs { data: dir.path().join("other"), base_port: None, ..first.clone() };
     let plan = prepare(&second).unwrap();
-    assert_eq!(plan.endpoint, Some(settings(&second, "n1").client_listen.to_string()));
+    assert_eq!(plan.endpoint, Some(settings(&second, "n1").client_listen.unwrap().to_string()));
     assert_eq!(client(), before);
     drop((running, plan));
     std::fs::remove_dir_all(&second.data).unwrap();
@@ -197,7 +200,8 @@ fn a_cluster_from_a_members_file_keeps_those_members() {
     let from = |path: &Path| ClusterArgs { members_from: Some(path.to_owned()), ..args.clone() };
     for args in [&from(&file), &from(&file), &args] {
         let plan = prepare(args).unwrap();
-        let ports: Vec<_> = plan.nodes.iter().map(|node| node.client_listen.port()).collect();
+        let ports: Vec<_> =
+            plan.nodes.iter().map(|node| node.client_listen.unwrap().port()).collect();
         assert_eq!(ports, (base..base + 5).collect::<Vec<_>>());
     }
     conf(&other, 3);

@@ -1,0 +1,121 @@
+//! Identifies a client on the etcd port by its verified certificate, and detects when that
+//! certificate stops being valid.
+//!
+//! A certificate that the cluster has issued keeps its name and role. Any other certificate comes
+//! from an external CA: its client gets `etcd_role`, under a name that the cluster never issues, so
+//! it shares no sessions, quotas or revocations with a node or another client.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::pki_types::{CertificateDer, UnixTime};
+use tokio::time::{Instant, sleep};
+
+use crate::lock::Mutex;
+use crate::pki::{Identity, Problem, Role};
+use crate::quic::{self, Keyring};
+use crate::server::{Caller, EtcdPort, Service};
+use crate::tls::{self, External, ExternalKeyring};
+
+/// The rules for client certificates on the etcd port.
+pub(super) struct ClientCertificates {
+    keyring: Keyring,
+    external: Arc<ExternalKeyring>,
+    /// The content of the external files, and when it was read. Open connections share it.
+    recent: Mutex<(Instant, Arc<External>)>,
+    has_external_files: bool,
+    role: Role,
+    has_users: bool,
+}
+
+impl ClientCertificates {
+    pub(super) fn new(
+        etcd: &EtcdPort,
+        keyring: Keyring,
+        external: Arc<ExternalKeyring>,
+    ) -> ClientCertificates {
+        ClientCertificates {
+            keyring,
+            recent: Mutex::new((Instant::now(), external.current())),
+            external,
+            has_external_files: etcd.external.ca.is_some() || etcd.external.crl.is_some(),
+            role: etcd.role,
+            has_users: etcd.has_certificate_users,
+        }
+    }
+
+    /// The caller for a connection whose handshake has verified `chain`.
+    ///
+    /// # Errors
+    /// If the chain is empty, or the cluster's certificate identifies no node or client.
+    pub(super) fn caller(
+        &self,
+        service: &Service,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<Caller, Problem> {
+        let (mut caller, user) = match tls::certificate(chain) {
+            Ok(certificate) => {
+                let caller = service.certified_caller(certificate)?;
+                let name = caller.identity.name().to_owned();
+                (caller, Some(name))
+            }
+            Err(problem) => {
+                let name = tls::common_name(chain.first().ok_or(problem)?);
+                let credentials = self.keyring.current();
+                let cluster = &credentials.identity().cluster;
+                let identity =
+                    Identity::external(cluster, name.as_deref().unwrap_or(""), self.role);
+                (service.caller(identity), name)
+            }
+        };
+        caller.certificate_user = user.filter(|_| self.has_users).map(Arc::from);
+        Ok(caller)
+    }
+
+    /// Completes, with the reason, when `chain` is no longer valid.
+    pub(super) async fn invalidated(&self, chain: &[CertificateDer<'_>]) -> String {
+        tokio::select! {
+            reason = quic::chain_invalidated(chain, &self.keyring) => reason.to_string(),
+            reason = self.externally_invalidated(chain) => reason,
+        }
+    }
+
+    /// Verifies `chain` again whenever the external files change, and periodically for its expiry.
+    async fn externally_invalidated(&self, chain: &[CertificateDer<'_>]) -> String {
+        let Some((leaf, issuers)) = chain.split_first().filter(|_| self.has_external_files) else {
+            return pending().await;
+        };
+        // The files may have changed during the handshake, so nothing counts as verified yet.
+        let mut verified: Option<(Instant, Arc<External>)> = None;
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let current = self.recent();
+            let is_verified = |(at, files): &(Instant, Arc<External>)| {
+                Arc::ptr_eq(files, &current) && at.elapsed() < EXPIRY_INTERVAL
+            };
+            if verified.as_ref().is_some_and(is_verified) {
+                continue;
+            }
+            if let Err(error) = current.verify_client(leaf, issuers, UnixTime::now()) {
+                let name = tls::common_name(leaf).unwrap_or_default();
+                return format!("the certificate of {name:?} is invalid: {}", tls::explain(&error));
+            }
+            verified = Some((Instant::now(), current));
+        }
+    }
+
+    /// The external files as of at most one poll interval ago.
+    fn recent(&self) -> Arc<External> {
+        let mut recent = self.recent.lock();
+        if recent.0.elapsed() >= POLL_INTERVAL {
+            *recent = (Instant::now(), self.external.current());
+        }
+        Arc::clone(&recent.1)
+    }
+}
+
+/// How often an open connection checks whether the external files have changed.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How often an open connection verifies its certificate although the files are unchanged.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(300);

@@ -1,0 +1,270 @@
+//! Certificates from an existing PKI, which carry no `quicraft://` identity.
+//!
+//! [`External`] is the parsed content of the PEM files that etcd's TLS flags refer to, and
+//! [`ExternalKeyring`] reloads it when the files change. The rules are etcd's: any certificate that
+//! chains to a trusted CA is accepted, unless its serial number is on the revocation list or it has
+//! none of the allowed names.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::Read;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::client::verify_server_name;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
+};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, RootCertStore};
+use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
+
+use crate::lock::Mutex;
+
+/// The files of an existing PKI, and the names that it must have certified. All are optional.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExternalFiles {
+    /// This node's certificate, followed by any intermediate CAs. Used only with `key`.
+    pub cert: Option<PathBuf>,
+    /// The private key of `cert`, in PKCS#1, PKCS#8 or SEC1 format.
+    pub key: Option<PathBuf>,
+    /// The trusted CAs.
+    pub ca: Option<PathBuf>,
+    /// Certificate revocation lists (CRLs), in PEM or DER format.
+    pub crl: Option<PathBuf>,
+    /// If not empty, a certificate must have one of these common names.
+    pub allowed_names: Vec<String>,
+    /// If not empty, a certificate must be valid for one of these host names or IP addresses.
+    pub allowed_hosts: Vec<String>,
+}
+
+/// A file of an existing PKI that cannot be used.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot use {}: {reason}", path.display())]
+pub struct ExternalError {
+    path: PathBuf,
+    reason: String,
+}
+
+/// The content of [`ExternalFiles`] at one point in time.
+#[derive(Debug, Default)]
+pub struct External {
+    /// This node's certificate chain and key.
+    pub key: Option<Arc<CertifiedKey>>,
+    /// The trusted CAs.
+    pub roots: Option<Arc<RootCertStore>>,
+    /// Verifies that a client certificate chains to `roots`.
+    pub(super) authorities: Option<Arc<dyn ClientCertVerifier>>,
+    /// The revoked serial numbers, without leading zeros.
+    revoked: BTreeSet<Vec<u8>>,
+    files: ExternalFiles,
+}
+
+impl External {
+    /// Reads and validates the files.
+    ///
+    /// # Errors
+    /// If a file is unreadable or malformed, or the key does not belong to the certificate.
+    pub fn load(files: &ExternalFiles) -> Result<External, ExternalError> {
+        let pair = files.cert.as_deref().zip(files.key.as_deref());
+        let key = pair.map(|(cert, key)| load_key(cert, key)).transpose()?;
+        let (roots, authorities) = files.ca.as_deref().map(load_roots).transpose()?.unzip();
+        let revoked = files.crl.as_deref().map(load_revoked).transpose()?.unwrap_or_default();
+        Ok(External { key, roots, authorities, revoked, files: files.clone() })
+    }
+
+    /// Verifies a client's chain against the trusted CAs, if there are any, and then applies
+    /// [`External::check_allowed`] to it.
+    ///
+    /// # Errors
+    /// The reason for rejecting the certificate.
+    pub fn verify_client(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        if let Some(authorities) = &self.authorities {
+            authorities.verify_client_cert(end_entity, intermediates, now)?;
+        }
+        intermediates.iter().try_for_each(|issuer| self.check_not_revoked(issuer))?;
+        self.check_allowed(end_entity)
+    }
+
+    /// Checks a certificate against the revocation lists and the allowed names.
+    ///
+    /// # Errors
+    /// The reason for rejecting the certificate.
+    pub fn check_allowed(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
+        self.check_not_revoked(certificate)?;
+        let ExternalFiles { allowed_names, allowed_hosts, .. } = &self.files;
+        let is_valid_for = |host: &String| {
+            let parsed = ParsedCertificate::try_from(certificate).ok();
+            let pair = parsed.zip(ServerName::try_from(host.as_str()).ok());
+            pair.is_some_and(|(parsed, host)| verify_server_name(&parsed, &host).is_ok())
+        };
+        let has_name = allowed_names.is_empty()
+            || common_name(certificate).is_some_and(|name| allowed_names.contains(&name));
+        if has_name && (allowed_hosts.is_empty() || allowed_hosts.iter().any(is_valid_for)) {
+            return Ok(());
+        }
+        Err(CertificateError::ApplicationVerificationFailure.into())
+    }
+
+    fn check_not_revoked(&self, certificate: &[u8]) -> Result<(), CertificateError> {
+        if self.revoked.is_empty() {
+            return Ok(());
+        }
+        let (_, parsed) =
+            X509Certificate::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+        let is_revoked = self.revoked.contains(&parsed.serial.to_bytes_be());
+        if is_revoked { Err(CertificateError::Revoked) } else { Ok(()) }
+    }
+}
+
+/// The common name (CN) in a certificate's subject. Of several, the last applies, as in Go.
+pub fn common_name(certificate: &[u8]) -> Option<String> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let name = parsed.subject().iter_common_name().last()?.as_str().ok()?;
+    (!name.is_empty()).then(|| name.to_owned())
+}
+
+/// The current content of [`ExternalFiles`].
+#[derive(Debug)]
+pub struct ExternalKeyring(Mutex<Loaded>);
+
+#[derive(Debug)]
+struct Loaded {
+    external: Arc<External>,
+    /// The state of the files just before they were loaded.
+    stamp: Stamp,
+    /// The reload error that was logged last.
+    error: Option<ExternalError>,
+}
+
+impl ExternalKeyring {
+    /// Loads the files for the first time.
+    ///
+    /// # Errors
+    /// See [`External::load`].
+    pub fn load(files: ExternalFiles) -> Result<ExternalKeyring, ExternalError> {
+        let stamp = stamp(&files);
+        let external = Arc::new(External::load(&files)?);
+        Ok(ExternalKeyring(Mutex::new(Loaded { external, stamp, error: None })))
+    }
+
+    /// Reloads the files if they have changed, and returns their content. While they are unusable,
+    /// as they are halfway through a rotation, the previous content stays in use.
+    pub fn current(&self) -> Arc<External> {
+        let mut loaded = self.0.lock();
+        let stamp = stamp(&loaded.external.files);
+        if stamp != loaded.stamp {
+            match External::load(&loaded.external.files) {
+                Ok(external) => {
+                    let paths = external.files.paths().map(|path| path.display().to_string());
+                    let paths = paths.collect::<Vec<_>>().join(", ");
+                    tracing::info!("reloaded {paths}");
+                    *loaded = Loaded { external: Arc::new(external), stamp, error: None };
+                }
+                Err(error) if loaded.error.as_ref() == Some(&error) => {}
+                Err(error) => {
+                    tracing::warn!("{error}; the previous TLS files remain in use");
+                    loaded.error = Some(error);
+                }
+            }
+        }
+        Arc::clone(&loaded.external)
+    }
+}
+
+impl ExternalFiles {
+    /// The paths of the files that are configured.
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
+        [&self.cert, &self.key, &self.ca, &self.crl].into_iter().filter_map(Option::as_deref)
+    }
+}
+
+/// The inode number, size and change time of each file.
+type Stamp = Vec<Option<(u64, u64, i64, i64)>>;
+
+fn stamp(files: &ExternalFiles) -> Stamp {
+    let found = files.paths().map(|path| fs::metadata(path).ok());
+    found.map(|file| file.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))).collect()
+}
+
+fn load_key(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, ExternalError> {
+    let chain = load_certificates(cert)?;
+    let der = PrivateKeyDer::from_pem_slice(&read(key)?)
+        .map_err(|_| unusable(key, "it contains no unencrypted private key in PEM format"))?;
+    let signer = default_provider().key_provider.load_private_key(der).map_err(|_| {
+        unusable(key, "the key must be RSA with 2048 to 8192 bits, ECDSA or Ed25519")
+    })?;
+    // rustls can compare the keys only for X.509 v3 certificates, which servers need not have.
+    let first = chain[0].clone();
+    let (_, leaf) = X509Certificate::from_der(&first)
+        .map_err(|_| unusable(cert, "its first certificate is malformed"))?;
+    if signer.public_key().is_some_and(|public| public.as_ref() != leaf.public_key().raw) {
+        return Err(unusable(key, format!("it is not the key of {}", cert.display())));
+    }
+    Ok(Arc::new(CertifiedKey::new(chain, signer)))
+}
+
+fn load_roots(
+    path: &Path,
+) -> Result<(Arc<RootCertStore>, Arc<dyn ClientCertVerifier>), ExternalError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in load_certificates(path)? {
+        roots.add(certificate).map_err(|error| unusable(path, error.to_string()))?;
+    }
+    let roots = Arc::new(roots);
+    let provider = Arc::new(default_provider());
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider).build();
+    Ok((roots, verifier.map_err(|error| unusable(path, error.to_string()))?))
+}
+
+/// Reads the certificates in a file, of which there is at least one.
+fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ExternalError> {
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();
+    let found = found.ok().filter(|found| !found.is_empty());
+    found.ok_or_else(|| unusable(path, "it does not contain valid certificates in PEM format"))
+}
+
+/// Reads the serial numbers in a file's revocation lists. As in etcd, the signature of a list is
+/// not verified: the operator has chosen the file, and it can only withdraw access.
+fn load_revoked(path: &Path) -> Result<BTreeSet<Vec<u8>>, ExternalError> {
+    let malformed = || unusable(path, "it does not contain a revocation list in PEM or DER format");
+    let content = read(path)?;
+    let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(&content).collect();
+    let mut lists = lists.map_err(|_| malformed())?;
+    if lists.is_empty() {
+        lists.push(content.into());
+    }
+    let mut revoked = BTreeSet::new();
+    for der in &lists {
+        let (_, list) = CertificateRevocationList::from_der(der).map_err(|_| malformed())?;
+        revoked.extend(list.iter_revoked_certificates().map(|it| it.serial().to_bytes_be()));
+    }
+    Ok(revoked)
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, ExternalError> {
+    let mut content = Vec::new();
+    fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
+        .map_err(|error| unusable(path, error.to_string()))?;
+    if content.len() as u64 > FILE_BYTES_MAX {
+        return Err(unusable(path, "it is larger than 16 MiB"));
+    }
+    Ok(content)
+}
+
+fn unusable(path: &Path, reason: impl Into<String>) -> ExternalError {
+    ExternalError { path: path.to_owned(), reason: reason.into() }
+}
+
+const FILE_BYTES_MAX: u64 = 16 << 20;
