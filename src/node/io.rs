@@ -9,7 +9,7 @@ use super::{ClientIdentity, Responder};
 use crate::proto::client::Manage;
 use crate::proto::command::Level;
 use crate::proto::lease::LeaseRequest;
-use crate::proto::peer::{FetchEntries, Resources, StateHash};
+use crate::proto::peer::{FetchEntries, FetchRange, FetchSnapshot, Resources, StateHash};
 use crate::raft::{
     Contact, DataId, Index, Membership, MembershipAt, Message, NodeId, RoleKind, Term,
 };
@@ -126,6 +126,10 @@ pub enum RequestBody {
     ManageAnywhere { manage: Manage, client: Arc<ClientIdentity> },
     /// Requests entries to repair a peer's corrupt WAL.
     Fetch(FetchEntries),
+    /// Requests keys to repair a peer's corrupt shard.
+    FetchRange(FetchRange),
+    /// Requests a snapshot to replace a peer's corrupt one. Unlike `Snapshot`, it needs no leader.
+    FetchSnapshot(FetchSnapshot),
     /// A lease query or keep-alive. A follower forwards it to the leader.
     Lease {
         request: LeaseRequest,

@@ -13,6 +13,7 @@
 pub(super) mod create;
 pub(super) mod outdated;
 pub(super) mod repair;
+mod replay;
 pub(super) mod salvage;
 
 use std::collections::{BTreeMap, VecDeque};

@@ -132,6 +132,16 @@ impl Node {
                     self.manage(responder, manage, output);
                 }
                 RequestBody::Fetch(want) => responder.respond(Response::Fetched(self.fetch(&want))),
+                RequestBody::FetchRange(want) => {
+                    let export = self.store.reader().export(&want.keys);
+                    responder.respond(Response::Exported(export.map(Box::new)));
+                }
+                RequestBody::FetchSnapshot(want) if want.at_least > self.store.applied_index() => {
+                    responder.refuse(Refusal::BUSY);
+                }
+                RequestBody::FetchSnapshot(want) => {
+                    self.snapshots.request(responder, want.at_least);
+                }
                 RequestBody::Lease { .. } if self.remote_leader().is_some() => {
                     responder.refuse(self.not_leader());
                 }

@@ -15,7 +15,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Outcome, Revision};
 use crate::proto::lease::LeaseReply;
 use crate::raft::{Index, NodeId};
-use crate::store::{Reader, Users};
+use crate::store::{Export, Reader, Users};
 use crate::wal::Batch;
 
 #[derive(Debug)]
@@ -31,6 +31,8 @@ pub enum Response {
     Managed(NodeId),
     /// The entries that a peer requested to repair its WAL, if this node has them.
     Fetched(Option<Batch>),
+    /// The keys that a peer requested to repair its snapshot, if this node has them.
+    Exported(Option<Box<Export>>),
     /// The response to a lease query. A keep-alive gets `Applied` instead.
     Lease(LeaseReply),
     /// The request was rejected.

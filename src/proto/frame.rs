@@ -105,6 +105,11 @@ pub enum FrameKind {
     ForwardRequest = 36,
     /// [`super::peer::Resources`].
     Resources = 37,
+    /// [`super::peer::FetchRange`], on its own stream. Many [`FrameKind::FetchedKeys`] follow.
+    FetchRange = 38,
+    /// [`super::peer::FetchSnapshot`], on its own stream. A [`FrameKind::Snapshot`] and its chunks
+    /// follow.
+    FetchSnapshot = 39,
 }
 
 impl FrameKind {

@@ -27,6 +27,8 @@ pub const AUTHORIZATION: Level = Level(8);
 pub const VERIFY: Level = Level(8);
 /// The first level at which nodes report their store limit and disk space to each other.
 pub const RESOURCES: Level = Level(8);
+/// The first level at which a node can request part of a shard or a whole snapshot for a repair.
+pub const MUTUAL_REPAIR: Level = Level(8);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]

@@ -20,7 +20,9 @@
 //! - A node with a corrupt WAL sends [`FetchEntries`] on a dedicated stream, and receives one
 //!   [`Fetched`].
 //! - Since feature level 7, a node with a corrupt snapshot shard sends [`FetchKeys`] on a dedicated
-//!   stream, and receives a series of [`FetchedKeys`].
+//!   stream, and receives a series of [`FetchedKeys`]. To a peer that supports feature level 8, it
+//!   sends [`FetchRange`] instead. If that peer cannot supply the keys, it sends [`FetchSnapshot`],
+//!   and receives a [`SnapshotHeader`] and the `SnapshotChunk` frames.
 //! - A node collects data for its status page from its peers: see [`super::report`].
 
 use serde::{Deserialize, Serialize};
@@ -208,10 +210,30 @@ impl FetchKeys {
     }
 }
 
-/// One message of the response to [`FetchKeys`]. A node that lags behind the snapshot sends none.
+/// Like [`FetchKeys`], but a peer that is itself under repair may replay its WAL up to the
+/// snapshot's entry, and may supply only the start of the range.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FetchRange {
+    /// The keys and their revisions.
+    pub keys: FetchKeys,
+    /// The index of the snapshot's last entry, which is committed.
+    pub index: Index,
+    /// The term of that entry.
+    pub term: Term,
+}
+
+/// Requests a whole snapshot, to replace one whose corrupt shards cannot be fetched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FetchSnapshot {
+    /// The lowest snapshot index from which the requester's WAL can continue.
+    pub at_least: Index,
+}
+
+/// One message of the response to [`FetchKeys`] or [`FetchRange`]. A node that lags behind the
+/// snapshot does not respond to [`FetchKeys`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FetchedKeys<'a> {
-    /// The only message if the responder's history does not reach back to the snapshot.
+    /// The only message if the responder does not have the keys at the snapshot's revision.
     Unavailable,
     /// The first message.
     Start {
@@ -223,6 +245,14 @@ pub enum FetchedKeys<'a> {
     Versions(#[serde(borrow)] Vec<KeyVersion<'a>>),
     /// The last message.
     End,
+    /// The first message if only the start of the range follows; only for a [`FetchRange`].
+    StartPrefix {
+        /// As in [`FetchedKeys::Start`].
+        oldest: u64,
+        /// The exclusive end of the keys that follow.
+        #[serde(borrow, with = "serde_bytes")]
+        before: &'a [u8],
+    },
 }
 
 /// A version of a key.

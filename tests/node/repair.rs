@@ -5,15 +5,21 @@
 use std::path::{Path, PathBuf};
 
 use quicraft::disk::Disk;
-use quicraft::node::{self, Opening, Repair, RepairRequest, RepairStatus};
-use quicraft::proto::command::{Command, Op};
-use quicraft::proto::peer::FetchEntries;
+use quicraft::node::{self, Opening, Repair, RepairRequest, RepairStatus, RequestBody, Transfer};
+use quicraft::proto::command::{Command, Op, Outcome, SessionId};
+use quicraft::proto::lease::LeaseId;
+use quicraft::proto::level::Levels;
+use quicraft::proto::peer::{FetchEntries, FetchSnapshot, FetchedKeys, SnapshotHeader};
+use quicraft::proto::range::KeyRange;
+use quicraft::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Txn};
 use quicraft::raft::{Bootstrap, Contact, Index, NodeId, Term};
-use quicraft::store::{self, Range};
+use quicraft::store::{self, Outgoing, Range};
 
-use crate::cluster::{Cluster, STORE, disk};
+use crate::cluster::{CLUSTER, Cluster, STORE, disk};
 use crate::put;
 
+const SHARDED: store::Options =
+    store::Options { shard_bytes: 32 << 10, chunk_bytes: 4 << 10, ..STORE };
 const KEYS: u64 = 900;
 
 fn key(number: u64) -> String {
@@ -23,7 +29,7 @@ fn key(number: u64) -> String {
 /// Three nodes with several shards, whose WALs no longer reach back to the start.
 fn sharded() -> Cluster {
     let mut cluster = Cluster::with_snapshots_every(3, 20_000);
-    cluster.store = store::Options { shard_bytes: 32 << 10, chunk_bytes: 4 << 10, ..STORE };
+    cluster.store = SHARDED;
     for node in 0..3 {
         cluster.crash(node);
         cluster.start(node);
@@ -70,38 +76,255 @@ fn repairing(cluster: &Cluster, node: usize) -> Box<Repair> {
         options.settings.configured.insert(name, contact);
     }
     match node::open(options).unwrap() {
-        Opening::Repair(repair) => repair,
+        Opening::Repair(mut repair) => {
+            (1..=3).for_each(|id| repair.on_level(NodeId(id), Levels::OWN.highest));
+            repair
+        }
         Opening::Ready(_) => panic!("node {node} needs no repair"),
     }
 }
 
-#[test]
-fn three_nodes_that_each_lost_another_shard_repair_each_other() {
-    let mut cluster = sharded();
-    for node in 0..3 {
-        lose_shard_of(&cluster, node, &key(20 + 430 * node as u64));
+/// Stores a running node's snapshot on a node under repair, and returns its index.
+fn copy_snapshot(cluster: &mut Cluster, from: usize, to: usize, want: FetchSnapshot) -> Index {
+    let request = cluster.send(from, RequestBody::FetchSnapshot(want));
+    cluster.wait(from, request);
+    let index = Index(cluster.status(from).snapshot_index);
+    let [source, target] = [from, to].map(|node| &cluster.cells[node]);
+    let [source, target] = [source, target].map(|it| node::snapshots_dir(&disk(&it.disk), &it.dir));
+    let file = Outgoing::open(&source, index).unwrap().unwrap();
+    let header =
+        SnapshotHeader { term: Term(0), index, bytes: file.bytes(), digest: file.digest() };
+    let mut transfer = Transfer::start(header, None, &target).unwrap();
+    while !transfer.is_complete() {
+        transfer.add(transfer.offset(), &file.read(transfer.offset(), 1 << 20).unwrap()).unwrap();
     }
-    let mut repairs: Vec<_> = (0..3).map(|node| Some(repairing(&cluster, node))).collect();
-    for node in (0..3).cycle().take(60) {
+    // A failed transfer removes the corrupt local files that it tried to reuse.
+    transfer.keep(&CLUSTER, &target).unwrap_or_default()
+}
+
+/// Lets the `active` nodes send requests until no repair can make progress. All stopped nodes are
+/// under repair, and respond. Returns the recovery notes of the repaired nodes, which are started.
+fn repair_nodes(cluster: &mut Cluster, active: &[usize]) -> Vec<String> {
+    let is_stopped = |node: usize| cluster.cells[node].running.is_none();
+    let mut repairs: Vec<_> =
+        (0..3).map(|node| is_stopped(node).then(|| repairing(cluster, node))).collect();
+    let mut notes = Vec::new();
+    for &node in active.iter().cycle().take(120) {
         let Some(mut repair) = repairs[node].take() else { continue };
-        if let Some((to, RepairRequest::Keys(want))) = repair.next_request() {
-            let peer = to.0 as usize - 1;
-            let running = cluster.cells[peer].running.as_ref().map(|(node, _)| node.reader());
-            let reader = running.or_else(|| repairs[peer].as_ref()?.intact_shards().reader(&want));
-            reader.into_iter().for_each(|it| it.export(&want, |keys| repair.on_keys(to, keys)));
+        let (to, request) = repair.next_request().unwrap();
+        let peer = to.0 as usize - 1;
+        match (request, &mut repairs[peer]) {
+            (RepairRequest::Range(want), other) => {
+                let running = cluster.cells[peer].running.as_ref().map(|(node, _)| node.reader());
+                let export = running.and_then(|reader| reader.export(&want.keys));
+                match export.or_else(|| other.as_mut()?.export(&want)) {
+                    Some(export) => export.send(|keys| {
+                        assert!(repair.on_keys(to, keys));
+                        true
+                    }),
+                    None => _ = repair.on_keys(to, &FetchedKeys::Unavailable),
+                }
+            }
+            (RepairRequest::Snapshot(want), None) => {
+                repair.on_snapshot(copy_snapshot(cluster, peer, node, want));
+            }
+            (RepairRequest::Snapshot(_), Some(_)) => {}
+            (request, _) => panic!("{request:?}"),
         }
         if repair.outcome() == RepairStatus::Repairable {
-            drop(repair.finish().unwrap());
+            let Opening::Ready(opened) = repair.finish().unwrap() else { panic!("still corrupt") };
+            notes.push(opened.notes[0].clone());
+            drop(opened);
             cluster.start(node);
             cluster.turns();
         } else {
             repairs[node] = Some(repair);
         }
     }
-    assert!(repairs.iter().all(Option::is_none));
+    notes
+}
+
+/// All rows of a node's store, with their revisions and leases.
+fn rows(cluster: &Cluster, node: usize) -> Vec<String> {
+    let reader = cluster.cells[node].running.as_ref().unwrap().0.reader();
+    reader.scan(Range::ALL, reader.latest()).map(|row| format!("{row:?}")).collect()
+}
+
+/// A key in the shard that a node loses.
+fn lost_key(node: usize) -> String {
+    key(20 + 430 * node as u64)
+}
+
+#[test]
+fn three_nodes_that_each_lost_another_shard_repair_each_other() {
+    let mut cluster = sharded();
+    (0..3).for_each(|node| lose_shard_of(&cluster, node, &lost_key(node)));
+    assert_eq!(repair_nodes(&mut cluster, &[0, 1, 2]).len(), 3);
     cluster.elect();
     cluster.expect_equal_states();
     assert!((0..3).all(|node| cluster.status(node).keys == KEYS + 1));
+}
+
+/// A running cluster whose nodes take snapshots only on request.
+struct Writer {
+    cluster: Cluster,
+    leader: usize,
+    session: SessionId,
+    seq: u64,
+}
+
+impl Writer {
+    /// Starts nodes with these store options, writes all keys, and takes a snapshot on each node.
+    fn new(stores: [store::Options; 3]) -> Writer {
+        let mut cluster = Cluster::new(3);
+        for (node, store) in stores.into_iter().enumerate() {
+            cluster.store = store;
+            cluster.crash(node);
+            cluster.start(node);
+        }
+        let leader = cluster.elect();
+        cluster.raise_level(leader);
+        let session = cluster.open_session(leader);
+        let mut writer = Writer { cluster, leader, session, seq: 0 };
+        for number in 0..KEYS {
+            writer.write(Op::Put { key: key(number).as_bytes(), value: &[b'v'; 200] });
+        }
+        (0..3).for_each(|node| writer.snapshot(node));
+        writer
+    }
+
+    fn write(&mut self, op: Op<'_>) -> Outcome {
+        self.seq += 1;
+        let Writer { session, seq, .. } = *self;
+        self.cluster.write(self.leader, &Command::Write { session, seq, acked_below: seq, op })
+    }
+
+    fn transact(&mut self, steps: Vec<Step<'_>>) {
+        let outcome = self.write(Op::Transact(Txn { steps }));
+        assert!(matches!(outcome, Outcome::Transacted { has_changed: true, .. }), "{outcome:?}");
+    }
+
+    /// Compacts the whole history, and takes a snapshot on one node.
+    fn snapshot(&mut self, node: usize) {
+        self.write(Op::Put { key: b"last", value: b"v" });
+        let revision = self.cluster.status(self.leader).revision;
+        assert_eq!(self.write(Op::Compact { revision }), Outcome::Done);
+        self.cluster.expect_equal_states();
+        let at_least = Index(self.cluster.status(node).applied_index);
+        let request =
+            self.cluster.send(node, RequestBody::FetchSnapshot(FetchSnapshot { at_least }));
+        self.cluster.wait(node, request);
+        assert!(self.cluster.status(node).snapshot_index >= at_least.0);
+    }
+
+    /// Cuts the power of all nodes, which each lose another shard. Returns the rows that they had.
+    fn lose_shards(mut self) -> (Cluster, Vec<String>) {
+        self.cluster.run(5);
+        let rows = rows(&self.cluster, self.leader);
+        for node in 0..3 {
+            self.cluster.crash(node);
+            lose_shard_of(&self.cluster, node, &lost_key(node));
+        }
+        (self.cluster, rows)
+    }
+}
+
+/// Calls `writes` before each node's snapshot. No node's history reaches back to another snapshot.
+fn compacted_between_snapshots(writes: impl Fn(&mut Writer, u64)) -> (Cluster, Vec<String>) {
+    let mut writer = Writer::new([SHARDED; 3]);
+    for node in 0..3 {
+        writes(&mut writer, node as u64);
+        writer.snapshot(node);
+    }
+    writer.lose_shards()
+}
+
+/// Checks that the node with the newest snapshot fetches its shard, and supplies the other nodes.
+fn expect_recovery((mut cluster, expected): (Cluster, Vec<String>)) {
+    let notes = repair_nodes(&mut cluster, &[0, 1, 2]);
+    assert!(notes.len() == 3 && notes[0].contains("fetched from other nodes"), "{notes:?}");
+    assert!(notes.iter().any(|note| note.contains("another node's snapshot")), "{notes:?}");
+    cluster.elect();
+    cluster.expect_equal_states();
+    assert!((0..3).all(|node| rows(&cluster, node) == expected));
+}
+
+fn put_step(key: &str, lease: NewLease) -> Step<'_> {
+    Step::Put { key: key.as_bytes(), value: NewValue::Set(b"new"), lease, previous: false }
+}
+
+#[test]
+fn puts_and_lease_revocations_are_replayed_on_the_intact_shards() {
+    expect_recovery(compacted_between_snapshots(|writer, round| {
+        writer.write(Op::RevokeLease { id: LeaseId(round) });
+        let id = LeaseId(round + 1);
+        writer.write(Op::GrantLease { id, ttl_s: 60 });
+        for number in [21, 451, 881] {
+            writer.transact(vec![put_step(&key(number + round), NewLease::Attach(id))]);
+        }
+    }));
+}
+
+#[test]
+fn deletions_and_transactions_on_lost_keys_are_replayed_if_the_revisions_confirm_them() {
+    expect_recovery(compacted_between_snapshots(|writer, round| {
+        for number in [21, 451, 881] {
+            writer.write(Op::Delete { key: key(number + round).as_bytes() });
+            let key = key(number + 4 + round);
+            let keys = KeyRange::key(key.as_bytes());
+            let compare = Compare { keys, relation: Relation::Equal, operand: Operand::Version(1) };
+            let condition = Step::If { compares: vec![compare], then: 1, otherwise: 0 };
+            writer.transact(vec![condition, put_step(&key, NewLease::None)]);
+        }
+    }));
+}
+
+/// Deletes absent keys from the shards of the first two nodes, which cannot replay that.
+fn delete_absent_keys(writer: &mut Writer) {
+    for node in 0..2 {
+        writer.write(Op::Delete { key: format!("{}/absent", lost_key(node)).as_bytes() });
+        writer.write(Op::Put { key: lost_key(node).as_bytes(), value: b"new" });
+    }
+}
+
+#[test]
+fn a_shard_that_no_entry_writes_is_supplied_although_the_replay_is_uncertain() {
+    expect_recovery(compacted_between_snapshots(|writer, _| delete_absent_keys(writer)));
+}
+
+#[test]
+fn no_shard_is_supplied_if_its_revisions_are_unknown() {
+    let (mut cluster, _) = compacted_between_snapshots(|writer, _| {
+        delete_absent_keys(writer);
+        writer.write(Op::Put { key: lost_key(2).as_bytes(), value: b"new" });
+    });
+    assert_eq!(repair_nodes(&mut cluster, &[0, 1, 2]), [""; 0]);
+}
+
+#[test]
+fn a_shard_is_assembled_from_several_peers() {
+    let mut writer =
+        Writer::new([store::Options { shard_bytes: 1 << 30, ..SHARDED }, SHARDED, SHARDED]);
+    writer.snapshot(1);
+    writer.snapshot(2);
+    // The first node's snapshot has history, which alternates between the peers' ranges.
+    for number in [451, 881, 21, 452, 882] {
+        writer.write(Op::Put { key: key(number).as_bytes(), value: b"new" });
+    }
+    writer.cluster.expect_equal_states();
+    let at_least = Index(writer.cluster.status(0).applied_index);
+    writer.cluster.send(0, RequestBody::FetchSnapshot(FetchSnapshot { at_least }));
+    let changes = |cluster: &Cluster| {
+        let reader = cluster.cells[0].running.as_ref().unwrap().0.reader();
+        let changes = reader.changes(reader.oldest()).unwrap();
+        changes.map(|change| (change.revision(), change.key().to_vec())).collect::<Vec<_>>()
+    };
+    let history = changes(&writer.cluster);
+    let (mut cluster, expected) = writer.lose_shards();
+    let notes = repair_nodes(&mut cluster, &[0]);
+    assert!(notes[0].contains("1 of its 1 shards"), "{notes:?}");
+    assert!(rows(&cluster, 0) == expected);
+    assert_eq!(changes(&cluster), history);
 }
 
 #[test]
@@ -123,9 +346,9 @@ fn a_repair_on_a_full_disk_can_be_repeated() {
     cluster.turns();
     for is_full in [true, false] {
         let mut repair = repairing(&cluster, 1);
-        while let Some((to, RepairRequest::Keys(want))) = repair.next_request() {
+        while let Some((to, RepairRequest::Range(want))) = repair.next_request() {
             let reader = cluster.cells[0].running.as_ref().unwrap().0.reader();
-            reader.export(&want, |keys| repair.on_keys(to, keys));
+            reader.export(&want.keys).unwrap().send(|keys| repair.on_keys(to, keys));
         }
         let disk = &cluster.cells[1].disk;
         disk.set_capacity(is_full.then_some(0));

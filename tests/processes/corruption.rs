@@ -19,7 +19,7 @@ test_each_bootstrap! {
     a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_command,
     a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer,
     a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot,
-    a_node_rejoins_if_the_history_of_its_corrupt_shard_was_compacted,
+    two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_compacted,
 }
 
 const KEYS: usize = 300;
@@ -372,8 +372,13 @@ async fn a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot
     until("the repair", async || log().contains("snapshot was repaired").then_some(())).await;
 }
 
-async fn a_node_rejoins_if_the_history_of_its_corrupt_shard_was_compacted(bootstrap: Bootstrap) {
-    let (mut cluster, client) = with_corrupt_keys(bootstrap, "history_revisions = 1\n").await;
+/// The intact node alone is no quorum, so the other nodes could not rejoin as new members.
+async fn two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_compacted(
+    bootstrap: Bootstrap,
+) {
+    let (mut cluster, client) = with_purged_wal(bootstrap, 3, "history_revisions = 1\n").await;
+    cluster.converge().await;
+    cluster.kill9(2);
     let killed_at = cluster.statuses().await.iter().map(|it| it.applied_index).max().unwrap();
     until("the other nodes have compacted their stores", async || {
         fill_concurrently(&client, 2).await;
@@ -384,8 +389,48 @@ async fn a_node_rejoins_if_the_history_of_its_corrupt_shard_was_compacted(bootst
         statuses.iter().all(|status| is_past(status.snapshot_index)).then_some(())
     })
     .await;
+    cluster.converge().await;
+    cluster.kill9(1);
+    ["n2", "n3"].into_iter().for_each(|name| corrupt_keys(&cluster, name));
     cluster.spawn(2);
-    until("n3 rejoins", async || cluster.log(2).contains("as new member 4").then_some(())).await;
-    assert!(cluster.log(2).contains("does not reach back"), "{}", cluster.log(2));
+    let is_replaced = || cluster.log(2).contains("replaced with another node's snapshot");
+    until("n3 has fetched a snapshot", async || is_replaced().then_some(())).await;
+    cluster.spawn(1);
+    cluster.converge().await;
     check(&client, 2).await;
+    assert!(["n2", "n3"].iter().all(|name| !cluster.path(&format!("data/{name}/lost-1")).exists()));
+}
+
+/// At this transfer rate, the shard would pin the peer's memory for several minutes.
+#[tokio::test]
+async fn a_peer_stops_sending_a_shard_when_writes_need_its_memory() {
+    let extra = "store_max = \"12MiB\"\n";
+    let (mut cluster, client) = with_purged_wal(Bootstrap::Configuration, 3, extra).await;
+    let put = async |key: usize| {
+        let put = async || client.put(format!("large{}", key % 30), vec![7; 200 << 10]).await.ok();
+        until("a put", put).await
+    };
+    for key in 0..30 {
+        put(key).await;
+    }
+    let written = cluster.converge().await.applied_index;
+    until("the snapshots have the large values", async || {
+        fill_concurrently(&client, 1).await;
+        cluster.statuses().await.iter().all(|it| it.snapshot_index >= written).then_some(())
+    })
+    .await;
+    cluster.converge().await;
+    (0..3).for_each(|i| cluster.kill9(i));
+    corrupt_keys(&cluster, "n3");
+    (0..3).for_each(|i| cluster.spawn_with(i, &["--transfer-rate", "16KiB"]));
+    cluster.leader().await;
+    let is_logged = |text: &str| (0..2).any(|i| cluster.log(i).contains(text));
+    until("the transfer", async || is_logged("sending a shard to n3").then_some(())).await;
+    let mut keys = 0..;
+    until("a peer aborts the transfer", async || {
+        let revision = put(keys.next()?).await;
+        client.compact(revision).await.ok()?;
+        is_logged("aborted sending a shard to n3").then_some(())
+    })
+    .await;
 }

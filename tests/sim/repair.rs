@@ -1,10 +1,13 @@
 //! Repair of corrupt WALs and snapshots from peers, over the simulated network.
 
-use quicraft::node::{RepairRequest, RepairStatus};
-use quicraft::proto::peer::{FetchEntries, FetchKeys, FetchedKeys};
-use quicraft::raft::NodeId;
+use quicraft::node::{RepairRequest, RepairStatus, Request, RequestBody, Responder, Transfer};
+use quicraft::proto::level::Levels;
+use quicraft::proto::peer::{FetchEntries, FetchRange, FetchSnapshot, FetchedKeys, SnapshotHeader};
+use quicraft::raft::{NodeId, Term};
+use quicraft::store::Outgoing;
 
 use crate::event::Event;
+use crate::host::CLUSTER;
 use crate::oracle::Violation;
 use crate::world::World;
 
@@ -17,9 +20,15 @@ impl World {
         };
         match repair.outcome() {
             RepairStatus::Incomplete => {
+                let peers: Vec<NodeId> = repair.others().map(|(id, _)| id).collect();
+                peers.into_iter().for_each(|peer| repair.on_level(peer, Levels::OWN.highest));
                 match repair.next_request().filter(|(to, _)| self.reaches(at, to.0 as usize - 1)) {
                     Some((to, RepairRequest::Entries(want))) => self.fetch_entries(at, to, want),
-                    Some((to, RepairRequest::Keys(want))) => self.fetch_keys(at, to, &want),
+                    Some((to, RepairRequest::Range(want))) => self.fetch_keys(at, to, &want),
+                    Some((to, RepairRequest::Snapshot(want))) => {
+                        _ = self.fetch_snapshot(at, to, want)
+                    }
+                    Some((_, RepairRequest::Keys(_))) => unreachable!("all peers have the level"),
                     None => {}
                 }
                 let wait = self.rng.spread(2000);
@@ -71,20 +80,52 @@ impl World {
     }
 
     /// Streams keys from a peer to a node under repair. The stream may break at any message.
-    fn fetch_keys(&mut self, at: usize, to: NodeId, want: &FetchKeys) {
-        let other = &self.hosts[to.0 as usize - 1];
-        let running = other.process.as_ref().map(|process| process.node.read_view().reader);
-        let repairing = || other.repair.as_ref()?.intact_shards().reader(want);
-        let Some(reader) = running.or_else(repairing) else { return };
+    fn fetch_keys(&mut self, at: usize, to: NodeId, want: &FetchRange) {
+        let other = &mut self.hosts[to.0 as usize - 1];
+        let export = match (&other.process, &mut other.repair) {
+            (Some(process), _) => process.node.read_view().reader.export(&want.keys),
+            (None, Some(repair)) => repair.export(want),
+            (None, None) => return,
+        };
         let repair = self.hosts[at].repair.as_mut().expect("a repair is in progress");
-        reader.export(want, |keys| {
-            let is_taken = repair.on_keys(to, keys);
-            assert!(
-                is_taken || *keys == FetchedKeys::Unavailable,
-                "n{} rejects the keys of {to}",
-                at + 1
-            );
+        let Some(export) = export else {
+            repair.on_keys(to, &FetchedKeys::Unavailable);
+            return;
+        };
+        export.send(|keys| {
+            assert!(repair.on_keys(to, keys), "n{} rejects the keys of {to}", at + 1);
             !self.rng.permille(100)
         });
+    }
+
+    /// Copies a running peer's snapshot to a node under repair. A peer whose snapshot is too old or
+    /// corrupt takes a new one for the next request.
+    fn fetch_snapshot(&mut self, at: usize, to: NodeId, want: FetchSnapshot) -> Option<()> {
+        let peer = to.0 as usize - 1;
+        let target = self.hosts[at].snapshots();
+        let process = self.hosts[peer].process.as_mut()?;
+        let newest = process.node.newest_snapshot().map(|newest| newest.index);
+        let Some(index) = newest.filter(|index| *index >= want.at_least) else {
+            let (responder, _) = Responder::oneshot();
+            let body = RequestBody::FetchSnapshot(want);
+            process.input.requests.push(Request { responder, body });
+            return None;
+        };
+        let read = Outgoing::open(&process.snapshots, index).and_then(|file| {
+            let Some(file) = file else { return Ok(None) };
+            let mut bytes = Vec::new();
+            while (bytes.len() as u64) < file.bytes() {
+                bytes.extend(file.read(bytes.len() as u64, 1 << 20)?);
+            }
+            Ok(Some((file.digest(), bytes)))
+        });
+        process.input.snapshot_is_corrupt |= read.as_ref().is_err_and(|error| error.is_lost());
+        let (digest, bytes) = read.ok()??;
+        let header = SnapshotHeader { term: Term(0), index, bytes: bytes.len() as u64, digest };
+        let mut transfer = Transfer::start(header, None, &target).ok()?;
+        transfer.add(0, &bytes).ok()?;
+        self.hosts[at].repair.as_mut()?.on_snapshot(transfer.keep(&CLUSTER, &target).ok()?);
+        self.coverage.count("repair: snapshot fetched");
+        Some(())
     }
 }

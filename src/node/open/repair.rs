@@ -4,22 +4,29 @@
 //! [`Repair::on_entries`] and [`Repair::on_keys`] take the responses. The final [`RepairStatus`] is
 //! either that [`Repair::finish`] can complete the repair, or that no peer has the missing data.
 //!
+//! A peer that cannot supply a shard is asked for a whole snapshot. Any snapshot that the intact
+//! WAL continues will do, so once one node of a cluster is repaired, all other nodes can be.
+//!
 //! During repair the node does not vote, acknowledge entries or serve reads, so a lost vote or
 //! acknowledgment does no harm. It serves only peers that are also under repair, with its intact
-//! entries ([`Repair::fetch`]) and shards ([`Repair::intact_shards`]). If an entry cannot be
-//! restored with certainty, the node must rejoin as a new member.
+//! entries ([`Repair::fetch`]) and shards ([`Repair::export`]). If an entry cannot be restored with
+//! certainty, the node must rejoin as a new member.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Error, OpenOptions, Opening, covered, load_newest, open, snapshots_dir};
+use super::{Error, OpenOptions, Opening, covered, load_newest, open, replay, snapshots_dir};
 use crate::node::{self, Admission, Peer, recorded, status};
 use crate::proto::client::{MemberInfo, MemberKind, Status};
-use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchedKeys};
+use crate::proto::command::Level;
+use crate::proto::level;
+use crate::proto::peer::{
+    FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchRange, FetchSnapshot, FetchedKeys,
+};
 use crate::raft::{Bootstrap, Contact, EntryKind, Index, Membership, NodeId};
-use crate::store::{IntactShards, SnapshotRepair};
+use crate::store::{Export, IntactKeys, PartialStore, SnapshotRepair};
 use crate::wal::{self, Batch, CorruptLog};
 
-/// A repair in progress. Nothing on disk is changed until it finishes.
+/// A repair in progress. Until it finishes, it changes nothing on disk.
 pub struct Repair {
     options: OpenOptions,
     /// The corrupt WAL; `None` if the WAL is intact and the snapshot is corrupt.
@@ -29,7 +36,9 @@ pub struct Repair {
     /// The WAL if it is intact, to serve peers from.
     intact_log: Option<wal::Log>,
     /// The snapshot's shards during a WAL repair, to serve peers from.
-    intact: IntactShards,
+    intact: Option<PartialStore>,
+    /// The index of the whole snapshot that a peer has supplied.
+    received: Option<Index>,
     /// Why repair is impossible, if that is already known.
     lost: Option<String>,
     /// The newest membership in the data directory, or else the one in the configuration.
@@ -37,6 +46,10 @@ pub struct Repair {
     contacts: BTreeMap<NodeId, Contact>,
     /// Peers that do not have the data currently being requested.
     lacking: BTreeSet<NodeId>,
+    /// Peers that could not supply the current shard, and are asked for a snapshot next.
+    declining: BTreeSet<NodeId>,
+    /// The highest feature level of each peer that has connected.
+    levels: BTreeMap<NodeId, Level>,
     /// Peers that were sent the current request, whether or not they responded.
     tried: BTreeSet<NodeId>,
     /// The peer that was sent the last request.
@@ -50,7 +63,11 @@ pub struct Repair {
 pub enum RepairRequest {
     Entries(FetchEntries),
     /// The keys of one snapshot shard.
+    Range(FetchRange),
+    /// The same for a peer below [`level::MUTUAL_REPAIR`].
     Keys(FetchKeys),
+    /// A whole snapshot, to be stored in the snapshot directory; see [`Repair::on_snapshot`].
+    Snapshot(FetchSnapshot),
 }
 
 /// The progress of a repair.
@@ -91,9 +108,10 @@ pub(super) fn start(
     let lost = (!is_repairable)
         .then(|| format!("{}; the extent of the loss is unknown", log.corruptions()[0]));
     let intact = match found.loaded {
-        Some((store, _)) => IntactShards::of(store.reader()),
-        None => open_partial(&options, Index(0))?.map(|it| it.intact()).unwrap_or_default(),
+        Some((store, _)) => Some((store, IntactKeys::default())),
+        None => open_partial(&options, Index(0))?.map(SnapshotRepair::salvage),
     };
+    let intact = intact.map(|(store, keys)| PartialStore::new(store, keys));
     let repair = Repair::new(options, Some(log), lost, &membership);
     Ok(Opening::Repair(Box::new(Repair { intact, ..repair })))
 }
@@ -197,11 +215,14 @@ impl Repair {
             log,
             snapshot: None,
             intact_log: None,
-            intact: IntactShards::default(),
+            intact: None,
+            received: None,
             lost,
             membership,
             contacts,
             lacking: BTreeSet::new(),
+            declining: BTreeSet::new(),
+            levels: BTreeMap::new(),
             tried: BTreeSet::new(),
             last_peer,
             fetched: 0,
@@ -210,6 +231,11 @@ impl Repair {
 
     pub fn id(&self) -> NodeId {
         self.options.raft.id
+    }
+
+    /// The ID of the cluster.
+    pub fn cluster(&self) -> [u8; 16] {
+        self.options.identity.cluster
     }
 
     /// The other known members.
@@ -265,13 +291,14 @@ impl Repair {
     }
 
     pub fn missing_shards(&self) -> usize {
-        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.shards().0)
+        let snapshot = self.snapshot.as_ref().filter(|_| self.received.is_none());
+        snapshot.map_or(0, |snapshot| snapshot.shards().0)
     }
 
     /// Whether to give up the repair: every peer has been tried, and a majority lacks the missing
-    /// entries. Silent peers are not awaited, because they may be gone permanently. For a corrupt
-    /// snapshot shard, one peer that lacks the data is enough, since all nodes compact their
-    /// history at about the same time.
+    /// entries. Silent peers are not awaited, because they may be gone permanently. A corrupt shard
+    /// is lacking only at a peer that is too old to send a snapshot instead. One such peer is
+    /// enough, since all nodes compact their history at about the same time.
     fn is_unrecoverable(&self) -> bool {
         let others = self.others().count();
         let members = self.others().count() + 1;
@@ -314,24 +341,49 @@ impl Repair {
         if self.outcome() != RepairStatus::Incomplete {
             return None;
         }
-        let wanted = match &self.snapshot {
-            Some(snapshot) => RepairRequest::Keys(snapshot.wanted()?),
-            None => {
-                let gap = self.log.as_ref()?.missing().first()?;
-                RepairRequest::Entries(FetchEntries {
-                    first: gap.first,
-                    last: gap.last,
-                    anchor: gap.anchor,
-                })
-            }
-        };
         if self.last_peer != self.id() {
             self.tried.insert(self.last_peer);
         }
         let others = || self.others().map(|(id, _)| id).filter(|id| !self.lacking.contains(id));
         let next = others().find(|id| *id > self.last_peer).or_else(|| others().next())?;
         self.last_peer = next;
-        Some((next, wanted))
+        Some((next, self.request_to(next)?))
+    }
+
+    fn request_to(&mut self, peer: NodeId) -> Option<RepairRequest> {
+        let Some(snapshot) = &self.snapshot else {
+            let gap = self.log.as_ref()?.missing().first()?;
+            let want = FetchEntries { first: gap.first, last: gap.last, anchor: gap.anchor };
+            return Some(RepairRequest::Entries(want));
+        };
+        let want = snapshot.wanted()?;
+        Some(if *self.levels.get(&peer)? < level::MUTUAL_REPAIR {
+            RepairRequest::Keys(want.keys)
+        } else if self.declining.remove(&peer) {
+            RepairRequest::Snapshot(FetchSnapshot { at_least: self.snapshot_index_min()? })
+        } else {
+            RepairRequest::Range(want)
+        })
+    }
+
+    /// The lowest index of a snapshot that, with the WAL, has all entries of the corrupt snapshot.
+    fn snapshot_index_min(&self) -> Option<Index> {
+        let meta = self.snapshot.as_ref()?.meta();
+        let log = self.intact_log.as_ref()?;
+        Some(if log.term(meta.index) == Some(meta.term) { log.base().0 } else { meta.index })
+    }
+
+    /// Records the highest feature level that a peer supports. Shards are requested only from peers
+    /// whose level is known.
+    pub fn on_level(&mut self, peer: NodeId, level: Level) {
+        self.levels.insert(peer, level);
+    }
+
+    /// Records that a peer's snapshot at `index` has been verified and stored.
+    pub fn on_snapshot(&mut self, index: Index) {
+        if self.snapshot_index_min().is_some_and(|least| index >= least) {
+            self.received = Some(index);
+        }
     }
 
     /// Handles a peer's response: the entries, or `None` if it does not have them.
@@ -356,8 +408,13 @@ impl Repair {
     /// response should be discarded.
     pub fn on_keys(&mut self, from: NodeId, fetched: &FetchedKeys<'_>) -> bool {
         let Some(snapshot) = &mut self.snapshot else { return false };
+        let missing = snapshot.shards().0;
         let is_taken = snapshot.supply(fetched).is_ok();
-        if !is_taken {
+        self.fetched += (missing - snapshot.shards().0) as u64;
+        let has_snapshots = self.levels.get(&from).is_some_and(|it| *it >= level::MUTUAL_REPAIR);
+        if !is_taken && has_snapshots {
+            self.declining.insert(from);
+        } else if !is_taken {
             // On the first failure, retry all peers: one that was silent may have caught up.
             if self.lacking.is_empty() {
                 self.tried.clear();
@@ -365,7 +422,7 @@ impl Repair {
             self.lacking.insert(from);
             self.tried.insert(from);
         } else if *fetched == FetchedKeys::End {
-            self.fetched += 1;
+            self.declining.clear();
             self.lacking.clear();
             self.tried.clear();
         }
@@ -380,9 +437,15 @@ impl Repair {
         }
     }
 
-    /// The shards that this node can supply to a peer. They pin the snapshot's memory.
-    pub fn intact_shards(&self) -> IntactShards {
-        self.snapshot.as_ref().map_or_else(|| self.intact.clone(), SnapshotRepair::intact)
+    /// The keys that a peer requested, or the first of them, if the intact shards determine them.
+    /// Each call replays a limited part of the WAL, so a repeated request may succeed.
+    pub fn export(&mut self, want: &FetchRange) -> Option<Export> {
+        match (&mut self.snapshot, &self.intact_log) {
+            (Some(snapshot), Some(log)) => {
+                replay::export(snapshot.intact(), log, want, &self.options.settings)
+            }
+            _ => self.intact.as_ref()?.export(want),
+        }
     }
 
     /// Rewrites the WAL or the snapshot and opens the node. Call this once the outcome is
@@ -395,11 +458,22 @@ impl Repair {
     /// If entries are still missing.
     pub fn finish(self) -> Result<Opening, Error> {
         drop((self.intact, self.intact_log));
+        if let Some(index) = self.received {
+            drop(self.snapshot);
+            let note = format!(
+                "the corrupt snapshot was replaced with another node's snapshot at index {index}"
+            );
+            return open_with(self.options, vec![note]);
+        }
         if let Some(snapshot) = self.snapshot {
             let index = snapshot.meta().index;
             let all = snapshot.shards().1;
             let dir = snapshots_dir(&self.options.disk, &self.options.dir);
-            snapshot.write(&dir).map_err(Error::from).map_err(needs_space)?;
+            match snapshot.write(&dir) {
+                // Another shard has become corrupt in the meantime, so the repair starts over.
+                Err(error) if error.is_lost() => return open_with(self.options, Vec::new()),
+                written => written.map_err(Error::from).map_err(needs_space)?,
+            }
             let note = format!(
                 "the snapshot at index {index} was repaired: {} of its {all} shards were fetched \
                  from other nodes",

@@ -18,7 +18,7 @@ use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, NewValue, Step};
 use crate::raft::{DataId, Index, Membership, Term};
 use crate::store::snapshot::SnapshotMeta;
-use crate::store::{self, IntactShards, SnapshotRepair, Store};
+use crate::store::{self, IntactKeys, SnapshotRepair, Store};
 use crate::wal::{self, Corruption};
 
 /// The state recovered from a data directory.
@@ -69,8 +69,8 @@ pub fn salvage_intact(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Erro
     let snapshot = SnapshotRepair::open_newest(&snapshots_dir(disk, dir), Index(0), STORE)?;
     let snapshot = snapshot.ok_or(gap)?;
     let (corrupt, all) = snapshot.shards();
-    let intact = snapshot.intact();
-    let (store, SnapshotMeta { index, term, .. }) = snapshot.salvage()?;
+    let &SnapshotMeta { index, term, .. } = snapshot.meta();
+    let (store, intact) = snapshot.salvage();
     let is_known = |command: &Command<'_>| is_independent(command, &intact);
     let (salvaged, _) = replay(disk, dir, store, Some((index, term)), is_known)?;
     let loss = match corrupt {
@@ -84,7 +84,7 @@ pub fn salvage_intact(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Erro
 }
 
 /// Whether a command has the same effect without the keys outside the `intact` shards.
-fn is_independent(command: &Command<'_>, intact: &IntactShards) -> bool {
+fn is_independent(command: &Command<'_>, intact: &IntactKeys) -> bool {
     let has = |key: &[u8]| intact.covers(&KeyRange::key(key));
     let is_known = |step: &Step<'_>| match step {
         Step::If { compares, .. } => compares.iter().all(|compare| intact.covers(&compare.keys)),

@@ -105,6 +105,8 @@ fn golden(kind: FrameKind) -> String {
         FrameKind::SnapshotSkip => frames::<SnapshotSkip>(kind),
         FrameKind::FetchKeys => frames::<FetchKeys>(kind),
         FrameKind::FetchedKeys => frames::<FetchedKeys<'_>>(kind),
+        FrameKind::FetchRange => frames::<super::peer::FetchRange>(kind),
+        FrameKind::FetchSnapshot => frames::<super::peer::FetchSnapshot>(kind),
         FrameKind::Members => frames::<MembershipAt>(kind),
         // JSON bodies, whose readers ignore unknown fields.
         FrameKind::GetReport | FrameKind::Report => {

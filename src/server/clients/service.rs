@@ -46,7 +46,7 @@ use crate::server::limits::budget::WatchPermit;
 use crate::server::limits::pace::Permit;
 use crate::server::monitoring::Monitoring;
 use crate::server::{Activity, DialBack, HttpPort, Membership, Tokens, certificates};
-use crate::store::{IntactShards, Users};
+use crate::store::Users;
 use crate::wal::Batch;
 use crate::watch::{Notifier, WatchSpec, Watcher};
 
@@ -466,10 +466,9 @@ impl Service {
         found.filter(|space| space.size_bytes < u64::MAX)
     }
 
-    /// Drops the published readers. They pin the store, whose memory is needed to load it again.
+    /// Drops the published reader. It pins the store, whose memory is needed to load it again.
     pub(crate) fn release_store(&self) {
-        let mut published = self.published();
-        (published.view, published.intact_shards) = (None, IntactShards::default());
+        self.published().view = None;
     }
 
     /// Connection counters of the QUIC ports, and the memory used by buffered requests.
@@ -530,8 +529,6 @@ pub(crate) struct Published {
     /// The etcd API's users; `None` during a WAL repair.
     pub(crate) users: Option<Arc<Users>>,
     pub(crate) stats: Stats,
-    /// The shards that this node supplies to its peers during a repair.
-    pub(crate) intact_shards: IntactShards,
     /// The followers that this leader has found to have lost acknowledged entries.
     pub(crate) lost_followers: Vec<NodeId>,
 }
@@ -551,7 +548,6 @@ impl Published {
             Opening::Repair(repair) => Published {
                 status: repair.status(),
                 members: repair.member_infos(),
-                intact_shards: repair.intact_shards(),
                 ..Published::default()
             },
         }

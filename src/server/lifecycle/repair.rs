@@ -15,8 +15,9 @@ use crate::node::{
 };
 use crate::proto;
 use crate::proto::client::Refusal;
+use crate::proto::frame::FrameKind;
 use crate::proto::peer::{FetchEntries, FetchedKeys};
-use crate::raft::NodeId;
+use crate::raft::{Index, NodeId};
 use crate::server::activity::clock_ms;
 use crate::server::joined::Joined;
 use crate::server::members::joining;
@@ -24,6 +25,7 @@ use crate::server::members::joining::Replacement;
 use crate::server::peers::fetch;
 use crate::server::peers::links::Links;
 use crate::server::{Activity, Error, Inbox, JoinFn, Phase, RunOutcome, Service, Settings};
+use crate::store::snapshot;
 use crate::task;
 use crate::wal::Batch;
 
@@ -33,6 +35,8 @@ enum RepairData {
     Entries(FetchEntries, Option<Batch>),
     /// An encoded chunk of the key-value data requested to repair a snapshot.
     Keys(Bytes),
+    /// The index of a whole snapshot that has been stored, or why its transfer failed.
+    Snapshot(Result<Index, String>),
 }
 
 /// Runs the repair until it completes, the member is replaced, or shutdown is requested.
@@ -55,19 +59,16 @@ pub(crate) async fn run(
     let mut replacement: Option<Replacement> = None;
     let mut next_log = started;
     let mut logged = BTreeSet::new();
+    // The ticker paces requests, because nodes under repair would otherwise keep waking each other.
+    let mut is_due = false;
     loop {
         tokio::select! {
             () = service.inbox.notifier.notified() => {}
-            _ = ticker.tick() => {}
+            _ = ticker.tick() => is_due = true,
             Some((from, received)) = next_received(&mut pending) => {
-                let is_silent = received.is_none();
-                if !received.is_some_and(|received| take(&mut repair, from, received)) {
+                is_due = matches!(received, Some(RepairData::Entries(..)));
+                if !received.is_some_and(|received| take(&mut repair, from, received, service)) {
                     pending = None;
-                    service.published().intact_shards = repair.intact_shards();
-                }
-                // An unresponsive peer may come back, so it is queried again after a pause.
-                if is_silent {
-                    continue;
                 }
             }
             Some(given) = async { Some(replacement.as_mut()?.await) } => {
@@ -86,7 +87,7 @@ pub(crate) async fn run(
             Some(reason) => return Err(reason),
             None => {}
         }
-        serve_fetches(&repair, &service.inbox);
+        serve_fetches(&mut repair, &service.inbox);
         let outcome = repair.outcome();
         if Instant::now() >= next_log {
             next_log = Instant::now() + LOG_INTERVAL;
@@ -107,11 +108,12 @@ pub(crate) async fn run(
             }
             RepairStatus::Incomplete => {
                 if pending.is_none()
+                    && std::mem::take(&mut is_due)
                     && may_fetch(&repair, &links, started)
                     && let Some((to, want)) = repair.next_request()
                     && let Some(connection) = links.connection(to)
                 {
-                    pending = Some((to, start_fetch(connection, want)));
+                    pending = Some((to, start_fetch(connection, want, &repair, service)));
                 }
             }
         }
@@ -126,7 +128,7 @@ fn may_fetch(repair: &Repair, links: &Links, started: Instant) -> bool {
 }
 
 /// Passes a peer's data to the repair. Returns whether more of the response is needed.
-fn take(repair: &mut Repair, from: NodeId, received: RepairData) -> bool {
+fn take(repair: &mut Repair, from: NodeId, received: RepairData, service: &Service) -> bool {
     match received {
         RepairData::Entries(want, response) => {
             repair.on_entries(from, want, response);
@@ -137,6 +139,15 @@ fn take(repair: &mut Repair, from: NodeId, received: RepairData) -> bool {
             let keys =
                 keys.inspect_err(|error| tracing::warn!("invalid response from a peer: {error}"));
             keys.is_ok_and(|keys| repair.on_keys(from, &keys) && keys != FetchedKeys::End)
+        }
+        RepairData::Snapshot(Ok(index)) => {
+            repair.on_snapshot(index);
+            false
+        }
+        RepairData::Snapshot(Err(why)) => {
+            let text = format!("cannot fetch a snapshot from member {from}: {why}");
+            service.limits.gates.peer.refusals.warn(&format!("{from}: snapshot"), text);
+            false
         }
     }
 }
@@ -196,29 +207,52 @@ fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<RunOut
 }
 
 /// Starts a fetch in the background. Dropping the receiver cancels it.
-fn start_fetch(connection: Connection, wanted: RepairRequest) -> Receiver<RepairData> {
+fn start_fetch(
+    connection: Connection,
+    wanted: RepairRequest,
+    repair: &Repair,
+    service: &Service,
+) -> Receiver<RepairData> {
     let (sender, receiver) = mpsc::channel(1);
-    task::spawn(fetch_from(connection, wanted, sender));
+    let dir = service.snapshots.dir.clone();
+    let cluster = repair.cluster();
+    task::spawn(async move {
+        tokio::select! {
+            _ = fetch_from(&connection, wanted, dir, cluster, &sender) => {}
+            () = sender.closed() => {}
+        }
+    });
     receiver
 }
 
-/// Fetches from a peer, and streams the response into the channel until the receiver is dropped.
+/// Fetches from a peer, and streams the response into the channel. A snapshot is stored in `dir`.
 async fn fetch_from(
-    connection: Connection,
+    connection: &Connection,
     wanted: RepairRequest,
-    sender: Sender<RepairData>,
+    dir: snapshot::Dir,
+    cluster: [u8; 16],
+    sender: &Sender<RepairData>,
 ) -> Option<()> {
-    match wanted {
-        RepairRequest::Entries(want) => sender
-            .send(RepairData::Entries(want, fetch::request_entries(&connection, want).await?))
-            .await
-            .ok(),
-        RepairRequest::Keys(want) => {
-            let mut response = fetch::request_keys(&connection, &want).await?;
-            loop {
-                sender.send(RepairData::Keys(response.next().await?)).await.ok()?;
-            }
+    let mut response = match wanted {
+        RepairRequest::Entries(want) => {
+            let entries = fetch::request_entries(connection, want).await?;
+            return sender.send(RepairData::Entries(want, entries)).await.ok();
         }
+        RepairRequest::Snapshot(want) => {
+            let stored =
+                fetch::request_snapshot(connection, want, dir, cluster).await.transpose()?;
+            let stored = stored.map_err(|error| error.to_string());
+            return sender.send(RepairData::Snapshot(stored)).await.ok();
+        }
+        RepairRequest::Range(want) => {
+            fetch::request_keys(connection, FrameKind::FetchRange, &want).await?
+        }
+        RepairRequest::Keys(want) => {
+            fetch::request_keys(connection, FrameKind::FetchKeys, &want).await?
+        }
+    };
+    loop {
+        sender.send(RepairData::Keys(response.next().await?)).await.ok()?;
     }
 }
 
@@ -249,15 +283,17 @@ fn report(repair: &Repair, outcome: &RepairStatus) {
     }
 }
 
-/// Serves queued fetch requests from the entries known to be intact, and rejects all other
-/// requests. Raft messages are dropped.
-fn serve_fetches(repair: &Repair, inbox: &Inbox) {
+/// Serves queued fetch requests from the entries and shards known to be intact, and rejects all
+/// other requests. Raft messages are dropped.
+fn serve_fetches(repair: &mut Repair, inbox: &Inbox) {
     // Simulate a tick, so that requests withheld for batching are drained too.
     let mut input = Input { ticks: 1, ..Input::default() };
     inbox.take(&mut input);
+    input.levels.into_iter().for_each(|(peer, level)| repair.on_level(peer, level));
     for Request { responder, body } in input.requests {
         responder.respond(match body {
             RequestBody::Fetch(want) => Response::Fetched(repair.fetch(&want)),
+            RequestBody::FetchRange(want) => Response::Exported(repair.export(&want).map(Box::new)),
             _ => Response::Refused(Refusal::NotLeader { leader: None }),
         });
     }

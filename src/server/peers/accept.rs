@@ -200,7 +200,10 @@ impl PeerListener {
             | FrameKind::Forward
             | FrameKind::ForwardLease
             | FrameKind::ForwardManage => PeerMessage::Forward,
-            FrameKind::Fetch | FrameKind::FetchKeys => PeerMessage::Fetch,
+            FrameKind::Fetch
+            | FrameKind::FetchKeys
+            | FrameKind::FetchRange
+            | FrameKind::FetchSnapshot => PeerMessage::Fetch,
             FrameKind::GetMembers => PeerMessage::GetMembers,
             FrameKind::GetReport => PeerMessage::GetReport,
             _ => PeerMessage::Snapshot,
@@ -214,9 +217,6 @@ impl PeerListener {
                 let is_allowed = || self.is_allowed(kind, peer);
                 let follower = (peer.hello.from, &**from);
                 forwarded::receive(first, frames, send, follower, &self.service, is_allowed).await;
-            }
-            (PeerMessage::Fetch, _) if first.kind == FrameKind::FetchKeys => {
-                fetch::receive_keys(&first, send, from, &self.service).await;
             }
             (PeerMessage::Fetch, _) => fetch::receive(&first, send, from, &self.service).await,
             (PeerMessage::GetReport, _) => reports::receive(&first, send, &self.service).await,

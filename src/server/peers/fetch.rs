@@ -1,23 +1,43 @@
-//! Fetches log entries for a WAL repair and keys for a snapshot repair, and serves such requests.
-//! Each request uses a separate stream.
+//! Fetches log entries for a WAL repair, and keys or a whole snapshot for a snapshot repair, and
+//! serves such requests. Each request uses a separate stream.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::{Connection, SendStream};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::snapshots::RATE_MIN;
+use super::intake;
+use super::snapshots::{self, RATE_MIN};
 use super::streams::{self, Frames, framed};
+use crate::lock::Mutex;
+use crate::node::{RequestBody, Response, Transfer};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::limits::FRAME_BYTES_MAX;
-use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries, FetchKeys, Fetched};
+use crate::proto::peer::{
+    FETCH_BYTES_MAX, FetchEntries, FetchKeys, FetchRange, FetchSnapshot, Fetched, FetchedKeys,
+    SnapshotHeader,
+};
 use crate::proto::{self, Malformed};
-use crate::server::Service;
+use crate::raft::{Index, Term};
+use crate::server::clients::snapshot_source::blocking;
+use crate::server::{Service, SnapshotReader};
+use crate::store::{Export, snapshot};
 use crate::task;
 use crate::wal::Batch;
+
+/// Serves a peer's request for entries, keys or a snapshot.
+pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Service) {
+    match frame.kind {
+        FrameKind::FetchKeys => receive_keys(frame, send, from, service).await,
+        FrameKind::FetchRange => receive_range(frame, send, from, service).await,
+        FrameKind::FetchSnapshot => receive_snapshot(frame, send, from, service).await,
+        _ => receive_entries(frame, send, from, service).await,
+    }
+}
 
 /// Requests log entries from a peer. Returns `None` if there is no valid response.
 pub(crate) async fn request_entries(
@@ -45,7 +65,7 @@ fn decode(response: &Frame, want: FetchEntries) -> Result<Option<Batch>, Malform
 }
 
 /// Serves a peer's request for log entries, which the event loop reads from the Raft log.
-pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service: &Service) {
+async fn receive_entries(frame: &Frame, send: SendStream, from: &str, service: &Service) {
     let Some(want) = decode_request(frame, from, service) else { return };
     let Some(response) = service.fetch(want).await else { return };
     let bytes = response.map(|batch| batch.bytes());
@@ -59,12 +79,13 @@ pub(crate) async fn receive(frame: &Frame, send: SendStream, from: &str, service
 /// The stream of messages in response to a request for keys.
 pub(crate) struct KeysResponse(Frames);
 
-/// Requests keys from a peer. Returns `None` if the request cannot be sent.
+/// Sends a [`FetchKeys`] or [`FetchRange`] to a peer. Returns `None` if it cannot be sent.
 pub(crate) async fn request_keys(
     connection: &Connection,
-    want: &FetchKeys,
+    kind: FrameKind,
+    want: &(impl Serialize + Sync),
 ) -> Option<KeysResponse> {
-    let request = framed(FrameKind::FetchKeys, want);
+    let request = framed(kind, want);
     let frames = timeout(TIMEOUT, streams::request_stream(connection, &request, FRAME_BYTES_MAX));
     Some(KeysResponse(frames.await.ok()?.ok()?))
 }
@@ -77,36 +98,124 @@ impl KeysResponse {
     }
 }
 
-/// Serves a request for keys. They are read off the event loop, at the snapshot transfer rate.
-pub(crate) async fn receive_keys(
-    frame: &Frame,
-    mut send: SendStream,
-    from: &str,
-    service: &Service,
-) {
-    let Some(want) = decode_request::<FetchKeys>(frame, from, service) else { return };
-    let reader = {
-        let published = service.published();
-        let running = published.view.as_ref().map(|view| view.reader.clone());
-        running.or_else(|| published.intact_shards.reader(&want))
-    };
-    let Some(reader) = reader else { return };
+/// Serves a request for keys from a node below feature level 8. Such a node takes `Unavailable` for
+/// final, so only a running node that has passed the requested revision sends that response.
+async fn receive_keys(frame: &Frame, send: SendStream, from: &str, service: &Service) {
+    let Some(keys) = decode_request::<FetchKeys>(frame, from, service) else { return };
+    let latest = service.published().view.as_ref().map(|view| view.reader.latest().0);
+    let has_passed = latest.is_some_and(|latest| latest >= keys.newest);
+    let want = FetchRange { keys, index: Index(0), term: Term(0) };
+    match service.request_internal(RequestBody::FetchRange(want), 0).await {
+        Response::Exported(Some(export)) if !export.is_prefix() => {
+            send_keys(*export, send, from, service).await;
+        }
+        Response::Exported(None) if has_passed => send_unavailable(send).await,
+        _ => {}
+    }
+}
+
+async fn receive_range(frame: &Frame, send: SendStream, from: &str, service: &Service) {
+    let Some(want) = decode_request(frame, from, service) else { return };
+    match service.request_internal(RequestBody::FetchRange(want), 0).await {
+        Response::Exported(Some(export)) => send_keys(*export, send, from, service).await,
+        Response::Exported(None) => send_unavailable(send).await,
+        _ => {}
+    }
+}
+
+async fn send_unavailable(send: SendStream) {
+    streams::respond(send, &framed(FrameKind::FetchedKeys, &FetchedKeys::Unavailable)).await;
+}
+
+/// Sends keys, which are read off the event loop, at the snapshot transfer rate. The store reader
+/// pins memory that a compaction would free, so the transfer is aborted if the peer stalls or the
+/// node needs that memory. The peer then repeats its request.
+async fn send_keys(export: Export, mut send: SendStream, to: &str, service: &Service) {
+    tracing::info!("sending a shard to {to}");
     let (pages, mut next) = mpsc::channel(1);
     task::spawn_blocking(move || {
-        reader.export(&want, |page| {
-            pages.blocking_send(framed(FrameKind::FetchedKeys, page)).is_ok()
-        });
+        export.send(|page| pages.blocking_send(framed(FrameKind::FetchedKeys, page)).is_ok());
     });
     streams::deprioritize(&send);
-    let mut throttle = service.snapshots.throttle();
-    while let Some(page) = next.recv().await {
-        // Time out a stalled peer: the store reader pins memory that compaction would free.
-        if !matches!(timeout(KEYS_TIMEOUT, send.write_all(&page)).await, Ok(Ok(()))) {
-            return;
+    let transfer = async move {
+        let mut throttle = service.snapshots.throttle();
+        while let Some(page) = next.recv().await {
+            if !matches!(timeout(KEYS_TIMEOUT, send.write_all(&page)).await, Ok(Ok(()))) {
+                return;
+            }
+            throttle.spend(page.len()).await;
         }
-        throttle.spend(page.len()).await;
+        streams::respond(send, &[]).await;
+    };
+    let memory_needed = async {
+        while !service.must_release_reader(false) {
+            sleep(RELEASE_POLL).await;
+        }
+    };
+    tokio::select! {
+        () = transfer => {}
+        () = memory_needed => {
+            tracing::info!("aborted sending a shard to {to}, because writes need its memory");
+        }
     }
-    streams::respond(send, &[]).await;
+}
+
+/// Requests a whole snapshot from a peer, and stores it in `dir` once it has been verified. Returns
+/// its index, or `None` if the peer has none.
+///
+/// # Errors
+/// If the transfer fails.
+pub(crate) async fn request_snapshot(
+    connection: &Connection,
+    want: FetchSnapshot,
+    dir: snapshot::Dir,
+    cluster: [u8; 16],
+) -> Result<Option<Index>, snapshots::Error> {
+    let request = framed(FrameKind::FetchSnapshot, &want);
+    // The peer may have to take a snapshot first. It continues after this timeout.
+    let offer = timeout(KEYS_TIMEOUT, async {
+        let mut frames =
+            streams::request_stream(connection, &request, FRAME_BYTES_MAX).await.ok()?;
+        let first = frames.next().await.ok().filter(|first| first.kind == FrameKind::Snapshot)?;
+        Some((first, frames))
+    });
+    let Ok(Some((first, mut frames))) = offer.await else { return Ok(None) };
+    let header: SnapshotHeader = proto::decode(&first.body, "snapshot header")?;
+    let target = dir.clone();
+    let mut transfer = blocking(move || Transfer::start(header, None, &target)).await??;
+    while !transfer.is_complete() {
+        let chunks = intake::next_chunks(&mut frames, Instant::now() + KEYS_TIMEOUT).await?;
+        let add = move || intake::add(&mut transfer, &chunks).map(|()| transfer);
+        transfer = blocking(add).await??;
+    }
+    Ok(Some(blocking(move || transfer.keep(&cluster, &dir)).await??))
+}
+
+/// Serves a request for a whole snapshot. A node that has none that is new enough sends nothing.
+async fn receive_snapshot(frame: &Frame, send: SendStream, from: &str, service: &Service) {
+    let Some(want) = decode_request(frame, from, service) else { return };
+    let response = service.request_internal(RequestBody::FetchSnapshot(want), 0).await;
+    let Response::Snapshot(index) = response else { return };
+    if let Err(error) = send_snapshot(index, send, service).await {
+        tracing::debug!("cannot send the snapshot at index {index} to {from}: {error}");
+        if error.is_corruption() {
+            service.inbox.update(|input| input.snapshot_is_corrupt = true);
+        }
+    }
+}
+
+async fn send_snapshot(
+    index: Index,
+    mut send: SendStream,
+    service: &Service,
+) -> Result<(), snapshots::Error> {
+    let mut file = SnapshotReader::open(&service.snapshots, index).await?;
+    let header =
+        SnapshotHeader { term: Term(0), index, bytes: file.bytes(), digest: file.digest() };
+    streams::deprioritize(&send);
+    send.write_all(&framed(FrameKind::Snapshot, &header)).await?;
+    let skipped = Mutex::new(Vec::new());
+    snapshots::send_chunks(&mut file, &mut send, &skipped, service.snapshots.throttle()).await
 }
 
 fn decode_request<T: DeserializeOwned>(frame: &Frame, from: &str, service: &Service) -> Option<T> {
@@ -119,5 +228,7 @@ fn decode_request<T: DeserializeOwned>(frame: &Frame, from: &str, service: &Serv
 
 /// Timeout for one chunk of fetched keys: the time a full chunk takes at the minimum transfer rate.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(FETCH_BYTES_MAX as u64 / RATE_MIN);
+/// How often a transfer of keys checks whether it must release its store reader.
+const RELEASE_POLL: Duration = Duration::from_millis(100);
 /// Timeout for a response with log entries.
 const TIMEOUT: Duration = Duration::from_secs(5);

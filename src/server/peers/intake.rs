@@ -259,7 +259,10 @@ pub(crate) fn file_bytes_max(store_bytes_max: u64) -> u64 {
 }
 
 /// Waits until the deadline for snapshot chunks, which are batched into one blocking write call.
-async fn next_chunks(frames: &mut Frames, deadline: Instant) -> Result<Vec<Frame>, Error> {
+pub(super) async fn next_chunks(
+    frames: &mut Frames,
+    deadline: Instant,
+) -> Result<Vec<Frame>, Error> {
     let mut chunks = Vec::new();
     while chunks.is_empty() {
         let read = timeout_at(deadline, frames.next_batch(&mut chunks)).await;
@@ -271,7 +274,7 @@ async fn next_chunks(frames: &mut Frames, deadline: Instant) -> Result<Vec<Frame
 }
 
 /// Writes chunks to the transfer, and fails at the first one that is out of order.
-fn add(transfer: &mut Transfer, chunks: &[Frame]) -> Result<(), Error> {
+pub(super) fn add(transfer: &mut Transfer, chunks: &[Frame]) -> Result<(), Error> {
     for frame in chunks {
         if frame.kind != FrameKind::SnapshotChunk {
             return Err(Malformed("snapshot chunk").into());

@@ -68,7 +68,7 @@ pub(crate) enum Error {
 
 impl Error {
     /// Whether the snapshot is corrupt and must be retaken.
-    fn is_corruption(&self) -> bool {
+    pub(super) fn is_corruption(&self) -> bool {
         match self {
             Error::Corrupt => true,
             Error::File(error) => error.is_corruption(),
@@ -196,7 +196,7 @@ async fn send_file(
 }
 
 /// Sends the file from its current offset, skipping ranges that the receiver already has.
-async fn send_chunks(
+pub(super) async fn send_chunks(
     file: &mut SnapshotReader,
     stream: &mut SendStream,
     skippable: &Mutex<Vec<(u64, u64)>>,

@@ -4,12 +4,14 @@
 //! and `snapshot` manages the resulting files. `content` assembles a snapshot, and `format`,
 //! `header` and `sections` define its encoding. `files` does the disk I/O, and `shared` lets
 //! successive snapshots reuse files. `outgoing` and `incoming` transfer a snapshot between nodes,
-//! `repair` fetches corrupt shards from another node, and `legacy` reads older formats.
+//! `repair` fetches corrupt shards from the `export` of another node, whose store may be `partial`
+//! itself, and `legacy` reads older formats.
 
 pub(super) mod checkpoint;
 pub(super) mod compaction;
 mod content;
 mod copying;
+pub(super) mod export;
 pub(super) mod files;
 pub(super) mod format;
 mod header;
@@ -19,6 +21,7 @@ pub(super) mod incoming;
 pub(super) mod legacy;
 mod load;
 pub(super) mod outgoing;
+pub(super) mod partial;
 pub(super) mod repair;
 pub(super) mod sections;
 mod shared;

@@ -9,6 +9,7 @@ mod history;
 mod long_values;
 mod model;
 mod once;
+mod partial;
 #[cfg(model_check)]
 mod publication;
 mod reference;

@@ -9,11 +9,11 @@ use super::{Client, OPTIONS, Random};
 use crate::proto::command::Revision;
 use crate::proto::peer::{FetchedKeys, KeyVersion};
 use crate::proto::{self, Malformed};
-use crate::store::{SnapshotRepair, Store};
+use crate::store::{Export, SnapshotRepair, Store};
 use crate::test_size::test_size;
 
 /// Returns two stores with the same history, and the only snapshot of the sharded store.
-fn setup(random: &mut Random) -> (StorePair, Fixture, PathBuf) {
+pub(super) fn setup(random: &mut Random) -> (StorePair, Fixture, PathBuf) {
     let mut pair = StorePair::new();
     let fixture = Fixture::of(Client::new());
     for round in 0..6 {
@@ -31,8 +31,12 @@ fn setup(random: &mut Random) -> (StorePair, Fixture, PathBuf) {
 
 /// The encoded response of `store` to the request for the first corrupt shard.
 fn export(store: &Store, repair: &SnapshotRepair) -> Vec<Vec<u8>> {
+    encoded(store.reader().export(&repair.wanted().unwrap().keys).unwrap())
+}
+
+pub(super) fn encoded(export: Export) -> Vec<Vec<u8>> {
     let mut messages = Vec::new();
-    store.reader().export(&repair.wanted().unwrap(), |message| {
+    export.send(|message| {
         messages.push(Vec::new());
         proto::encode(message, messages.last_mut().unwrap());
         true
@@ -129,21 +133,18 @@ fn history_that_the_peer_lacks_stays_unreadable() {
 }
 
 #[test]
-fn a_lagging_peer_sends_nothing_and_a_compacted_peer_reports_it() {
+fn a_lagging_peer_and_a_compacted_peer_export_nothing() {
     let (mut pair, fixture, path) = setup(&mut Random(4));
     fixture.corrupt(&fixture.names()[0]);
     let mut repair = SnapshotRepair::open(&fixture.dir, &path, OPTIONS).unwrap();
-    assert!(export(&Client::new().store, &repair).is_empty());
+    let want = repair.wanted().unwrap().keys;
+    assert!(Client::new().store.reader().export(&want).is_none());
     pair.unsharded.put(b"one", b"more");
     let now = pair.unsharded.store.revision();
     compact(&mut pair.unsharded.store, now);
     pair.unsharded.store.compact_now().unwrap();
-    let lack = export(&pair.unsharded.store, &repair);
-    assert_eq!(
-        proto::decode::<FetchedKeys<'_>>(&lack[0], "keys").unwrap(),
-        FetchedKeys::Unavailable
-    );
-    assert!(supply(&mut repair, &lack).is_err());
+    assert!(pair.unsharded.store.reader().export(&want).is_none());
+    assert!(repair.supply(&FetchedKeys::Unavailable).is_err());
     assert!(repair.write(&fixture.dir).is_err());
 }
 
@@ -156,7 +157,7 @@ fn an_export_pins_only_the_requested_shard() {
     store.take_unused();
     let shards = store.shards();
     let mut freed = 0;
-    store.reader().export(&want, |_| {
+    store.reader().export(&want.keys).unwrap().send(|_| {
         store.replace(Client::new().store);
         freed = store.take_unused().len();
         false
