@@ -34,6 +34,8 @@ mod implicit_leases;
 mod init_or_join;
 mod join_tokens;
 mod joining;
+#[cfg(feature = "etcd")]
+mod launchers;
 mod lease_reads;
 mod leases;
 mod local_cluster;

@@ -240,8 +240,9 @@ peer-transport-security: *tls
 ",
     );
     let flags = from_line(&format!(
-        "{HTTPS} --name 007 --data-dir /var/lib/db --heartbeat-interval 500 --election-timeout 5000 \
-         --watch-progress-notify-interval 5s --cipher-suites A,B --client-cert-auth \
+        "{HTTPS} --name 007 --data-dir /var/lib/db --heartbeat-interval 500 \
+         --election-timeout 5000 --watch-progress-notify-interval 5s --cipher-suites A,B \
+         --client-cert-auth \
          --trusted-ca-file ca --client-cert-allowed-hostname a,b --peer-cert-file c \
          --peer-key-file k --peer-client-cert-auth --peer-trusted-ca-file ca \
          --peer-cert-allowed-hostname a,b"

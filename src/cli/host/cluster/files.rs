@@ -203,7 +203,6 @@ fn plan_node(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<
         let text = config_text(args, members, member)?;
         let settings = Config::parse(&config, &text)?.settings;
         if args.restore.is_none() {
-            etcd_data::check(&args.data)?;
             etcd_data::check(&settings.data)?;
             show::line(format_args!("creating the data directory {}", settings.data.display()));
         }

@@ -109,7 +109,12 @@ pub(crate) fn run(args: &ClusterArgs) -> Result {
 fn supervise(args: &ClusterArgs) -> Result {
     let new = match members::existing(&args.data)? {
         Some(_) => None,
-        None => Some(members::choose(args)?),
+        None => {
+            if args.restore.is_none() {
+                super::etcd_data::check(&args.data)?;
+            }
+            Some(members::choose(args)?)
+        }
     };
     files::create_directory(&args.data)?;
     // Binding the control socket keeps other supervisors out of the directory.
