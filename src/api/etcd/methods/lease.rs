@@ -159,7 +159,7 @@ pub(crate) async fn keep_alive(
         let leader = call.service().membership.leader();
         let ttl = renew(&call, LeaseId(id as u64)).await?;
         // A leader has confirmed its leadership for the renewal, so its own revision is current.
-        let was_leader = leader.is_some_and(|(id, _)| id == call.service().node_id());
+        let was_leader = leader.is_some_and(|(id, _)| id.0 == call.service().node_id());
         if !was_leader || call.service().membership.leader() != leader {
             catch_up.run(&call).await;
         }
