@@ -155,6 +155,7 @@ impl Config {
                 },
                 http: HttpPort::default(),
                 members: Vec::new(),
+                etcd_member: None,
                 heartbeat: Duration::from_millis(50),
                 election_timeout: Duration::from_millis(300),
                 value_bytes_max: VALUE_BYTES_MAX_DEFAULT,

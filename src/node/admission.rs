@@ -134,6 +134,22 @@ impl Admission {
         all.into_iter().flatten().all(|known| known.fenced.contains(name))
     }
 
+    /// The name of a member, if a known membership has it.
+    pub fn name_of(&self, id: NodeId) -> Option<&str> {
+        self.roster().membership_of(id)?.name_of(id)
+    }
+
+    /// The peer addresses of a member in all known memberships.
+    pub fn addresses_of(&self, id: NodeId) -> impl Iterator<Item = &str> {
+        let all = [Some(&self.committed.membership), Some(&self.latest), self.reported.as_ref()];
+        all.into_iter().flatten().filter_map(move |it| Some(&*it.contacts.get(&id)?.peer_address))
+    }
+
+    /// Whether a member is a learner that is promoted as soon as it has caught up.
+    pub fn is_future_voter(&self, id: NodeId) -> bool {
+        self.latest.learners.get(&id).is_some_and(|learner| !learner.manual)
+    }
+
     /// Whether the committed membership binds this node's member ID to its data directory.
     pub fn is_bound(&self) -> bool {
         self.committed.membership.data.get(&self.own) == Some(&self.data)

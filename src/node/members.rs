@@ -45,17 +45,23 @@ pub(super) struct WaitingChange {
 }
 
 /// The state that a member must reach for a membership change to be complete.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum TargetState {
-    Member,
+    /// A member that is bound to this data directory, unless the ID is zero.
+    Member(DataId),
+    AtUrls(String),
     Voter,
     Gone,
 }
 
 impl TargetState {
-    fn is_reached(self, id: NodeId, membership: &Membership) -> bool {
+    fn is_reached(&self, id: NodeId, membership: &Membership) -> bool {
         match self {
-            TargetState::Member => membership.is_member(id),
+            TargetState::Member(DataId(0)) => membership.is_member(id),
+            TargetState::Member(data) => membership.data.get(&id) == Some(data),
+            TargetState::AtUrls(urls) => {
+                membership.contacts.get(&id).is_some_and(|known| known.peer_address == *urls)
+            }
             TargetState::Voter => membership.voters.contains(&id) && !membership.is_joint(),
             TargetState::Gone => membership.is_removed(id),
         }
@@ -136,7 +142,10 @@ impl Node {
             Manage::Add { name, peer_address, client_address, data, stays, rejoins } => {
                 let contact = Contact { name, peer_address, client_address };
                 let data = DataId(data);
-                (Change::Add { contact, data, manual: stays, rejoins }, TargetState::Member)
+                (Change::Add { contact, data, manual: stays, rejoins }, TargetState::Member(data))
+            }
+            Manage::SetPeerUrls { id, urls } => {
+                (Change::SetUrls { id: NodeId(id), urls: urls.clone() }, TargetState::AtUrls(urls))
             }
             Manage::Promote { id } => (Change::Promote(NodeId(id)), TargetState::Voter),
             Manage::Remove { id } => (Change::Remove(NodeId(id)), TargetState::Gone),

@@ -476,7 +476,7 @@ fn params(mut names: Vec<String>, uri: &str, title: &str) -> Result<CertificateP
     Ok(params)
 }
 
-fn set_validity(params: &mut CertificateParams, not_after: SystemTime) {
+pub(super) fn set_validity(params: &mut CertificateParams, not_after: SystemTime) {
     params.not_before = (SystemTime::now() - BACKDATE).into();
     params.not_after = not_after.into();
 }
@@ -513,7 +513,7 @@ pub(super) fn issue_error(error: rcgen::Error) -> Error {
     Error::Make(error.to_string())
 }
 
-fn days(days: u32) -> Duration {
+pub(super) fn days(days: u32) -> Duration {
     Duration::from_secs(u64::from(days) * 24 * 3600)
 }
 

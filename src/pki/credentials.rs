@@ -34,13 +34,13 @@ use crate::proto::users::Revocations;
 /// A certificate, its private key, and the trusted CAs.
 #[derive(Clone)]
 pub struct Credentials {
-    identity: Identity,
+    pub(super) identity: Identity,
     certificate: Certificate,
-    authorities: Vec<Certificate>,
+    pub(super) authorities: Vec<Certificate>,
     left_out: Vec<String>,
     pub(crate) trust: Trust,
     pub(crate) key: Arc<CertifiedKey>,
-    secret: hmac::Key,
+    pub(super) secret: hmac::Key,
 }
 
 impl Credentials {

@@ -43,6 +43,8 @@ mod join_token;
 mod revocation_lists;
 #[cfg(feature = "server")]
 mod rotation;
+#[cfg(feature = "server")]
+mod self_signed;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod tests;

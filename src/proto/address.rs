@@ -65,6 +65,11 @@ pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
+/// The `HOST:PORT` of an `http://` or `https://` URL.
+pub fn url_address(url: &str) -> Option<&str> {
+    url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"))
+}
+
 /// Explains why a listen address cannot be bound.
 pub fn explain_bind(error: &io::Error) -> String {
     if error.kind() != io::ErrorKind::AddrNotAvailable {

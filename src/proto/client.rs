@@ -256,6 +256,14 @@ pub enum Manage {
         /// The voter's id.
         to: u64,
     },
+    /// Replaces the peer URLs of a member that was started with `quicraft etcd`.
+    #[doc(hidden)]
+    SetPeerUrls {
+        /// The member's id.
+        id: u64,
+        /// The URLs, separated by commas.
+        urls: String,
+    },
 }
 
 /// The reply to [`Hello`](super::handshake::Hello). Its format is the same in all versions.

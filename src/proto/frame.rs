@@ -110,6 +110,10 @@ pub enum FrameKind {
     /// [`super::peer::FetchSnapshot`], on its own stream. A [`FrameKind::Snapshot`] and its chunks
     /// follow.
     FetchSnapshot = 39,
+    /// [`super::peer::StartRequest`], on its own connection.
+    StartRequest = 40,
+    /// [`super::peer::StartResponse`].
+    StartResponse = 41,
 }
 
 impl FrameKind {

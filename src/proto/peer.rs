@@ -31,7 +31,7 @@ use super::Malformed;
 use super::command::Level;
 use super::handshake::{TailWith, Versions};
 use super::users::Login;
-use crate::raft::{Bootstrap, DataId, Index, Message, NodeId, Term};
+use crate::raft::{Bootstrap, Contact, DataId, Index, Message, NodeId, Term};
 
 /// The hello message on a peer connection. The sender's name comes from its certificate. The format
 /// never changes; see [`super::handshake`].
@@ -281,6 +281,42 @@ impl KeyVersion<'_> {
     pub fn bytes(&self) -> usize {
         self.key.len() + self.value.map_or(0, <[u8]>::len) + 64
     }
+}
+
+/// A request by a node of `quicraft etcd` that is not running as a member yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StartRequest {
+    /// Asks which member the receiver is.
+    Identify,
+    /// Asks to become the member that was added with these peer URLs.
+    Join {
+        /// The sender's name.
+        name: String,
+        /// The sender's peer URLs, separated by commas.
+        urls: String,
+        /// The ID of the sender's data directory.
+        data: u64,
+        /// The sender's cluster, if it replaces the member with its name, whose data is corrupt.
+        rejoins: Option<String>,
+    },
+}
+
+/// The response to a [`StartRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StartResponse {
+    /// The request succeeded.
+    Member {
+        /// The cluster's full name.
+        cluster: String,
+        /// The ID of the responding member, or of the member that has joined.
+        id: u64,
+        /// The current members.
+        members: Vec<Contact>,
+    },
+    /// The request failed for this reason, and may succeed later.
+    Unavailable(String),
+    /// The request failed permanently for this reason.
+    Rejected(String),
 }
 
 /// Maximum size of a `Members` frame, far more than the largest cluster needs.

@@ -75,15 +75,20 @@ pub fn reload(endpoint: &Endpoint, kind: PortKind, credentials: &Credentials) ->
 /// # Errors
 /// [`Error::Disconnected`] if the handshake fails, [`Error::TimedOut`] if it takes too long.
 pub async fn accept(incoming: Incoming) -> Result<(Connection, Identity), Error> {
+    let connection = handshake(incoming).await?;
+    let identity = identity_of(&connection)?;
+    Ok((connection, identity))
+}
+
+/// Completes the handshake of an incoming connection within a timeout.
+pub(crate) async fn handshake(incoming: Incoming) -> Result<Connection, Error> {
     let addr = incoming.remote_address();
     let lost = |error: ConnectionError| disconnected(addr, &error);
     let connecting = incoming.accept().map_err(lost)?;
-    let connection = timeout(HANDSHAKE_TIMEOUT, connecting)
+    timeout(HANDSHAKE_TIMEOUT, connecting)
         .await
         .map_err(|_| Error::TimedOut { addr })?
-        .map_err(lost)?;
-    let identity = identity_of(&connection)?;
-    Ok((connection, identity))
+        .map_err(lost)
 }
 
 /// Dials `addr`, and accepts only the node `node_name` of this cluster.
@@ -143,7 +148,13 @@ pub(super) fn chain_of(connection: &Connection) -> Vec<CertificateDer<'static>> 
 }
 
 fn server_config(kind: PortKind, credentials: &Credentials) -> Result<quinn::ServerConfig, Error> {
-    let tls = tls::server(kind, kind.alpn(), credentials).map_err(refused)?;
+    serving(kind, tls::server(kind, kind.alpn(), credentials).map_err(refused)?)
+}
+
+pub(super) fn serving(
+    kind: PortKind,
+    tls: rustls::ServerConfig,
+) -> Result<quinn::ServerConfig, Error> {
     let crypto = QuicServerConfig::try_from(tls).map_err(refused)?;
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(transport::transport(kind, false));
@@ -151,7 +162,7 @@ fn server_config(kind: PortKind, credentials: &Credentials) -> Result<quinn::Ser
     Ok(config)
 }
 
-fn open(
+pub(super) fn open(
     addr: SocketAddr,
     server: Option<quinn::ServerConfig>,
     secret: Option<[u8; 32]>,
@@ -178,6 +189,18 @@ async fn dial_as(
 ) -> Result<Connection, Error> {
     let verifier = Arc::new(tls::ServerVerifier::new(credentials, node_name));
     let tls = tls::client(kind.alpn(), credentials, verifier.clone()).map_err(refused)?;
+    connect(endpoint, addr, server_name, kind, tls, || verifier.rejection()).await
+}
+
+/// Dials with this TLS configuration. `rejection` says why its verifier rejected the server.
+pub(super) async fn connect(
+    endpoint: &Endpoint,
+    addr: SocketAddr,
+    server_name: &str,
+    kind: PortKind,
+    tls: rustls::ClientConfig,
+    rejection: impl Fn() -> Option<tls::Rejection>,
+) -> Result<Connection, Error> {
     let crypto = QuicClientConfig::try_from(tls).map_err(refused)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(transport::transport(kind, true));
@@ -195,7 +218,7 @@ async fn dial_as(
     match outcome {
         Ok(Ok(connection)) => Ok(connection),
         Err(_) | Ok(Err(ConnectionError::TimedOut)) => Err(Error::TimedOut { addr }),
-        Ok(Err(error)) => Err(match verifier.rejection() {
+        Ok(Err(error)) => Err(match rejection() {
             Some(rejection) => Error::Rejected { addr, rejection },
             None => disconnected(addr, &error),
         }),
@@ -232,7 +255,7 @@ pub async fn unreachable(addr: SocketAddr) -> Error {
 }
 
 /// The error for credentials that TLS rejects.
-fn refused(error: impl std::fmt::Display) -> Error {
+pub(super) fn refused(error: impl std::fmt::Display) -> Error {
     Error::Tls(error.to_string())
 }
 

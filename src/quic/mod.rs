@@ -18,6 +18,8 @@
 
 mod congestion;
 mod endpoint;
+#[cfg(feature = "server")]
+mod etcd_peers;
 mod explain;
 mod ids;
 mod meter;
@@ -57,6 +59,11 @@ pub use self::{
     writer::{FrameWriter, PushError, WriterDriver},
 };
 
+#[cfg(feature = "server")]
+pub(crate) use self::{
+    endpoint::handshake,
+    etcd_peers::{EtcdPeers, Purpose, udp_hint},
+};
 use crate::pki::Problem;
 use crate::proto::address::explain_bind;
 use crate::proto::closing::Closing;

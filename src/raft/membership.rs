@@ -80,7 +80,7 @@ pub struct Learner {
 pub struct Contact {
     /// The member's name, as in its certificate.
     pub name: String,
-    /// `host:port` for other nodes.
+    /// `host:port` for other nodes, or a list of URLs; see [`Contact::has_urls`].
     pub peer_address: String,
     /// `host:port` for clients.
     pub client_address: String,
@@ -102,6 +102,11 @@ pub enum Change {
     Promote(NodeId),
     /// Permanently removes a voter or learner.
     Remove(NodeId),
+    /// Replaces the comma-separated peer URLs of a member that has such URLs.
+    SetUrls {
+        id: NodeId,
+        urls: String,
+    },
 }
 
 /// A membership with the index of the log entry that contains it.
@@ -202,7 +207,9 @@ impl Membership {
     fn prune_removed(&mut self) {
         let members = self.members();
         let known = self.contacts.keys().chain(self.data.keys()).copied().collect::<BTreeSet<_>>();
-        let gone = known.difference(&members).filter_map(|&id| self.name_of(id));
+        let has_urls = |id: &NodeId| self.contacts.get(id).is_some_and(Contact::has_urls);
+        let gone = known.difference(&members).filter(|id| !has_urls(id));
+        let gone = gone.filter_map(|&id| self.name_of(id));
         let gone: Vec<String> = gone.map(str::to_owned).collect();
         self.contacts.retain(|id, _| members.contains(id));
         self.data.retain(|id, _| members.contains(id));
@@ -216,8 +223,15 @@ impl Membership {
         match change {
             Change::Add { contact, data, manual, rejoins } => {
                 let learner = Learner { replaces: None, manual: *manual };
-                self.with_learner(contact, *data, learner, *rejoins)
+                if !contact.has_urls() {
+                    self.with_learner(contact, *data, learner, *rejoins)
+                } else if *data == DataId(0) {
+                    self.with_reservation(contact, learner)
+                } else {
+                    self.with_started(contact, *data, *rejoins)
+                }
             }
+            Change::SetUrls { id, urls } => self.with_urls(*id, urls),
             &Change::Promote(id) => {
                 if self.voters.contains(&id) {
                     return Err(ChangeRefused::IsVoter(id));
@@ -252,7 +266,7 @@ impl Membership {
         }
     }
 
-    fn with_learner(
+    pub(super) fn with_learner(
         &self,
         contact: &Contact,
         data: DataId,
@@ -309,7 +323,8 @@ impl Membership {
 /// Rejects an address that another member already uses.
 fn check_addresses(id: NodeId, known: &Contact, new: &Contact) -> Result<(), ChangeRefused> {
     let taken = [&known.peer_address, &known.client_address];
-    match [&new.peer_address, &new.client_address].into_iter().find(|new| taken.contains(new)) {
+    let mut wanted = [&new.peer_address, &new.client_address].into_iter();
+    match wanted.find(|new| !new.is_empty() && taken.contains(new)) {
         Some(address) => Err(ChangeRefused::AddressTaken { address: address.clone(), id }),
         None => Ok(()),
     }

@@ -35,6 +35,7 @@ mod log;
 mod membership;
 mod message;
 mod pace;
+mod peer_urls;
 mod permissions;
 mod progress;
 mod quorum;

@@ -56,6 +56,22 @@ pub enum ChangeRefused {
         /// The member that uses the address.
         id: NodeId,
     },
+    /// No learner is reserved for these peer URLs.
+    #[error(
+        "no member was added with the peer URLs {urls}: run `etcdctl member add NAME \
+         --peer-urls={urls}` first"
+    )]
+    NotAdded { urls: String },
+    /// The member with the requested peer URLs is bound to another data directory.
+    #[error(
+        "member {name} has already been bootstrapped with another data directory: if that data is \
+         lost, remove the member with `etcdctl member remove` and add it again"
+    )]
+    AlreadyStarted { name: String },
+    #[error("another member is named {name}: choose a different --name")]
+    NameInUse { name: String },
+    #[error("{0} advertises its own address: change it in that node's configuration")]
+    NoUrls(NodeId),
     #[error("the cluster already has the maximum of {MEMBERS_MAX} members")]
     Full,
     #[error("{0} is the last voter and cannot be removed")]

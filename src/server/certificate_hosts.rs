@@ -17,6 +17,9 @@ use crate::raft::Contact;
 pub(super) fn follow(settings: &Settings, current: &Credentials, former: Option<&Contact>) -> bool {
     let Settings { certs, name, certificate_life, .. } = settings;
     let listed = &current.certificate().hosts;
+    if settings.etcd_member.is_some() {
+        return false;
+    }
     if !has_signer(certs) {
         warn_if_missing(settings, current);
         return false;

@@ -125,6 +125,18 @@ pub enum Error {
     /// The node lost its data, and the cluster rejected a replacement member.
     #[error("cannot replace this member with a new one: {0}")]
     ReplacementRejected(String),
+    /// The peer certificate files of `quicraft etcd` are unusable.
+    #[error("cannot load the peer certificates: {0}")]
+    PeerFiles(String),
+    /// A node of `quicraft etcd` could not join its cluster.
+    #[error("cannot join the cluster: {0}")]
+    JoinFailed(String),
+    /// Another process responds as this member.
+    #[error(
+        "{name} is already running at {at}, and a member must run only once: stop the other \
+         process first. A copy of a data directory is not a new member"
+    )]
+    AlreadyRunning { name: String, at: String },
     /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Threads(std::io::Error),

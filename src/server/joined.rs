@@ -6,6 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::disk::{self, Disk};
@@ -38,7 +39,7 @@ pub struct KnownMember {
     pub name: String,
     /// The peer address, as `host:port`.
     pub peer: String,
-    /// The client address, as `host:port`.
+    /// The client address, as `host:port`; empty for a member of `quicraft etcd`.
     pub client: String,
 }
 
@@ -56,34 +57,50 @@ pub enum Error {
 impl Joined {
     /// Reads `joined.toml` from the data directory, if it exists.
     pub(super) fn read(disk: &dyn Disk, data: &Path) -> Result<Option<Joined>, Error> {
-        let path = data.join(FILE);
-        let file = match disk.open(&path) {
-            Err(error) if error.is_not_found() => return Ok(None),
-            opened => opened?,
-        };
-        let mut bytes = vec![0; usize::try_from(file.bytes()?).unwrap_or(0).min(BYTES_MAX)];
-        file.read_at(0, &mut bytes)?;
-        let malformed = |reason: String| Error::Malformed { path: path.clone(), reason };
-        let text =
-            text_input::read_settings(&bytes[..]).map_err(|error| malformed(error.to_string()))?;
-        let joined =
-            toml::from_str(&text).map_err(|error| malformed(error.message().to_owned()))?;
-        Ok(Some(joined))
+        read_toml(disk, &data.join(FILE))
     }
 
     /// Writes the file atomically and durably.
     pub(super) fn write(&self, disk: &dyn Disk, data: &Path) -> Result<(), Error> {
-        let path = data.join(FILE);
-        let new = path.with_extension("new");
-        let text = toml::to_string(self).expect("joined.toml has only TOML-compatible fields");
-        let text = format!("# Created by `quicraft node --join`; keep it with the data.\n{text}");
-        disk.create_dir(data)?;
-        let file = disk.create(&new)?;
-        file.write_at(0, text.as_bytes())?;
-        file.sync()?;
-        disk.rename(&new, &path)?;
-        Ok(disk.sync_dir(data)?)
+        write_toml(disk, data, FILE, "quicraft node --join", self)
     }
+}
+
+/// Reads a TOML file, if it exists.
+pub(super) fn read_toml<T: DeserializeOwned>(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<Option<T>, Error> {
+    let file = match disk.open(path) {
+        Err(error) if error.is_not_found() => return Ok(None),
+        opened => opened?,
+    };
+    let mut bytes = vec![0; usize::try_from(file.bytes()?).unwrap_or(0).min(BYTES_MAX)];
+    file.read_at(0, &mut bytes)?;
+    let malformed = |reason: String| Error::Malformed { path: path.to_owned(), reason };
+    let text =
+        text_input::read_settings(&bytes[..]).map_err(|error| malformed(error.to_string()))?;
+    toml::from_str(&text).map(Some).map_err(|error| malformed(error.message().to_owned()))
+}
+
+/// Writes a TOML file in the data directory atomically and durably, naming the creating command.
+pub(super) fn write_toml(
+    disk: &dyn Disk,
+    data: &Path,
+    name: &str,
+    command: &str,
+    content: &impl Serialize,
+) -> Result<(), Error> {
+    let path = data.join(name);
+    let new = path.with_extension("new");
+    let text = toml::to_string(content).expect("the file has only TOML-compatible fields");
+    let text = format!("# Created by `{command}`; keep it with the data.\n{text}");
+    disk.create_dir(data)?;
+    let file = disk.create(&new)?;
+    file.write_at(0, text.as_bytes())?;
+    file.sync()?;
+    disk.rename(&new, &path)?;
+    Ok(disk.sync_dir(data)?)
 }
 
 const FILE: &str = "joined.toml";

@@ -16,9 +16,10 @@ use crate::node::{Admission, PeerRejection};
 use crate::pki::{self, IdentityKind};
 use crate::proto::address::check_address;
 use crate::proto::client::ClusterFingerprint;
+use crate::proto::limits::CONTACT_BYTES_MAX;
 use crate::proto::peer::PeerHello;
 use crate::proto::users::Revocations;
-use crate::raft::{DataId, NodeId, Term};
+use crate::raft::{DataId, NodeId, PeerState, Term};
 use crate::{proto, text};
 
 /// The cluster's members and leader, as seen by connection tasks.
@@ -34,10 +35,22 @@ pub struct Membership {
 }
 
 /// The remote node of a peer connection.
+#[derive(Clone)]
 pub(super) struct RemotePeer {
     pub(super) hello: PeerHello,
-    /// The name in the remote node's certificate.
+    /// The name in the remote node's certificate. Without one, the name of the member that it
+    /// claims to be, or its address.
     pub(super) name: String,
+    /// Whether the certificate has the name. etcd's peer certificates have only hosts.
+    pub(super) is_name_certified: bool,
+}
+
+impl RemotePeer {
+    /// Authorizes the peer against a membership.
+    pub(super) fn authorize(&self, admission: &Admission) -> Result<PeerState, PeerRejection> {
+        let claimed = admission.name_of(self.hello.from).filter(|_| !self.is_name_certified);
+        admission.authorize(&self.hello, claimed.unwrap_or(&self.name))
+    }
 }
 
 impl Membership {
@@ -71,6 +84,11 @@ impl Membership {
     /// also be true during a repair.
     pub fn is_bootstrapping(&self) -> bool {
         self.admission.borrow().is_bootstrapping()
+    }
+
+    /// Whether a member is a learner that is promoted as soon as it has caught up.
+    pub fn is_future_voter(&self, id: u64) -> bool {
+        self.admission.borrow().is_future_voter(NodeId(id))
     }
 
     /// Requests shutdown because the other nodes bootstrapped the cluster without this one.
@@ -107,10 +125,10 @@ impl Membership {
         rejection: &PeerRejection,
     ) -> impl Future<Output = bool> + use<> {
         let is_unknown = matches!(rejection, PeerRejection::Unknown | PeerRejection::Fenced);
-        let (hello, name) = (peer.hello.clone(), peer.name.clone());
+        let peer = peer.clone();
         let mut admission = self.admission.subscribe();
         async move {
-            let admitted = admission.wait_for(|it| it.authorize(&hello, &name).is_ok());
+            let admitted = admission.wait_for(|it| peer.authorize(it).is_ok());
             is_unknown && matches!(tokio::time::timeout(UNKNOWN_GRACE, admitted).await, Ok(Ok(_)))
         }
     }
@@ -172,6 +190,23 @@ pub fn check_joining(
         return Err(format!("{own} cannot join as {name}"));
     }
     check_contact(addresses)
+}
+
+/// Validates the name of a member of `quicraft etcd`, which appears in logs and in member lists.
+///
+/// # Errors
+/// Describes the invalid name.
+pub fn check_member_name(name: &str) -> Result<(), String> {
+    let is_valid = (1..=CONTACT_BYTES_MAX).contains(&name.len())
+        && name.chars().all(text::is_plain)
+        && !name.contains("://");
+    is_valid.then_some(()).ok_or_else(|| {
+        format!(
+            "invalid member name \"{}\": use 1 to {CONTACT_BYTES_MAX} bytes of printable text that \
+             is not a URL",
+            text::sanitize_fragment(name)
+        )
+    })
 }
 
 /// The fingerprint that distinguishes this cluster from others with the same CA: digests of its

@@ -14,7 +14,8 @@
 //! # Invariants
 //!
 //! - Every queue is bounded. When one is full, peers get backpressure and clients get `Busy`.
-//! - Nodes and clients need a certificate from the cluster's CA to connect.
+//! - Nodes and clients need a certificate from the cluster's CA to connect, except in a cluster
+//!   that `quicraft etcd` started without peer certificates.
 //! - Permissions are decided only in [`crate::auth`].
 
 mod activity;
@@ -27,6 +28,7 @@ mod health;
 mod joined;
 mod lifecycle;
 mod limits;
+mod member_file;
 mod members;
 mod membership;
 mod memory;
@@ -56,21 +58,23 @@ pub use limits::budget::{Account, ConnectionGuard, WindowReservation};
 pub use limits::handshakes::Handshakes;
 pub use limits::tcp::{RequestGuard, TcpLimiter, TcpPermit};
 pub use limits::working::{ExceedsPool, Reservation};
+pub use member_file::MemberFile;
 pub use members::dial_back::{DialBack, JoinListener, has_free_ports};
 pub use members::joining::{
     JoinFn, JoinFuture, JoinResponse, Joiner, init, init_joined, is_foreign, local_member,
     other_endpoints, prepare_join, restore,
 };
 pub use members::path_probe::{PathError, PathProbe};
-pub use membership::check_joining;
+pub use membership::{check_joining, check_member_name};
 pub use memory::MemoryBudget;
 pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};
 pub use monitoring::findings::Findings;
 pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
+pub use peers::start::{check_etcd_member_stopped, join_etcd_cluster, rejoin_etcd_cluster};
 pub use settings::{
-    EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, Role, Settings, TlsPolicy,
-    TlsVersion,
+    EtcdMember, EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, PeerFiles, Role,
+    Settings, TlsPolicy, TlsVersion,
 };
 pub use setup::renew_if_invalid;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::etcd_url::EtcdUrl;
 use super::memory::MemoryBudget;
 pub use crate::pki::Role;
-pub use crate::tls::{ExternalFiles, TlsPolicy, TlsVersion};
+pub use crate::tls::{ExternalFiles, PeerFiles, TlsPolicy, TlsVersion};
 pub use crate::wal::LogIo;
 
 /// A cluster member, as listed in every node's configuration.
@@ -82,6 +82,19 @@ pub struct HttpPort {
     pub metrics_token: Option<PathBuf>,
 }
 
+/// The additional settings of a node that `quicraft etcd` started. Such a node has no `certs`
+/// directory and no native port, and the peer address of each member is a list of URLs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EtcdMember {
+    /// The directory that contains the [`MemberFile`](super::MemberFile). It differs from `data`
+    /// while new data is staged in a subdirectory.
+    pub dir: PathBuf,
+    /// The peer certificates; `None` if members are not authenticated.
+    pub peer_files: Option<PeerFiles>,
+    /// The hosts in the node's self-signed certificate.
+    pub hosts: Vec<String>,
+}
+
 /// The settings of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
@@ -101,6 +114,7 @@ pub struct Settings {
     pub http: HttpPort,
     /// All members of the cluster, this one included.
     pub members: Vec<Member>,
+    pub etcd_member: Option<EtcdMember>,
     /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
     /// Minimum time without a leader before an election starts.

@@ -8,12 +8,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
 use super::joined::{Joined, KnownMember};
-use super::{Error, Member, Settings};
+use super::{Error, Member, MemberFile, Settings};
 use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
 use crate::pki::{self, Authority, Credentials, IssueParams};
 use crate::proto::level::Levels;
+use crate::quic::EtcdPeers;
 use crate::raft::{Config, Contact, DataId, NodeId, TICK_MS};
+use crate::tls::PeerTls;
 use crate::{store, wal};
 
 /// This node's entry in the configured member list.
@@ -30,6 +32,11 @@ pub(super) fn own_member(settings: &Settings) -> Result<&Member, Error> {
 /// # Errors
 /// If the files are unusable or belong to another node.
 pub(super) fn load_credentials(settings: &Settings) -> Result<Credentials, Error> {
+    if let Some(member) = &settings.etcd_member {
+        let MemberFile { cluster, secret, .. } = MemberFile::load(&member.dir)?;
+        let identity = pki::Identity::node(&cluster, &settings.name);
+        return Ok(Credentials::self_signed(identity, &member.hosts, secret.as_bytes())?);
+    }
     renew_if_invalid(settings)?;
     let Settings { certs, name, .. } = settings;
     let credentials = Credentials::load(certs, name)?;
@@ -38,6 +45,20 @@ pub(super) fn load_credentials(settings: &Settings) -> Result<Credentials, Error
         return Ok(credentials);
     }
     Err(Error::WrongCertificate { certificate: identity.to_string(), name: name.clone() })
+}
+
+/// Loads the peer transport of a node that `quicraft etcd` started; `None` for any other node.
+///
+/// # Errors
+/// [`Error::PeerFiles`].
+pub(super) fn etcd_peers(
+    settings: &Settings,
+    credentials: &Credentials,
+) -> Result<Option<EtcdPeers>, Error> {
+    let Some(member) = &settings.etcd_member else { return Ok(None) };
+    let tls = PeerTls::load(member.peer_files.as_ref(), credentials);
+    let tls = tls.map_err(|error| Error::PeerFiles(error.to_string()))?;
+    Ok(Some(EtcdPeers::new(tls, &credentials.identity().cluster)))
 }
 
 /// Renews the node's certificate if it is not valid at the current time, as a running node would.
@@ -148,11 +169,16 @@ pub(super) fn open_options(
 
 fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) -> node::Settings {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let (mut configured, mut seeds) = (configured(settings), seeds(joined));
+    if settings.etcd_member.is_some() {
+        // As in etcd, the URLs in the log take precedence over those of the first start.
+        seeds.append(&mut configured);
+    }
     node::Settings {
         name: settings.name.clone(),
         cluster: cluster.to_owned(),
-        configured: configured(settings),
-        seeds: seeds(joined),
+        configured,
+        seeds,
         value_bytes_max: settings.value_bytes_max,
         txn_operations_max: settings.txn_operations_max,
         store_bytes_max: settings.store_bytes_max,

@@ -206,6 +206,12 @@ macro_rules! verify_signatures {
     };
 }
 
+// Declared after the macro, which it uses.
+#[cfg(feature = "server")]
+mod etcd_peers;
+#[cfg(feature = "server")]
+pub use etcd_peers::{PeerFiles, PeerTls};
+
 static ALGORITHMS: LazyLock<WebPkiSupportedAlgorithms> =
     LazyLock::new(|| aws_lc_rs::default_provider().signature_verification_algorithms);
 

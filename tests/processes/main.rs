@@ -20,6 +20,7 @@ mod deployment;
 mod diagnostics;
 mod disk_images;
 mod divergence;
+mod etcd_cluster;
 mod examples;
 mod exit_codes;
 mod export_import;

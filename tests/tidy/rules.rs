@@ -102,6 +102,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "settings.rs",
             "joined.rs",
             "error.rs",
+            "member_file.rs",
             "membership.rs",
             "activity.rs",
             "tokens.rs",

@@ -53,6 +53,10 @@ pub(super) const DOWNGRADE_FORMAT: Error =
 pub(super) const DOWNGRADE_TARGET: Error =
     Error(Code::InvalidArgument, "invalid downgrade target version");
 pub(super) const MEMBER_UNKNOWN: Error = Error(Code::NotFound, "member not found");
+pub(super) const PEER_URLS_EXIST: Error =
+    Error(Code::FailedPrecondition, "Peer URLs already exists");
+pub(super) const PEER_URLS_INVALID: Error =
+    Error(Code::InvalidArgument, "given member URLs are invalid");
 /// Rejects removing the last voter. The code is `Unknown`, because etcd assigns this error none.
 pub(super) const LAST_VOTER: Error =
     Error(Code::Unknown, "re-configuration failed due to not enough started members");

@@ -266,6 +266,7 @@ fn server_code(error: &server::Error) -> u8 {
         Server::Credentials(error) if error.is_transient() => 1,
         Server::Credentials(_)
         | Server::EtcdFiles(_)
+        | Server::PeerFiles(_)
         | Server::WrongCertificate { .. }
         | Server::NotAMember(_)
         | Server::ReadOnly(_)
@@ -275,6 +276,7 @@ fn server_code(error: &server::Error) -> u8 {
             | Data::Log(wal::Error::Foreign { .. } | wal::Error::Version { .. }),
         ) => 2,
         Server::Joining(_)
+        | Server::AlreadyRunning { .. }
         | Server::Data(
             Data::NotEmpty(_) | Data::WasMember { .. } | Data::Log(wal::Error::Locked { .. }),
         ) => 4,

@@ -1,28 +1,286 @@
-//! Bootstraps the cluster that etcd's flags describe.
+//! Translates etcd's cluster flags into the node's settings and its first start.
+//!
+//! The `--initial-*` flags apply only to a data directory without a member. They are then saved in
+//! the [`MemberFile`], so that the same command line restarts the node.
 
+use std::collections::BTreeSet;
+use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
-use super::options::Options;
-use crate::cli::console::{Failure, Result};
-use crate::config::Config;
-use crate::server::{self, Overview, Settings};
+use aws_lc_rs::digest::{SHA256, digest};
 
-/// Completes the settings in `keys` with those of the member.
-pub(super) fn config(options: &Options, mut keys: Vec<(&'static str, String)>) -> Result<Config> {
-    if options.is_existing || options.initial_cluster.len() > 1 {
-        return Err(Failure::usage("only a single member is supported"));
+use super::options::{InitialMember, Options, TlsOptions};
+use super::url::Url;
+use crate::cli::console::{Failure, Result};
+use crate::cli::host::etcd_member::explain;
+use crate::config::Config;
+use crate::proto::address::check_address;
+use crate::proto::limits::MEMBERS_MAX;
+use crate::server::{
+    self, EtcdMember, ExternalFiles, KnownMember, Member, MemberFile, Overview, PeerFiles, Phase,
+    Settings,
+};
+
+/// Builds the node's configuration from the other settings in `keys` and from the cluster flags.
+pub(super) fn config(options: &Options, keys: Vec<(&'static str, String)>) -> Result<Config> {
+    let mut config = Config::load(None, |_| None, &keys, None)?;
+    let peer_files = peer_files(options)?;
+    if peer_files.is_none() {
+        config.warnings.push(
+            "peers are not authenticated: anyone who can reach the peer port can read and change \
+             all data. Use https:// peer URLs with --peer-cert-file, --peer-key-file and \
+             --peer-trusted-ca-file"
+                .to_owned(),
+        );
     }
-    keys.push(("name", options.name.clone()));
-    keys.extend(
-        options.listen_peer_urls[0].socket_address().map(|it| ("peer_listen", it.to_string())),
-    );
-    Ok(Config::load(None, |_| None, &keys, None)?)
+    let MemberFile { name, members, .. } = member_file(options, &mut config.warnings)?;
+    let member = |(id, KnownMember { name, peer, client })| Member {
+        id,
+        name,
+        peer_address: peer,
+        client_address: client,
+    };
+    let hosts = options
+        .advertise_client_urls
+        .iter()
+        .chain(&options.listen_client_urls)
+        .map(Url::host)
+        .chain(["localhost", "127.0.0.1"]);
+    let hosts = hosts.map(|host| host.trim_end_matches('.').to_owned()).collect();
+    config.settings = Settings {
+        name,
+        members: (1..).zip(members).map(member).collect(),
+        peer_listen: peer_listen(options, &mut config.warnings)?,
+        client_listen: None,
+        etcd_member: Some(EtcdMember { dir: options.data_dir.clone(), peer_files, hosts }),
+        ..config.settings
+    };
+    Ok(config)
 }
 
-/// Creates the data directory on the first start.
-pub(super) async fn prepare_data(_: &Options, settings: &Settings, _: &Arc<Overview>) -> Result {
-    match server::init(settings) {
-        Ok(()) | Err(server::Error::Data(crate::node::Error::NotEmpty(_))) => Ok(()),
-        Err(error) => Err(error.into()),
+/// Bootstraps or joins if the data directory holds no member. Otherwise forces a new cluster on
+/// request, and checks that the member is not already running.
+pub(super) async fn prepare_data(
+    options: &Options,
+    settings: &Settings,
+    overview: &Arc<Overview>,
+) -> Result {
+    if MemberFile::is_established(&settings.data)? {
+        return Ok(server::check_etcd_member_stopped(settings).await?);
+    }
+    if !options.is_existing {
+        return server::init(settings).map_err(explain);
+    }
+    overview.activity().enter(Phase::Joining);
+    let others = options.initial_cluster.iter().filter(|member| member.name != options.name);
+    let others: Vec<String> = others.map(|member| joined(&member.peer_urls)).collect();
+    server::join_etcd_cluster(settings, &others).await.map_err(explain)
+}
+
+/// Reads the member file, or writes it from the flags if the directory holds no member yet.
+fn member_file(options: &Options, warnings: &mut Vec<String>) -> Result<MemberFile> {
+    let data = &options.data_dir;
+    if MemberFile::is_established(data)? {
+        let file = MemberFile::read(data).map_err(server::Error::from)?.ok_or_else(|| {
+            Failure::usage(format!(
+                "{} belongs to a node that was not created with etcd's flags: start it with \
+                 `quicraft node`, or choose another --data-dir",
+                data.display()
+            ))
+        })?;
+        if file.name != options.name {
+            warnings.push(format!("ignoring --name: this member was created as {}", file.name));
+        }
+        return Ok(file);
+    }
+    let members = initial_members(options, warnings)
+        .map_err(|why| Failure::usage(format!("invalid --initial-cluster: {why}")))?;
+    let file = MemberFile::new(cluster_name(options), options.name.clone(), members)?;
+    file.write(data).map_err(server::Error::from)?;
+    Ok(file)
+}
+
+/// The members that bootstrap the cluster, or only this member if it joins.
+fn initial_members(
+    options: &Options,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<KnownMember>, String> {
+    let Options { name, initial_cluster: all, advertise_peer_urls, .. } = options;
+    let own = all.iter().find(|member| member.name == *name);
+    let own = own.ok_or_else(|| format!("it does not contain this member's --name, {name}"))?;
+    if BTreeSet::from_iter(&own.peer_urls) != BTreeSet::from_iter(advertise_peer_urls) {
+        warnings.push(format!(
+            "--initial-advertise-peer-urls differs from --initial-cluster; using {}",
+            joined(&own.peer_urls)
+        ));
+    }
+    if all.len() > MEMBERS_MAX {
+        return Err(format!("it has {} members; the maximum is {MEMBERS_MAX}", all.len()));
+    }
+    let mut seen = BTreeSet::new();
+    for url in all.iter().flat_map(|member| &member.peer_urls) {
+        if !seen.insert(url) {
+            return Err(format!("{url} appears twice"));
+        }
+        // Nobody dials the only member of a cluster.
+        if let Some(why) = check_address(&url.address).err().filter(|_| all.len() > 1) {
+            return Err(format!("cannot connect to {url}: {why}"));
+        }
+    }
+    let known = |InitialMember { name, peer_urls }: &InitialMember| {
+        server::check_member_name(name)?;
+        Ok(KnownMember { name: name.clone(), peer: joined(peer_urls), client: String::new() })
+    };
+    all.iter().filter(|member| !options.is_existing || member.name == *name).map(known).collect()
+}
+
+/// Derives the cluster's full name from the token and the initial members, in whatever order they
+/// were given. A joining node replaces it with the name that the cluster reports.
+fn cluster_name(options: &Options) -> String {
+    let mut text = format!("\"{}\"", options.cluster_token);
+    for InitialMember { name, peer_urls } in &options.initial_cluster {
+        for url in BTreeSet::from_iter(peer_urls) {
+            text.push_str(&format!(",{name}={url}"));
+        }
+    }
+    let hash = digest(&SHA256, text.as_bytes());
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    format!("etcd-{}-{}", hex(&hash.as_ref()[..4]), hex(&hash.as_ref()[4..8]))
+}
+
+fn joined(urls: &[Url]) -> String {
+    urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",")
+}
+
+/// The certificates with which members authenticate each other, if they do.
+fn peer_files(options: &Options) -> Result<Option<PeerFiles>> {
+    let tls = &options.peer_tls;
+    let Some(url) = options.listen_peer_urls.iter().find(|url| url.is_tls) else { return Ok(None) };
+    let TlsOptions { trusted_ca_file: ca, crl_file: crl, allowed_names, allowed_hosts, .. } =
+        tls.clone();
+    let is_restricted = tls.client_cert_auth
+        || ca.is_some()
+        || crl.is_some()
+        || !(allowed_names.is_empty() && allowed_hosts.is_empty());
+    if tls.auto_tls && tls.cert_file.is_none() && !is_restricted {
+        return Ok(None);
+    }
+    if tls.cert_file.is_none() || ca.is_none() {
+        return Err(Failure::usage(format!(
+            "{url} needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or \
+             --peer-auto-tls without any flag that restricts peer certificates"
+        )));
+    }
+    let (cert, key) = (tls.cert_file.clone(), tls.key_file.clone());
+    let client = tls.client_cert_file.is_some().then(|| ExternalFiles {
+        cert: tls.client_cert_file.clone(),
+        key: tls.client_key_file.clone(),
+        ..ExternalFiles::default()
+    });
+    let server = ExternalFiles { cert, key, ca, crl, allowed_names, allowed_hosts };
+    Ok(Some(PeerFiles { server, client, skips_client_hosts: tls.skip_san_verification }))
+}
+
+/// Chooses the one UDP address of the peer port: a wildcard address, an advertised address, or
+/// another address that is not a loopback address, in this order.
+fn peer_listen(options: &Options, warnings: &mut Vec<String>) -> Result<SocketAddr> {
+    let mut found = Vec::new();
+    for url in &options.listen_peer_urls {
+        let resolve = || url.address.to_socket_addrs().ok()?.next();
+        let address = url.socket_address().or_else(resolve);
+        found.push(address.ok_or_else(|| {
+            Failure::usage(format!("invalid --listen-peer-urls: cannot resolve {url}"))
+        })?);
+    }
+    let advertised = &options.advertise_peer_urls;
+    let rank = |address: &SocketAddr| {
+        let has_port = advertised.iter().any(|url| url.port() == address.port());
+        let is_advertised = advertised.iter().any(|url| url.socket_address() == Some(*address));
+        let ip = address.ip();
+        let is_dual = ip == Ipv6Addr::UNSPECIFIED;
+        (!has_port, !is_dual, !ip.is_unspecified(), !is_advertised, ip.is_loopback())
+    };
+    let mut chosen = found.iter().copied().min_by_key(rank).expect("the list is never empty");
+    // In etcd, 0.0.0.0 also accepts IPv6.
+    if chosen.ip().is_unspecified() && advertised.iter().any(|url| url.address.starts_with('[')) {
+        chosen.set_ip(Ipv6Addr::UNSPECIFIED.into());
+    }
+    let is_covered = |other: &SocketAddr| {
+        other.port() == chosen.port() && (chosen.ip().is_unspecified() || other.ip() == chosen.ip())
+    };
+    if !found.iter().all(is_covered) {
+        warnings.push(format!("of --listen-peer-urls, peers can connect only to {chosen}"));
+    }
+    Ok(chosen)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsString;
+
+    use super::super::sources::{self, CommandLine};
+    use super::*;
+
+    fn options(line: &str) -> Options {
+        let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
+        let Ok(CommandLine::Start(values)) = sources::parse(&words) else { panic!("{line}") };
+        Options::new(&values).unwrap()
+    }
+
+    #[test]
+    fn the_cluster_name_depends_on_the_token_and_the_members_but_not_on_their_order() {
+        let name = |rest: &str| cluster_name(&options(&format!("--initial-cluster {rest}")));
+        let usual = name("a=http://a:1,a=http://a:2,b=http://b:1");
+        // Initial members of different versions must agree on the name.
+        assert_eq!(usual, "etcd-0ca94aad-8cba5931");
+        assert_eq!(usual, name("b=http://b:1,a=http://a:2,a=http://a:1,"));
+        assert_ne!(usual, name("a=http://a:1,b=http://b:1"));
+        assert_ne!(usual, name("a=http://a:1,a=http://a:2,b=http://b:1 --initial-cluster-token t"));
+    }
+
+    #[test]
+    fn an_unusable_member_list_is_rejected() {
+        for (list, why) in [
+            ("b=http://b:1", "does not contain"),
+            ("a=http://a:1,b=http://a:1", "appears twice"),
+            ("a=http://a:1,b=http://0.0.0.0:1", "wildcard"),
+            ("a=http://a:1,=http://b:1", "invalid member name"),
+        ] {
+            let options = options(&format!("--name a --initial-cluster {list}"));
+            let error = initial_members(&options, &mut Vec::new()).unwrap_err();
+            assert!(error.contains(why), "{list}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_peer_port_is_the_listen_address_that_other_members_can_reach() {
+        for (listen, advertise, expected, warns) in [
+            ("http://127.0.0.1:1,http://10.0.0.1:1", "http://db:1", "10.0.0.1:1", true),
+            ("http://10.0.0.1:1,http://10.0.0.2:1", "http://10.0.0.2:1", "10.0.0.2:1", true),
+            ("http://0.0.0.0:1,http://[::]:1", "http://db:1", "[::]:1", false),
+            ("http://0.0.0.0:1", "http://[2001:db8::1]:1", "[::]:1", false),
+            ("http://localhost:0", "http://localhost:2380", "127.0.0.1:0", false),
+        ] {
+            let line =
+                format!("--listen-peer-urls {listen} --initial-advertise-peer-urls {advertise}");
+            let mut warnings = Vec::new();
+            let chosen = peer_listen(&options(&line), &mut warnings).unwrap().to_string();
+            assert_eq!((&*chosen, !warnings.is_empty()), (expected, warns), "{line}");
+        }
+    }
+
+    #[test]
+    fn https_never_falls_back_to_unauthenticated_peers() {
+        let files =
+            |rest: &str| peer_files(&options(&format!("--listen-peer-urls https://[::]:1 {rest}")));
+        assert_eq!(files("--peer-auto-tls").unwrap(), None);
+        for rest in [
+            "",
+            "--peer-cert-file c --peer-key-file k",
+            "--peer-auto-tls --peer-client-cert-auth",
+            "--peer-auto-tls --peer-cert-allowed-cn etcd",
+        ] {
+            assert!(files(rest).is_err(), "{rest}");
+        }
     }
 }

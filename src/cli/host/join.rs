@@ -367,7 +367,10 @@ async fn has_leader(settings: &Settings) -> bool {
 /// Returns the callback that rejoins a node after data loss. It retries without a deadline.
 pub(crate) fn rejoin_callback(settings: &Settings) -> impl Fn(Manage, Vec<String>) -> JoinFuture {
     let settings = settings.clone();
-    move |request, endpoints| {
+    move |request, endpoints| -> JoinFuture {
+        if settings.etcd_member.is_some() {
+            return Box::pin(server::rejoin_etcd_cluster(settings.clone(), request));
+        }
         let options = options(&settings, endpoints);
         Box::pin(async move {
             let result = request_join(options, &request, None).await;

@@ -4,6 +4,7 @@
 pub(super) mod cluster;
 mod enroll;
 pub(super) mod etcd_data;
+pub(super) mod etcd_member;
 mod first_start;
 mod join;
 mod listeners;

@@ -22,7 +22,7 @@ use tracing::{info, warn};
 
 use self::notify::SystemdNotifier;
 use super::enroll::{TokenJoin, enroll};
-use super::{etcd_data, first_start, join, log, stop};
+use super::{etcd_data, etcd_member, first_start, join, log, stop};
 use crate::cli::admin::debug::Archive;
 use crate::cli::console::{
     Failure, Format, NodeFlags, Output, Result, client_file, environment, eprint_line, print_line,
@@ -326,7 +326,7 @@ fn run_with_restarts(
                     }
                     restarts += 1;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return etcd_member::exit(&config.settings, error),
             }
         }
         Err(Failure::new(

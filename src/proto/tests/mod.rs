@@ -101,6 +101,8 @@ fn golden(kind: FrameKind) -> String {
         FrameKind::SnapshotWanted => frames::<SnapshotWanted>(kind),
         FrameKind::StateHash => frames::<StateHash>(kind),
         FrameKind::Resources => frames::<super::peer::Resources>(kind),
+        FrameKind::StartRequest => frames::<super::peer::StartRequest>(kind),
+        FrameKind::StartResponse => frames::<super::peer::StartResponse>(kind),
         FrameKind::SyncTime => frames::<SyncTime>(kind),
         FrameKind::SnapshotSkip => frames::<SnapshotSkip>(kind),
         FrameKind::FetchKeys => frames::<FetchKeys>(kind),

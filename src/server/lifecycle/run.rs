@@ -90,13 +90,15 @@ pub async fn run(
     let watch = certificates::watch(settings, keyring.clone(), seen, ports.by_kind(), revocations);
     let links = Links::new(LinkContext {
         endpoint: ports.peer.clone(),
+        etcd_peers: ports.etcd_peers.clone(),
         own,
         data,
         advertised: own_member(settings)?.clone(),
         promise_ms,
         service: Arc::clone(&service),
     });
-    let peers = accept::PeerListener { receiver, service: Arc::clone(&service) };
+    let etcd_peers = ports.etcd_peers.clone();
+    let peers = accept::PeerListener { receiver, service: Arc::clone(&service), etcd_peers };
     task::spawn(Arc::new(peers).accept(ports.peer.clone()));
     start_frontends(Arc::clone(&service), ports.client.clone(), keyring);
     let mut background = spawn_background(&service, overview, watch, own_member(settings)?);

@@ -152,6 +152,22 @@ impl Gate {
         }
     }
 
+    /// Acquires a connection permit for this principal, or closes the connection.
+    fn permit_or_close(
+        self: &Arc<Gate>,
+        connection: &Connection,
+        principal: String,
+    ) -> Option<ConnectionPermit> {
+        let permit = self.acquire(principal.clone());
+        if permit.is_none() {
+            let reason = format!("too many connections from {principal} or in total");
+            connection.close(Closing::TooManyConnections.into(), reason.as_bytes());
+            self.refusals
+                .warn(&reason, format!("connection refused on the {}: {reason}", self.port));
+        }
+        permit
+    }
+
     /// Acquires a connection permit for this principal, if the limits allow it.
     fn acquire(self: &Arc<Gate>, principal: String) -> Option<ConnectionPermit> {
         let mut state = self.state.lock();
@@ -232,14 +248,19 @@ impl Admitted {
         let gate = Arc::clone(&half_open.gate);
         drop(half_open);
         let (connection, identity) = accepted.inspect_err(|error| gate.on_failed(error)).ok()?;
-        let permit = gate.acquire(identity.to_string());
-        if permit.is_none() {
-            let reason = format!("too many connections from {identity} or in total");
-            connection.close(Closing::TooManyConnections.into(), reason.as_bytes());
-            gate.refusals
-                .warn(&reason, format!("connection refused on the {}: {reason}", gate.port));
-        }
-        permit.map(|permit| (connection, identity, permit))
+        let permit = gate.permit_or_close(&connection, identity.to_string())?;
+        Some((connection, identity, permit))
+    }
+
+    /// Like [`Admitted::accept`], for a peer without an identity, which is counted by its address.
+    pub(crate) async fn accept_by_address(self) -> Option<(Connection, ConnectionPermit)> {
+        let Admitted { incoming, half_open } = self;
+        let accepted = quic::handshake(incoming).await;
+        let gate = Arc::clone(&half_open.gate);
+        drop(half_open);
+        let connection = accepted.inspect_err(|error| gate.on_failed(error)).ok()?;
+        let permit = gate.permit_or_close(&connection, connection.remote_address().to_string())?;
+        Some((connection, permit))
     }
 }
 

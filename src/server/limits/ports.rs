@@ -11,7 +11,8 @@ use super::gate::Gate;
 use super::handshakes::Handshakes;
 use crate::pki::Credentials;
 use crate::proto::closing::Closing;
-use crate::quic::{self, PortKind};
+use crate::quic::{self, EtcdPeers, PortKind};
+use crate::server::setup::etcd_peers;
 use crate::server::{Error, MemoryBudget, Settings};
 
 /// The QUIC endpoints for clients and peers.
@@ -19,6 +20,8 @@ pub(crate) struct Ports {
     /// `None` if the native port is disabled.
     pub(crate) client: Option<Endpoint>,
     pub(crate) peer: Endpoint,
+    /// Set if the node was started by `quicraft etcd`.
+    pub(crate) etcd_peers: Option<EtcdPeers>,
 }
 
 impl Ports {
@@ -37,13 +40,19 @@ impl Ports {
         };
         let client = settings.client_listen.map(|at| bind(PortKind::Client, at, &gates.client));
         let client = client.transpose()?;
-        let peer = bind(PortKind::Peer, settings.peer_listen, &gates.peer)?;
-        Ok(Ports { client, peer })
+        let etcd_peers = etcd_peers(settings, credentials)?;
+        let peer = match &etcd_peers {
+            Some(peers) => peers.listen(settings.peer_listen, secret, gates.peer.dropped())?,
+            None => bind(PortKind::Peer, settings.peer_listen, &gates.peer)?,
+        };
+        Ok(Ports { client, peer, etcd_peers })
     }
 
+    /// The endpoints that use the node's credentials.
     pub(crate) fn by_kind(&self) -> Vec<(PortKind, Endpoint)> {
         let client = self.client.clone().map(|client| (PortKind::Client, client));
-        client.into_iter().chain([(PortKind::Peer, self.peer.clone())]).collect()
+        let peer = self.etcd_peers.is_none().then(|| (PortKind::Peer, self.peer.clone()));
+        client.into_iter().chain(peer).collect()
     }
 
     /// Closes both endpoints, waits briefly for the final packets to be sent, and frees the ports.

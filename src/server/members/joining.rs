@@ -105,7 +105,7 @@ pub fn other_endpoints(settings: &Settings) -> Vec<String> {
 
 /// The latest membership in the data directory. It is empty after any error, which the start of the
 /// node then reports.
-fn known_membership(settings: &Settings) -> Membership {
+pub(crate) fn known_membership(settings: &Settings) -> Membership {
     let read = || -> Result<Membership, Error> {
         let identity = open_options(settings, &load_credentials(settings)?)?.identity;
         let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());

@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::intake::Receiver;
 use super::streams::Frames;
-use super::{addresses, discovery, fetch, forwarded, reports};
+use super::{addresses, discovery, etcd_members, fetch, forwarded, reports};
 use crate::node::{PeerRejection, decode_message};
 use crate::pki::IdentityKind;
 use crate::proto::closing::Closing;
@@ -20,7 +20,7 @@ use crate::proto::handshake::{VERSIONS, Versions};
 use crate::proto::limits::{CONTACT_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::proto::peer::PeerHello;
 use crate::proto::{self, Malformed};
-use crate::quic::{self, FrameReader};
+use crate::quic::{self, EtcdPeers, FrameReader};
 use crate::raft::{Contact, Message, PeerMessage, PeerState};
 use crate::server::membership::{RemotePeer, check_contact};
 use crate::server::{Error, Service};
@@ -32,6 +32,8 @@ pub(crate) struct PeerListener {
     /// Receives snapshots; `None` during a repair.
     pub(crate) receiver: Option<Receiver>,
     pub(crate) service: Arc<Service>,
+    /// Set if the node was started by `quicraft etcd`.
+    pub(crate) etcd_peers: Option<EtcdPeers>,
 }
 
 impl PeerListener {
@@ -41,10 +43,15 @@ impl PeerListener {
             let Some(admitted) = self.service.limits.gates.peer.admit(incoming) else { continue };
             let listener = Arc::clone(&self);
             task::spawn(async move {
+                if let Some(peers) = &listener.etcd_peers {
+                    let accepted = etcd_members::accept(admitted, peers, &listener.service).await;
+                    let Some((connection, _permit)) = accepted else { return };
+                    return listener.serve_connection(connection, None).await;
+                }
                 let Some((connection, identity, _permit)) = admitted.accept().await else { return };
                 match identity.who {
                     IdentityKind::Node { name } => {
-                        let served = listener.serve_connection(connection.clone(), name);
+                        let served = listener.serve_connection(connection.clone(), Some(name));
                         quic::while_valid(&connection, &listener.service.keyring, served).await;
                     }
                     IdentityKind::Client { .. } => {}
@@ -54,7 +61,10 @@ impl PeerListener {
     }
 
     /// Waits for the peer's hello, then serves the connection while the peer remains a member.
-    async fn serve_connection(self: &Arc<Self>, connection: Connection, name: String) {
+    /// `certified` is the name in the peer's certificate, if it has one.
+    async fn serve_connection(self: &Arc<Self>, connection: Connection, certified: Option<String>) {
+        let is_name_certified = certified.is_some();
+        let name = certified.unwrap_or_else(|| connection.remote_address().to_string());
         let received = timeout(HELLO_TIMEOUT, read_hello(&connection)).await;
         let (hello, mut reader, frames) = match received {
             Ok(Ok(received)) => received,
@@ -75,14 +85,23 @@ impl PeerListener {
                 return;
             }
         };
-        let peer = Arc::new(RemotePeer { hello, name });
         let mut admission = self.service.membership.admission.subscribe();
-        let verdict = admission.borrow_and_update().authorize(&peer.hello, &peer.name);
+        let known = Arc::clone(&admission.borrow_and_update());
+        let claimed = known.name_of(hello.from).filter(|_| !is_name_certified);
+        let name = claimed.map_or(name, str::to_owned);
+        let peer = Arc::new(RemotePeer { hello, name, is_name_certified });
+        let verdict = peer.authorize(&known);
         match verdict {
             Err(rejection) => return self.refuse(&connection, &peer, &rejection),
             Ok(PeerState::Unknown) => return self.serve_unknown_peer(&connection).await,
-            Ok(_) => self.register(&connection, &peer),
+            Ok(_) => {}
         }
+        if let Some(peers) = &self.etcd_peers
+            && !etcd_members::check_host(&connection, &peer, peers, &self.service)
+        {
+            return;
+        }
+        self.register(&connection, &peer);
         reader.set_frame_bytes_max(PEER_FRAME_BYTES_MAX);
         self.spawn_read(&connection, reader, frames, &peer);
         let changed = async {
@@ -90,7 +109,7 @@ impl PeerListener {
                 if admission.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
-                let verdict = admission.borrow_and_update().authorize(&peer.hello, &peer.name);
+                let verdict = peer.authorize(&admission.borrow_and_update());
                 if let Err(rejection) = verdict {
                     return rejection;
                 }
@@ -114,6 +133,10 @@ impl PeerListener {
         quic::widen(connection);
         self.service.monitoring.traffic.opened(from, connection);
         self.service.inbox.update(|input| input.levels.push((from, level)));
+        if self.etcd_peers.is_some() {
+            // Only `MemberUpdate` changes the URLs of these members.
+            return;
+        }
         let name = peer.name.clone();
         if let Err(why) = check_contact([&peer_address, &client_address]) {
             let text = format!("ignoring the address advertised by {name}: {why}");
@@ -130,7 +153,7 @@ impl PeerListener {
     }
 
     fn refuse(&self, connection: &Connection, peer: &RemotePeer, rejection: &PeerRejection) {
-        let RemotePeer { hello: PeerHello { from, .. }, name } = peer;
+        let RemotePeer { hello: PeerHello { from, .. }, name, .. } = peer;
         let text = format!("rejected node {name}, which claims ID {}: {rejection}", from.0);
         if *rejection == PeerRejection::Outgrown {
             let at = text::sanitize_fragment(&peer.hello.client_address);

@@ -79,7 +79,9 @@ fn is_linked_at(service: &Service, member: NodeId, address: &str) -> bool {
 pub(crate) async fn watch_own(service: Arc<Service>, own: Member) {
     let Member { name, peer_address, client_address, .. } = own;
     let contact = Contact { name, peer_address, client_address };
-    tokio::join!(announce_own(&service, &contact), watch_for_loss(&service, &contact));
+    if !contact.has_urls() {
+        tokio::join!(announce_own(&service, &contact), watch_for_loss(&service, &contact));
+    }
 }
 
 async fn announce_own(service: &Service, contact: &Contact) {

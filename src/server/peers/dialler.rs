@@ -24,7 +24,7 @@ use crate::proto::handshake::{TailWith, VERSIONS};
 use crate::proto::level::Levels;
 use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{LeasePromise, PeerHello};
-use crate::quic::{self, FrameWriter, PortKind};
+use crate::quic::{self, EtcdPeers, FrameWriter, PortKind, Purpose};
 use crate::raft::{DataId, NodeId};
 use crate::server::{Member, Phase, Service};
 use crate::{proto, server, task, text};
@@ -32,6 +32,8 @@ use crate::{proto, server, task, text};
 /// State shared by all peer links.
 pub(crate) struct LinkContext {
     pub(crate) endpoint: Endpoint,
+    /// Set if the node was started by `quicraft etcd`.
+    pub(crate) etcd_peers: Option<EtcdPeers>,
     pub(crate) own: NodeId,
     pub(crate) data: DataId,
     /// The addresses that this node advertises to its peers.
@@ -42,8 +44,26 @@ pub(crate) struct LinkContext {
 }
 
 impl LinkContext {
+    /// Dials the peer port of the member `name` at all of its addresses.
+    pub(crate) async fn dial(
+        &self,
+        name: &str,
+        addresses: &[String],
+    ) -> Result<Connection, quic::Error> {
+        if let Some(peers) = &self.etcd_peers {
+            let connection = peers.dial(&self.endpoint, addresses, Purpose::Member).await?;
+            task::spawn(peers.clone().close_when_invalid(connection.clone()));
+            return Ok(connection);
+        }
+        let credentials = self.service.credentials();
+        let kind = PortKind::Peer;
+        Ok(quic::dial_anywhere(&self.endpoint, addresses, name, &credentials, kind).await?.0)
+    }
+
     /// Builds the hello, which is the first message on a peer connection.
     pub(crate) fn hello(&self, to: NodeId, to_data: Option<DataId>) -> PeerHello {
+        // A member with peer URLs advertises no address.
+        let advertised = Some(&self.advertised).filter(|_| self.etcd_peers.is_none());
         PeerHello {
             versions: VERSIONS,
             from: self.own,
@@ -51,8 +71,8 @@ impl LinkContext {
             to,
             to_data,
             bootstrap: self.service.membership.admission.borrow().bootstrap().cloned(),
-            peer_address: self.advertised.peer_address.clone(),
-            client_address: self.advertised.client_address.clone(),
+            peer_address: advertised.map(|it| it.peer_address.clone()).unwrap_or_default(),
+            client_address: advertised.map(|it| it.client_address.clone()).unwrap_or_default(),
             level: Levels::OWN.highest,
             tail: TailWith(LeasePromise::of(self.promise_ms)),
         }
@@ -163,7 +183,7 @@ impl Dialler {
                     if has_stopped {
                         tracing::debug!("cannot reach {name}: {error}");
                     } else {
-                        self.report(&mut reported, format!("cannot reach {name}: {error}"));
+                        self.report(&mut reported, self.describe(&error));
                     }
                 }
             }
@@ -209,6 +229,14 @@ impl Dialler {
         }
     }
 
+    fn describe(&self, error: &Error) -> String {
+        let hint = match error {
+            Error::Transport(error) if self.context.etcd_peers.is_some() => quic::udp_hint(error),
+            Error::Transport(_) | Error::NoAddress => None,
+        };
+        format!("cannot reach {}: {error}{}", self.name, hint.unwrap_or_default())
+    }
+
     fn set_unreachable(&self, silence: Option<Unreachable>) {
         self.context.service.monitoring.traffic.set_unreachable(self.to, silence);
     }
@@ -236,11 +264,7 @@ impl Dialler {
         if addresses.is_empty() {
             return Err(Error::NoAddress);
         }
-        let LinkContext { endpoint, service, .. } = &*self.context;
-        let credentials = service.credentials();
-        let kind = PortKind::Peer;
-        let dialled = quic::dial_anywhere(endpoint, &addresses, &self.name, &credentials, kind);
-        let (connection, _) = dialled.await?;
+        let connection = self.context.dial(&self.name, &addresses).await?;
         let control = open(&connection, CONTROL_PRIORITY, CONTROL_BYTES_MAX).await?;
         let hello = self.context.hello(self.to, self.data);
         let sent = control.push(|buffer| {
@@ -248,7 +272,7 @@ impl Dialler {
         });
         sent.map_err(|_| quic::Error::Truncated)?;
         let append = open(&connection, APPEND_PRIORITY, APPEND_BYTES_MAX).await?;
-        service.monitoring.traffic.opened(self.to, &connection);
+        self.context.service.monitoring.traffic.opened(self.to, &connection);
         Ok(Established { connection, control, append })
     }
 }

@@ -17,7 +17,6 @@ use crate::proto;
 use crate::proto::closing::Closing;
 use crate::proto::frame::FrameKind;
 use crate::proto::peer::MEMBERS_BYTES_MAX;
-use crate::quic::{self, PortKind};
 use crate::raft::{MembershipAt, NodeId};
 use crate::server::{Error, Service};
 
@@ -31,11 +30,7 @@ pub(crate) async fn query(common: Arc<LinkContext>, name: String, addresses: Vec
 }
 
 async fn query_at(common: &LinkContext, name: &str, addresses: &[String]) -> Option<MembershipAt> {
-    let endpoint = &common.endpoint;
-    let credentials = common.service.credentials();
-    let kind = PortKind::Peer;
-    let dialled = quic::dial_anywhere(endpoint, addresses, name, &credentials, kind).await;
-    let (connection, _) = dialled.ok()?;
+    let connection = common.dial(name, addresses).await.ok()?;
     let members = query_on(&connection, common).await;
     connection.close(Closing::Done.into(), b"asked");
     members

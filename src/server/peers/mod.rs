@@ -5,11 +5,14 @@
 //! snapshots (`snapshots`, `intake`), client writes forwarded to the leader (`forward`,
 //! `forwarded`), repair data (`fetch`), membership queries (`discovery`) and health reports
 //! (`reports`). `addresses` verifies advertised addresses, and `streams` has the stream helpers.
+//! Under `quicraft etcd`, `etcd_members` admits connections, and `start` sends the requests of a
+//! node that is not running as a member yet.
 
 pub(super) mod accept;
 pub(super) mod addresses;
 pub(super) mod dialler;
 pub(super) mod discovery;
+mod etcd_members;
 pub(super) mod fetch;
 pub(super) mod forward;
 mod forwarded;
@@ -17,4 +20,5 @@ pub(super) mod intake;
 pub(super) mod links;
 mod reports;
 pub(super) mod snapshots;
+pub(super) mod start;
 mod streams;

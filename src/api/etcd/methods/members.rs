@@ -4,6 +4,7 @@ use tonic::Status;
 
 use super::{Call, Result, errors, pb};
 use crate::auth::{Access, Verb};
+use crate::proto::address::{check_address, url_address};
 use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
 use crate::server::retry_until;
 
@@ -20,21 +21,72 @@ pub(crate) async fn list(
     Ok(pb::MemberListResponse { header, members })
 }
 
-/// Always fails: a node adds itself to the cluster, using its own certificate.
-pub(crate) async fn add(call: Call, _: pb::MemberAddRequest) -> Result<pb::MemberAddResponse> {
-    call.authorize(Verb::Manage)?;
-    let text = "etcdserver: to add a member, start the new node with `quicraft node --join`";
-    Err(Status::unimplemented(text))
+/// Reserves a member for the node that starts with these peer URLs. A voter is listed as such, but
+/// is a learner until it has caught up, so that it cannot cost the cluster its quorum.
+pub(crate) async fn add(
+    call: Call,
+    request: pb::MemberAddRequest,
+) -> Result<pb::MemberAddResponse> {
+    require_urls(&call, "to add a member, start the new node with `quicraft node --join`").await?;
+    let urls = free_urls(&call, &request.peer_ur_ls, None)?;
+    let add = Manage::Add {
+        name: urls.clone(),
+        peer_address: urls,
+        client_address: String::new(),
+        data: 0,
+        stays: request.is_learner,
+        rejoins: false,
+    };
+    let id = call.shared.member_id(manage(&call, add).await?);
+    let (header, members) = current_members(&call);
+    let member = members.iter().find(|member| member.id == id).cloned();
+    Ok(pb::MemberAddResponse {
+        header,
+        member: Some(member.ok_or(errors::MEMBER_UNKNOWN)?),
+        members,
+    })
 }
 
-/// Always fails: members advertise their own addresses.
+/// Replaces a member's peer URLs.
 pub(crate) async fn update(
     call: Call,
-    _: pb::MemberUpdateRequest,
+    request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse> {
+    require_urls(&call, "to change a member's addresses, edit that node's configuration").await?;
+    let id = find(&call, request.id)?.id;
+    let urls = free_urls(&call, &request.peer_ur_ls, Some(id))?;
+    manage(&call, Manage::SetPeerUrls { id, urls }).await?;
+    let (header, members) = current_members(&call);
+    Ok(pb::MemberUpdateResponse { header, members })
+}
+
+/// Fails with `advice` unless `quicraft etcd` started the cluster, and otherwise catches up. Other
+/// nodes join with their own certificates and advertise their own addresses.
+async fn require_urls(call: &Call, advice: &str) -> Result<()> {
     call.authorize(Verb::Manage)?;
-    let text = "etcdserver: to change a member's addresses, edit that node's configuration";
-    Err(Status::unimplemented(text))
+    if !call.service().members().iter().all(has_urls) {
+        return Err(Status::unimplemented(format!("etcdserver: {advice}")));
+    }
+    call.catch_up_all().await
+}
+
+fn has_urls(member: &MemberInfo) -> bool {
+    url_address(&member.peer_address).is_some()
+}
+
+/// Joins valid peer URLs with commas, if no member other than `owner` has one of them.
+fn free_urls(call: &Call, urls: &[String], owner: Option<u64>) -> Result<String> {
+    let is_valid = |url: &String| url_address(url).is_some_and(|it| check_address(it).is_ok());
+    if !(1..=PEER_URLS_MAX).contains(&urls.len()) || !urls.iter().all(is_valid) {
+        return Err(errors::PEER_URLS_INVALID.into());
+    }
+    let members = call.service().members();
+    let others = members.iter().filter(|member| Some(member.id) != owner);
+    let mut taken = others.flat_map(|member| member.peer_address.split(','));
+    if taken.any(|taken| urls.iter().any(|url| url == taken)) {
+        return Err(errors::PEER_URLS_EXIST.into());
+    }
+    Ok(urls.join(","))
 }
 
 /// Removes a member permanently.
@@ -60,11 +112,11 @@ pub(crate) async fn promote(
     call: Call,
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse> {
-    let MemberInfo { id, kind, .. } = find(&call, request.id)?;
-    if kind != MemberKind::Learner {
+    let member = find(&call, request.id)?;
+    if !is_learner(&call, &member) {
         return Err(errors::NOT_A_LEARNER.into());
     }
-    manage(&call, Manage::Promote { id }).await?;
+    manage(&call, Manage::Promote { id: member.id }).await?;
     let (header, members) = current_members(&call);
     Ok(pb::MemberPromoteResponse { header, members })
 }
@@ -78,12 +130,12 @@ fn find(call: &Call, id: u64) -> Result<MemberInfo> {
         .ok_or_else(|| errors::MEMBER_UNKNOWN.into())
 }
 
-/// Changes the membership, and returns once this node has applied the change.
-async fn manage(call: &Call, manage: Manage) -> Result<()> {
+/// Changes the membership, and returns the member's ID once this node has applied the change.
+async fn manage(call: &Call, manage: Manage) -> Result<u64> {
     call.confirm_auth().await?;
     let service = call.service();
     let managed = retry_until(call.deadline, || service.manage(&call.caller, manage.clone())).await;
-    managed.map_err(|refusal| match refusal {
+    let managed = managed.map_err(|refusal| match refusal {
         Refusal::Invalid { .. } if matches!(manage, Manage::Promote { .. }) => {
             errors::LEARNER_NOT_READY.into()
         }
@@ -91,8 +143,8 @@ async fn manage(call: &Call, manage: Manage) -> Result<()> {
     })?;
     match manage {
         // This node was removed, so it cannot catch up: its peers no longer respond to it.
-        Manage::Remove { id } if id == service.node_id() => Ok(()),
-        _ => call.catch_up_all().await,
+        Manage::Remove { id } if id == service.node_id() => Ok(id),
+        _ => call.catch_up_all().await.map(|()| managed.0),
     }
 }
 
@@ -106,9 +158,23 @@ fn current_members(call: &Call) -> (Option<pb::ResponseHeader>, Vec<pb::Member>)
 fn describe(call: &Call, member: &MemberInfo) -> pb::Member {
     pb::Member {
         id: call.shared.member_id(member.id),
-        name: member.name.clone(),
-        peer_ur_ls: vec![format!("https://{}", member.peer_address)],
+        // A member that has not started yet is named after its URLs.
+        name: if member.name == member.peer_address { String::new() } else { member.name.clone() },
+        peer_ur_ls: if has_urls(member) {
+            member.peer_address.split(',').map(str::to_owned).collect()
+        } else {
+            vec![format!("https://{}", member.peer_address)]
+        },
         client_ur_ls: call.service().etcd_urls(member.id),
-        is_learner: member.kind == MemberKind::Learner,
+        is_learner: is_learner(call, member),
     }
 }
+
+/// Whether the member is a learner that was not added as a voter.
+fn is_learner(call: &Call, member: &MemberInfo) -> bool {
+    let is_voter = has_urls(member) && call.service().membership.is_future_voter(member.id);
+    member.kind == MemberKind::Learner && !is_voter
+}
+
+/// Maximum number of peer URLs of one member.
+const PEER_URLS_MAX: usize = 16;

@@ -1,0 +1,177 @@
+//! Membership changes for members that are identified by their peer URLs, as in etcd.
+//!
+//! Such a member's [`Contact`] has its comma-separated URLs as the peer address, and no client
+//! address. It is added in two steps: an administrator reserves a learner for the URLs, and the
+//! node that starts with these URLs binds the learner to its name and data directory. Until then,
+//! the learner is named after its URLs. The names of removed members are not fenced, because no
+//! node can join without a reservation.
+
+use std::collections::BTreeSet;
+
+use super::{ChangeRefused, Contact, DataId, Learner, Membership, NodeId};
+
+impl Contact {
+    /// Whether the peer address is a list of URLs.
+    pub fn has_urls(&self) -> bool {
+        self.peer_address.contains("://")
+    }
+
+    fn urls(&self) -> BTreeSet<&str> {
+        self.peer_address.split(',').collect()
+    }
+}
+
+impl Membership {
+    /// Reserves a learner for the URLs in `contact`. Repeating the request changes nothing.
+    pub(super) fn with_reservation(
+        &self,
+        contact: &Contact,
+        learner: Learner,
+    ) -> Result<(NodeId, Membership), ChangeRefused> {
+        if let Some((&id, _)) = self.contacts.iter().find(|(_, known)| !known.has_urls()) {
+            return Err(ChangeRefused::NoUrls(id));
+        }
+        if let Some(id) = self.reservation_for(contact) {
+            return Ok((id, self.clone()));
+        }
+        self.check_urls_free(contact, None)?;
+        self.with_learner(contact, DataId(0), learner, false)
+    }
+
+    /// Binds the reserved learner to a node, or adds a learner that replaces the member with the
+    /// same name and URLs. Repeating the request changes nothing.
+    pub(super) fn with_started(
+        &self,
+        contact: &Contact,
+        data: DataId,
+        rejoins: bool,
+    ) -> Result<(NodeId, Membership), ChangeRefused> {
+        if let Some((&id, _)) = self.data.iter().find(|(_, bound)| **bound == data) {
+            return Ok((id, self.clone()));
+        }
+        if rejoins && self.contacts.values().any(|known| known == contact) {
+            return self.with_learner(contact, data, Learner::default(), true);
+        }
+        let Some(id) = self.reservation_for(contact) else {
+            let started = self.contacts.iter().find(|(_, known)| known.urls() == contact.urls());
+            return Err(match started {
+                Some((_, known)) => ChangeRefused::AlreadyStarted { name: known.name.clone() },
+                None => ChangeRefused::NotAdded { urls: contact.peer_address.clone() },
+            });
+        };
+        if self.contacts.values().any(|known| known.name == contact.name) {
+            return Err(ChangeRefused::NameInUse { name: contact.name.clone() });
+        }
+        let mut next = self.clone();
+        next.contacts.entry(id).and_modify(|known| known.name.clone_from(&contact.name));
+        next.data.insert(id, data);
+        Ok((id, next))
+    }
+
+    /// Replaces a member's URLs.
+    pub(super) fn with_urls(
+        &self,
+        id: NodeId,
+        urls: &str,
+    ) -> Result<(NodeId, Membership), ChangeRefused> {
+        let known = self.contacts.get(&id).ok_or(ChangeRefused::Unknown(id))?;
+        let name = if self.data.contains_key(&id) { known.name.clone() } else { urls.to_owned() };
+        let moved = Contact { name, peer_address: urls.to_owned(), ..known.clone() };
+        if !known.has_urls() || !moved.has_urls() {
+            return Err(ChangeRefused::NoUrls(id));
+        }
+        self.check_urls_free(&moved, Some(id))?;
+        let mut next = self.clone();
+        next.contacts.insert(id, moved);
+        Ok((id, next))
+    }
+
+    fn reservation_for(&self, contact: &Contact) -> Option<NodeId> {
+        let mut unbound = self.learners.keys().copied().filter(|id| !self.data.contains_key(id));
+        unbound.find(|id| self.contacts.get(id).is_some_and(|it| it.urls() == contact.urls()))
+    }
+
+    fn check_urls_free(&self, new: &Contact, except: Option<NodeId>) -> Result<(), ChangeRefused> {
+        for (&id, known) in self.contacts.iter().filter(|(id, _)| Some(**id) != except) {
+            if let Some(url) = known.urls().intersection(&new.urls()).next() {
+                return Err(ChangeRefused::AddressTaken { address: (*url).to_owned(), id });
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Change;
+
+    fn contact(name: &str, urls: &str) -> Contact {
+        let [name, peer_address, client_address] = [name, urls, ""].map(str::to_owned);
+        Contact { name, peer_address, client_address }
+    }
+
+    fn reserve(urls: &str) -> Change {
+        Change::Add { contact: contact(urls, urls), data: DataId(0), manual: true, rejoins: false }
+    }
+
+    fn start(name: &str, urls: &str, data: u64, rejoins: bool) -> Change {
+        Change::Add { contact: contact(name, urls), data: DataId(data), manual: false, rejoins }
+    }
+
+    /// A cluster of `a`, with a reservation for member 2.
+    fn reserved() -> Membership {
+        let mut one = Membership::of([NodeId(1)]);
+        one.contacts.insert(NodeId(1), contact("a", "http://a:1"));
+        one.after(&reserve("http://b:1,http://b:2")).unwrap().1
+    }
+
+    #[test]
+    fn only_one_node_with_all_the_urls_takes_a_reservation() {
+        let reserved = reserved();
+        let refused = |change: Change| reserved.after(&change).unwrap_err().to_string();
+        assert!(refused(start("b", "http://b:1", 7, false)).contains("etcdctl member add"));
+        assert!(refused(start("a", "http://b:1,http://b:2", 7, false)).contains("--name"));
+        assert!(refused(start("b", "http://a:1", 7, true)).contains("already been bootstrapped"));
+        let request = start("b", "http://b:2,http://b:1", 7, false);
+        let (id, started) = reserved.after(&request).unwrap();
+        assert_eq!(
+            (id, &started.contacts[&id]),
+            (NodeId(2), &contact("b", "http://b:1,http://b:2"))
+        );
+        assert!(started.learners[&id].manual, "the administrator decides on the promotion");
+        assert_eq!(started.after(&request), Ok((id, started.clone())));
+        let copy = started.after(&start("b", "http://b:1,http://b:2", 8, false));
+        assert_eq!(copy, Err(ChangeRefused::AlreadyStarted { name: "b".to_owned() }));
+    }
+
+    #[test]
+    fn a_url_belongs_to_one_member() {
+        let reserved = reserved();
+        let repeated = reserved.after(&reserve("http://b:1,http://b:2"));
+        assert_eq!(repeated, Ok((NodeId(2), reserved.clone())));
+        let update = Change::SetUrls { id: NodeId(1), urls: "http://a:1,http://b:2".to_owned() };
+        for change in [reserve("http://c:1,http://b:2"), reserve("http://a:1"), update] {
+            assert!(matches!(reserved.after(&change), Err(ChangeRefused::AddressTaken { .. })));
+        }
+    }
+
+    #[test]
+    fn a_removed_name_is_not_fenced_and_a_replacement_is_a_new_member() {
+        let (id, started) =
+            reserved().after(&start("b", "http://b:1,http://b:2", 7, false)).unwrap();
+        assert!(started.after(&Change::Remove(id)).unwrap().1.fenced.is_empty());
+        let (id, replacing) = started.after(&start("a", "http://a:1", 9, true)).unwrap();
+        assert_eq!((id, replacing.learners[&id].replaces), (NodeId(3), Some(NodeId(1))));
+    }
+
+    #[test]
+    fn a_member_that_advertises_its_own_address_gets_no_urls() {
+        let mut ordinary = Membership::of([NodeId(1)]);
+        ordinary.contacts.insert(NodeId(1), contact("n1", "n1:7101"));
+        let update = Change::SetUrls { id: NodeId(1), urls: "http://a:1".to_owned() };
+        for change in [update, reserve("http://b:1")] {
+            assert_eq!(ordinary.after(&change), Err(ChangeRefused::NoUrls(NodeId(1))));
+        }
+    }
+}

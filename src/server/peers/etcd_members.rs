@@ -1,0 +1,143 @@
+//! Admits connections to the peer port of a node that `quicraft etcd` started, and responds to the
+//! requests of starting nodes (`start`).
+
+use std::time::Duration;
+
+use quinn::Connection;
+use tokio::time::{Instant, timeout};
+
+use super::streams::{self, Frames, framed};
+use crate::pki::{Identity, Role};
+use crate::proto::client::{Manage, MemberInfo, Refusal};
+use crate::proto::closing::Closing;
+use crate::proto::frame::FrameKind;
+use crate::proto::peer::{StartRequest, StartResponse};
+use crate::quic::{EtcdPeers, Purpose};
+use crate::raft::Contact;
+use crate::server::limits::gate::{Admitted, ConnectionPermit};
+use crate::server::membership::RemotePeer;
+use crate::server::{Service, check_member_name, retry_until};
+use crate::{proto, task, text};
+
+/// Completes the handshake, and returns the connection if a member of this cluster may be on it.
+pub(super) async fn accept(
+    admitted: Admitted,
+    peers: &EtcdPeers,
+    service: &Service,
+) -> Option<(Connection, ConnectionPermit)> {
+    let (connection, permit) = admitted.accept_by_address().await?;
+    match peers.purpose_of(&connection) {
+        Some(Purpose::Member) => {
+            task::spawn(peers.clone().close_when_invalid(connection.clone()));
+            return Some((connection, permit));
+        }
+        Some(Purpose::Start) => {
+            // On timeout, the node sends its request again.
+            let _ = timeout(2 * JOIN_TIMEOUT, respond(&connection, peers, service)).await;
+            connection.close(Closing::Done.into(), b"answered");
+        }
+        None => {
+            let why = "cluster ID mismatch: the members were bootstrapped with a different \
+                       --initial-cluster or --initial-cluster-token";
+            refuse(&connection, Closing::BootstrapMismatch, why, service);
+        }
+    }
+    None
+}
+
+/// Closes the connection and returns `false`, unless its certificate is valid for the member.
+pub(super) fn check_host(
+    connection: &Connection,
+    peer: &RemotePeer,
+    peers: &EtcdPeers,
+    service: &Service,
+) -> bool {
+    let id = peer.hello.from;
+    let admission = service.membership.admission.borrow().clone();
+    // The log has the URLs of the initial members only after the first membership change.
+    let listed = service.members().into_iter().find(|member| member.id == id.0);
+    let listed = listed.map(|member| member.peer_address).unwrap_or_default();
+    let urls: Vec<&str> = admission.addresses_of(id).chain([listed.as_str()]).collect();
+    let is_proven = peers.proves(connection, &urls.join(","));
+    if !is_proven {
+        let why = format!("the peer certificate of {} is not valid for {listed}", peer.name);
+        refuse(connection, Closing::CertificateInvalid, &why, service);
+    }
+    is_proven
+}
+
+fn refuse(connection: &Connection, code: Closing, why: &str, service: &Service) {
+    let text = format!("rejected a connection from {}: {why}", connection.remote_address());
+    service.limits.gates.peer.refusals.warn(why, text);
+    connection.close(code.into(), why.as_bytes());
+}
+
+async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) -> Option<()> {
+    let (send, receive) = connection.accept_bi().await.ok()?;
+    let frame = Frames::of(receive, REQUEST_BYTES_MAX).next().await.ok();
+    let frame = frame.filter(|frame| frame.kind == FrameKind::StartRequest)?;
+    let response = match proto::decode(&frame.body, "start request").ok()? {
+        StartRequest::Identify => member(service, service.node_id()),
+        StartRequest::Join { rejoins: Some(cluster), .. }
+            if cluster != service.status().cluster =>
+        {
+            StartResponse::Unavailable("this node belongs to another cluster".to_owned())
+        }
+        StartRequest::Join { name, urls, data, rejoins } => {
+            let rejoins = rejoins.is_some();
+            // A member that is being replaced may not know its current URLs.
+            let replaced = service.members().into_iter().find(|it| rejoins && it.name == name);
+            let urls = replaced.map_or(urls, |member| member.peer_address);
+            match check_join(&name, &urls, data, peers.proves(connection, &urls)) {
+                Ok(()) => {
+                    let (peer_address, client_address, stays) = (urls, String::new(), false);
+                    let add =
+                        Manage::Add { name, peer_address, client_address, data, stays, rejoins };
+                    join(service, add).await
+                }
+                Err(why) => StartResponse::Rejected(why),
+            }
+        }
+    };
+    streams::respond(send, &framed(FrameKind::StartResponse, &response)).await;
+    Some(())
+}
+
+/// Checks that the request can only take a reservation or replace a member, and never add one.
+fn check_join(name: &str, urls: &str, data: u64, is_proven: bool) -> Result<(), String> {
+    check_member_name(name)?;
+    if data == 0 || !urls.contains("://") {
+        return Err("the request is invalid".to_owned());
+    }
+    if !is_proven {
+        let urls = text::sanitize_fragment(urls);
+        return Err(format!("the peer certificate of {name} is not valid for {urls}"));
+    }
+    Ok(())
+}
+
+async fn join(service: &Service, add: Manage) -> StartResponse {
+    let caller = service.caller(Identity::client(&service.status().cluster, CALLER, Role::Admin));
+    let until = Instant::now() + JOIN_TIMEOUT;
+    match retry_until(until, || service.manage(&caller, add.clone())).await {
+        Ok(id) => member(service, id.0),
+        Err(Refusal::Invalid { reason }) => StartResponse::Rejected(reason),
+        Err(_) => StartResponse::Unavailable("the cluster has no leader or is busy".to_owned()),
+    }
+}
+
+fn member(service: &Service, id: u64) -> StartResponse {
+    let contact = |MemberInfo { name, peer_address, client_address, .. }| Contact {
+        name,
+        peer_address,
+        client_address,
+    };
+    let members = service.members().into_iter().map(contact).collect();
+    StartResponse::Member { cluster: service.credentials().identity().cluster.clone(), id, members }
+}
+
+/// The client name under which a member passes a join request to the leader.
+const CALLER: &str = "etcd-join";
+/// How long a member waits for the leader to commit a join request.
+pub(super) const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
+const REQUEST_BYTES_MAX: usize = 16 << 10;

@@ -1,0 +1,242 @@
+//! TLS between the members of a cluster that was started with `quicraft etcd`.
+//!
+//! These members have no Quicraft identity. As in etcd, a certificate must be issued by the trusted
+//! CA and be valid for a host in the member's peer URLs. Without such certificates, members present
+//! self-signed ones, so connections are encrypted but not authenticated.
+//!
+//! The files are checked for changes at every handshake.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::version::TLS13;
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use x509_parser::prelude::{FromDer, X509Certificate};
+
+use super::{
+    ALGORITHMS, ExternalError, ExternalFiles, ExternalKeyring, Rejection, chain_rejection, provider,
+};
+use crate::lock::Mutex;
+use crate::pki::Credentials;
+
+/// The peer certificate files of a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerFiles {
+    /// The member's certificate and key, the trusted CAs, and the restrictions on other members.
+    pub server: ExternalFiles,
+    /// The certificate and key for outgoing connections, if they differ.
+    pub client: Option<ExternalFiles>,
+    /// Whether an incoming connection may present a certificate for any host.
+    pub skips_client_hosts: bool,
+}
+
+/// How a member authenticates itself and the other members.
+pub struct PeerTls {
+    self_signed: Arc<CertifiedKey>,
+    server: Option<ExternalKeyring>,
+    client: Option<ExternalKeyring>,
+    skips_client_hosts: bool,
+}
+
+impl PeerTls {
+    /// Loads the files. Without files, the certificate in `self_signed` is used.
+    ///
+    /// # Errors
+    /// If a file is unusable.
+    pub fn load(
+        files: Option<&PeerFiles>,
+        self_signed: &Credentials,
+    ) -> Result<Arc<PeerTls>, ExternalError> {
+        let load = |files: Option<ExternalFiles>| files.map(ExternalKeyring::load).transpose();
+        Ok(Arc::new(PeerTls {
+            self_signed: Arc::clone(&self_signed.key),
+            server: load(files.map(|files| files.server.clone()))?,
+            client: load(files.and_then(|files| files.client.clone()))?,
+            skips_client_hosts: files.is_some_and(|files| files.skips_client_hosts),
+        }))
+    }
+
+    /// The TLS configuration of the peer port.
+    ///
+    /// # Errors
+    /// If the crypto provider lacks the required cipher suites.
+    pub fn server(self: &Arc<Self>, protocol: &[u8]) -> Result<rustls::ServerConfig, Error> {
+        let mut tls = rustls::ServerConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])?
+            .with_client_cert_verifier(self.clone())
+            .with_cert_resolver(self.clone());
+        tls.alpn_protocols = vec![protocol.to_vec()];
+        tls.send_tls13_tickets = 0;
+        tls.session_storage = Arc::new(NoServerSessionStorage {});
+        Ok(tls)
+    }
+
+    /// The TLS configuration for one dial to `host`, and the verifier that records a rejection.
+    ///
+    /// # Errors
+    /// If the crypto provider lacks the required cipher suites.
+    pub fn client(
+        self: &Arc<Self>,
+        protocol: &[u8],
+        host: &str,
+    ) -> Result<(rustls::ClientConfig, Arc<HostVerifier>), Error> {
+        let host = host.to_owned();
+        let verifier =
+            Arc::new(HostVerifier { tls: self.clone(), host, rejection: Mutex::new(None) });
+        let key = self.key_in(self.client.as_ref().or(self.server.as_ref()));
+        let mut tls = rustls::ClientConfig::builder_with_provider(provider())
+            .with_protocol_versions(&[&TLS13])?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier.clone())
+            .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+        tls.alpn_protocols = vec![protocol.to_vec()];
+        tls.resumption = Resumption::disabled();
+        Ok((tls, verifier))
+    }
+
+    /// Whether members are authenticated.
+    pub fn has_certificates(&self) -> bool {
+        self.server.is_some()
+    }
+
+    /// Whether the verified chain of an incoming connection proves one of these hosts. A separate
+    /// client certificate need not name any host.
+    pub fn proves_host(&self, chain: &[CertificateDer<'_>], hosts: &[&str]) -> bool {
+        if !self.has_certificates() || self.skips_client_hosts {
+            return true;
+        }
+        let Some(leaf) = chain.first() else { return false };
+        let has_no_hosts = || {
+            X509Certificate::from_der(leaf)
+                .is_ok_and(|(_, x509)| matches!(x509.subject_alternative_name(), Ok(None)))
+        };
+        hosts.iter().any(|host| check_host(leaf, host).is_ok())
+            || self.client.is_some() && has_no_hosts()
+    }
+
+    /// Verifies a chain against the current files, but not against a host. `is_server` says whether
+    /// its owner accepted the connection.
+    ///
+    /// # Errors
+    /// Why the chain is rejected.
+    pub fn verify(&self, chain: &[CertificateDer<'_>], is_server: bool) -> Result<(), Rejection> {
+        self.verify_chain(chain, is_server).map_err(rejection)
+    }
+
+    fn verify_chain(&self, chain: &[CertificateDer<'_>], is_server: bool) -> Result<(), Error> {
+        let Some(current) = self.server.as_ref().map(ExternalKeyring::current) else {
+            return Ok(());
+        };
+        let [leaf, rest @ ..] = chain else { return Err(Error::NoCertificatesPresented) };
+        let no_ca = || Error::General("no trusted CA is configured".to_owned());
+        let roots = current.roots.as_ref().ok_or_else(no_ca)?;
+        let now = UnixTime::now();
+        if !is_server {
+            return current.verify_client(leaf, rest, now);
+        }
+        let parsed = ParsedCertificate::try_from(leaf)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, rest, now, ALGORITHMS.all)?;
+        current.check_allowed(leaf)
+    }
+
+    fn key_in(&self, keyring: Option<&ExternalKeyring>) -> Arc<CertifiedKey> {
+        let loaded = keyring.and_then(|keyring| keyring.current().key.clone());
+        loaded.unwrap_or_else(|| Arc::clone(&self.self_signed))
+    }
+}
+
+/// Omits the private keys.
+impl std::fmt::Debug for PeerTls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PeerTls").finish_non_exhaustive()
+    }
+}
+
+fn check_host(leaf: &CertificateDer<'_>, host: &str) -> Result<(), Error> {
+    // A certificate has neither an IPv6 scope ID nor the trailing dot of a DNS name.
+    let host = host.split('%').next().unwrap_or_default().trim_end_matches('.');
+    let name = ServerName::try_from(host).map_err(|error| Error::General(error.to_string()))?;
+    verify_server_name(&ParsedCertificate::try_from(leaf)?, &name)
+}
+
+fn rejection(error: Error) -> Rejection {
+    match error {
+        Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure) => {
+            Rejection::Invalid("it has none of the allowed common names or host names".to_owned())
+        }
+        error => chain_rejection(error),
+    }
+}
+
+fn chain_of<'a>(leaf: &CertificateDer<'a>, rest: &[CertificateDer<'a>]) -> Vec<CertificateDer<'a>> {
+    std::iter::once(leaf).chain(rest).cloned().collect()
+}
+
+impl ResolvesServerCert for PeerTls {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.key_in(self.server.as_ref()))
+    }
+}
+
+impl ClientCertVerifier for PeerTls {
+    fn offer_client_auth(&self) -> bool {
+        self.has_certificates()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.verify_chain(&chain_of(end_entity, intermediates), false)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    verify_signatures!();
+}
+
+/// Verifies that the member that was dialed has a certificate for the host in its peer URL.
+#[derive(Debug)]
+pub struct HostVerifier {
+    tls: Arc<PeerTls>,
+    host: String,
+    rejection: Mutex<Option<Rejection>>,
+}
+
+impl HostVerifier {
+    /// Why the member's certificate was rejected, if it was.
+    pub fn rejection(&self) -> Option<Rejection> {
+        self.rejection.lock().clone()
+    }
+}
+
+impl ServerCertVerifier for HostVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let mut verified = self.tls.verify_chain(&chain_of(end_entity, intermediates), true);
+        if self.tls.has_certificates() {
+            verified = verified.and_then(|()| check_host(end_entity, &self.host));
+        }
+        *self.rejection.lock() = verified.clone().err().map(rejection);
+        verified.map(|()| ServerCertVerified::assertion())
+    }
+
+    verify_signatures!();
+}

@@ -1,0 +1,398 @@
+//! Clusters of `quicraft etcd` processes: a static `--initial-cluster`, peer certificates from
+//! another CA, and membership changes through the etcd API.
+
+use std::fs::{self, File};
+use std::net::{Ipv4Addr, UdpSocket};
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus};
+
+use rcgen::{
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
+    IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
+};
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::harness::ports::free_port;
+use crate::harness::programs::ChildGuard;
+use crate::harness::{QUICRAFT, clear_env, until, web};
+
+const NAMES: [&str; 3] = ["ip-10-0-1-23.eu-west-1.compute.internal", "Node_B", "c"];
+
+/// One member: its command line, its files and its process.
+struct Member {
+    name: String,
+    dir: TempDir,
+    client_port: u16,
+    peer_port: u16,
+    peer_urls: Vec<String>,
+    flags: Vec<String>,
+    child: Option<ChildGuard>,
+}
+
+impl Member {
+    fn new(name: &str, scheme: &str) -> Member {
+        let (client_port, peer_port) = (free_port(), free_port());
+        let peer_urls = vec![format!("{scheme}://127.0.0.1:{peer_port}")];
+        let (name, dir) = (name.to_owned(), tempfile::tempdir().unwrap());
+        Member { name, dir, client_port, peer_port, peer_urls, flags: Vec::new(), child: None }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    /// Starts the process with `self.flags` and these additional flags.
+    fn start(&mut self, flags: &[&str]) {
+        self.child = None;
+        let client = format!("http://127.0.0.1:{}", self.client_port);
+        let mut command = Command::new(QUICRAFT);
+        clear_env(&mut command);
+        command.current_dir(self.dir.path()).stderr(File::create(self.path("log")).unwrap());
+        command.args(["etcd", "--data-dir=data", "--log-format=console", "--name", &self.name]);
+        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        command.args(["--listen-peer-urls", &self.peer_urls[0]]);
+        command.args(["--initial-advertise-peer-urls", &self.peer_urls.join(",")]);
+        self.child = Some(ChildGuard(command.args(&self.flags).args(flags).spawn().unwrap()));
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.path("log")).unwrap_or_default()
+    }
+
+    async fn logs(&self, text: &str) {
+        until(text, async || self.log().contains(text).then_some(())).await;
+    }
+
+    async fn exit(&mut self) -> ExitStatus {
+        until("the exit", async || self.child.as_mut().unwrap().0.try_wait().unwrap()).await
+    }
+
+    /// Calls the JSON gateway until it succeeds, or fails for a reason other than unavailability.
+    async fn try_call(&self, path: &str, request: Value) -> Result<Value, String> {
+        let body = request.to_string();
+        let request = format!(
+            "POST /v3/{path} HTTP/1.0\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        until(path, async || {
+            let response = web::send((Ipv4Addr::LOCALHOST, self.client_port).into(), &request)?;
+            match response.code {
+                200 => Some(Ok(serde_json::from_str(&response.body).unwrap())),
+                429 | 503 | 504 => None,
+                _ => Some(Err(response.body)),
+            }
+        })
+        .await
+    }
+
+    async fn call(&self, path: &str, request: Value) -> Value {
+        self.try_call(path, request).await.unwrap()
+    }
+
+    /// Writes `key`, which must be valid Base64.
+    async fn put(&self, key: &str) {
+        self.call("kv/put", json!({"key": key})).await;
+    }
+
+    async fn has(&self, key: &str) -> bool {
+        self.call("kv/range", json!({"key": key})).await["count"] == "1"
+    }
+
+    async fn members(&self) -> Vec<Value> {
+        let list = self.call("cluster/member/list", json!({"linearizable": true})).await;
+        list["members"].as_array().unwrap().clone()
+    }
+
+    /// The entry of `other` in this member's list.
+    async fn entry(&self, other: &Member) -> Option<Value> {
+        self.members().await.into_iter().find(|it| it["peerURLs"] == json!(other.peer_urls))
+    }
+
+    /// Calls a membership method, tolerating the error that follows an attempt whose response was
+    /// lost.
+    async fn change(&self, method: &str, request: Value, if_repeated: &str) {
+        if let Err(error) = self.try_call(&format!("cluster/member/{method}"), request).await {
+            assert!(error.contains(if_repeated), "{error}");
+        }
+    }
+
+    async fn add(&self, new: &Member, is_learner: bool) -> Value {
+        let request = json!({"peerURLs": new.peer_urls, "isLearner": is_learner});
+        self.change("add", request, "already exists").await;
+        self.entry(new).await.unwrap()
+    }
+
+    /// Waits until the node's Raft role is that of a voter.
+    async fn becomes_voter(&self) {
+        until("the promotion", async || {
+            let is_listed = self.entry(self).await.is_some();
+            let status = self.call("maintenance/status", json!({})).await;
+            (is_listed && status["isLearner"] != true).then_some(())
+        })
+        .await;
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("--- {}\n{}", self.name, self.log());
+        }
+    }
+}
+
+fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
+    let pairs = members
+        .into_iter()
+        .flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url},", member.name)));
+    format!("--initial-cluster={}", pairs.collect::<String>())
+}
+
+/// Starts each member with the same list in a different order.
+fn start_all(members: &mut [Member]) {
+    for i in 0..members.len() {
+        let list = initial_cluster(members[i..].iter().chain(&members[..i]));
+        members[i].start(&[&list]);
+    }
+}
+
+fn join(new: &mut Member, via: &Member) {
+    let list = initial_cluster([&*new, via]);
+    new.start(&[&list, "--initial-cluster-state=existing"]);
+}
+
+/// A CA that has nothing to do with Quicraft, like kubeadm's.
+struct Ca(CertifiedIssuer<'static, KeyPair>);
+
+impl Ca {
+    fn new() -> Ca {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        Ca(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+    }
+
+    /// Gives a member a certificate for `host`, whose serial number is the member's peer port.
+    fn issue(&self, member: &Member, host: &str, common_name: &str) {
+        let mut params = CertificateParams::new([host.to_owned()]).unwrap();
+        params.distinguished_name.push(DnType::CommonName, common_name);
+        params.serial_number = Some(u64::from(member.peer_port).into());
+        let key = KeyPair::generate().unwrap();
+        fs::write(member.path("peer.key"), key.serialize_pem()).unwrap();
+        fs::write(member.path("peer.crt"), params.signed_by(&key, &self.0).unwrap().pem()).unwrap();
+    }
+
+    /// Writes a member's revocation list.
+    fn revoke(&self, at: &Member, revoked: &[&Member]) {
+        let entry = |member: &&Member| RevokedCertParams {
+            serial_number: u64::from(member.peer_port).into(),
+            revocation_time: date_time_ymd(2020, 1, 1),
+            reason_code: None,
+            invalidity_date: None,
+        };
+        let list = CertificateRevocationListParams {
+            this_update: date_time_ymd(2020, 1, 1),
+            next_update: date_time_ymd(2999, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: revoked.iter().map(entry).collect(),
+            key_identifier_method: KeyIdMethod::Sha256,
+        };
+        fs::write(at.path("crl.der"), list.signed_by(&self.0).unwrap().der()).unwrap();
+    }
+
+    /// Prepares a member that has a valid certificate and accepts only the common name `peer`.
+    fn member(&self, name: &str) -> Member {
+        let mut member = Member::new(name, "https");
+        fs::write(member.path("ca.crt"), self.0.pem()).unwrap();
+        self.issue(&member, "127.0.0.1", "peer");
+        self.revoke(&member, &[]);
+        let flags = "--peer-cert-file=peer.crt --peer-key-file=peer.key --peer-crl-file=crl.der \
+                     --peer-trusted-ca-file=ca.crt --peer-cert-allowed-cn=peer";
+        member.flags = flags.split_whitespace().map(str::to_owned).collect();
+        member
+    }
+}
+
+#[tokio::test]
+async fn three_members_bootstrap_from_a_static_list_and_restart_with_the_same_flags() {
+    let mut members = NAMES.map(|name| Member::new(name, "http"));
+    let second_url = format!("http://localhost:{}", members[1].peer_port);
+    members[1].peer_urls.push(second_url);
+    start_all(&mut members);
+    members[0].put("key1").await;
+    for member in &members {
+        assert_eq!(members[2].entry(member).await.unwrap()["name"], member.name);
+        assert_eq!(member.log().matches("peers are not authenticated").count(), 1);
+    }
+    let ids =
+        async |at: &Member| Vec::from_iter(at.members().await.iter().map(|it| it["ID"].clone()));
+    let before = ids(&members[0]).await;
+    members.iter_mut().for_each(|member| member.child = None);
+    start_all(&mut members);
+    assert!(members[1].has("key1").await);
+    assert_eq!(ids(&members[1]).await, before);
+
+    // A copy of a running member's directory does not start.
+    let mut copy = Member::new(NAMES[2], "http");
+    members[2].child = None;
+    let copied =
+        Command::new("cp").arg("-r").arg(members[2].path("data")).arg(copy.path("data")).status();
+    assert!(copied.unwrap().success());
+    members[2].start(&["--initial-cluster-token=ignored-on-restart"]);
+    members[2].put("key2").await;
+    copy.start(&[]);
+    assert!(!copy.exit().await.success());
+    copy.logs("is already running").await;
+
+    // Neither does a member that has lost its data.
+    members[2].child = None;
+    fs::remove_dir_all(members[2].path("data")).unwrap();
+    let list = initial_cluster(&members);
+    for state in ["--initial-cluster-state=new", "--initial-cluster-state=existing"] {
+        members[2].start(&[&list, state]);
+        assert!(!members[2].exit().await.success());
+        members[2].logs("has already been bootstrapped").await;
+        fs::remove_dir_all(members[2].path("data")).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_blocked_port_and_another_cluster_are_reported() {
+    let mut members = ["a", "b"].map(|name| Member::new(name, "http"));
+    let list = initial_cluster(&members);
+    let port = members[1].peer_port;
+    let silent = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+    members[0].start(&[&list]);
+    members[0].logs("cannot reach b").await;
+    let log = members[0].log();
+    let first = log.lines().find(|line| line.contains("cannot reach b")).unwrap();
+    assert!(first.contains(&format!("open UDP port {port}")), "{first}");
+    drop(silent);
+    members[1].start(&[&list, "--initial-cluster-token=other"]);
+    for member in &members {
+        member.logs("cluster ID mismatch").await;
+        assert!(!member.log().contains("leader in term"));
+    }
+}
+
+#[tokio::test]
+async fn peer_certificates_are_verified_and_reloaded() {
+    let ca = Ca::new();
+    let mut members = NAMES.map(|name| ca.member(name));
+    Ca::new().issue(&members[2], "127.0.0.1", "peer");
+    start_all(&mut members);
+    let [a, b, c] = &members;
+    a.logs("not signed by this cluster's CA").await;
+    c.logs("our certificate was not signed by the peer's CA").await;
+    ca.issue(c, "elsewhere.example", "peer");
+    a.logs("not valid for name").await;
+    a.logs("the peer certificate of c is not valid for https://127.0.0.1").await;
+    assert!(members.iter().all(|member| !member.log().contains("leader in term")));
+    ca.issue(c, "127.0.0.1", "peer");
+    c.put("key1").await;
+    assert!(members.iter().all(|member| !member.log().contains("not authenticated")));
+
+    let mut new = ca.member("d");
+    a.add(&new, true).await;
+    ca.issue(&new, "elsewhere.example", "peer");
+    join(&mut new, a);
+    assert!(!new.exit().await.success());
+    new.logs("the peer certificate of d is not valid").await;
+    ca.issue(&new, "127.0.0.1", "not-a-peer");
+    join(&mut new, a);
+    new.logs("our certificate").await;
+    assert!(a.entry(&new).await.unwrap()["name"].is_null());
+    ca.issue(&new, "127.0.0.1", "peer");
+    assert!(new.has("key1").await);
+
+    // A revocation also closes open connections.
+    ca.revoke(b, &[&new]);
+    b.logs("its certificate was revoked").await;
+}
+
+#[tokio::test]
+async fn a_member_is_added_started_promoted_removed_and_added_again() {
+    let [mut first, mut second] = [NAMES[0], NAMES[1]].map(|name| Member::new(name, "http"));
+    first.start(&[]);
+    first.put("key1").await;
+    join(&mut second, &first);
+    assert!(!second.exit().await.success(), "a node cannot add itself");
+    second.logs("etcdctl member add").await;
+
+    let added = first.add(&second, true).await;
+    assert_eq!((&added["name"], &added["isLearner"]), (&Value::Null, &json!(true)));
+    let id = json!({"ID": added["ID"]});
+    for (method, request, why) in [
+        ("add", json!({"peerURLs": second.peer_urls}), "Peer URLs already exists"),
+        ("add", json!({"peerURLs": ["host:2380"]}), "member URLs are invalid"),
+        ("update", json!({"ID": added["ID"], "peerURLs": first.peer_urls}), "already exists"),
+        ("promote", id.clone(), "in sync with leader"),
+    ] {
+        let error = first.try_call(&format!("cluster/member/{method}"), request).await.unwrap_err();
+        assert!(error.contains(why), "{error}");
+    }
+    join(&mut second, &first);
+    assert!(second.has("key1").await);
+    let started = second.entry(&second).await.unwrap();
+    assert_eq!((&started["ID"], &started["name"]), (&added["ID"], &json!(NAMES[1])));
+    assert_eq!(started["isLearner"], true);
+    until("the promotion", async || {
+        first.change("promote", id.clone(), "can only promote").await;
+        first.entry(&second).await.unwrap()["isLearner"].is_null().then_some(())
+    })
+    .await;
+
+    // The member moves to another port.
+    let moved = Member::new("", "http").peer_urls.clone();
+    second.call("cluster/member/update", json!({"ID": added["ID"], "peerURLs": moved})).await;
+    second.peer_urls = moved;
+    second.start(&[]);
+    second.put("key2").await;
+
+    first.change("remove", id, "not found").await;
+    assert!(second.exit().await.success());
+    second.logs("permanently removed").await;
+    fs::remove_dir_all(second.path("data")).unwrap();
+    let again = first.add(&second, false).await;
+    assert!(again["isLearner"].is_null() && again["ID"] != added["ID"]);
+    // The voter that has not started does not count towards the quorum.
+    first.put("key3").await;
+    join(&mut second, &first);
+    second.becomes_voter().await;
+    assert!(second.has("key3").await);
+
+    // The first member is lost for good.
+    first.child = None;
+    second.start(&["--force-new-cluster"]);
+    second.put("key4").await;
+    assert_eq!(second.members().await.len(), 1);
+    second.start(&[]);
+    assert!(second.has("key2").await && second.has("key4").await);
+    fs::remove_dir_all(first.path("data")).unwrap();
+    second.add(&first, false).await;
+    join(&mut first, &second);
+    assert!(first.has("key4").await);
+}
+
+#[tokio::test]
+async fn a_member_with_corrupt_data_replaces_itself() {
+    let mut members = NAMES.map(|name| Member::new(name, "http"));
+    start_all(&mut members);
+    members[2].put("key1").await;
+    let before = members[0].entry(&members[2]).await.unwrap()["ID"].clone();
+    members[2].child = None;
+    for file in fs::read_dir(members[2].path("data/wal")).unwrap() {
+        let path = file.unwrap().path();
+        if path.extension().is_some_and(|it| it == "wal") {
+            fs::write(path, [0xa5; 8192]).unwrap();
+        }
+    }
+    members[2].start(&[]);
+    until("the replacement", async || {
+        let all = members[0].members().await;
+        (all.len() == 3 && all.iter().all(|it| it["ID"] != before)).then_some(())
+    })
+    .await;
+    assert!(members[2].has("key1").await);
+}
