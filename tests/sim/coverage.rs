@@ -76,6 +76,8 @@ pub(crate) const REQUIRED: &[&str] = &[
     "forward: write forwarded",
     "hostile: opens sessions",
     "image: clone knows the members",
+    "image: clone sent a message",
+    "image: clone started next to its original",
     "image: copy from before the joins detected",
     "image: lost entries detected",
     "image: restored",

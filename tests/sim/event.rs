@@ -88,6 +88,10 @@ pub(crate) enum Event {
         node: usize,
         epoch: u64,
     },
+    /// The clone of this node runs a turn.
+    CloneTick {
+        node: usize,
+    },
     /// A disk-full fault ends.
     Free {
         node: usize,

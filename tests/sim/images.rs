@@ -1,8 +1,8 @@
 //! Faults with disk images: clones, rollbacks, and salvage after the loss of an early entry. None
 //! of them may start a second history.
 //!
-//! A rolled-back node goes on to run in the cluster. Clones and salvaged disks are only
-//! opened, because the checks that stop them are made by the command-line tool.
+//! A rolled-back node runs in the cluster, and a clone runs next to its original (`clones`).
+//! Salvaged disks and images from before the joins are only opened.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use quicraft::proto::peer::PeerHello;
 use quicraft::raft::{Index, NodeId, Term};
 use quicraft::wal::{self, Item, RecordContent};
 
+use crate::clones::RunningClone;
 use crate::commit_recovery::CommitBounds;
 use crate::host::{Host, bootstrap_config};
 use crate::oracle::Violation;
@@ -31,6 +32,7 @@ pub(crate) struct Images {
     /// The node's term, vote and last index when it stopped.
     stopped_at: Option<(Vote, Index)>,
     was_restored: bool,
+    pub(crate) clone: Option<Box<RunningClone>>,
 }
 
 impl Images {
@@ -45,7 +47,7 @@ fn vote(node: &Node) -> Vote {
 
 impl Host {
     /// The durable content of the disk.
-    fn image(&self) -> MemDisk {
+    pub(crate) fn image(&self) -> MemDisk {
         let image = self.disk.fork();
         image.crash();
         image.set_capacity(None);
@@ -63,7 +65,7 @@ impl Host {
 }
 
 impl World {
-    fn options_on(&self, node: usize, image: &MemDisk) -> OpenOptions {
+    pub(crate) fn options_on(&self, node: usize, image: &MemDisk) -> OpenOptions {
         OpenOptions {
             disk: Arc::new(image.clone()),
             ..self.hosts[node].open_options(&self.options)
@@ -93,6 +95,7 @@ impl World {
                 return Err(format!("a clone of n{} has addresses only for {known:?}", node + 1));
             }
             self.coverage.count("image: clone knows the members");
+            self.start_clone(node)?;
         }
         let Some(first) = self.hosts[0].images.first.take() else { return Ok(()) };
         let Ok(Opening::Ready(copy)) = node::open(self.options_on(0, &first)) else {

@@ -14,6 +14,7 @@ mod addresses;
 mod bindings;
 mod clients;
 mod clock;
+mod clones;
 mod commit_recovery;
 mod compose;
 mod coverage;

@@ -153,6 +153,7 @@ impl World {
             }
             Event::Start { node } => self.start(node)?,
             Event::Repair { node, epoch } => self.repair(node, epoch)?,
+            Event::CloneTick { node } => self.tick_clone(node)?,
             // Healing has already removed the limit, and a small disk must not get it back.
             Event::Free { .. } if self.is_healed => {}
             Event::Free { node } => self.hosts[node].free_disk(&self.options),
