@@ -35,7 +35,7 @@ use serde::de::DeserializeOwned;
 
 const LEADER_POLL: Duration = Duration::from_millis(20);
 /// The "no leader" error text. It cites the recovery guide, because quorum may be lost for good.
-const LEADERLESS: &str = "no leader. If a majority cannot be restored, bootstrap a new cluster: \
+const LEADERLESS: &str = "no leader. If a majority cannot be restored, force a new cluster: \
      docs/recover.md#permanent-loss-of-quorum";
 /// How long to wait for a member to respond. Allows for a heavily loaded machine.
 #[cfg(feature = "server")]

@@ -8,26 +8,30 @@ use prost::Message;
 
 use super::error::Error;
 use super::records::{
-    ALARMS, KEYS, KeyValue, LEASES, Lease, META, OLDEST, ROLES, RevisionKey, USERS,
+    ALARMS, KEYS, KeyValue, LABEL, LEASES, Lease, META, OLDEST, QUICRAFT, REVOCATIONS, RevisionKey,
 };
+use super::users::users;
 use crate::bolt::{Database, Row, is_database};
 use crate::disk::{Disk, File};
+use crate::proto;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::raft::{INDEX_MAX, Term};
-use crate::store::snapshot::{Dir, SnapshotInfo, SnapshotMeta};
-use crate::store::{self, Import, Options, Pace, Store};
+use crate::store::snapshot::{Dir, Label, SnapshotInfo, SnapshotMeta};
+use crate::store::{self, Import, Options, Pace, Store, Users};
 
 /// A summary of the content of an etcd snapshot.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImportSummary {
     /// The file size.
     pub bytes: u64,
     pub leases: u64,
-    /// The number of users. They are not imported.
     pub users: u64,
-    /// The number of roles. They are not imported.
     pub roles: u64,
+    /// Whether authentication is enabled.
+    pub has_auth: bool,
+    /// When and where the file was saved, if it is a backup of a Quicraft cluster.
+    pub label: Option<Label>,
     /// The number of alarms. They are not imported.
     pub alarms: u64,
 }
@@ -71,13 +75,18 @@ pub fn load(
         file.read_at(offset, buffer).map_err(io::Error::other)
     })?;
     let mut import = Import::new(options(bytes, &digest))?;
+    let mut users = users(&database)?;
+    let label = backup_details(&database, &mut users)?;
     let found = ImportSummary {
         bytes,
         leases: leases(&database, &mut import)?,
-        users: count(&database, USERS)?,
-        roles: count(&database, ROLES)?,
+        users: users.users.len() as u64,
+        roles: users.roles.len() as u64,
+        has_auth: users.is_enabled,
+        label,
         alarms: count(&database, ALARMS)?,
     };
+    import.users(users);
     let oldest = oldest(&database)?;
     keys(&database, &mut import)?;
     Ok((import.finish(oldest), found))
@@ -122,6 +131,21 @@ fn leases(database: &Database<'_>, import: &mut Import) -> Result<u64, Error> {
         import.lease(id, ttl_s, left_ms).map_err(|cause| Error::lease(row, id, cause))
     })?;
     Ok(count)
+}
+
+/// Reads what a Quicraft cluster adds to its backups: the label, and its revocations into `users`.
+fn backup_details(database: &Database<'_>, users: &mut Users) -> Result<Option<Label>, Error> {
+    let mut label = None;
+    database.rows(QUICRAFT.as_bytes(), |row| {
+        if row.key == LABEL {
+            label = Label::decode(row.value);
+        } else if row.key == REVOCATIONS {
+            users.enrollment.revocations = proto::decode(row.value, "revocations")
+                .map_err(|_| Error::corrupt(row, "the revocations cannot be decoded"))?;
+        }
+        Ok::<_, Error>(())
+    })?;
+    Ok(label)
 }
 
 /// Reads etcd's compaction revision, which is the oldest readable revision.

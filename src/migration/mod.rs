@@ -4,10 +4,10 @@
 //! a Quicraft snapshot. A [`Snapshot`] exports a store as a file for `etcdutl snapshot restore`.
 //! [`load_backup`] and [`load_directory`] read data from older versions.
 //!
-//! Keys keep their revisions, versions and leases, and the readable history is preserved. Alarms
-//! and members are never migrated; users and roles are exported but not imported (see
-//! [`ImportSummary`]). A file is imported only if its checksum matches, or the caller skips that
-//! check. Export is streamed: it buffers one 32 KiB chunk, one page per tree level, and one row.
+//! Keys keep their revisions, versions and leases, and the readable history is preserved, as are
+//! users, roles and whether authentication is enabled. Alarms and members are never migrated. A
+//! file is imported only if its checksum matches, or the caller skips that check. Export is
+//! streamed: it buffers one 32 KiB chunk, one page per tree level, and one row.
 //!
 //! To stream a snapshot, a frontend first obtains a read view, then lists the leases and users. On
 //! a blocking thread it creates the [`Snapshot`] and calls [`Snapshot::chunks`] with a closure that
@@ -25,7 +25,9 @@
 //! | `authUsers`, `authRoles` | name | message `User` or `Role` |
 //! | `alarm` | member and kind | |
 //! | `cluster`, `members`, `members_removed` | | |
+//! | `quicraft` | `label`, `revocations` | only in a backup of a Quicraft cluster, and ignored by etcd: the [`Label`], and the certificate revocations in postcard |
 //!
+//! [`Label`]: crate::store::snapshot::Label
 //! [`Store`]: crate::store::Store
 
 mod error;
@@ -35,6 +37,7 @@ mod records;
 mod save;
 #[cfg(test)]
 mod tests;
+mod users;
 
 pub use error::Error;
 pub use legacy::{load_backup, load_directory};

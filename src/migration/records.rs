@@ -111,6 +111,10 @@ pub(super) const USERS: &str = "authUsers";
 pub(super) const KEYS: &str = "key";
 pub(super) const LEASES: &str = "lease";
 pub(super) const META: &str = "meta";
+/// The bucket that only Quicraft writes. It sorts after all of etcd's.
+pub(super) const QUICRAFT: &str = "quicraft";
+pub(super) const LABEL: &[u8] = b"label";
+pub(super) const REVOCATIONS: &[u8] = b"revocations";
 /// The two keys in `meta`, sorted, that hold the compaction revision. etcd sets one when it
 /// schedules a compaction and the other when the compaction finishes.
 pub(super) const OLDEST: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];

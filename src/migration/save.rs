@@ -8,15 +8,17 @@ use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 use prost::Message;
 
 use super::records::{
-    AUTH, BUCKETS, KEYS, KeyValue, LEASES, Lease, META, OLDEST, ROLES, RevisionKey, Role,
-    RolePermission, USERS, User, UserOptions,
+    AUTH, BUCKETS, KEYS, KeyValue, LABEL, LEASES, Lease, META, OLDEST, QUICRAFT, REVOCATIONS,
+    ROLES, RevisionKey, Role, RolePermission, USERS, User, UserOptions,
 };
 use crate::bolt::{Layout, Writer};
+use crate::proto;
 use crate::proto::command::Revision;
 use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::proto::limits::LEASE_TTL_S_MIN;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::Permission;
+use crate::store::snapshot::Label;
 use crate::store::{Range, Reader, Users, Versioned};
 
 /// A store at one revision, with its readable history, ready to be exported as an etcd snapshot.
@@ -24,6 +26,7 @@ pub struct Snapshot {
     history: History,
     leases: Vec<LeaseInfo>,
     users: Arc<Users>,
+    label: Option<Label>,
     layout: Layout,
 }
 
@@ -37,8 +40,19 @@ impl Snapshot {
     pub fn new(
         reader: Reader,
         at: Revision,
+        leases: Vec<LeaseInfo>,
+        users: Arc<Users>,
+    ) -> Snapshot {
+        Snapshot::with_label(reader, at, leases, users, None)
+    }
+
+    /// Like [`Snapshot::new`]. A file with a label is a backup, which also has the revocations.
+    pub fn with_label(
+        reader: Reader,
+        at: Revision,
         mut leases: Vec<LeaseInfo>,
         users: Arc<Users>,
+        label: Option<Label>,
     ) -> Snapshot {
         let newest = at.min(reader.latest());
         leases.sort_unstable_by_key(|lease| lease.id);
@@ -54,7 +68,7 @@ impl Snapshot {
         }));
         leases.sort_unstable_by_key(|lease| lease.id);
         let history = History { oldest: reader.oldest().min(newest), newest, reader };
-        let mut snapshot = Snapshot { history, leases, users, layout: Layout::default() };
+        let mut snapshot = Snapshot { history, leases, users, label, layout: Layout::default() };
         snapshot.layout = snapshot.database(io::sink()).expect("writing to io::sink never fails");
         snapshot
     }
@@ -105,6 +119,13 @@ impl Snapshot {
                 META => self.meta(&mut file)?,
                 _ => {}
             }
+        }
+        if let Some(label) = &self.label {
+            let mut revocations = Vec::new();
+            proto::encode(&self.users.enrollment.revocations, &mut revocations);
+            file.bucket(QUICRAFT.as_bytes())?;
+            file.put(LABEL, &label.encode())?;
+            file.put(REVOCATIONS, &revocations)?;
         }
         file.finish()
     }

@@ -202,7 +202,8 @@ fn earlier_versions_are_listed_in_ordered_batches() {
 #[test]
 fn a_real_etcd_snapshot_is_fully_imported() {
     let (store, found) = load(&OsDisk, &golden(), false).unwrap();
-    assert_eq!(found, ImportSummary { bytes: 40_992, leases: 1, users: 1, roles: 2, alarms: 1 });
+    let counts = ImportSummary { leases: 1, users: 1, roles: 2, alarms: 1, ..found.clone() };
+    assert_eq!((found.bytes, &found.label, &found), (40_992, &None, &counts));
     assert_eq!((store.revision(), store.oldest(), store.keys()), (Revision(15), Revision(4), 64));
     let lease = store.lease(LeaseId(0x1234)).unwrap();
     assert_eq!((lease.ttl_s, lease.keys.len()), (600, 1));

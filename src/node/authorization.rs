@@ -19,7 +19,7 @@ use crate::auth::{self, Access, Permissions};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Op, Principal, decode_entry};
 use crate::proto::level;
-use crate::proto::users::{CertificateOwner, Login, UsersOp};
+use crate::proto::users::{CertificateOwner, Login, UsersOp, revocation_of};
 use crate::raft::{EntryKind, Index, NodeId, RoleKind, Term};
 use crate::store::Users;
 use crate::wal::Batch;
@@ -200,7 +200,7 @@ impl Node {
         accesses: impl FnOnce() -> Vec<Access<'a>>,
     ) -> Result<(), Refusal> {
         let users = self.store.users();
-        let revocation = users.enrollment.revocations.get(&client.owner);
+        let revocation = revocation_of(&users.enrollment.revocations, &client.owner);
         if revocation.is_some_and(|revocation| client.is_revoked_by(revocation.before_ms)) {
             return Err(denied(Refusal::ROLE_REVOKED));
         }

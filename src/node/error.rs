@@ -48,11 +48,7 @@ pub enum Error {
         supported: Level,
     },
     /// A restore would create a second cluster with the identity of the original.
-    #[error(
-        "these certificates belong to the cluster that the snapshot was taken from, and the \
-         restored cluster needs its own identity: create a new CA (`quicraft cert init`) in an \
-         empty directory, and issue new certificates from it"
-    )]
+    #[error("these certificates belong to the cluster that the snapshot was taken from")]
     SameCluster,
     /// Advancing a restored snapshot by `--skip-revisions` would exceed the maximum revision.
     #[error(
@@ -87,8 +83,9 @@ pub enum Error {
     #[error(
         "truncating the WAL would discard the current membership ({members}), and this node could \
          then form a second cluster. Nothing was changed. If another member is running, start this \
-         node and it will repair its WAL. Otherwise, run `quicraft log salvage {} --keys \
-         keys.json`, and import the keys into a new cluster",
+         node and it will repair its WAL. Otherwise, run `quicraft node --force-new-cluster` to \
+         continue without the lost entries, or export the keys with `quicraft log salvage {} \
+         --keys keys.json`",
         dir.display()
     )]
     MembershipLost {

@@ -14,6 +14,7 @@ pub(super) mod create;
 pub(super) mod outdated;
 pub(super) mod repair;
 mod replay;
+pub(super) mod restore;
 pub(super) mod salvage;
 
 use std::collections::{BTreeMap, VecDeque};

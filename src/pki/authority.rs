@@ -21,7 +21,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
-use super::certificate::{SERIAL_BYTES, SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES};
+use super::certificate::{CLOCK_SKEW_MAX, SERIAL_BYTES, SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES};
 use super::credentials::check_validity;
 use super::files::{certificates_in, check_private, inherit_access, read, read_certificates};
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
@@ -285,11 +285,21 @@ impl Authority {
     /// [`Error`] if this CA does not allow intermediates, or if the files cannot be written.
     #[cfg_attr(not(interior), doc(hidden))]
     pub fn create_signer(&self) -> Result<(), Error> {
+        self.create_signer_in(&self.dir)
+    }
+
+    /// Like [`Authority::create_signer`], in another directory.
+    pub(crate) fn create_signer_in(&self, dir: &Path) -> Result<(), Error> {
         let [certificate, key] = self.generate_signer()?;
         // Write the key last, because its presence marks the intermediate CA as complete.
-        replace_file(&self.dir.join(SIGNER_CERTIFICATE), 0o644, certificate.as_bytes())?;
-        replace_file(&self.dir.join(SIGNER_KEY), 0o600, key.as_bytes())?;
-        sync_dir(&self.dir)
+        replace_file(&dir.join(SIGNER_CERTIFICATE), 0o644, certificate.as_bytes())?;
+        replace_file(&dir.join(SIGNER_KEY), 0o600, key.as_bytes())?;
+        sync_dir(dir)
+    }
+
+    /// Whether this CA can sign an intermediate CA.
+    pub(crate) fn allows_signer(&self) -> bool {
+        self.allows_signer
     }
 
     /// Generates an intermediate CA under this CA, and returns its certificate and key as PEM.
@@ -393,6 +403,12 @@ impl Authority {
         self.check_trusted()?;
         let key_path = self.dir.join(format!("{name}.key"));
         let hosts = hosts.unwrap_or(&old.hosts);
+        // A certificate is dated ahead so that an earlier revocation does not cover it, and an
+        // automatic renewal must not fall behind that date.
+        let ahead = terms.issued_at..=terms.issued_at + CLOCK_SKEW_MAX;
+        let is_ahead = terms.renews && ahead.contains(&old.issued_at());
+        let terms =
+            if is_ahead { IssueParams { issued_at: old.issued_at(), ..terms } } else { terms };
         let certificate = if with_new_key {
             let key = new_key()?;
             let certificate = self.sign(identity, hosts, terms, &key)?;

@@ -13,7 +13,7 @@ use rustls::server::danger::ClientCertVerifier;
 
 use super::Certificate;
 use super::revocation_lists::RevocationLists;
-use crate::proto::users::Revocations;
+use crate::proto::users::{Revocations, revocation_of};
 
 /// The trusted CAs with their revocation lists, and the cluster's own revocations.
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ impl Trust {
     /// Whether the cluster has revoked a certificate.
     pub(crate) fn has_revoked(&self, certificate: &Certificate) -> bool {
         let revocation =
-            certificate.owner().and_then(|owner| self.revocations.get(&owner).copied());
+            certificate.owner().and_then(|owner| revocation_of(&self.revocations, &owner));
         revocation.is_some_and(|it| certificate.earliest_issue_ms() < it.before_ms)
     }
 }

@@ -29,6 +29,8 @@ pub const VERIFY: Level = Level(8);
 pub const RESOURCES: Level = Level(8);
 /// The first level at which a node can request part of a shard or a whole snapshot for a repair.
 pub const MUTUAL_REPAIR: Level = Level(8);
+/// The first level at which a backup file may end with a label.
+pub const LABELS: Level = Level(8);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]

@@ -204,6 +204,19 @@ pub struct Revocation {
 /// All revocations of a cluster.
 pub type Revocations = BTreeMap<CertificateOwner, Revocation>;
 
+/// The owner name of a revocation that covers every node without a revocation of its own. A
+/// restored cluster has one, so that the nodes of its predecessor cannot join.
+pub const ALL_NODES: &str = "*";
+
+/// The revocation that applies to the certificates of `owner`.
+pub fn revocation_of(all: &Revocations, owner: &CertificateOwner) -> Option<Revocation> {
+    let all_nodes = || {
+        let name = owner.is_node.then(|| ALL_NODES.to_owned())?;
+        all.get(&CertificateOwner { is_node: true, name })
+    };
+    all.get(owner).or_else(all_nodes).copied()
+}
+
 /// How a request on the etcd port was authenticated by the node that received it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Login {

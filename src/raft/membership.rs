@@ -40,8 +40,8 @@ pub struct Membership {
 pub struct Bootstrap {
     /// The names of the initial voters.
     pub members: BTreeMap<NodeId, String>,
-    /// Identifies the snapshot that the cluster was restored from, and the number of revisions
-    /// skipped after it. All zeros for a cluster that started empty.
+    /// Identifies the restore or forced recovery that created the cluster. All zeros for a cluster
+    /// that started empty.
     pub origin: [u8; 16],
 }
 

@@ -103,7 +103,7 @@ pub(super) fn write_toml(
     Ok(disk.sync_dir(data)?)
 }
 
-const FILE: &str = "joined.toml";
+pub(super) const FILE: &str = "joined.toml";
 /// Maximum size of `joined.toml`, large enough for the names and addresses of all members.
 const BYTES_MAX: usize = 1 << 20;
 

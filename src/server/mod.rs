@@ -60,11 +60,13 @@ pub use limits::tcp::{RequestGuard, TcpLimiter, TcpPermit};
 pub use limits::working::{ExceedsPool, Reservation};
 pub use member_file::MemberFile;
 pub use members::dial_back::{DialBack, JoinListener, has_free_ports};
+pub use members::forced::{Forced, allow_forcing, force_new_cluster, is_forced, reachable_member};
 pub use members::joining::{
     JoinFn, JoinFuture, JoinResponse, Joiner, init, init_joined, is_foreign, local_member,
-    other_endpoints, prepare_join, restore,
+    other_endpoints, prepare_join, restore, restore_state,
 };
 pub use members::path_probe::{PathError, PathProbe};
+pub use members::successor::{OldNodes, plan_successor};
 pub use membership::{check_joining, check_member_name};
 pub use memory::MemoryBudget;
 pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};

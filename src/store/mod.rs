@@ -37,6 +37,7 @@ pub use self::image::incoming::Incoming;
 pub use self::image::legacy::LegacySnapshot;
 pub use self::image::outgoing::Outgoing;
 pub use self::image::partial::{IntactKeys, PartialStore};
+pub use self::image::rebase::Rebase;
 pub use self::image::repair::SnapshotRepair;
 pub use self::image::snapshot;
 use self::keys::arena::Arena;

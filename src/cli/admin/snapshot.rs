@@ -1,32 +1,36 @@
 //! `quicraft snapshot`: saves, inspects, restores and converts backups, including etcd snapshots.
 //!
 //! A saved snapshot is fully verified before any of it reaches its destination, and a restore
-//! verifies the whole file before it changes anything. The file format is defined in `store`.
+//! leaves no data behind unless the whole file is intact. The file format is defined in `store`.
 
-mod convert;
 mod etcd;
+mod sources;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
+use self::sources::dir_of;
+pub(crate) use self::sources::{Backup, PointFlags};
 use super::health;
 use crate::cli::console::{
     ClientFlags, Failure, Format, NodeFlags, Result, Target, Writer, eprint_line, human_bytes,
-    print_line, source, terminal_text,
+    print_line, terminal_text, with_progress,
 };
 use crate::client::{Client, Error};
 use crate::config::{KEYS, SKIPPED_REVISIONS};
-use crate::disk::{PacedWriter, ReadDisk, parent};
-use crate::migration::ImportSummary;
-use crate::server;
-use crate::store::snapshot::{Description, Dir};
+use crate::disk::PacedWriter;
+use crate::node;
+use crate::pki::{self, Credentials};
+use crate::proto::level;
+use crate::server::{self, Settings};
+use crate::store::snapshot::{Description, Dir, Label};
 
 /// Subcommands of `quicraft snapshot`.
 #[derive(Clone, Debug, Subcommand)]
@@ -55,13 +59,15 @@ pub(crate) enum SnapshotCommand {
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
         output: Format,
     },
-    /// Initialize a node of a new cluster from a snapshot
+    /// Initialize one node of a new cluster with its own CA from a snapshot
     ///
-    /// Run this instead of `quicraft node --init`, once on each node of the new cluster and with
-    /// the same file. The new cluster needs its own CA and certificates: run `quicraft cert init`
-    /// in an empty directory. Its revisions start above the old cluster's, and older revisions
-    /// cannot be read. FILE can also be an etcd snapshot (`etcdctl snapshot save`), a backup from
-    /// an older version, or the data directory of a stopped node.
+    /// To restore a cluster in one step and keep its CA, use `quicraft node --new --restore`.
+    ///
+    /// This command is for clusters whose node.toml lists all members. Run it instead of `quicraft
+    /// node --init`, once on each node and with the same file. The new cluster needs its own CA and
+    /// certificates: run `quicraft cert init` in an empty directory. Its revisions start above the
+    /// old cluster's, and older revisions cannot be read. FILE can also be a backup target, an etcd
+    /// snapshot (`etcdctl snapshot save`), or the data directory of a stopped node.
     Restore(Box<RestoreArgs>),
     /// Convert a snapshot to etcd's format
     ///
@@ -92,10 +98,8 @@ pub(crate) struct RestoreArgs {
     #[arg(long, value_name = "N", default_value_t = SKIP_REVISIONS_DEFAULT,
           value_parser = SKIPPED_REVISIONS)]
     skip_revisions: u64,
-    /// Accept `member/snap/db` from a stopped etcd, which has no checksum. Warning: this file lacks
-    /// the writes that etcd had stored only in its WAL
-    #[arg(long)]
-    skip_hash_check: bool,
+    #[command(flatten)]
+    point: PointFlags,
     #[command(flatten)]
     node: NodeFlags,
 }
@@ -112,18 +116,24 @@ pub(crate) fn run(command: SnapshotCommand) -> Result {
     match command {
         SnapshotCommand::Save { file, overwrite, flags } => save(&file, overwrite, &flags),
         SnapshotCommand::Inspect { file, skip_hash_check, output } => {
-            let (dir, found) = open_any(&file, skip_hash_check)?;
-            let about = describe(&dir, &file)?;
-            Ok(print_line(match found {
-                Some(found) => etcd::summary(&file, &about, &found, output),
-                None => summary(&file, &about, output),
-            })?)
+            inspect(&file, &PointFlags { skip_hash_check, ..PointFlags::default() }, output)
         }
         SnapshotCommand::Restore(args) => restore(*args),
         SnapshotCommand::Convert { file, to, overwrite } => {
-            etcd::convert((&open(&file, false)?, &file), &to, overwrite)
+            let dir = Backup::open_local(&file, &PointFlags::default())?.into_file(&file)?;
+            etcd::convert((&dir, &file), &to, overwrite)
         }
     }
+}
+
+fn inspect(path: &Path, flags: &PointFlags, format: Format) -> Result {
+    let mut backup = Backup::open_local(path, flags)?;
+    let (found, log_time_ms) = (backup.etcd.take(), backup.about.time_ms);
+    let about = describe(&backup.into_file(path)?, path)?;
+    print_line(match found {
+        Some(found) => etcd::summary(path, &about, &found, format),
+        None => summary(path, &about, log_time_ms, format),
+    })
 }
 
 /// Downloads a snapshot to a staging file, verifies it, and only then moves or copies it to `path`.
@@ -133,6 +143,7 @@ fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
         return Err(Failure::usage("refusing to write a snapshot to a terminal: specify a file"));
     }
     let mut staged = target.staging_file()?;
+    let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let saved =
         flags.with_client(false, async |client, _| match download(client, &mut staged).await {
             Err(Failure::Client(Error::NoSpace)) => Err(snapshot_failed(client)),
@@ -141,8 +152,19 @@ fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
         });
     saved.map_err(|failure| target.staging_failure(failure))?;
     let copy = staged.try_clone()?;
-    let about = describe(&dir_of(path, copy), path)?;
-    target.publish_staged(staged, &summary(path, &about, flags.output))
+    let dir = dir_of(path, copy);
+    let mut about = describe(&dir, path)?;
+    if about.level >= level::LABELS {
+        let cluster = Credentials::load(&flags.certs, &flags.name()?)?.identity().cluster.clone();
+        let label = Label { taken_ms: started.as_millis() as u64, cluster };
+        let bytes = label.encode();
+        let appended = staged.write_all_at(&bytes, about.bytes);
+        appended.map_err(|error| target.staging_failure(Failure::Output(error)))?;
+        about.bytes += bytes.len() as u64;
+        about.label = Some(label);
+    }
+    let log_time_ms = dir.preview(path).map_err(Failure::refused)?.time_ms;
+    target.publish_staged(staged, &summary(path, &about, log_time_ms, flags.output))
 }
 
 /// The failure to report when the leader cannot write the snapshot file for a download.
@@ -195,12 +217,13 @@ async fn download_once(client: &Client, staged: &File, bar: &ProgressBar) -> Res
 }
 
 fn restore(args: RestoreArgs) -> Result {
-    let RestoreArgs { file, skip_revisions, skip_hash_check, node } = args;
-    let config = node.load()?;
-    let settings = config.settings;
-    let dir = open(&file, skip_hash_check)?;
-    let revision = server::restore(&settings, &dir, &file, skip_revisions)
-        .map_err(|error| Failure::init_failed(&error))?;
+    let RestoreArgs { file, skip_revisions, point, node } = args;
+    let settings = node.load()?.settings;
+    let dir = open(&file, &point, &settings)?.into_file(&file)?;
+    let status = || format!("restoring {}", settings.data.display());
+    let restore = || server::restore(&settings, &dir, &file, skip_revisions);
+    let revision = with_progress(status, restore)
+        .map_err(|error| restore_failure(&error, &file, &settings))?;
     let text = format!(
         "initialized {} from {} at revision {revision}; start the node with `quicraft node`",
         settings.data.display(),
@@ -209,43 +232,57 @@ fn restore(args: RestoreArgs) -> Result {
     print_line(text).map_err(Failure::after_change)
 }
 
-/// Opens any supported backup format as a snapshot directory. For an etcd snapshot, reports what is
-/// not imported; `skip_hash_check` also accepts an etcd database without a checksum.
-pub(crate) fn open(path: &Path, skip_hash_check: bool) -> Result<Dir> {
-    let (dir, found) = open_any(path, skip_hash_check)?;
-    if let Some(parts) = found.as_ref().and_then(etcd::not_imported) {
-        eprint_line(format!("{}: {parts}", path.display()));
+/// Points to the one-step restore if the node has no CA, or has the old cluster's.
+fn restore_failure(error: &server::Error, file: &Path, settings: &Settings) -> Failure {
+    let command = format!("quicraft node --new --host HOST --restore {}", file.display());
+    let certs = settings.certs.display();
+    match error {
+        server::Error::Credentials(pki::Error::Missing { path, .. })
+            if path.ends_with("ca.crt") =>
+        {
+            Failure::usage(format!(
+                "{certs} has no certificates. To restore in one step, run `{command}`, and add \
+                 --ca-from DIR to keep the old cluster's CA"
+            ))
+        }
+        server::Error::Data(node::Error::SameCluster) => Failure::refused(format!(
+            "{error}. To keep this CA, run `{command}` on one machine, and join the other nodes \
+             with tokens. Otherwise create a new CA with `quicraft cert init` in an empty directory"
+        )),
+        error => Failure::init_failed(error),
     }
-    Ok(dir)
 }
 
-fn open_any(path: &Path, skip_hash_check: bool) -> Result<(Dir, Option<ImportSummary>)> {
-    if path.is_dir() {
-        return Ok((dir_of(path, convert::from_directory(path)?), None));
+/// Opens a backup of any kind for a node with these settings, and reports what is not imported.
+pub(crate) fn open(source: &Path, flags: &PointFlags, _limits: &Settings) -> Result<Backup> {
+    let status = || format!("reading {}", source.display());
+    let backup = with_progress(status, || Backup::open_local(source, flags))?;
+    if let Some(parts) = backup.etcd.as_ref().and_then(etcd::not_imported) {
+        eprint_line(format!("{}: {parts}", source.display()));
     }
-    let file = source::open_seekable(path)?;
-    source::check_uncompressed(path, &file)?;
-    let (file, found) = convert::from_file(path, file, skip_hash_check)?;
-    Ok((dir_of(path, file), found))
-}
-
-fn dir_of(path: &Path, file: File) -> Dir {
-    Dir::new(Arc::new(ReadDisk::with(path, file)), parent(path).to_owned())
+    Ok(backup)
 }
 
 fn describe(dir: &Dir, path: &Path) -> Result<Description> {
     dir.describe(path).map_err(Failure::refused)
 }
 
-/// Formats the summary of a snapshot as text or JSON.
-fn summary(path: &Path, about: &Description, format: Format) -> String {
-    let Description { meta, keys, live_bytes, revision, oldest, level, state_hash, bytes } = about;
+/// Formats the summary of a snapshot as text or JSON. `log_time_ms` is its replicated time.
+fn summary(path: &Path, about: &Description, log_time_ms: u64, format: Format) -> String {
+    let Description { meta, keys, live_bytes, revision, oldest, level, state_hash, bytes, label } =
+        about;
     let cluster: String = meta.cluster.iter().map(|byte| format!("{byte:02x}")).collect();
+    let taken = match label {
+        None if log_time_ms > 0 => {
+            format!("\ntime not recorded; the cluster's clock was at {}", time_text(log_time_ms))
+        }
+        label => label_line(label.as_ref()),
+    };
     match format {
         Format::Text => format!(
             "{}: OK (checksums verified)\nrevision {revision} (oldest readable: {oldest}); Raft \
              index {}, term {}\n{keys} keys, {} of keys and values, file size {}\ncluster \
-             {cluster}, feature level {level}, state hash {state_hash:016x}",
+             {cluster}, feature level {level}, state hash {state_hash:016x}{taken}",
             path.display(),
             meta.index,
             meta.term,
@@ -257,13 +294,30 @@ fn summary(path: &Path, about: &Description, format: Format) -> String {
             "oldest_revision": oldest.0, "index": meta.index.0, "term": meta.term.0,
             "level": level.0, "keys": keys, "live_bytes": live_bytes, "bytes": bytes,
             "cluster": cluster, "state_hash": format!("{state_hash:016x}"),
+            "taken_at": label.as_ref().map(|label| time_text(label.taken_ms)),
+            "cluster_name": label.as_ref().map(|label| &label.cluster),
         })
         .to_string(),
     }
 }
 
+/// The line of a summary that shows the label, preceded by a newline. Empty without a label.
+fn label_line(label: Option<&Label>) -> String {
+    label.map_or_else(String::new, |Label { taken_ms, cluster }| {
+        format!("\ntaken at {} from {}", time_text(*taken_ms), terminal_text(cluster.as_bytes()))
+    })
+}
+
+/// Formats Unix milliseconds as an RFC 3339 timestamp in UTC.
+pub(crate) fn time_text(unix_ms: u64) -> String {
+    let time = UNIX_EPOCH + Duration::from_millis(unix_ms.min(TIME_MS_MAX));
+    humantime::format_rfc3339_seconds(time).to_string()
+}
+
+/// The end of the year 9999, after which a time has no RFC 3339 form.
+const TIME_MS_MAX: u64 = 253_402_300_799_000;
 /// Default for `--skip-revisions`: more than three hours of writes at 90,000 per second.
-pub(crate) const SKIP_REVISIONS_DEFAULT: u64 = 1_000_000_000;
+const SKIP_REVISIONS_DEFAULT: u64 = 1_000_000_000;
 /// Maximum number of download attempts. Each attempt gets a new snapshot, so it cannot resume the
 /// previous one.
 const TRIES_MAX: u32 = 3;

@@ -12,6 +12,8 @@ const EXAMPLES: &[&str] = &[
     "quicraft cluster start n2",
     "quicraft cluster plan n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3 -o files",
     "quicraft node --new --host 10.0.0.1  # bootstrap a new cluster",
+    "quicraft node --new --host 10.0.0.1 --restore s3://bucket/prod --ca-from /mnt/safe",
+    "quicraft node --force-new-cluster  # after a permanent loss of quorum",
     "quicraft node --join 10.0.0.1:7001  # join an existing cluster",
     "quicraft node --init  # first start of an initial member listed in node.toml",
     "quicraft node  # every later start",

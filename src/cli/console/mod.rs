@@ -13,6 +13,7 @@ pub(super) mod man;
 mod node_flags;
 mod output;
 pub(super) mod overview;
+mod progress;
 pub(super) mod shell_words;
 mod signals;
 pub(super) mod source;
@@ -34,6 +35,7 @@ pub(super) use self::output::{
     Format, Output, bytes_of, counted, human_bytes, json_bytes, json_value, keys, print_bytes,
     print_line, push_field, terminal_text,
 };
+pub(super) use self::progress::with_progress;
 #[cfg(feature = "etcd")]
 pub(super) use self::signals::terminate_by;
 pub(super) use self::signals::{SIGNAL_DEBOUNCE, Signals};

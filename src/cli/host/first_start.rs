@@ -36,6 +36,27 @@ pub(crate) fn bootstrap(keys: &NodeFlags, host: Option<&str>) -> Result<bool> {
     if exists {
         return check_host(keys, host).map(|()| false);
     }
+    let (text, settings) = new_config(keys, host)?;
+    check_new(&settings)?;
+    create_certificates(&settings, host.unwrap_or_default())?;
+    remember_signer(&settings.certs);
+    match server::init(&settings) {
+        Ok(()) | Err(server::Error::Data(node::Error::NotEmpty(_))) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let endpoints: Vec<_> = settings.members.iter().map(|own| own.client_address.clone()).collect();
+    client_file::write(&settings.certs, &endpoints)?;
+    write_text(&file, &text)?;
+    eprint_line(format_args!(
+        "Bootstrapped a new cluster. The nodes do not need {}: move it to a safe place, with a \
+         copy of ca.crt. A restore needs both files to keep the clients' certificates valid.",
+        settings.certs.join("ca.key").display()
+    ));
+    Ok(true)
+}
+
+/// The text and the settings of the configuration file of a new cluster's first node.
+pub(super) fn new_config(keys: &NodeFlags, host: Option<&str>) -> Result<(String, Settings)> {
     let host = host.ok_or_else(|| {
         Failure::usage(
             "--new requires --host HOST, the address at which other machines can reach this one",
@@ -47,23 +68,9 @@ pub(crate) fn bootstrap(keys: &NodeFlags, host: Option<&str>) -> Result<bool> {
     let name = host_name.unwrap_or_else(|| given.settings.name.clone());
     check_node_name(&name).map_err(Failure::usage)?;
     let text = first_config(&given, &name, host, BOOTSTRAP_ID, &listeners::of_new_cluster())?;
-    let settings = Config::parse(&file, &text)?.settings;
+    let settings = Config::parse(&keys.file().0, &text)?.settings;
     etcd_data::check(&settings.data)?;
-    check_new(&settings)?;
-    create_certificates(&settings, host)?;
-    remember_signer(&settings.certs);
-    match server::init(&settings) {
-        Ok(()) | Err(server::Error::Data(node::Error::NotEmpty(_))) => {}
-        Err(error) => return Err(error.into()),
-    }
-    let endpoints: Vec<_> = settings.members.iter().map(|own| own.client_address.clone()).collect();
-    client_file::write(&settings.certs, &endpoints)?;
-    write_text(&file, &text)?;
-    eprint_line(format_args!(
-        "Bootstrapped a new cluster. The nodes do not need {}: move it to a safe place.",
-        settings.certs.join("ca.key").display()
-    ));
-    Ok(true)
+    Ok((text, settings))
 }
 
 /// Fails if the data or certificate directory is in use, except by an interrupted earlier `--new`.

@@ -354,7 +354,15 @@ pub(crate) async fn watch_bootstrap(settings: Settings, overview: Arc<Overview>)
 
 /// Whether any other configured node has a leader.
 async fn has_leader(settings: &Settings) -> bool {
-    let others = others(settings);
+    has_leader_at(settings, others(settings)).await
+}
+
+/// Like [`has_leader`], but also finds the members of a cluster that was built with join tokens.
+pub(super) async fn finds_leader(settings: &Settings) -> bool {
+    has_leader_at(settings, or_client_file(settings, server::other_endpoints(settings))).await
+}
+
+async fn has_leader_at(settings: &Settings, others: Vec<String>) -> bool {
     if others.is_empty() {
         return false;
     }

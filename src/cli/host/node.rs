@@ -22,7 +22,8 @@ use tracing::{info, warn};
 
 use self::notify::SystemdNotifier;
 use super::enroll::{TokenJoin, enroll};
-use super::{etcd_data, etcd_member, first_start, join, log, stop};
+use super::restore::{self, NodeRestore, RestoreFlags};
+use super::{etcd_data, etcd_member, first_start, forced, join, log, stop};
 use crate::cli::admin::debug::Archive;
 use crate::cli::console::{
     Failure, Format, NodeFlags, Output, Result, client_file, environment, eprint_line, print_line,
@@ -32,9 +33,9 @@ use crate::config::Config;
 use crate::disk::{BUS_ERROR, install_sigbus_handler};
 use crate::proto::address::check_address;
 use crate::proto::report::Start;
-use crate::server::{self, Overview, Phase, RunOutcome, Settings};
+use crate::server::{self, OldNodes, Overview, Phase, RunOutcome, Settings};
 use crate::task::{self, LocalBoxed};
-use crate::{api, diagnostics};
+use crate::{api, diagnostics, pki};
 
 /// Log target from earlier releases, kept so that existing log filters still match.
 const LOG_TARGET: &str = "quicraft::cli::machine::node";
@@ -84,6 +85,23 @@ pub(crate) struct NodeArgs {
     /// bootstrap a second, empty cluster.
     #[arg(long, conflicts_with_all = ["init", "join", "rejoin", "init_or_join"])]
     new: bool,
+    #[command(flatten)]
+    restore: RestoreFlags,
+    /// With --restore: keep the old cluster's CA, whose ca.crt and ca.key are in this directory
+    ///
+    /// The certificate directory of any old node with an intermediate CA also works. ca.key is only
+    /// read, and is not copied to this machine.
+    #[arg(long, value_name = "DIR", requires = "restore")]
+    ca_from: Option<PathBuf>,
+    /// After a permanent loss of quorum: make this node the only member of a new cluster
+    ///
+    /// The new cluster keeps this node's data and the CA, and rejects the old members. The command
+    /// refuses while another member is reachable. It takes effect once: further starts ignore the
+    /// flag until the node has been started without it.
+    ///
+    /// Warning: acknowledged writes that did not reach this node are lost.
+    #[arg(long, conflicts_with_all = ["init", "rejoin", "restore"])]
+    force_new_cluster: bool,
     /// Address at which other machines reach this node; used on the first start with --new or
     /// --token
     #[arg(long, value_name = "HOST")]
@@ -144,15 +162,7 @@ fn serve(args: NodeArgs) -> Result {
     let _ = std::fs::write("/proc/self/comm", "quicraft");
     let runtime = new_runtime()?;
     let is_start = !(args.check || args.print_config || args.report.is_some());
-    let host = args.host.as_deref();
-    let is_first = match (&args.join, &args.token) {
-        _ if !is_start => false,
-        (Some(via), Some(token)) => {
-            let command = TokenJoin { keys: &args.keys, host, via, token, rejoins: args.rejoin };
-            runtime.block_on(enroll(command))?
-        }
-        _ => args.new && first_start::bootstrap(&args.keys, host)?,
-    };
+    let mut is_first = is_start && runtime.block_on(first_start(&args))?;
     let config = args.keys.clone().load()?;
     if args.print_config {
         return print(&config.to_toml());
@@ -169,11 +179,39 @@ fn serve(args: NodeArgs) -> Result {
         runtime.block_on(join::check_bootstrap(&config.settings))?;
         return Ok(server::init(&config.settings)?);
     }
+    if args.force_new_cluster {
+        server::renew_if_invalid(&config.settings)?;
+        let forced = forced::force_new_cluster(&config.settings, OldNodes::Revoke);
+        is_first = runtime.block_on(forced)? && pki::has_signer(&config.settings.certs);
+    } else {
+        server::allow_forcing(&config.settings);
+    }
     let is_supervised = args.stop_on_stdin_eof;
     let start = current_start(is_supervised);
     let how = Launch { start, is_supervised, joins_late: args.init_or_join };
     let prepare = |overview| prepare_data(&config.settings, &args, is_first, overview);
     launch(runtime, &config, how, Box::new(prepare))
+}
+
+/// Creates the files of a node that starts for the first time, and returns whether it did.
+fn first_start(args: &NodeArgs) -> LocalBoxed<'_, Result<bool>> {
+    Box::pin(async move {
+        let NodeArgs { keys, rejoin, .. } = args;
+        let host = args.host.as_deref();
+        match (args.restore.request()?, &args.join, &args.token) {
+            (Some(request), ..) if args.new => {
+                let ca_from = args.ca_from.as_deref();
+                restore::bootstrap(NodeRestore { keys, host, ca_from, request }).await
+            }
+            (Some(_), ..) => Err(Failure::usage(
+                "--restore requires --new: restore the first node, and join the others to it",
+            )),
+            (None, Some(via), Some(token)) => {
+                enroll(TokenJoin { keys, host, via, token, rejoins: *rejoin }).await
+            }
+            (None, ..) => Ok(args.new && first_start::bootstrap(keys, host)?),
+        }
+    })
 }
 
 /// Checks the open-file limit, and creates the runtime of a node.
@@ -474,13 +512,15 @@ fn systemd_unit(groups: &str) -> Option<String> {
 
 /// Returns the flags needed for a restart, omitting those that apply only to the first start.
 fn restart_flags(flags: &[String]) -> Vec<String> {
+    const WITH_VALUE: [&str; 7] =
+        ["--join", "--token", "--host", "--restore", "--at", "--revision", "--ca-from"];
     let mut kept = Vec::new();
     let mut flags = flags.iter();
     while let Some(flag) = flags.next() {
         match &flag[..] {
-            "--join" | "--token" | "--host" => drop(flags.next()),
-            "--rejoin" | "--new" => {}
-            flag if ["--join=", "--token=", "--host="].iter().any(|it| flag.starts_with(it)) => {}
+            flag if WITH_VALUE.contains(&flag) => drop(flags.next()),
+            "--rejoin" | "--new" | "--force-new-cluster" | "--skip-hash-check" => {}
+            flag if flag.split_once('=').is_some_and(|(name, _)| WITH_VALUE.contains(&name)) => {}
             flag => kept.push(flag.to_owned()),
         }
     }
@@ -505,6 +545,7 @@ mod tests {
             ("--join=h:7001 --rejoin", ""),
             ("--new --host 10.0.0.1 --etcd-listen 0.0.0.0:2379", "--etcd-listen 0.0.0.0:2379"),
             ("--join h:7001 --token qcj_1 --host=h2", ""),
+            ("--new --restore s3://b/p --at=10m --ca-from safe --force-new-cluster", ""),
             ("--init-or-join", "--init-or-join"),
         ] {
             assert_eq!(restart_flags(&words(first)), words(later));

@@ -44,7 +44,7 @@ fn missing(status: &Status, wanted: u64) -> Option<String> {
         format!(
             "{name} has no leader, so the result omits the last {entries} of its Raft log, which \
              may be uncommitted. If the other nodes are permanently lost, stop it and run \
-             `quicraft log salvage DIR --keys FILE` to export all keys from its data directory"
+             `quicraft node --force-new-cluster` to continue with all of its data"
         )
     })
 }

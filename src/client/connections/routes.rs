@@ -386,6 +386,10 @@ async fn abandoned(dial: &watch::Sender<Dialled>) {
     }
 }
 
+/// A restore or forced recovery starts the log at about the Unix time in microseconds, which is
+/// above this index. No other cluster reaches it.
+const SUCCESSOR_INDEX_MIN: u64 = 1 << 50;
+
 type Dialled = Option<Result<Arc<Link>, DialError>>;
 
 #[derive(Debug)]
@@ -441,7 +445,7 @@ impl State {
         let HelloReply { members, tail: TailWith(fingerprint), .. } = hello;
         let mut foreign_links = Vec::new();
         if self.fingerprint.conflicts_with(fingerprint) {
-            if self.covers_endpoints() || !self.covers_known_addresses(address, hello) {
+            if !self.is_replaced_by(address, hello) {
                 let found = names(members);
                 let known = names(self.members.values());
                 let foreign = ForeignCluster { mark: fingerprint.clone(), found, known };
@@ -463,6 +467,16 @@ impl State {
         self.value_bytes_max = Some(hello.value_bytes_max);
         self.applied_index = self.applied_index.max(hello.applied_index);
         Ok(foreign_links)
+    }
+
+    /// Whether to switch to the other cluster whose node at `address` sent `hello`.
+    fn is_replaced_by(&self, address: &str, hello: &HelloReply) -> bool {
+        if hello.applied_index.max(self.applied_index) < SUCCESSOR_INDEX_MIN {
+            return !self.covers_endpoints() && self.covers_known_addresses(address, hello);
+        }
+        // The cluster that was restored later wins, unless the older one is still serving.
+        let is_serving = self.leader_link.as_ref().is_some_and(|link| link.is_open());
+        hello.applied_index > self.applied_index && !is_serving
     }
 
     /// Whether a node is connected, and every endpoint belongs to its cluster.

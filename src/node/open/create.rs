@@ -1,10 +1,7 @@
-//! Creates a data directory: for a new cluster, from a snapshot, or for a node that joins.
+//! Creates a data directory: for a new cluster, or for a node that joins.
 //!
 //! The WAL is written last. A directory without one counts as empty, so an interrupted creation can
 //! be retried.
-
-use std::collections::BTreeMap;
-use std::path::Path;
 
 use super::{
     OpenOptions, Opening, check_format, check_level, holds_data, identity, open, open_log,
@@ -13,11 +10,7 @@ use super::{
 use crate::node::recorded::{self, Recorded};
 use crate::node::{Admission, Error};
 use crate::proto;
-use crate::proto::command::Revision;
-use crate::raft::{
-    Bootstrap, EntryKind, HardState, INDEX_MAX, Index, Membership, NodeId, PeerState, Term,
-};
-use crate::store::snapshot::{self, SnapshotMeta};
+use crate::raft::{Bootstrap, EntryKind, HardState, Index, Membership, PeerState, Term};
 use crate::wal::{self, BatchBuilder};
 
 /// Creates the data directory of an initial member. Its first entry is the bootstrap membership.
@@ -52,52 +45,6 @@ fn check_no_other_members(options: &OpenOptions, bootstrap: &Bootstrap) -> Resul
     Err(Error::WasMember { dir: options.dir.clone(), members: recorded::names(&known) })
 }
 
-/// Creates the data directory of a new cluster's node from another cluster's snapshot. The new
-/// cluster has the snapshot's state and the given `members`, and its log index and revision are
-/// advanced by `skipped`. Returns the resulting revision.
-///
-/// # Errors
-/// [`Error::NotEmpty`] if the directory already holds a node's data, [`Error::SameCluster`] if the
-/// snapshot is from the same cluster, [`Error::TooManySkipped`], and snapshot and I/O errors. After
-/// a failure the directory counts as empty, so the restore can be retried.
-pub fn restore(
-    options: &OpenOptions,
-    members: BTreeMap<NodeId, String>,
-    from: &snapshot::Dir,
-    file: &Path,
-    skipped: u64,
-) -> Result<Revision, Error> {
-    let cluster = options.identity.cluster;
-    let about = from.describe(file)?;
-    check_level(options, about.level, file, "snapshot")?;
-    let found = about.meta;
-    if found.cluster == cluster {
-        return Err(Error::SameCluster);
-    }
-    if skipped >= INDEX_MAX - found.index.0 {
-        return Err(Error::TooManySkipped { index: found.index, skipped });
-    }
-    let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
-    let snapshots = snapshots_dir(&options.disk, &options.dir);
-    let origin = origin(from.digest(file)?, skipped);
-    let membership = Membership::initial(Bootstrap { members, origin });
-    let mut encoded = Vec::new();
-    proto::encode(&membership, &mut encoded);
-    let written = snapshots.restore_from(from, file, skipped, |meta| SnapshotMeta {
-        cluster,
-        term: Term(1),
-        membership: encoded,
-        ..meta
-    })?;
-    let index = written.index;
-    let term = written.term;
-    // Write the WAL last: without it the directory counts as empty.
-    log.reset(index, term);
-    log.save_hard_state(HardState { term, voted_for: None, commit_index: index });
-    writer.write_and_sync(log.take_pending())?;
-    Ok(written.revision)
-}
-
 /// Creates the data directory of a joining node, with an empty log that the leader will fill.
 ///
 /// # Errors
@@ -114,7 +61,7 @@ pub fn init_learner(options: &OpenOptions) -> Result<(), Error> {
 
 /// Creates a blank WAL and the snapshot directory. A blank WAL left by an interrupted attempt is
 /// reused.
-fn create_directory(options: &OpenOptions) -> Result<wal::OpenedLog, Error> {
+pub(super) fn create_directory(options: &OpenOptions) -> Result<wal::OpenedLog, Error> {
     let opened = open_fresh(options)?;
     if !is_blank(&opened.recovered) {
         return Err(Error::NotEmpty(options.dir.clone()));
@@ -122,14 +69,6 @@ fn create_directory(options: &OpenOptions) -> Result<wal::OpenedLog, Error> {
     recorded::remove(&*options.disk, &options.dir)?;
     snapshots_dir(&options.disk, &options.dir).create()?;
     Ok(opened)
-}
-
-/// A value that identifies what a cluster was restored from. Nodes that were restored from
-/// different snapshots, or skipped a different number of revisions, belong to different clusters.
-fn origin(digest: [u8; 16], skipped: u64) -> [u8; 16] {
-    let digest = u128::from_le_bytes(digest).wrapping_add(u128::from(skipped));
-    // Zero is reserved for clusters that started empty.
-    digest.max(1).to_le_bytes()
 }
 
 /// Checks that the data directory exists and belongs to this node, without opening it.

@@ -16,9 +16,10 @@ use crate::proto::certificates::{Authorities, AuthorityStep, KnownOwners, Revoke
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
-use crate::proto::users::{CertificateOwner, Revocation, UsersOp};
+use crate::proto::users::{CertificateOwner, Revocation, UsersOp, revocation_of};
 use crate::server::tokens::{Holder, TTL};
 use crate::store::Users;
+use crate::store::snapshot::Label;
 use crate::task;
 
 impl Service {
@@ -54,6 +55,12 @@ impl Service {
             }
         };
         retry_until(until, confirm).await
+    }
+
+    /// The label for a backup that is taken now, with the cluster name from the certificate.
+    pub fn backup_label(&self) -> Label {
+        let cluster = self.credentials().identity().cluster.clone();
+        Label { taken_ms: milliseconds(SystemTime::now()), cluster }
     }
 
     /// The clients and nodes that this node knows to have a certificate or a join token.
@@ -218,7 +225,7 @@ pub(super) fn revoked_before(users: &Users, who: &IdentityKind) -> Option<System
         IdentityKind::Client { name, .. } => (false, name),
     };
     let owner = CertificateOwner { is_node, name: name.clone() };
-    let before_ms = users.enrollment.revocations.get(&owner)?.before_ms;
+    let before_ms = revocation_of(&users.enrollment.revocations, &owner)?.before_ms;
     Some(SystemTime::UNIX_EPOCH + Duration::from_millis(before_ms))
 }
 

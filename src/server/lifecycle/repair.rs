@@ -268,16 +268,16 @@ fn report(repair: &Repair, outcome: &RepairStatus) {
     if *outcome == RepairStatus::Incomplete && repair.is_snapshot_repair() {
         tracing::warn!(
             "repair in progress: {} snapshot shards must still be fetched from other nodes before \
-             this node can participate. If those nodes are permanently lost, use `quicraft \
-             snapshot restore BACKUP` to start a new cluster from a backup, or `quicraft log \
-             salvage DATA --keys FILE` to export the intact keys",
+             this node can participate. If those nodes are permanently lost, restore a backup \
+             (docs/restore.md), or use `quicraft log salvage DATA --keys FILE` to export the \
+             intact keys",
             repair.missing_shards()
         );
     } else if *outcome == RepairStatus::Incomplete {
         tracing::warn!(
             "repair in progress: {} entries must still be fetched from other nodes before this \
-             node can participate. If those nodes are permanently lost, use `quicraft log \
-             salvage DATA --keys FILE` to export the keys without these entries",
+             node can participate. If those nodes are permanently lost, stop it and run \
+             `quicraft node --force-new-cluster` to continue without these entries",
             repair.missing_entries()
         );
     }

@@ -74,6 +74,18 @@ pub fn restore(
     Ok(node::restore(&options, initial_members(settings), from, file, skipped)?)
 }
 
+/// Creates the data directory of an initial member of `new`, and returns its first revision.
+///
+/// # Errors
+/// If the state is corrupt, or the directory already has data.
+pub fn restore_state(
+    settings: &Settings,
+    state: &mut node::State,
+    new: &node::NewCluster,
+) -> Result<Revision, Error> {
+    Ok(node::restore_state(&bootstrap_options(settings)?, state, new)?)
+}
+
 fn initial_members(settings: &Settings) -> BTreeMap<NodeId, String> {
     settings.members.iter().map(|member| (NodeId(member.id), member.name.clone())).collect()
 }
@@ -305,7 +317,7 @@ fn join_request(settings: &Settings, data: u64, rejoins: bool) -> Result<Manage,
 ///
 /// # Errors
 /// On a disk error, after which the call can be retried.
-fn set_aside(disk: &dyn Disk, data: &Path) -> crate::disk::Result<()> {
+pub(super) fn set_aside(disk: &dyn Disk, data: &Path) -> crate::disk::Result<()> {
     let lost = |number: u64| data.join(format!("lost-{number}"));
     let names = disk.list_dirs(data)?;
     let numbers = names.iter().filter_map(|name| name.strip_prefix("lost-")?.parse().ok());

@@ -272,7 +272,5 @@ fn sections(
     let all = small.chain(arenas.iter().map(|shard| (Tag::IMAGE, shard.bytes())));
     let all = all.chain(list.map(|list| (Tag::EXTENTS, encode(list).len() as u64)));
     let all = all.chain(values.map(|bytes| (Tag::VALUES, bytes)));
-    // `DEAD` is the only section that older releases may skip.
-    let section = |(tag, bytes)| Section { tag, is_required: tag != Tag::DEAD, version: 0, bytes };
-    all.map(section).collect()
+    all.map(|(tag, bytes)| Section::of(tag, bytes)).collect()
 }

@@ -263,6 +263,28 @@ impl NewFile {
         Ok(())
     }
 
+    /// Leaves the next `bytes` bytes to be written by [`NewFile::fill`], and returns their offset.
+    pub(crate) fn skip(&mut self, bytes: u64) -> u64 {
+        self.offset += bytes;
+        self.written_back = self.offset;
+        self.offset - bytes
+    }
+
+    /// Writes into a skipped range, without a rate limit.
+    pub(crate) fn fill(&self, offset: u64, bytes: &[u8]) -> Result<(), Error> {
+        Ok(self.file.write_at(offset, bytes)?)
+    }
+
+    /// Writes a filled range to the device, so that dirty pages do not accumulate.
+    pub(crate) fn write_back(&self, offset: u64, bytes: u64) -> Result<(), Error> {
+        Ok(self.file.write_back(offset, bytes)?)
+    }
+
+    /// Fsyncs the file, and leaves its pages in the page cache.
+    pub(crate) fn sync_cached(&self) -> Result<(), Error> {
+        Ok(self.file.sync()?)
+    }
+
     /// Opens the data written so far for reading, treating the file's length as `len`.
     pub(crate) fn open_prefix(&self, len: u64) -> Result<SequentialReader, Error> {
         Ok(SequentialReader { len, ..SequentialReader::open(&self.group.dir, &self.temporary)? })

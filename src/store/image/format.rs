@@ -26,6 +26,7 @@
 //! | | | the sections, in blocks |
 //! | | 16 | digest of all preceding bytes: two 64-bit hashes, each over the header, the blocks and their crcs in file order |
 //! | | 8 | magic `QUICSEND` |
+//! | | | in a backup only: an optional label (`label.rs`) |
 //!
 //! Each section is divided into blocks of 1 MiB; the last may be shorter. A block is followed by a
 //! crc over its number in the file (8 bytes, from 0) and its contents. In version 6, `VALS` is not
@@ -37,6 +38,7 @@ use super::files::{Dir, NewFile, SequentialReader};
 use super::header::{
     DIGEST_BYTES, Digest, END_MAGIC, HEADER_BYTES, Header, MAGIC, SECTIONS_AT, SECTIONS_MAX, number,
 };
+use super::label::{LABEL_BYTES_MAX, Label};
 use super::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
 use crate::proto::command::Level;
 use crate::raft::INDEX_MAX;
@@ -67,12 +69,6 @@ impl ImageWriter {
         self.put(&crc.to_le_bytes())
     }
 
-    /// Embeds a key or value file in the snapshot file. Its hash is in the `EXTE` section.
-    pub(crate) fn inline_file(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        self.bytes += bytes.len() as u64;
-        self.file.write(bytes)
-    }
-
     /// Writes the footer: the digest and the end magic.
     pub(crate) fn end(&mut self) -> Result<(), Error> {
         let digest = self.digest.bytes();
@@ -94,11 +90,14 @@ pub(crate) struct ImageReader {
     block: u64,
     /// Whether the shared files are inlined in the snapshot file. Valid once the header is read.
     pub(crate) has_inline_files: bool,
+    /// The label after the footer, if there is one. Valid once the header is read.
+    pub(crate) label: Option<Label>,
 }
 
 impl From<SequentialReader> for ImageReader {
     fn from(source: SequentialReader) -> ImageReader {
-        ImageReader { source, digest: Digest::default(), block: 0, has_inline_files: true }
+        let digest = Digest::default();
+        ImageReader { source, digest, block: 0, has_inline_files: true, label: None }
     }
 }
 
@@ -116,6 +115,7 @@ impl ImageReader {
         let header = Header::decode(&content, table_at);
         // This check also makes it safe to allocate buffers based on the section lengths.
         let total = header.file_bytes();
+        total.map_or(Ok(()), |total| self.read_label(total))?;
         let shared = header.shared_bytes();
         self.has_inline_files = total == Some(self.source.len);
         let rest = total.map(|total| total - shared).filter(|_| shared > 0);
@@ -140,6 +140,22 @@ impl ImageReader {
             }
         }
         Ok(header)
+    }
+
+    /// If a valid label starts at `end`, reads it and excludes it from the file's length.
+    fn read_label(&mut self, end: u64) -> Result<(), Error> {
+        let rest = self.source.len.saturating_sub(end);
+        if (1..=LABEL_BYTES_MAX).contains(&rest) {
+            let mut source = self.source.clone();
+            source.offset = end;
+            let mut bytes = vec![0; rest as usize];
+            source.read(&mut bytes)?;
+            self.label = Label::decode(&bytes);
+            if self.label.is_some() {
+                self.source.len = end;
+            }
+        }
+        Ok(())
     }
 
     /// Determines whether an unexpected format version is genuine or the result of corruption.

@@ -91,6 +91,27 @@ impl LoadedSnapshot {
         Ok(content)
     }
 
+    /// Reads the sections that precede the keys. Returns a store without keys, the header, and a
+    /// reader for the remaining sections.
+    pub(super) fn read_state(
+        dir: &Dir,
+        path: &Path,
+    ) -> Result<(Store, Header, ImageReader), Error> {
+        let mut input = ImageReader::open(dir, path)?;
+        let header = input.header()?;
+        let mut small = Vec::new();
+        for section in header.sections.iter().take_while(|section| !section.tag.is_for_keys()) {
+            small.push((section.tag, input.read_section(section.bytes)?));
+        }
+        let options = Options::new(SPARE_BYTES, 0);
+        let shards = Vec::new();
+        let retained_from = header.oldest;
+        let content = LoadedSnapshot { input, header, options, small, shards, retained_from };
+        let empty = (Box::default(), Tree::new(options.arena_bytes, options.hash_seed)?);
+        let store = content.build_store(vec![empty]).ok_or_else(|| content.invalid())?;
+        Ok((store, content.header, content.input))
+    }
+
     /// Builds the store. Fails if a shard is missing or a section is invalid.
     pub(super) fn store(mut self) -> Result<(Store, SnapshotMeta), Error> {
         let shards = std::mem::take(&mut self.shards).into_iter();

@@ -6,6 +6,7 @@
 //! successive snapshots reuse files. `outgoing` and `incoming` transfer a snapshot between nodes,
 //! `repair` fetches corrupt shards from the `export` of another node, whose store may be `partial`
 //! itself, and `legacy` reads older formats.
+//! `label` dates a backup, and `rebase` turns one into the first snapshot of a new cluster.
 
 pub(super) mod checkpoint;
 pub(super) mod compaction;
@@ -18,10 +19,12 @@ mod header;
 mod headroom;
 mod in_use;
 pub(super) mod incoming;
+mod label;
 pub(super) mod legacy;
 mod load;
 pub(super) mod outgoing;
 pub(super) mod partial;
+pub(super) mod rebase;
 pub(super) mod repair;
 pub(super) mod sections;
 mod shared;

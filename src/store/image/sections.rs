@@ -69,6 +69,12 @@ impl Tag {
     pub(crate) const IMAGE: Tag = Tag(*b"KEYS");
     pub(crate) const VALUES: Tag = Tag(*b"VALS");
 
+    /// Whether the section describes the keys and values. These sections follow all others.
+    pub(crate) fn is_for_keys(self) -> bool {
+        let layout = [Tag::DEAD, Tag::SHARDS, Tag::CHUNKS, Tag::RETAINED, Tag::EXTENTS];
+        layout.contains(&self) || [Tag::IMAGE, Tag::VALUES].contains(&self)
+    }
+
     fn is_known(self) -> bool {
         let state = [Tag::LEVEL, Tag::SESSIONS, Tag::ONCE, Tag::USERS, Tag::HISTORY];
         let others =
@@ -79,6 +85,12 @@ impl Tag {
 }
 
 impl Section {
+    /// The table entry for a new section of this length.
+    pub(crate) fn of(tag: Tag, bytes: u64) -> Section {
+        // `DEAD` is the only section that older releases may skip.
+        Section { tag, is_required: tag != Tag::DEAD, version: 0, bytes }
+    }
+
     /// Whether this build supports the section's tag and version.
     pub(crate) fn is_known(&self) -> bool {
         self.tag.is_known() && self.version == 0

@@ -8,7 +8,7 @@
 //! # Invariants
 //!
 //! - A file is named `{index:016x}.snap` only after it has been completely written, fsynced and
-//!   read back from disk.
+//!   read back from disk. [`Dir::restore_from`] leaves the read-back to the node's first start.
 //! - Any changed, missing or added byte is detected as corruption.
 //! - [`Dir::load_newest`] neither loads nor removes a corrupt snapshot.
 //!
@@ -16,11 +16,13 @@
 
 use std::path::{Path, PathBuf};
 
+use super::files::CORRUPT_EXTENSION;
 pub use super::files::Dir;
-use super::files::{CORRUPT_EXTENSION, NewFile, Pace, SequentialReader};
 use super::format::{self, ImageReader, ImageWriter};
 pub(crate) use super::header::Header;
 use super::header::{DIGEST_BYTES, END_BYTES};
+pub use super::label::Label;
+pub use super::rebase::Preview;
 use super::sections::Tag;
 use super::shared::file::{FileSource, in_parallel};
 use crate::proto::command::{Level, Revision};
@@ -66,6 +68,8 @@ pub struct Description {
     pub state_hash: u64,
     /// The snapshot's size, including all its shared files.
     pub bytes: u64,
+    /// When and where the snapshot was taken, if it is a backup that records this.
+    pub label: Option<Label>,
 }
 
 impl Dir {
@@ -136,57 +140,14 @@ impl Dir {
     /// # Errors
     /// [`Error::Disk`], [`Error::Corrupt`] for a file that is too short.
     pub fn digest(&self, path: &Path) -> Result<[u8; DIGEST_BYTES], Error> {
-        let mut source = SequentialReader::open(self, path)?;
+        let mut input = ImageReader::open(self, path)?;
+        // Reading the header excludes a label from the length. A corrupt file has no valid label.
+        let _ = input.header();
+        let mut source = input.source;
         let mut digest = [0; DIGEST_BYTES];
         source.offset = source.len.saturating_sub(END_BYTES);
         source.read(&mut digest)?;
         Ok(digest)
-    }
-
-    /// Copies the snapshot at `path` in `from` into this directory, verifying every byte. The keys
-    /// and sessions are unchanged, the metadata is mapped by `meta`, and the index and revision are
-    /// increased by `skipped`.
-    ///
-    /// If `skipped` is not zero, all older revisions are marked as compacted, so that clients that
-    /// saw the skipped revisions cannot resume from them.
-    ///
-    /// # Errors
-    /// As [`Dir::verify`].
-    pub fn restore_from(
-        &self,
-        from: &Dir,
-        path: &Path,
-        skipped: u64,
-        meta: impl FnOnce(SnapshotMeta) -> SnapshotMeta,
-    ) -> Result<SnapshotInfo, Error> {
-        let mut input = ImageReader::open(from, path)?;
-        let mut header = input.header()?;
-        header.meta = meta(header.meta);
-        if skipped > 0 {
-            header.meta.index = header.meta.index.plus(skipped);
-            header.revision = header.revision.plus(skipped);
-            header.oldest = header.revision;
-        }
-        let file = NewFile::create(self, &name(header.meta.index), Pace::default())?;
-        let mut output = ImageWriter::create(file, &header)?;
-        let mut extents = Vec::new();
-        for section in &header.sections {
-            match section.tag {
-                Tag::VALUES if header.has_files => {
-                    for source in input.files(&header, &extents)? {
-                        output.inline_file(&source.bytes()?)?;
-                    }
-                }
-                tag => input.for_each_block(section.bytes, |block| {
-                    if tag == Tag::EXTENTS {
-                        extents.extend_from_slice(block);
-                    }
-                    output.block(block)
-                })?,
-            }
-        }
-        input.end()?;
-        finish(output, &header)
     }
 
     /// Removes temporary files and loads the newest intact snapshot.
@@ -268,8 +229,10 @@ fn describe(mut input: ImageReader, with_files: bool) -> Result<Description, Err
     }
     input.end()?;
     let level = level.ok_or_else(|| input.source.corrupt(0, "invalid feature level"))?;
-    let bytes = header.file_bytes().expect("the header was validated");
+    let label_bytes = input.label.as_ref().map_or(0, |label| label.encode().len() as u64);
+    let bytes = header.file_bytes().expect("the header was validated") + label_bytes;
     Ok(Description {
+        label: input.label,
         level,
         meta: header.meta,
         keys: header.counts.keys,

@@ -19,12 +19,13 @@ use crate::raft::{INDEX_MAX, Index};
 use crate::store::keys::keyspace::Keyspace;
 use crate::store::keys::reader::{Range, Row};
 use crate::store::keys::versions::VersionHeader;
-use crate::store::{Error, Options, Store};
+use crate::store::{Error, Options, Store, Users};
 
 /// A builder for a store with imported data.
 pub struct Import {
     space: Keyspace,
     leases: Leases,
+    users: Users,
     /// The revision of the last imported change.
     newest: Revision,
     options: Options,
@@ -40,7 +41,12 @@ impl Import {
         let leases = Leases::default();
         let newest = Revision::default();
         let space = Keyspace::new(options.arena_bytes, options.hash_seed, newest)?;
-        Ok(Import { space, leases, newest, options })
+        Ok(Import { space, leases, users: Users::default(), newest, options })
+    }
+
+    /// Sets the users and roles.
+    pub fn users(&mut self, users: Users) {
+        self.users = users;
     }
 
     /// Adds a lease, clamping its TTL and remaining time to the allowed range.
@@ -138,7 +144,7 @@ impl Import {
     /// # Panics
     /// If `oldest` is not below `INDEX_MAX`.
     pub fn finish(self, oldest: Revision) -> Store {
-        let Import { mut space, mut leases, newest, options } = self;
+        let Import { mut space, mut leases, users, newest, options } = self;
         let revision = newest.max(oldest);
         assert!(revision.0 < INDEX_MAX, "revision {revision} is out of range");
         let mut history = History::default();
@@ -153,7 +159,7 @@ impl Import {
             }
         }
         Store {
-            users: Arc::default(),
+            users: Arc::new(users),
             space,
             sessions: Sessions::default(),
             once: DedupTable::default(),

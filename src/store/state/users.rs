@@ -109,6 +109,11 @@ impl Users {
         self.tokens.get(&digest[0])?.get(digest).map(|(user, _)| &**user)
     }
 
+    /// Revokes the auth tokens of all users.
+    pub(crate) fn revoke_all_tokens(&mut self) {
+        self.tokens.clear();
+    }
+
     pub fn is_root(&self, user: &str) -> bool {
         self.users.get(user).is_some_and(|user| user.roles.contains(ROOT))
     }

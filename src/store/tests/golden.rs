@@ -184,7 +184,7 @@ fn a_restored_snapshot_is_the_same_bytes() {
         let path = golden(level).join(name(Index(0x1f)));
         let to = dir(temp.path());
         let from = dir(&golden(level));
-        let info = to.restore_from(&from, &path, 0, |meta| meta).unwrap();
+        let info = to.restore_from(&from, &path, None, |meta| meta).unwrap();
         let sent = Outgoing::open(&from, Index(0x1f)).unwrap().unwrap();
         let mut bytes = Vec::new();
         while bytes.len() < sent.bytes() as usize {

@@ -289,10 +289,10 @@ fn a_snapshot_is_sent_and_restored_as_one_file() {
     assert!(fixture.names().len() < pinned);
     // A restore also produces a single file, from separate or inlined shared files.
     let other = dir_on(&MemDisk::new());
-    let copy = other.restore_from(&fixture.dir, &info.path, 0, |meta| meta).unwrap();
+    let copy = other.restore_from(&fixture.dir, &info.path, None, |meta| meta).unwrap();
     fixture.assert_loads(&other, &copy.path);
     let third = dir_on(&MemDisk::new());
-    let copy = third.restore_from(&other, &copy.path, 0, |meta| meta).unwrap();
+    let copy = third.restore_from(&other, &copy.path, None, |meta| meta).unwrap();
     fixture.assert_loads(&third, &copy.path);
     assert_eq!(third.describe(&copy.path).unwrap().bytes, info.bytes);
     let received = Outgoing::open(&third, info.index).unwrap().unwrap();

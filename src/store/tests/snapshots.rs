@@ -277,7 +277,7 @@ fn an_unknown_section_is_skipped_unless_it_is_required() {
     assert_same(&load(&newer, OPTIONS).unwrap().0, &client.store);
     // A restore preserves the unknown section.
     let other = tempfile::tempdir().unwrap();
-    let copy = at(other.path()).restore_from(&dir, &newer, 0, |meta| meta).unwrap();
+    let copy = at(other.path()).restore_from(&dir, &newer, None, |meta| meta).unwrap();
     assert_eq!(fs::read(copy.path).unwrap(), fs::read(&newer).unwrap());
     let newer = with_section(&dir, &info.path, news(true, 0));
     let error = verify(&newer).unwrap_err().to_string();

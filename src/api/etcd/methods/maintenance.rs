@@ -246,7 +246,8 @@ pub(crate) async fn snapshot(
     let view = call.read_view(&[], false).await?;
     let leases = lease::all(&call).await?;
     let users = call.users().await?;
-    let read = move || Snapshot::new(view.reader, view.at, leases, users);
+    let label = Some(call.service().backup_label());
+    let read = move || Snapshot::with_label(view.reader, view.at, leases, users, label);
     let snapshot = long_reads::full_scan(read).await?;
     let runtime = Handle::current();
     let (sending, mut chunks) = mpsc::channel(1);

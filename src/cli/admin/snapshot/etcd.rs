@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
+use super::{label_line, time_text};
 use crate::cli::console::{Failure, Format, Result, Target, counted, human_bytes, keys};
 use crate::disk::{PacedWriter, ReadDisk};
 use crate::migration::{self, ImportSummary, Snapshot};
@@ -66,10 +67,7 @@ pub(super) fn convert((dir, file): (&Dir, &Path), to: &Path, overwrite: bool) ->
 
 /// Describes the parts of an etcd snapshot that a restore does not import, if there are any.
 pub(super) fn not_imported(found: &ImportSummary) -> Option<String> {
-    let parts = [(found.users, "user"), (found.roles, "role"), (found.alarms, "alarm")];
-    let parts = parts.into_iter().filter(|(count, _)| *count > 0);
-    let parts: Vec<String> = parts.map(|(count, name)| counted(count, name)).collect();
-    (!parts.is_empty()).then(|| format!("not imported: {}", parts.join(", ")))
+    (found.alarms > 0).then(|| format!("not imported: {}", counted(found.alarms, "alarm")))
 }
 
 /// Formats the summary of an etcd snapshot as text or JSON.
@@ -80,21 +78,28 @@ pub(super) fn summary(
     format: Format,
 ) -> String {
     let Description { keys, live_bytes, revision, oldest, .. } = about;
-    let ImportSummary { bytes, leases, users, roles, alarms } = found;
+    let ImportSummary { bytes, leases, users, roles, has_auth, label, alarms } = found;
     match format {
         Format::Text => format!(
             "{}: OK (etcd snapshot)\nrevision {revision} (oldest readable: {oldest})\n{keys} \
-             keys, {} of keys and values, file size {}\n{}{}",
+             keys, {} of keys and values, file size {}\n{}, {}, {}, authentication {}{}{}",
             path.display(),
             human_bytes(*live_bytes),
             human_bytes(*bytes),
             counted(*leases, "lease"),
-            not_imported(found).map_or_else(String::new, |parts| format!("; {parts}"))
+            counted(*users, "user"),
+            counted(*roles, "role"),
+            if *has_auth { "enabled" } else { "disabled" },
+            not_imported(found).map_or_else(String::new, |parts| format!("; {parts}")),
+            label_line(label.as_ref())
         ),
         Format::Json => json!({
             "file": path.display().to_string(), "made_by": "etcd", "revision": revision.0,
             "oldest_revision": oldest.0, "keys": keys, "live_bytes": live_bytes, "bytes": bytes,
             "leases": leases, "users": users, "roles": roles, "alarms": alarms,
+            "auth_enabled": has_auth,
+            "taken_at": label.as_ref().map(|label| time_text(label.taken_ms)),
+            "cluster_name": label.as_ref().map(|label| &label.cluster),
         })
         .to_string(),
     }

@@ -11,15 +11,15 @@ use super::ClusterArgs;
 use super::members::{self, NewCluster};
 use super::ports::{self, Listen, ReservedPorts};
 use super::show;
-use crate::cli::admin::snapshot::SKIP_REVISIONS_DEFAULT;
+use crate::cli::admin::snapshot::Backup;
 use crate::cli::console::{Failure, Result, source, write_text};
 use crate::cli::host::etcd_data;
 use crate::cli::host::first_start::certificate_hosts;
+use crate::cli::host::restore::{self, Request, Stage};
 use crate::config::{Config, MEMORY_BYTES_MIN};
 use crate::node;
 use crate::pki::{Authority, Issue, Role};
 use crate::server::{self, Member, Settings};
-use crate::store::snapshot::Dir;
 
 /// The name of a local cluster, to which a random suffix is added.
 const CLUSTER_NAME: &str = "local";
@@ -62,47 +62,47 @@ pub(super) fn prepare(args: &ClusterArgs, new: Option<NewCluster>) -> Result<Pla
 }
 
 fn create(args: &ClusterArgs, new: NewCluster) -> Result<Plan> {
-    let NewCluster { members, reserved, note, snapshot } = new;
+    let NewCluster { members, reserved, note, backup } = new;
+    let has_old_ca = exists(&args.certs.join("ca.crt"))?;
     create_certificates(args, &members, false)?;
-    if let (Some(snapshot), Some(path)) = (snapshot, &args.restore) {
+    if let (Some(backup), Some(request)) = (backup, args.restore.request()?) {
         let settings = |member: &Member| {
             let text = config_text(args, &members, member)?;
             Ok(Config::parse(&config_path(&args.data, &member.name), &text)?.settings)
         };
-        restore(&members.iter().map(settings).collect::<Result<Vec<_>>>()?, &snapshot, path)?;
+        let nodes = members.iter().map(settings).collect::<Result<Vec<_>>>()?;
+        restore_all(&args.data, &nodes, &request, backup, has_old_ca)?;
     }
     let nodes = plan_nodes(args, &members)?;
     let endpoint = write_client(args, &members, true)?;
     Ok(Plan { args: args.clone(), nodes, reserved, notes: note.into_iter().collect(), endpoint })
 }
 
-/// Restores the snapshot into the data directories of all nodes, or of none if one restore fails.
-fn restore(nodes: &[Settings], snapshot: &Dir, path: &Path) -> Result {
-    let mut created = Vec::new();
-    for settings in nodes {
-        // If a restore fails, delete only the data directories that this call created.
-        if matches!(settings.data.try_exists(), Ok(false)) {
-            created.push(&settings.data);
-        }
-        show::line(format_args!("restoring {} from the snapshot", settings.data.display()));
-        let restored = server::restore(settings, snapshot, path, SKIP_REVISIONS_DEFAULT);
-        if let Err(error) = restored {
-            for data in created {
-                // Ignore a failed removal: the next restore reports the leftover directory.
-                let _ = fs::remove_dir_all(data);
-            }
-            return Err(match error {
-                server::Error::Data(node::Error::SameCluster) => Failure::refused(format!(
-                    "{} was saved from the cluster that uses the certificates in {}; a restored \
-                     cluster needs its own CA, so use another --certs directory",
-                    path.display(),
-                    settings.certs.display()
-                )),
-                error => Failure::init_failed(&error),
-            });
-        }
+/// Restores the backup into the data directories of all nodes, or of none.
+fn restore_all(
+    data: &Path,
+    nodes: &[Settings],
+    request: &Request<'_>,
+    backup: Backup,
+    has_old_ca: bool,
+) -> Result {
+    // Ignore a failed removal: the next restore reports the leftover directory.
+    let remove_all = || nodes.iter().for_each(|node| _ = fs::remove_dir_all(&node.data));
+    if matches!(request.stage(data), Stage::Interrupted { .. }) {
+        // That restore created these directories, and no node has run on them.
+        remove_all();
     }
-    Ok(())
+    let is_used =
+        |node: &&Settings| fs::read_dir(&node.data).is_ok_and(|mut it| it.next().is_some());
+    if let Some(used) = nodes.iter().find(is_used) {
+        return Err(Failure::refused(node::Error::NotEmpty(used.data.clone())));
+    }
+    request.recorded(data, || {
+        restore::into_nodes(nodes, backup, has_old_ca).map_err(|error| {
+            remove_all();
+            Failure::init_failed(&error)
+        })
+    })
 }
 
 fn resume(args: &ClusterArgs, mut members: Vec<Member>) -> Result<Plan> {
@@ -202,7 +202,7 @@ fn plan_node(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<
         // marks a node that must never be initialized again.
         let text = config_text(args, members, member)?;
         let settings = Config::parse(&config, &text)?.settings;
-        if args.restore.is_none() {
+        if args.restore.source.is_none() {
             etcd_data::check(&settings.data)?;
             show::line(format_args!("creating the data directory {}", settings.data.display()));
         }

@@ -5,17 +5,16 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Instant;
 
 use super::ClusterArgs;
 use super::ports::{self, BASE_PORT_DEFAULT, Listen, ReservedPorts};
-use super::show;
-use crate::cli::admin::snapshot;
+use crate::cli::admin::snapshot::Backup;
 use crate::cli::console::{Failure, Result};
+use crate::cli::host::restore::Stage;
 use crate::config::Config;
 use crate::server::Member;
-use crate::store::snapshot::Dir;
 
 const NODES_DEFAULT: u16 = 3;
 
@@ -25,20 +24,19 @@ pub(super) struct NewCluster {
     pub(super) reserved: ReservedPorts,
     /// A message for the user if the default ports were unavailable.
     pub(super) note: Option<String>,
-    /// The verified snapshot to restore from, with `--restore`.
-    pub(super) snapshot: Option<Dir>,
+    /// The backup to restore, with `--restore`.
+    pub(super) backup: Option<Backup>,
 }
 
 /// Chooses the members of a new cluster and binds their ports.
 pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
     let n = args.n.unwrap_or(NODES_DEFAULT);
-    let check = |path: &PathBuf| {
-        show::line(format_args!("verifying the snapshot {}", path.display()));
-        let snapshot = snapshot::open(path, args.skip_hash_check)?;
-        snapshot.verify(path).map_err(Failure::refused)?;
-        Ok::<_, Failure>(snapshot)
+    let backup = match args.restore.request()? {
+        Some(request) if request.stage(&args.data) != Stage::Complete => {
+            Some(request.open(&Config::load(None, |_| None, &[], None)?.settings)?)
+        }
+        Some(_) | None => None,
     };
-    let snapshot = args.restore.as_ref().map(check).transpose()?;
     let names = (1..=u64::from(n)).map(|id| (id, format!("n{id}")));
     let (members, reserved, note) = if let Some(path) = &args.members_from {
         let members = from_file(path)?;
@@ -66,7 +64,7 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
         );
         (on_ports(names, base), reserved, (base != BASE_PORT_DEFAULT).then_some(moved))
     };
-    Ok(NewCluster { members, reserved, note, snapshot })
+    Ok(NewCluster { members, reserved, note, backup })
 }
 
 /// Builds members from IDs and names, with consecutive client ports starting at `base`.
@@ -148,9 +146,8 @@ pub(super) fn check_flags(args: &ClusterArgs, members: &[Member]) -> Result {
     if let Some(n) = args.n.filter(|n| usize::from(*n) != members.len()) {
         return other(format!("with -n {}", members.len()), format!("-n {n}"), "-n");
     }
-    if let Some(snapshot) = &args.restore {
-        let requested = format!("the data of {}", snapshot.display());
-        return other("with its own data".to_owned(), requested, "--restore");
+    if args.restore.request()?.is_some_and(|it| it.stage(&args.data) != Stage::Complete) {
+        return other("with its own data".to_owned(), "the backup's".to_owned(), "--restore");
     }
     let Some(path) = &args.members_from else { return Ok(()) };
     let wanted = from_file(path)?;

@@ -24,6 +24,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 
 use super::plan::{self, PlanArgs};
+use super::restore::RestoreFlags;
 use crate::cli::console::Result;
 use crate::config::count;
 
@@ -54,12 +55,8 @@ pub(crate) struct ClusterArgs {
     /// node0port=29016, numbered consecutively from 0 (node0 becomes n1)
     #[arg(long, value_name = "FILE", conflicts_with_all = ["n", "base_port"])]
     members_from: Option<PathBuf>,
-    /// Bootstrap a new cluster from a Quicraft or etcd snapshot
-    #[arg(long, value_name = "FILE")]
-    restore: Option<PathBuf>,
-    /// Accept `member/snap/db` from a stopped etcd, which has no checksum, as the snapshot
-    #[arg(long, requires = "restore")]
-    skip_hash_check: bool,
+    #[command(flatten)]
+    restore: RestoreFlags,
     /// TLS mode of the etcd port on all nodes: mutual (client certificates required), server, or
     /// off (plaintext, for tutorials)
     #[arg(long, value_name = "MODE", value_parser = ["mutual", "server", "off"])]

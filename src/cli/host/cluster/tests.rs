@@ -20,8 +20,7 @@ fn args(dir: &Path) -> ClusterArgs {
         certs,
         base_port: Some(port),
         members_from: None,
-        restore: None,
-        skip_hash_check: false,
+        restore: RestoreFlags::default(),
         etcd_tls: None,
         command: None,
     }

@@ -74,14 +74,23 @@ impl FileId {
 
     /// Verifies this file's contents in `source` without keeping them.
     pub(super) fn check(&self, source: &mut SequentialReader) -> Result<(), Error> {
+        self.for_each_block(source, |_, _| Ok(()))
+    }
+
+    /// Passes each block of this file to `each` with its offset, and then verifies the hash.
+    fn for_each_block(
+        &self,
+        source: &mut SequentialReader,
+        each: impl Fn(u64, &[u8]) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         let mut hasher = blake3::Hasher::new();
         let mut block = vec![0; BLOCK_BYTES];
-        let mut left = self.bytes as usize;
-        while left > 0 {
-            let block = &mut block[..left.min(BLOCK_BYTES)];
+        let bytes = self.bytes as usize;
+        for offset in (0..bytes).step_by(BLOCK_BYTES) {
+            let block = &mut block[..(bytes - offset).min(BLOCK_BYTES)];
             source.read(block)?;
             hasher.update(block);
-            left -= block.len();
+            each(offset as u64, block)?;
         }
         self.compare(source, &hasher)
     }
@@ -122,6 +131,15 @@ impl FileSource {
     /// Verifies the file without keeping its contents.
     pub(crate) fn check(&self) -> Result<(), Error> {
         self.read(|source| self.file_id.check(source))
+    }
+
+    /// Passes each block to `each` with its offset. The blocks are intact only if this succeeds,
+    /// and are passed again if the file's second copy is used.
+    pub(crate) fn for_each_block(
+        &self,
+        each: impl Fn(u64, &[u8]) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        self.read(|source| self.file_id.for_each_block(source, &each))
     }
 
     /// Reads and verifies the file into `to`, which must have the file's length.

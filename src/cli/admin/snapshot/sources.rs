@@ -1,0 +1,152 @@
+//! Opens whatever a cluster can be restored from: a backup target, a backup file of any version, an
+//! etcd snapshot, or the data directory of a stopped node.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use clap::Args;
+
+use super::etcd;
+use crate::cli::console::{Failure, HistoryPoint, Result, source};
+use crate::config::REVISION;
+use crate::disk::{Disk, OsDisk, ReadDisk, parent};
+use crate::migration::{self, ImportSummary};
+use crate::node::{self, State};
+use crate::proto::command::Revision;
+use crate::proto::users::Revocations;
+use crate::store::Store;
+use crate::store::snapshot::{Dir, Preview};
+use crate::{pki, wal};
+
+/// The flags that select which state of a backup to restore.
+#[derive(Args, Clone, Debug, Default)]
+pub(crate) struct PointFlags {
+    /// Restore a backup target to this time, such as 2026-01-31T12:00:00Z, or age, such as 10m
+    /// [default: the latest state]
+    #[arg(long, value_name = "TIME", value_parser = checked_point)]
+    pub(crate) at: Option<String>,
+    /// Restore a backup target to this revision
+    #[arg(long, value_name = "N", conflicts_with = "at", value_parser = REVISION)]
+    pub(crate) revision: Option<u64>,
+    /// Accept `member/snap/db` from a stopped etcd, which has no checksum. Warning: this file lacks
+    /// the writes that etcd had stored only in its WAL
+    #[arg(long)]
+    pub(crate) skip_hash_check: bool,
+}
+
+/// Keeps the text, so that a repeated command is recognized even if it gives an age.
+fn checked_point(text: &str) -> Result<String, String> {
+    HistoryPoint::parse(text).map(|_| text.to_owned())
+}
+
+impl PointFlags {
+    /// The requested point; `None` for the latest state.
+    pub(crate) fn point(&self) -> Result<Option<HistoryPoint>> {
+        let at = self.at.as_deref().map(HistoryPoint::parse).transpose();
+        Ok(at.map_err(Failure::usage)?.or(self.revision.map(HistoryPoint::Revision)))
+    }
+}
+
+/// An opened backup.
+pub(crate) struct Backup {
+    pub(crate) state: State,
+    pub(crate) about: Preview,
+    /// The summary of an etcd snapshot.
+    pub(crate) etcd: Option<ImportSummary>,
+    /// The highest revision that the old cluster is known to have reached.
+    pub(crate) highest_revision: Revision,
+    /// The revocations that the old cluster made after this state.
+    pub(crate) later_revocations: Revocations,
+}
+
+impl Backup {
+    /// Opens a file or a data directory. A backup file in the current format is not loaded.
+    pub(crate) fn open_local(path: &Path, flags: &PointFlags) -> Result<Backup> {
+        if flags.point()?.is_some() {
+            return Err(Failure::usage(format!(
+                "--at and --revision require a backup target with an archive, but {} is not one: \
+                 omit the flag to restore a single backup file or data directory",
+                path.display()
+            )));
+        }
+        if path.is_dir() {
+            return from_directory(path);
+        }
+        let file = source::open_seekable(path)?;
+        source::check_uncompressed(path, &file)?;
+        if let Some((store, found)) = etcd::read(path, &file, flags.skip_hash_check)? {
+            let mut backup = Backup::of_store(store, [0; 16]);
+            if let Some(label) = &found.label {
+                backup.about.cluster = pki::cluster_id(&label.cluster);
+                backup.about.label = Some(label.clone());
+            }
+            return Ok(Backup { etcd: Some(found), ..backup });
+        }
+        let dir = dir_of(path, file);
+        if let Some(older) = migration::load_backup(&dir, path).map_err(Failure::refused)? {
+            return Ok(Backup::of_store(older.store, older.cluster));
+        }
+        let about = dir.preview(path).map_err(Failure::refused)?;
+        Ok(Backup::of(State::File { dir, path: path.to_owned() }, about))
+    }
+
+    pub(super) fn of_store(store: Store, cluster: [u8; 16]) -> Backup {
+        let about = store.preview(cluster);
+        Backup::of(State::Store { store: Box::new(store), cluster }, about)
+    }
+
+    fn of(state: State, about: Preview) -> Backup {
+        let highest_revision = about.revision;
+        Backup { state, about, etcd: None, highest_revision, later_revocations: Revocations::new() }
+    }
+
+    /// Returns a directory in which `path` is the backup as a snapshot file. The conversion is
+    /// deterministic, so nodes that each convert the same backup start from identical snapshots.
+    pub(super) fn into_file(self, path: &Path) -> Result<Dir> {
+        match self.state {
+            State::File { dir, .. } => Ok(dir),
+            State::Store { store, cluster } => Ok(dir_of(path, snapshot_of(*store, cluster)?)),
+        }
+    }
+}
+
+/// A directory in which `path` refers to the open `file`.
+pub(super) fn dir_of(path: &Path, file: File) -> Dir {
+    Dir::new(Arc::new(ReadDisk::with(path, file)), parent(path).to_owned())
+}
+
+/// Loads the data directory of a stopped node.
+fn from_directory(path: &Path) -> Result<Backup> {
+    let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
+    let refused =
+        |error: &dyn std::fmt::Display| Failure::refused(format!("{}: {error}", path.display()));
+    let older = migration::load_directory(&disk, path).map_err(|error| refused(&error))?;
+    if let Some(older) = older {
+        return Ok(Backup::of_store(older.store, older.cluster));
+    }
+    let identity = wal::identity(&*disk, &path.join("wal")).map_err(|error| refused(&error))?;
+    let found = node::salvage(&disk, path).map_err(|error| refused(&error))?;
+    match found.corruption {
+        Some(damage) => Err(refused(&damage)),
+        None => Ok(Backup::of_store(found.store, identity.cluster)),
+    }
+}
+
+/// Writes `store` as a snapshot to an unnamed temporary file.
+fn snapshot_of(store: Store, cluster: [u8; 16]) -> Result<File> {
+    let temporary = |error: io::Error| {
+        let dir = std::env::temp_dir();
+        Failure::usage(format!(
+            "cannot use the temporary directory {}: {error}; set TMPDIR to use another one",
+            dir.display()
+        ))
+    };
+    // The open file remains readable after the temporary directory is removed.
+    let temp_dir = tempfile::tempdir().map_err(temporary)?;
+    let to = Dir::new(Arc::new(OsDisk), temp_dir.path().to_owned());
+    let written = migration::write(store, cluster, &to);
+    let written = written.map_err(Failure::refused)?;
+    File::open(written.path).map_err(temporary)
+}

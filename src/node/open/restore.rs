@@ -1,0 +1,141 @@
+//! Creates the data directory of a new cluster's node from the state of another cluster.
+//!
+//! A blank WAL is created first, then the snapshot, and the WAL is written last. A directory with a
+//! blank WAL counts as empty, so an interrupted restore can be repeated.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::create::create_directory;
+use super::{OpenOptions, check_level, holds_data, snapshots_dir};
+use crate::node::Error;
+use crate::proto::command::Revision;
+use crate::raft::{Bootstrap, HardState, INDEX_MAX, Membership, NodeId, Term};
+use crate::store::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
+use crate::store::{self, Pace, Rebase, Store};
+use crate::wal;
+
+/// The replicated state from which a new cluster starts.
+pub enum State {
+    /// A snapshot file, which is copied without being loaded.
+    File { dir: snapshot::Dir, path: PathBuf },
+    /// A store, and the ID of its cluster (all zeros if it is unknown).
+    Store { store: Box<Store>, cluster: [u8; 16] },
+}
+
+/// The identity of a cluster that starts from a [`State`]. It must be the same on all its nodes.
+#[derive(Clone, Debug)]
+pub struct NewCluster {
+    /// The names of the initial voters.
+    pub members: BTreeMap<NodeId, String>,
+    /// Distinguishes the cluster from all others with the same CA; see [`Bootstrap::origin`].
+    pub origin: [u8; 16],
+    pub rebase: Rebase,
+}
+
+impl State {
+    /// Summarizes the state.
+    ///
+    /// # Errors
+    /// If the start of the file is unreadable or corrupt.
+    pub fn preview(&self) -> Result<Preview, Error> {
+        match self {
+            State::File { dir, path } => Ok(dir.preview(path)?),
+            State::Store { store, cluster } => Ok(store.preview(*cluster)),
+        }
+    }
+
+    /// Writes the first snapshot of the new cluster, whose ID is `id`.
+    fn write(
+        &mut self,
+        to: &snapshot::Dir,
+        id: [u8; 16],
+        new: &NewCluster,
+    ) -> Result<SnapshotInfo, store::Error> {
+        let bootstrap = Bootstrap { members: new.members.clone(), origin: new.origin };
+        let membership = Membership::initial(bootstrap).encode();
+        let meta = |index| SnapshotMeta { cluster: id, index, term: Term(1), membership };
+        // An interrupted attempt may have left a snapshot with a higher index.
+        to.remove_unfinished()?;
+        to.retain(0)?;
+        match self {
+            State::File { dir, path } => {
+                to.restore_from(dir, path, Some(&new.rebase), |old| meta(old.index))
+            }
+            State::Store { store, .. } => {
+                store.rebase(&new.rebase);
+                let meta = meta(store.applied_index());
+                store.checkpoint().write(to, &meta, &Pace::default(), &mut || ())
+            }
+        }
+    }
+}
+
+/// Creates the data directory of an initial member of `new`, and returns its first revision.
+///
+/// # Errors
+/// [`Error::NotEmpty`] if the directory already holds a node's data, [`Error::TooManySkipped`],
+/// [`Error::LevelTooHigh`], and snapshot and I/O errors.
+pub fn restore_state(
+    options: &OpenOptions,
+    state: &mut State,
+    new: &NewCluster,
+) -> Result<Revision, Error> {
+    let Preview { level, index, revision, .. } = state.preview()?;
+    if let State::File { path, .. } = state {
+        check_level(options, level, path, "snapshot")?;
+    }
+    let skipped = new.rebase.revision.0.saturating_sub(revision.0);
+    if skipped >= INDEX_MAX - index.0.max(revision.0) {
+        return Err(Error::TooManySkipped { index, skipped });
+    }
+    let snapshots = snapshots_dir(&options.disk, &options.dir);
+    let has_snapshots = snapshots.list().is_ok_and(|all| !all.is_empty());
+    if has_snapshots && !holds_data(&*options.disk, &options.dir)? {
+        // The snapshots of a node that has lost its WAL may be the last copy of its data.
+        return Err(Error::NotEmpty(options.dir.clone()));
+    }
+    let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
+    let written = state.write(&snapshots, options.identity.cluster, new).inspect_err(|_| {
+        // Ignore errors: a blank WAL counts as empty too.
+        if snapshots.retain(0).is_ok() {
+            let _ = options.disk.remove_dir(&options.dir.join("wal"));
+        }
+    });
+    let SnapshotInfo { index, term, revision, .. } = written?;
+    log.reset(index, term);
+    log.save_hard_state(HardState { term, voted_for: None, commit_index: index });
+    writer.write_and_sync(log.take_pending())?;
+    Ok(revision)
+}
+
+/// Like [`restore_state`], for `members` that restore the same snapshot file independently of each
+/// other. The revision is advanced by `skipped`.
+///
+/// # Errors
+/// As [`restore_state`], and [`Error::SameCluster`]: without coordination, the nodes cannot agree
+/// on an identity that excludes the old cluster's nodes, so they need a new CA.
+pub fn restore(
+    options: &OpenOptions,
+    members: BTreeMap<NodeId, String>,
+    from: &snapshot::Dir,
+    file: &Path,
+    skipped: u64,
+) -> Result<Revision, Error> {
+    let mut state = State::File { dir: from.clone(), path: file.to_owned() };
+    let found = state.preview()?;
+    if found.cluster == options.identity.cluster {
+        return Err(Error::SameCluster);
+    }
+    let rebase = Rebase::to(Revision(found.revision.0.saturating_add(skipped)));
+    let origin = origin(from.digest(file)?, skipped);
+    restore_state(options, &mut state, &NewCluster { members, origin, rebase })
+}
+
+/// A value that identifies what a cluster was restored from. Nodes that were restored from
+/// different snapshots, or skipped a different number of revisions, belong to different clusters.
+fn origin(digest: [u8; 16], skipped: u64) -> [u8; 16] {
+    let digest = u128::from_le_bytes(digest).wrapping_add(u128::from(skipped));
+    // Zero is reserved for clusters that started empty.
+    digest.max(1).to_le_bytes()
+}

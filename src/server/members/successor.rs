@@ -1,0 +1,94 @@
+//! Plans a cluster that succeeds another one, after a restore or a forced recovery.
+//!
+//! # Invariants
+//!
+//! - Each successor has a random origin, so no other cluster's node can vote in it or replicate to
+//!   it, even with a certificate from the same CA.
+//! - The first revision is the Unix time in microseconds. No cluster sustains a million revisions
+//!   per second, so it exceeds every revision of the old cluster and of earlier successors, none of
+//!   which the restored state can know.
+
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use crate::node::NewCluster;
+use crate::pki;
+use crate::proto::command::Revision;
+use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations};
+use crate::raft::NodeId;
+use crate::server::setup::{generate_data_id, load_credentials, own_member};
+use crate::server::{Error, Settings};
+use crate::store::Rebase;
+use crate::store::snapshot::Preview;
+
+/// What a successor does with the node certificates that its CA has already issued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OldNodes {
+    /// Revokes them, except those of the initial members, so that no old node can join.
+    Revoke,
+    /// Accepts them, because the CA is new or is managed elsewhere.
+    KeepCertificates,
+}
+
+/// Plans a cluster of `nodes` that starts from the state `old`.
+///
+/// # Errors
+/// If a node's certificate is unusable.
+pub fn plan_successor(
+    nodes: &[Settings],
+    old: &Preview,
+    old_nodes: OldNodes,
+) -> Result<NewCluster, Error> {
+    let now_us = unix_us(SystemTime::now());
+    let now_ms = now_us / 1000;
+    let origin = u128::from(generate_data_id()?.0) << 64 | u128::from(generate_data_id()?.0);
+    let mut new = NewCluster {
+        members: BTreeMap::new(),
+        origin: origin.to_le_bytes(),
+        rebase: Rebase { now_ms: Some(now_ms), ..Rebase::to(first_revision(old.revision, now_us)) },
+    };
+    let mut revocations = Revocations::new();
+    for settings in nodes {
+        let credentials = load_credentials(settings)?;
+        new.members.insert(NodeId(own_member(settings)?.id), settings.name.clone());
+        new.rebase.keeps_ca = old.cluster == pki::cluster_id(&credentials.identity().cluster);
+        // No certificate outlives its CA, so the revocations can expire with the CA.
+        let ends = credentials.authorities().iter().map(|authority| authority.not_after);
+        let until_ms = ends.max().map_or(u64::MAX, |end| unix_us(end) / 1000);
+        let own_ms = credentials.certificate().earliest_issue_ms();
+        for (name, before_ms) in [(ALL_NODES, now_ms), (&*settings.name, own_ms)] {
+            let owner = CertificateOwner { is_node: true, name: name.to_owned() };
+            revocations.insert(owner, Revocation { before_ms, until_ms });
+        }
+    }
+    if old_nodes == OldNodes::Revoke {
+        new.rebase.revocations = revocations;
+    }
+    Ok(new)
+}
+
+/// The first revision of a successor to a cluster that is known to have reached `old`.
+fn first_revision(old: Revision, now_us: u64) -> Revision {
+    if now_us > old.0 { Revision(now_us) } else { old.plus(SKIPPED_IF_CLOCK_IS_BEHIND) }
+}
+
+fn unix_us(time: SystemTime) -> u64 {
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+}
+
+/// The revisions to skip if the old revision is ahead of this machine's clock: more than three
+/// hours of writes at 90,000 per second.
+const SKIPPED_IF_CLOCK_IS_BEHIND: u64 = 1_000_000_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_revision_grows_with_time_and_always_exceeds_the_old_one() {
+        assert_eq!(first_revision(Revision(7), 5000), Revision(5000));
+        assert_eq!(first_revision(Revision(3), 6000), Revision(6000), "an earlier state, later");
+        assert_eq!(first_revision(Revision(5000), 5000), Revision(1_000_005_000));
+    }
+}

@@ -1,0 +1,207 @@
+//! Turns the state of one cluster into the initial state of another.
+//!
+//! [`Store::rebase`] changes a store in memory. [`Dir::restore_from`] makes the same changes while
+//! it copies a snapshot file, in one pass and without loading the keys.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::content;
+use super::files::{Dir, NewFile, Pace};
+use super::format::{ImageReader, ImageWriter};
+use super::header::Header;
+use super::label::Label;
+use super::load::LoadedSnapshot;
+use super::sections::{BLOCK_BYTES, Section, Tag};
+use super::shared::file::{FileSource, in_parallel};
+use super::snapshot::{self, SnapshotInfo, SnapshotMeta};
+use crate::proto::command::{Level, Revision};
+use crate::proto::users::{ALL_NODES, Revocations};
+use crate::raft::Index;
+use crate::store::{Error, Store, Users};
+
+/// How the initial state of a new cluster differs from the state that it is restored from. Join
+/// tokens are always dropped.
+#[derive(Clone, Debug)]
+pub struct Rebase {
+    /// The new cluster's first revision. If it is above the old revision, the log index advances
+    /// equally and all older revisions are compacted, so that no client can resume from them.
+    pub revision: Revision,
+    /// The wall-clock time to which the replicated clock jumps, in Unix milliseconds.
+    pub now_ms: Option<u64>,
+    /// Whether the new cluster has the same CA. If not, revocations and auth tokens are dropped.
+    pub keeps_ca: bool,
+    /// Revocations to add or replace. One for all nodes supersedes those of individual nodes.
+    pub revocations: Revocations,
+}
+
+impl Rebase {
+    /// The changes for a cluster with a new CA that starts at `revision`.
+    pub fn to(revision: Revision) -> Rebase {
+        Rebase { revision, now_ms: None, keeps_ca: false, revocations: Revocations::new() }
+    }
+
+    fn change_users(&self, users: &mut Users) {
+        let mut revocations = Revocations::clone(&users.enrollment.revocations);
+        if !self.keeps_ca {
+            revocations.clear();
+            users.revoke_all_tokens();
+        }
+        if self.revocations.keys().any(|owner| owner.name == ALL_NODES) {
+            revocations.retain(|owner, _| !owner.is_node);
+        }
+        revocations.extend(self.revocations.clone());
+        users.enrollment.revocations = Arc::new(revocations);
+        users.enrollment.invitations.clear();
+        users.enrollment.creators.clear();
+    }
+}
+
+/// What a restore needs to know about a state before it reads the keys.
+#[derive(Clone, Debug)]
+pub struct Preview {
+    /// The ID of the cluster that the state belongs to; all zeros if it is unknown.
+    pub cluster: [u8; 16],
+    pub index: Index,
+    pub revision: Revision,
+    pub level: Level,
+    pub keys: u64,
+    /// The approximate size of the state, in memory and as a snapshot.
+    pub bytes: u64,
+    /// The replicated time in Unix milliseconds; 0 if it is unknown.
+    pub time_ms: u64,
+    pub label: Option<Label>,
+    pub users: Arc<Users>,
+}
+
+impl Store {
+    /// Makes this store the initial state of a new cluster. Repeating the call changes nothing.
+    pub fn rebase(&mut self, rebase: &Rebase) {
+        if rebase.revision > self.revision {
+            self.applied = self.applied.plus(rebase.revision.0 - self.revision.0);
+            self.skip_revisions(rebase.revision);
+            self.history.compact(self.revision, self.revision);
+            self.space.set_oldest(self.history.oldest());
+        }
+        if let Some(now_ms) = rebase.now_ms {
+            self.sessions.clock(now_ms);
+            self.once.clock(self.sessions.time_ms());
+            self.history.clock(self.revision, self.sessions.time_ms());
+        }
+        rebase.change_users(Arc::make_mut(&mut self.users));
+    }
+
+    /// Summarizes this store, which belongs to the cluster with the ID `cluster`.
+    pub fn preview(&self, cluster: [u8; 16]) -> Preview {
+        Preview {
+            cluster,
+            index: self.applied,
+            revision: self.revision,
+            level: self.level,
+            keys: self.keys(),
+            bytes: self.bytes(),
+            time_ms: self.time_ms(),
+            label: None,
+            users: Arc::clone(&self.users),
+        }
+    }
+}
+
+impl Dir {
+    /// Summarizes a snapshot. Reads and verifies only the sections that precede the keys.
+    ///
+    /// # Errors
+    /// As [`Dir::verify`].
+    pub fn preview(&self, path: &Path) -> Result<Preview, Error> {
+        let (store, header, input) = LoadedSnapshot::read_state(self, path)?;
+        Ok(Preview {
+            keys: header.counts.keys,
+            bytes: header.file_bytes().expect("the header was validated"),
+            label: input.label,
+            ..store.preview(header.meta.cluster)
+        })
+    }
+
+    /// Copies the snapshot at `path` in `from` into this directory, verifying every byte. The state
+    /// is changed by `rebase`, and the metadata by `meta`. The copy is not read back, because the
+    /// node that loads it verifies it.
+    ///
+    /// # Errors
+    /// As [`Dir::verify`].
+    pub fn restore_from(
+        &self,
+        from: &Dir,
+        path: &Path,
+        rebase: Option<&Rebase>,
+        meta: impl FnOnce(SnapshotMeta) -> SnapshotMeta,
+    ) -> Result<SnapshotInfo, Error> {
+        let (mut input, mut header, state) = match rebase {
+            Some(rebase) => read_rebased(from, path, rebase)?,
+            None => {
+                let mut input = ImageReader::open(from, path)?;
+                let header = input.header()?;
+                (input, header, Vec::new())
+            }
+        };
+        header.meta = meta(header.meta);
+        let SnapshotMeta { index, term, .. } = header.meta;
+        let file = NewFile::create(self, &snapshot::name(index), Pace::default())?;
+        let mut output = ImageWriter::create(file, &header)?;
+        let mut blocks = state.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES));
+        blocks.try_for_each(|block| output.block(block))?;
+        let mut extents = Vec::new();
+        for section in &header.sections[state.len()..] {
+            match section.tag {
+                Tag::VALUES if header.has_files => {
+                    inline_files(&input.files(&header, &extents)?, &mut output)?;
+                }
+                tag => input.for_each_block(section.bytes, |block| {
+                    if tag == Tag::EXTENTS {
+                        extents.extend_from_slice(block);
+                    }
+                    output.block(block)
+                })?,
+            }
+        }
+        input.end()?;
+        output.end()?;
+        output.file.sync_cached()?;
+        let bytes = output.bytes;
+        let path = output.file.publish_as(&snapshot::name(index))?;
+        Ok(SnapshotInfo { path, index, term, revision: header.revision, bytes, new_bytes: bytes })
+    }
+}
+
+/// Reads the sections that precede the keys. Returns a reader for the remaining sections, the
+/// header of the rebased snapshot, and its leading sections.
+fn read_rebased(
+    from: &Dir,
+    path: &Path,
+    rebase: &Rebase,
+) -> Result<(ImageReader, Header, Vec<content::SectionData>), Error> {
+    let (mut store, mut header, input) = LoadedSnapshot::read_state(from, path)?;
+    store.rebase(rebase);
+    let Store { level, sessions, once, leases, users, history, .. } = &store;
+    let state = content::state(*level, sessions, once, leases, users, history);
+    let new = state.iter().map(|(tag, bytes)| Section::of(*tag, bytes.len() as u64));
+    let rest = header.sections.iter().copied().skip_while(|section| !section.tag.is_for_keys());
+    header.sections = new.chain(rest).collect();
+    header.meta.index = store.applied;
+    header.revision = store.revision;
+    header.oldest = history.oldest();
+    Ok((input, header, state))
+}
+
+/// Embeds the shared files in the snapshot file, using all CPUs to verify them.
+fn inline_files(sources: &[FileSource], output: &mut ImageWriter) -> Result<(), Error> {
+    let bytes = |source: &FileSource| u64::from(source.file_id.bytes);
+    let total = sources.iter().map(bytes).sum();
+    let work: Vec<_> = sources.iter().map(|it| (it, output.file.skip(bytes(it)))).collect();
+    output.bytes += total;
+    let file = &output.file;
+    in_parallel(work, total, |(source, start)| {
+        source.for_each_block(|offset, block| file.fill(start + offset, block))?;
+        file.write_back(start, bytes(source))
+    })
+    .map(drop)
+}
