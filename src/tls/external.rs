@@ -24,6 +24,7 @@ use rustls::sign::CertifiedKey;
 use rustls::{CertificateError, RootCertStore};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
+use super::openssl_defaults;
 use crate::lock::Mutex;
 
 /// The files of an existing PKI, and the names that it must have certified. All are optional.
@@ -60,6 +61,8 @@ pub struct External {
     pub roots: Option<Arc<RootCertStore>>,
     /// Verifies that a client certificate chains to `roots`.
     pub(super) authorities: Option<Arc<dyn ClientCertVerifier>>,
+    /// The certificates of `roots`.
+    trusted: Vec<CertificateDer<'static>>,
     /// The revoked serial numbers, without leading zeros.
     revoked: BTreeSet<Vec<u8>>,
     files: ExternalFiles,
@@ -73,9 +76,11 @@ impl External {
     pub fn load(files: &ExternalFiles) -> Result<External, ExternalError> {
         let pair = files.cert.as_deref().zip(files.key.as_deref());
         let key = pair.map(|(cert, key)| load_key(cert, key)).transpose()?;
-        let (roots, authorities) = files.ca.as_deref().map(load_roots).transpose()?.unzip();
+        let ca = files.ca.as_deref();
+        let trusted = ca.map(load_certificates).transpose()?.unwrap_or_default();
+        let (roots, authorities) = ca.map(|ca| trust(ca, &trusted)).transpose()?.unzip();
         let revoked = files.crl.as_deref().map(load_revoked).transpose()?.unwrap_or_default();
-        Ok(External { key, roots, authorities, revoked, files: files.clone() })
+        Ok(External { key, roots, authorities, trusted, revoked, files: files.clone() })
     }
 
     /// Verifies a client's chain against the trusted CAs, if there are any, and then applies
@@ -90,7 +95,10 @@ impl External {
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
         if let Some(authorities) = &self.authorities {
-            authorities.verify_client_cert(end_entity, intermediates, now)?;
+            match openssl_defaults::verify(end_entity, &self.trusted, now) {
+                Some(verified) => verified?,
+                None => authorities.verify_client_cert(end_entity, intermediates, now).map(drop)?,
+            }
         }
         intermediates.iter().try_for_each(|issuer| self.check_not_revoked(issuer))?;
         self.check_allowed(end_entity)
@@ -214,12 +222,13 @@ fn load_key(cert: &Path, key: &Path) -> Result<Arc<CertifiedKey>, ExternalError>
     Ok(Arc::new(CertifiedKey::new(chain, signer)))
 }
 
-fn load_roots(
+fn trust(
     path: &Path,
+    certificates: &[CertificateDer<'static>],
 ) -> Result<(Arc<RootCertStore>, Arc<dyn ClientCertVerifier>), ExternalError> {
     let mut roots = RootCertStore::empty();
-    for certificate in load_certificates(path)? {
-        roots.add(certificate).map_err(|error| unusable(path, error.to_string()))?;
+    for certificate in certificates {
+        roots.add(certificate.clone()).map_err(|error| unusable(path, error.to_string()))?;
     }
     let roots = Arc::new(roots);
     let provider = Arc::new(default_provider());

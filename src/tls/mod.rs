@@ -11,6 +11,8 @@
 mod external;
 mod keyring;
 #[cfg(feature = "server")]
+mod openssl_defaults;
+#[cfg(feature = "server")]
 mod pinned;
 mod rejection_log;
 #[cfg(feature = "server")]

@@ -13,6 +13,7 @@ use rustls::{
     SupportedCipherSuite,
 };
 
+use super::openssl_defaults::verify_handshake;
 use super::{ClientVerifier, External, PortKind, RejectionLog, common_name, finish};
 use crate::pki::{Certificate, Credentials};
 
@@ -164,7 +165,8 @@ impl ClientCertVerifier for TcpVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.cluster.verify_tls12_signature(message, certificate, signature)
+        verify_handshake(TlsVersion::V1_2, message, certificate, signature)
+            .unwrap_or_else(|| self.cluster.verify_tls12_signature(message, certificate, signature))
     }
 
     fn verify_tls13_signature(
@@ -173,7 +175,8 @@ impl ClientCertVerifier for TcpVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.cluster.verify_tls13_signature(message, certificate, signature)
+        verify_handshake(TlsVersion::V1_3, message, certificate, signature)
+            .unwrap_or_else(|| self.cluster.verify_tls13_signature(message, certificate, signature))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -198,7 +201,7 @@ pub fn explain(error: &rustls::Error) -> &'static str {
         rustls::Error::InvalidCertificate(E::InvalidPurpose | E::InvalidPurposeContext { .. }) => {
             "its extended key usage does not include client authentication"
         }
-        _ => "it must be an X.509 v3 certificate that is not a CA, signed with SHA-256 or stronger",
+        _ => "it is malformed, is a CA certificate, or has an unsupported signature algorithm",
     }
 }
 

@@ -10,10 +10,12 @@
 mod blocking;
 mod browsers;
 mod connections;
+mod external;
 mod generator;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod json;
+mod listeners;
 mod memory;
 mod metrics;
 mod permissions;
