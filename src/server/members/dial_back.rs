@@ -66,7 +66,9 @@ impl JoinListener {
                     Err(error) => return drop(opened.send(Err(error))),
                 };
                 serve_nonce(nonce, ports.peer.clone(), gates.peer);
-                serve_nonce(nonce, ports.client.clone(), gates.client);
+                if let Some(client) = ports.client.clone() {
+                    serve_nonce(nonce, client, gates.client);
+                }
                 let _ = opened.send(Ok(()));
                 let _: Result<(), _> = stopped.await;
                 ports.close().await;
