@@ -42,13 +42,15 @@ impl MemberFile {
         Ok(MemberFile { cluster, name, secret, members })
     }
 
-    /// Whether the data directory holds a member, or has been assigned a member ID.
+    /// Whether the data directory holds a member, even if a join or a forced recovery was
+    /// interrupted.
     ///
     /// # Errors
     /// If the directory cannot be read.
     pub fn is_established(data: &Path) -> Result<bool, super::Error> {
         let has_id = Joined::read(&OsDisk, data)?.is_some_and(|joined| joined.id.is_some());
-        Ok(has_id || node::holds_data(&OsDisk, data)?)
+        let holds_data = |dir: &Path| node::holds_data(&OsDisk, dir);
+        Ok(has_id || holds_data(data)? || holds_data(&data.join(STAGING))?)
     }
 
     /// Reads the file from the data directory, if it exists.
@@ -74,4 +76,6 @@ impl MemberFile {
     }
 }
 
+/// The subdirectory of the data directory in which a forced recovery builds the new data.
+pub(super) const STAGING: &str = "forced.new";
 const FILE: &str = "etcd-member.toml";

@@ -73,7 +73,9 @@ pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};
 pub use monitoring::findings::Findings;
 pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
-pub use peers::start::{check_etcd_member_stopped, join_etcd_cluster, rejoin_etcd_cluster};
+pub use peers::start::{
+    check_etcd_member_stopped, join_etcd_cluster, keep_peer_urls, rejoin_etcd_cluster,
+};
 pub use settings::{
     EtcdMember, EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, PeerFiles, Role,
     Settings, TlsPolicy, TlsVersion,

@@ -13,12 +13,13 @@ use super::options::{InitialMember, Options, TlsOptions};
 use super::url::Url;
 use crate::cli::console::{Failure, Result};
 use crate::cli::host::etcd_member::explain;
+use crate::cli::host::forced::force_new_cluster;
 use crate::config::Config;
 use crate::proto::address::check_address;
 use crate::proto::limits::MEMBERS_MAX;
 use crate::server::{
-    self, EtcdMember, ExternalFiles, KnownMember, Member, MemberFile, Overview, PeerFiles, Phase,
-    Settings,
+    self, EtcdMember, ExternalFiles, KnownMember, Member, MemberFile, OldNodes, Overview,
+    PeerFiles, Phase, Settings,
 };
 
 /// Builds the node's configuration from the other settings in `keys` and from the cluster flags.
@@ -55,6 +56,9 @@ pub(super) fn config(options: &Options, keys: Vec<(&'static str, String)>) -> Re
         etcd_member: Some(EtcdMember { dir: options.data_dir.clone(), peer_files, hosts }),
         ..config.settings
     };
+    if options.force_new_cluster {
+        server::keep_peer_urls(&mut config.settings)?;
+    }
     Ok(config)
 }
 
@@ -66,7 +70,12 @@ pub(super) async fn prepare_data(
     overview: &Arc<Overview>,
 ) -> Result {
     if MemberFile::is_established(&settings.data)? {
-        return Ok(server::check_etcd_member_stopped(settings).await?);
+        server::check_etcd_member_stopped(settings).await?;
+        if options.force_new_cluster {
+            return force_new_cluster(settings, OldNodes::KeepCertificates).await.map(drop);
+        }
+        server::allow_forcing(settings);
+        return Ok(());
     }
     if !options.is_existing {
         return server::init(settings).map_err(explain);

@@ -16,9 +16,11 @@ pub(crate) async fn force_new_cluster(settings: &Settings, old_nodes: OldNodes) 
         return Ok(false);
     }
     if let Some((name, address)) = server::reachable_member(settings).await? {
+        let restart =
+            if settings.etcd_member.is_some() { "start" } else { "run `quicraft node` on" };
         return Err(Failure::refused(format!(
             "refusing to force a new cluster, because {name} is reachable at {address}; nothing \
-             was changed. If a quorum of the nodes still has its data, run `quicraft node` on \
+             was changed. If a quorum of the nodes still has its data, {restart} \
              each. Otherwise stop {name}, and force only the survivor with the latest data \
              (docs/recover.md#permanent-loss-of-quorum)"
         )));

@@ -12,9 +12,11 @@ use super::path_probe::PathProbe;
 use super::successor::{OldNodes, plan_successor};
 use crate::disk::{self, Disk, OsDisk, ReadDisk};
 use crate::node::{self, Salvaged, State};
+use crate::proto::address::url_address;
 use crate::proto::command::Revision;
 use crate::raft::{Index, Term};
 use crate::server::joined;
+use crate::server::member_file::STAGING;
 use crate::server::setup::{load_credentials, open_options};
 use crate::server::{Error, Settings};
 use crate::store::snapshot::Preview;
@@ -87,6 +89,10 @@ fn other_members(settings: &Settings) -> Vec<(String, Vec<String>)> {
         let mut addresses: Vec<String> = logged.into_iter().collect();
         addresses.extend(configured.map(|member| member.peer_address.clone()));
         addresses.dedup();
+        if settings.etcd_member.is_some() {
+            let urls = addresses.iter().flat_map(|urls| urls.split(','));
+            addresses = urls.filter_map(url_address).map(str::to_owned).collect();
+        }
         Some((name.to_owned(), addresses))
     });
     others.collect()
@@ -153,7 +159,5 @@ fn disk_error(error: disk::Error) -> Error {
     node::Error::from(wal::Error::from(error)).into()
 }
 
-/// The subdirectory of the data directory in which the new data is built.
-const STAGING: &str = "forced.new";
 /// The file that marks data as the result of a forced recovery; see [`is_forced`].
 const MARKER: &str = "forced";

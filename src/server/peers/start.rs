@@ -80,6 +80,24 @@ pub async fn check_etcd_member_stopped(settings: &Settings) -> Result<(), Error>
     }
 }
 
+/// Saves this member's current peer URLs in its file and in `settings`. A forced recovery discards
+/// the membership, and with it the result of `MemberUpdate`.
+///
+/// # Errors
+/// On a disk error.
+pub fn keep_peer_urls(settings: &mut Settings) -> Result<(), Error> {
+    let mut contacts = known_membership(settings).contacts.into_values();
+    let Some(own) = contacts.find(|it| it.name == settings.name) else { return Ok(()) };
+    let mut file = MemberFile::load(&settings.data)?;
+    for (saved, member) in file.members.iter_mut().zip(&mut settings.members) {
+        if member.name == own.name {
+            saved.peer.clone_from(&own.peer_address);
+            member.peer_address.clone_from(&own.peer_address);
+        }
+    }
+    Ok(file.write(&settings.data)?)
+}
+
 /// Sends requests from an ephemeral port.
 struct Requester {
     cluster: String,
