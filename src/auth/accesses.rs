@@ -28,7 +28,7 @@ fn of_op<'a>(op: &Op<'a>) -> Vec<Access<'a>> {
             vec![Access::all(Verb::Session)]
         }
         Op::Compact { .. } => vec![Access::all(Verb::Compact)],
-        Op::Users(_) => vec![Access::all(Verb::Manage)],
+        Op::Users(_) | Op::Migrate { .. } => vec![Access::all(Verb::Manage)],
     }
 }
 
@@ -74,6 +74,7 @@ pub fn of_inspect(request: &Inspect) -> Access<'static> {
         | Inspect::Pass
         | Inspect::Metrics
         | Inspect::Facts
+        | Inspect::Migration
         | Inspect::Certificates(
             CertificateRequest::Renew { .. } | CertificateRequest::Authority(AuthorityStep::Status),
         ) => Verb::Status,

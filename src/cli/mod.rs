@@ -113,6 +113,10 @@ enum ClientCommand {
     /// system information. It contains no private keys, passwords or client data. Requires the
     /// admin role.
     Debug(admin::debug::DebugArgs),
+    /// Move a running etcd cluster into this cluster
+    #[cfg(feature = "etcd")]
+    #[command(subcommand)]
+    Migrate(admin::migrate::MigrateCommand),
     /// Benchmark the cluster: throughput, latency and CPU time per operation
     Bench(admin::bench::BenchArgs),
     /// Start an interactive shell, or run commands from standard input
@@ -257,6 +261,8 @@ fn run_client_command(command: ClientCommand, matches: &clap::ArgMatches) -> Res
                 .with_client(is_local, async |client, output| command.run(client, output).await)?;
         }
         ClientCommand::Bench(args) => admin::bench::run(&args, &flags)?,
+        #[cfg(feature = "etcd")]
+        ClientCommand::Migrate(command) => admin::migrate::run(&command, &flags)?,
         ClientCommand::Debug(args) => admin::debug::run(&args, &flags)?,
         ClientCommand::Ca(command) => admin::ca::run(&command, &flags)?,
         ClientCommand::Lock(args) => return keys::lock::lock(args, &flags),

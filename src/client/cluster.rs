@@ -30,6 +30,11 @@ use crate::proto::{
     client::ClusterFingerprint,
     users::CertificateOwner,
 };
+#[cfg(feature = "etcd")]
+use crate::proto::{
+    command::{Op, Outcome},
+    migration::{MigrationOp, MigrationRefusal, MigrationStatus, Runner},
+};
 #[cfg(feature = "server")]
 use serde::de::DeserializeOwned;
 
@@ -537,5 +542,40 @@ mod tests {
                 "{listens}"
             );
         }
+    }
+}
+
+/// The requests of `quicraft migrate`.
+#[cfg(feature = "etcd")]
+impl Client {
+    /// Fetches the state of the cluster's migration from etcd, if there has been one.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    pub(crate) async fn migration(&self) -> Result<Option<MigrationStatus>, Error> {
+        let what = "a migration status request";
+        self.request(FrameKind::Inspect, Target::Leader, &Inspect::Migration, what, json_file).await
+    }
+
+    /// Applies a step of a migration. The inner error is the store's reason for rejecting it.
+    ///
+    /// # Errors
+    /// As [`Client::put`].
+    pub(crate) async fn migrate(
+        &self,
+        runner: Runner,
+        op: MigrationOp<'_>,
+    ) -> Result<Result<(), MigrationRefusal>, Error> {
+        let take = |response| match response {
+            Response::Outcome(Outcome::Done) => Some(Ok(())),
+            Response::Outcome(Outcome::MigrationRefused(refusal)) => Some(Err(refusal)),
+            _ => None,
+        };
+        self.apply(&Op::Migrate { runner, op }, FrameKind::Write, take).await
+    }
+
+    /// The cluster's `value_max`, which also limits the size of a request.
+    pub(crate) fn value_bytes_max(&self) -> Option<u64> {
+        self.inner.routes.value_bytes_max()
     }
 }

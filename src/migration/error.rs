@@ -1,7 +1,9 @@
 //! Errors of importing data. The caller adds the file name to the message.
 
 use std::io;
+use std::path::PathBuf;
 
+use super::batch::Oversized;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::raft::Index;
@@ -22,6 +24,12 @@ pub enum Error {
     /// The file is intact, but the store rejects a key or lease in it.
     #[error("cannot import {subject} at offset {offset}: {cause}")]
     Rejected { subject: String, offset: u64, cause: ImportError },
+    /// A change of a live migration exceeds a limit.
+    #[error(transparent)]
+    Oversized(#[from] Oversized),
+    /// The WAL of an etcd member cannot be interpreted.
+    #[error("cannot read etcd's WAL in {}: {reason}", .dir.display())]
+    EtcdWal { dir: PathBuf, reason: &'static str },
     /// The file cannot be read.
     #[error(transparent)]
     Disk(#[from] disk::Error),

@@ -149,7 +149,7 @@ fn backup_details(database: &Database<'_>, users: &mut Users) -> Result<Option<L
 }
 
 /// Reads etcd's compaction revision, which is the oldest readable revision.
-fn oldest(database: &Database<'_>) -> Result<Revision, Error> {
+pub(super) fn oldest(database: &Database<'_>) -> Result<Revision, Error> {
     let mut oldest = Revision::default();
     database.rows(META.as_bytes(), |row| {
         if OLDEST.iter().any(|key| row.key == key.as_bytes()) {

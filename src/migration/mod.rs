@@ -3,6 +3,8 @@
 //! `load` reads a file from `etcdctl snapshot save` into a [`Store`], and [`write()`] saves that as
 //! a Quicraft snapshot. A [`Snapshot`] exports a store as a file for `etcdutl snapshot restore`.
 //! [`load_backup`] and [`load_directory`] read data from older versions.
+//! An [`EtcdDatabase`] yields the [`Batch`]es of a live migration, and the [`MemberState`] that
+//! decides whether etcd's data directory can be taken over.
 //!
 //! Keys keep their revisions, versions and leases, and the readable history is preserved, as are
 //! users, roles and whether authentication is enabled. Alarms and members are never migrated. A
@@ -30,7 +32,11 @@
 //! [`Label`]: crate::store::snapshot::Label
 //! [`Store`]: crate::store::Store
 
+mod batch;
+mod database;
 mod error;
+mod etcd_member;
+mod etcd_wal;
 mod legacy;
 mod load;
 mod records;
@@ -39,7 +45,10 @@ mod save;
 mod tests;
 mod users;
 
+pub use batch::{Batch, Oversized};
+pub use database::{EtcdDatabase, KnownVersions};
 pub use error::Error;
+pub use etcd_member::{EtcdMember, MemberState};
 pub use legacy::{load_backup, load_directory};
 pub use load::{ImportSummary, is_snapshot, load, write};
 pub use save::Snapshot;

@@ -7,7 +7,8 @@
 //! A lease never expires early by any leader's monotonic clock. A new leader does not know of the
 //! latest renewals, so it gives each lease its full TTL, or the checkpointed remainder if there is
 //! one. A renewal must therefore clear the checkpoint through the log first. Time without a leader
-//! does not count toward any TTL.
+//! does not count toward any TTL, nor does the time of a migration, when only the source expires
+//! leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,11 @@ pub(super) struct Lessor {
     /// Whether this node is the leader and has applied all entries of earlier terms.
     pub(super) is_leader: bool,
     /// The monotonic time, in milliseconds.
+    clock_ms: u64,
+    /// The time of the timers, which is `clock_ms` unless they are paused.
     now_ms: u64,
+    /// Whether a migration is in progress.
+    is_paused: bool,
     leases: BTreeMap<LeaseId, Timer>,
     /// The leases ordered by when they are next checked for expiry or a TTL checkpoint. Each
     /// appears once, unless its expiry has been proposed. A renewal does not update this set: the
@@ -67,12 +72,20 @@ pub(super) enum Renewal {
 impl Lessor {
     /// Sets the monotonic time at the start of an event-loop iteration.
     pub(super) fn set_now(&mut self, now_ms: u64) {
-        self.now_ms = self.now_ms.max(now_ms);
+        self.clock_ms = self.clock_ms.max(now_ms);
+        if !self.is_paused {
+            self.now_ms = self.clock_ms;
+        }
     }
 
     /// Updates the timers from newly applied entries. Timers exist only while `is_leader`.
     pub(super) fn follow(&mut self, is_leader: bool, store: &mut Store) {
         let changed = store.take_changed_leases();
+        if self.is_paused != store.users().is_migrating() {
+            let Lessor { clock_ms, is_paused, .. } = *self;
+            let is_paused = !is_paused;
+            *self = Lessor { clock_ms, now_ms: clock_ms, is_paused, ..Lessor::default() };
+        }
         if !is_leader {
             if std::mem::take(&mut self.is_leader) {
                 (self.leases, self.checks) = Default::default();

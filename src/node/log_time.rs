@@ -114,6 +114,10 @@ impl Node {
         if !retention.is_strict() && self.is_under_pressure() {
             return newest;
         }
+        if self.store.users().is_migrating() {
+            // The source decides when history is compacted.
+            return self.store.oldest();
+        }
         // Compact with the first clock entry of each interval.
         let interval = |time_ms: u64| time_ms.checked_div(retention.interval_ms);
         if interval(now_ms).is_some() && interval(now_ms) == interval(self.log_time.entry_ms) {

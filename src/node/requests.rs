@@ -16,7 +16,10 @@ use crate::proto;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Op, Principal};
 use crate::proto::lease::LeaseId;
-use crate::proto::limits::{KEY_BYTES_MAX, LEASE_TTL_S_MAX, key_is_valid};
+use crate::proto::limits::{
+    KEY_BYTES_MAX, LEASE_TTL_S_MAX, MIGRATION_BATCH_BYTES_MAX, key_is_valid,
+};
+use crate::proto::migration::{MigrationOp, MigrationRefusal};
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::raft::{EntryKind, Event, Index, NodeId, Refused, RoleKind};
@@ -82,6 +85,23 @@ impl RequiredCapacity {
         self.growth.add(other.growth);
         let deleted_keys = self.deleted_keys + other.deleted_keys;
         RequiredCapacity { adds: self.adds || other.adds, deleted_keys, ..self }
+    }
+
+    /// The capacity needed for a step of a migration. Applying a batch checks its stated size.
+    fn of_migration(op: &MigrationOp<'_>) -> RequiredCapacity {
+        let (staged, records, part) = match *op {
+            MigrationOp::Stage { part, .. } => (0, 0, part),
+            MigrationOp::Apply { offset, records, part, .. } => (offset, records, part),
+            MigrationOp::Begin { .. } | MigrationOp::Finish { .. } => return Self::default(),
+        };
+        let value_bytes = part.len() as u64;
+        let overhead = u64::from(records) * WRITE_OVERHEAD_BYTES;
+        let store_bytes = staged.min(MIGRATION_BATCH_BYTES_MAX) + value_bytes + overhead;
+        RequiredCapacity {
+            growth: Growth { value_bytes, store_bytes },
+            adds: true,
+            deleted_keys: 0,
+        }
     }
 
     /// The capacity needed to delete this many keys.
@@ -330,6 +350,13 @@ impl Node {
         let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = &command else {
             return Ok(Default::default());
         };
+        // Another node may not have applied the end of the migration yet.
+        if self.store.users().is_migrating()
+            && op.conflicts_with_migration()
+            && self.lessor.is_leader
+        {
+            return Err(invalid(&MigrationRefusal::ReadOnly.to_string()));
+        }
         let grants = match op {
             Op::GrantLease { id, .. } => vec![*id],
             Op::Transact(txn) => txn.own_leases().collect(),
@@ -359,6 +386,7 @@ impl Node {
             }
             Op::RevokeUnused { .. } => Ok(RequiredCapacity::of_removing(0)),
             Op::RevokeLease { id } => Ok(RequiredCapacity::of_removing(self.keys_of(id))),
+            Op::Migrate { ref op, .. } => Ok(RequiredCapacity::of_migration(op)),
             Op::Compact { .. } | Op::Users(_) => Ok(RequiredCapacity::default()),
         }
     }

@@ -13,6 +13,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::lease::LeaseId;
+use super::migration::{MigrationOp, MigrationRefusal, Runner};
 use super::txn::Txn;
 use super::users::{UsersOp, UsersRefusal};
 use super::{Malformed, decode};
@@ -249,9 +250,26 @@ pub enum Op<'a> {
         /// The lease to revoke.
         id: LeaseId,
     },
+    /// A step of a live migration from etcd.
+    Migrate {
+        /// Who drives the migration.
+        runner: Runner,
+        /// The step.
+        #[serde(borrow)]
+        op: MigrationOp<'a>,
+    },
 }
 
 impl<'a> Op<'a> {
+    /// Whether the operation changes what a migration copies, and so is rejected during one.
+    pub fn conflicts_with_migration(&self) -> bool {
+        match self {
+            Op::Migrate { .. } => false,
+            Op::Users(op) => op.changes_permissions(),
+            _ => true,
+        }
+    }
+
     /// The key that a single-key operation changes.
     pub fn key(&self) -> Option<&'a [u8]> {
         match self {
@@ -261,7 +279,8 @@ impl<'a> Op<'a> {
             | Op::RevokeLease { .. }
             | Op::Compact { .. }
             | Op::Users(_)
-            | Op::RevokeUnused { .. } => None,
+            | Op::RevokeUnused { .. }
+            | Op::Migrate { .. } => None,
         }
     }
 }
@@ -330,6 +349,8 @@ pub enum Outcome {
         /// The current revision.
         newest: u64,
     },
+    /// A step of a migration was rejected, or a write during one; nothing was applied.
+    MigrationRefused(MigrationRefusal),
 }
 
 const _: () = assert!(size_of::<Outcome>() == 16, "keep Outcome small: one is cached per write");

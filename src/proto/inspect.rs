@@ -54,6 +54,9 @@ pub enum Inspect {
     },
     /// A certificate management request.
     Certificates(CertificateRequest),
+    /// Requests the state of the cluster's migration from etcd, as a report of one file that
+    /// contains a [`MigrationStatus`](super::migration::MigrationStatus) or `null` as JSON.
+    Migration,
 }
 
 /// The name of the check that a joining node is reachable at its peer address.

@@ -23,6 +23,8 @@ pub const CHUNKS: Level = Level(7);
 /// The first level at which a forwarded request carries the client's certificate and etcd user, and
 /// join tokens record their creator and can be revoked.
 pub const AUTHORIZATION: Level = Level(8);
+/// The first level at which a cluster can be the target of a live migration.
+pub const MIGRATION: Level = Level(8);
 /// The first level at which a leader verifies that a follower still has its acknowledged entries.
 pub const VERIFY: Level = Level(8);
 /// The first level at which nodes report their store limit and disk space to each other.
@@ -77,6 +79,7 @@ pub fn needed(command: &Command<'_>) -> Level {
             Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),
             Op::RevokeUnused { .. } => Level(2),
+            Op::Migrate { .. } => MIGRATION,
         },
         Command::RaiseLevel { to } => *to,
     }

@@ -69,6 +69,8 @@ pub const LEASE_PAGE_MAX: usize = 1000;
 pub const LEASE_TTL_S_MIN: u64 = 2;
 /// Maximum lease TTL in seconds, about 285 years.
 pub const LEASE_TTL_S_MAX: u64 = 9_000_000_000;
+/// Maximum size of a batch of a live migration, and so of one revision of its source.
+pub const MIGRATION_BATCH_BYTES_MAX: u64 = 256 << 20;
 /// Maximum number of etcd users.
 pub const USERS_MAX: usize = 65_536;
 /// Maximum number of etcd roles.

@@ -33,6 +33,7 @@ pub mod inspect;
 pub mod lease;
 pub mod level;
 pub mod limits;
+pub mod migration;
 pub mod peer;
 pub mod queue;
 pub mod range;

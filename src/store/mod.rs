@@ -49,6 +49,7 @@ use self::state::history::History;
 pub use self::state::import::{Import, ImportError};
 use self::state::leases::Leases;
 pub use self::state::leases::{Keys, Lease};
+pub use self::state::migration::Migration;
 use self::state::once::DedupTable;
 pub use self::state::range_view::RangeView;
 pub use self::state::select::Rows;
@@ -352,7 +353,8 @@ impl Store {
 
     /// An upper bound on the memory outside the arenas: sessions, cached outcomes and leases.
     pub fn metadata_bytes(&self) -> u64 {
-        self.sessions.bytes() + self.once.bytes() + self.leases.bytes()
+        let staged = self.users.migration.as_ref().map_or(0, Migration::staged_bytes);
+        self.sessions.bytes() + self.once.bytes() + self.leases.bytes() + staged
     }
 
     /// The number and size of the sessions after a round trip through the snapshot encoding.

@@ -114,6 +114,7 @@ impl State {
                 let existed = self.keys_of(id).is_empty() && self.end_lease(by, id);
                 Outcome::Written { revision: self.newest(), existed }
             }
+            Op::Migrate { .. } => unreachable!("no simulated client migrates"),
             Op::Users(ref op) => self.enrol(op),
             Op::Compact { revision } => {
                 let oldest = self.oldest_at(u64::MAX);

@@ -178,7 +178,7 @@ impl Call {
     /// Rejects a client write that an alarm raised through the etcd API forbids.
     fn check_alarms(&self, op: &Op<'_>) -> Result<()> {
         let adds = match op {
-            Op::Users(_) => return Ok(()),
+            Op::Users(_) | Op::Migrate { .. } => return Ok(()),
             Op::Put { .. } | Op::Append { .. } | Op::GrantLease { .. } => true,
             Op::Transact(txn) => txn.steps.iter().any(|step| matches!(step, Step::Put { .. })),
             Op::Delete { .. }

@@ -158,6 +158,9 @@ pub(super) fn of_outcome(outcome: Outcome) -> Status {
         Outcome::LeaseExists => LEASE_EXISTS,
         Outcome::LeasesFull => Error(Code::ResourceExhausted, "too many leases"),
         Outcome::Compacted { .. } => COMPACTED,
+        Outcome::MigrationRefused(refusal) => {
+            return of_write(Refusal::Invalid { reason: refusal.to_string() });
+        }
         Outcome::FutureRevision { .. } => FUTURE_REVISION,
         Outcome::TxnInvalid => Error(Code::InvalidArgument, "invalid transaction"),
         Outcome::SessionFull => TOO_MANY_REQUESTS,

@@ -9,10 +9,12 @@ use super::streams::Stream;
 use crate::api::metrics;
 use crate::auth::accesses;
 use crate::diagnostics::{self, BundleFile, Diagnostics};
+use crate::node::ReadView;
 use crate::proto::certificates::{AuthorityStep, CertificateRequest};
-use crate::proto::client::{Refusal, Reply};
+use crate::proto::client::{Consistency, Refusal, Reply};
 use crate::proto::inspect::{Finding, Inspect, ReportFile};
 use crate::proto::limits::WAIT_MAX;
+use crate::proto::migration::MigrationStatus;
 use crate::proto::report::Question;
 use crate::server::{Check, CheckInputs, check_joining};
 use crate::task;
@@ -66,6 +68,10 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
             let report = move || service.report(Question::default());
             send_later(number, stream, blocking(move || Ok(vec![json("facts.json", &report())])));
         }
+        Inspect::Migration => send_later(number, stream, async move {
+            let view = service.read(&caller, &[], Consistency::Linearizable).await?;
+            Ok(vec![json("migration.json", &migration_status(&view))])
+        }),
         Inspect::Report => {
             let diagnostics = own_diagnostics()?;
             send_later(number, stream, async move {
@@ -76,6 +82,17 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
         Inspect::Certificates(request) => respond_to_certificates(number, request, stream),
     }
     Ok(())
+}
+
+fn migration_status(view: &ReadView) -> Option<MigrationStatus> {
+    view.users.migration.as_ref().map(|migration| MigrationStatus {
+        source: migration.source,
+        phase: migration.phase,
+        revision: view.at.0,
+        oldest: view.reader.oldest().0,
+        auth_revision: migration.auth_revision,
+        auth_is_enabled: view.users.is_enabled,
+    })
 }
 
 /// Handles a certificate request whose caller has the required role.

@@ -8,6 +8,8 @@ pub(super) mod health;
 pub(super) mod log_level;
 pub(super) mod login;
 pub(super) mod member;
+#[cfg(feature = "etcd")]
+pub(super) mod migrate;
 pub(super) mod probe;
 pub(super) mod snapshot;
 pub(super) mod status;

@@ -23,6 +23,7 @@ use crate::client::{LeaseId, Row};
 use crate::disk::{Disk, OsDisk, ReadDisk};
 use crate::node::{self, Salvaged};
 use crate::proto::command::{Command, Op, decode_entry};
+use crate::proto::migration::MigrationOp;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{NewValue, Step};
 use crate::raft::{EntryKind, Index, Term};
@@ -415,6 +416,14 @@ fn op_text(op: &Op<'_>, bodies: bool) -> String {
         Op::GrantLease { id, ttl_s } => format!("grant lease {id} for {ttl_s} s"),
         Op::RevokeLease { id } => format!("revoke lease {id}"),
         Op::RevokeUnused { id } => format!("revoke lease {id} if it has no keys"),
+        Op::Migrate { op, .. } => match op {
+            MigrationOp::Begin { source } => format!("migrate from etcd cluster {source:x}"),
+            MigrationOp::Stage { part, .. } => format!("stage {} migrated bytes", part.len()),
+            MigrationOp::Apply { after, records, .. } => {
+                format!("apply {records} migrated records after revision {after}")
+            }
+            MigrationOp::Finish { revision } => format!("end the migration at revision {revision}"),
+        },
         Op::Users(op) => format!("change users and roles: {op:?}"),
         Op::Compact { revision } => format!("compact below revision {revision}"),
         Op::Transact(txn) => {

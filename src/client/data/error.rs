@@ -7,6 +7,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::Outcome;
 use crate::proto::handshake::Versions;
 use crate::proto::limits::KEY_BYTES_MAX;
+use crate::proto::migration::MigrationRefusal;
 use crate::text;
 
 /// The reason an operation failed. Nothing was written unless the error is [`Error::Unknown`],
@@ -243,6 +244,9 @@ impl Error {
             Outcome::LeasesFull => Error::TooManyLeases,
             Outcome::Compacted { oldest } => Error::Compacted { oldest },
             Outcome::FutureRevision { newest } => Error::FutureRevision { newest },
+            Outcome::MigrationRefused(refusal @ MigrationRefusal::ReadOnly) => {
+                Error::Invalid { reason: refusal.to_string() }
+            }
             _ => return None,
         })
     }

@@ -30,6 +30,7 @@ use crate::client::{
 use crate::proto::command::{Command, Op, Outcome, SessionId};
 use crate::proto::frame::FrameKind;
 use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, VALUE_BYTES_CEILING};
+use crate::proto::migration::MigrationOp;
 use crate::proto::txn::{self, Compare, NewLease, NewValue, Operand, Step};
 use crate::task::Boxed;
 
@@ -325,11 +326,16 @@ impl Size {
                 Size { value: value.len(), all: key.len() + value.len() }
             }
             Op::Delete { key } => Size { value: 0, all: key.len() },
+            Op::Migrate {
+                op: MigrationOp::Stage { part, .. } | MigrationOp::Apply { part, .. },
+                ..
+            } => Size { value: 0, all: part.len() },
             Op::Transact(txn) => Size::of_txn(txn),
             Op::GrantLease { .. }
             | Op::RevokeLease { .. }
             | Op::RevokeUnused { .. }
             | Op::Compact { .. }
+            | Op::Migrate { .. }
             | Op::Users(_) => Size { value: 0, all: 0 },
         }
     }
@@ -372,6 +378,7 @@ fn name_of(op: &Op<'_>) -> &'static str {
         Op::RevokeLease { .. } => "revoke",
         Op::Compact { .. } => "compact",
         Op::Users(_) => "users",
+        Op::Migrate { .. } => "migrate",
         Op::RevokeUnused { .. } => "revoke_unused",
     }
 }

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::proto::command::{Op, Principal};
+use crate::proto::migration::{MigrationOp, Record, Runner};
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::store::Options;
 
@@ -252,4 +253,25 @@ fn pages_of_keys_are_short_and_have_every_key_once() {
     }
     assert!(all.iter().map(|key| &key[..]).eq(lease.keys.iter()));
     assert_eq!((all.len(), pages), (2500, 3));
+}
+
+#[test]
+fn a_lease_does_not_expire_during_a_migration_and_then_has_its_full_ttl() {
+    let mut cluster = Cluster::new();
+    let runner = Runner { id: 1, attempt: 0 };
+    let mut part = Vec::new();
+    for record in [Record::Lease { id: LeaseId(7), ttl_s: 10 }, Record::Loading(false)] {
+        crate::proto::encode(&record, &mut part);
+    }
+    let apply = MigrationOp::Apply { after: 1, records: 2, offset: 0, part: &part };
+    for op in [MigrationOp::Begin { source: 1 }, apply] {
+        assert_eq!(cluster.write(Op::Migrate { runner, op }), Outcome::Done);
+    }
+    assert_eq!(cluster.pass(3_600_000), []);
+    cluster.elect(1000);
+    assert_eq!(cluster.pass(3_600_000), []);
+    let op = MigrationOp::Finish { revision: 1 };
+    assert_eq!(cluster.write(Op::Migrate { runner, op }), Outcome::Done);
+    assert_eq!(cluster.pass(10_000), []);
+    assert_eq!(cluster.pass(1), [Command::ExpireLeases { ids: vec![LeaseId(7)] }]);
 }

@@ -99,7 +99,7 @@ fn is_independent(command: &Command<'_>, intact: &IntactKeys) -> bool {
             Op::Delete { key } | Op::Append { key, .. } => has(key),
             Op::Transact(txn) => txn.steps.iter().all(is_known),
             // A lease may have keys in any shard.
-            Op::RevokeLease { .. } | Op::RevokeUnused { .. } => false,
+            Op::RevokeLease { .. } | Op::RevokeUnused { .. } | Op::Migrate { .. } => false,
             _ => true,
         },
         Command::ExpireLeases { .. } => false,

@@ -151,6 +151,7 @@ fn name(command: &Command<'_>) -> &'static str {
             Op::Transact(_) => "txn",
             Op::GrantLease { .. } | Op::RevokeLease { .. } | Op::RevokeUnused { .. } => "lease",
             Op::Compact { .. } => "compact",
+            Op::Migrate { .. } => "migrate",
             Op::Users(_) => "auth change",
         },
         _ => "write",

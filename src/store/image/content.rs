@@ -194,6 +194,7 @@ pub(crate) fn state(
     if *users != Users::default() {
         state.push((Tag::USERS, encode(users)));
     }
+    state.extend(users.migration.as_ref().map(|migration| (Tag::MIGRATION, encode(migration))));
     if users.enrollment != Enrollment::default() {
         state.push((Tag::ENROLLMENT, encode(&users.enrollment)));
     }

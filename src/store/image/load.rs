@@ -293,11 +293,14 @@ impl LoadedSnapshot {
             Some(leases) => Leases::decode(leases, self.section(Tag::IMPLICIT_LEASES))?,
             None => Leases::default(),
         };
-        let users = Users::decode(
+        let mut users = Users::decode(
             self.section(Tag::USERS),
             self.section(Tag::ENROLLMENT),
             self.section(Tag::TOKEN_CREATORS),
         )?;
+        if let Some(migration) = self.section(Tag::MIGRATION) {
+            users.migration = Some(crate::proto::decode(migration, "migration").ok()?);
+        }
         let level = self.section(Tag::LEVEL).map_or(Some(Level::FIRST), format::decode_level)?;
         let history = self.section(Tag::HISTORY)?;
         let history = History::decode(history, header.revision, header.oldest)?;

@@ -18,6 +18,7 @@
 //! | `LEAS` | leases with their keys, in postcard; omitted if empty |
 //! | `OWNL` | IDs of the implicit leases, which are removed with their last key, in postcard; omitted if empty |
 //! | `USER` | users and roles, in postcard; omitted if empty |
+//! | `MIGR` | the state of the migration from etcd, in postcard; omitted if there has been none |
 //! | `NEWC` | certificate revocations and join tokens, in postcard; omitted if empty |
 //! | `TOKC` | the creators of the join tokens, in postcard; omitted if empty, as before feature level 8 |
 //! | `HIST` | the marks that map times to revisions, in postcard |
@@ -58,6 +59,7 @@ impl Tag {
     pub(crate) const LEASES: Tag = Tag(*b"LEAS");
     pub(crate) const IMPLICIT_LEASES: Tag = Tag(*b"OWNL");
     pub(crate) const USERS: Tag = Tag(*b"USER");
+    pub(crate) const MIGRATION: Tag = Tag(*b"MIGR");
     pub(crate) const ENROLLMENT: Tag = Tag(*b"NEWC");
     pub(crate) const TOKEN_CREATORS: Tag = Tag(*b"TOKC");
     pub(crate) const HISTORY: Tag = Tag(*b"HIST");
@@ -76,7 +78,8 @@ impl Tag {
     }
 
     fn is_known(self) -> bool {
-        let state = [Tag::LEVEL, Tag::SESSIONS, Tag::ONCE, Tag::USERS, Tag::HISTORY];
+        let state =
+            [Tag::LEVEL, Tag::SESSIONS, Tag::ONCE, Tag::USERS, Tag::HISTORY, Tag::MIGRATION];
         let others =
             [Tag::LEASES, Tag::IMPLICIT_LEASES, Tag::ENROLLMENT, Tag::TOKEN_CREATORS, Tag::DEAD];
         let keys = [Tag::SHARDS, Tag::CHUNKS, Tag::RETAINED, Tag::EXTENTS, Tag::IMAGE, Tag::VALUES];

@@ -87,6 +87,28 @@ impl Leases {
         ttl_s
     }
 
+    /// Creates a lease, or replaces the TTL of an existing one and makes it explicit.
+    pub(crate) fn set(&mut self, id: LeaseId, ttl_s: u64) {
+        let Some(lease) = self.all.get_mut(&id) else {
+            self.insert(id, ttl_s, false);
+            return;
+        };
+        let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX);
+        if lease.ttl_s != ttl_s || lease.is_implicit {
+            let lease = Arc::make_mut(lease);
+            (lease.ttl_s, lease.is_implicit) = (ttl_s, false);
+            self.changed.push(id);
+        }
+    }
+
+    /// Removes a lease if it has no keys, and otherwise makes it implicit.
+    pub(crate) fn remove_with_last_key(&mut self, id: LeaseId) {
+        match self.all.get_mut(&id) {
+            Some(lease) if !lease.keys.is_empty() => Arc::make_mut(lease).is_implicit = true,
+            Some(_) | None => drop(self.remove(id)),
+        }
+    }
+
     /// Removes a lease and returns its keys.
     pub(crate) fn remove(&mut self, id: LeaseId) -> Option<Keys> {
         let lease = self.all.remove(&id)?;

@@ -70,6 +70,7 @@ pub(crate) fn next(
         Outcome::LeasesFull => [15, 0, 0],
         Outcome::Compacted { oldest } => [16, oldest, 0],
         Outcome::FutureRevision { newest } => [17, newest, 0],
+        Outcome::MigrationRefused(refusal) => [19, refusal as u64, 0],
         Outcome::UsersRefused(refusal) => [18, refusal as u64, 0],
     };
     let outcome = hash::mix(result << 1 | flag, detail);

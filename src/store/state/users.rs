@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::enrollment::Enrollment;
+use super::migration::Migration;
 use crate::proto::command::Outcome;
 use crate::proto::limits::{
     ALARMS_MAX, PERMISSIONS_MAX, ROLES_MAX, TOKENS_MAX, URL_BYTES_MAX, URLS_MAX, USERS_MAX,
@@ -40,6 +41,9 @@ pub struct Users {
     /// and shares the rest with readers of the previous state.
     tokens: BTreeMap<u8, Arc<Tokens>>,
     next_token: u64,
+    /// The migration from etcd, if there has been one. Snapshots store it in a separate section.
+    #[serde(skip)]
+    pub migration: Option<Migration>,
     /// The join tokens and revocations, which snapshots store in a separate section.
     #[serde(skip)]
     pub enrollment: Enrollment,
@@ -75,6 +79,7 @@ impl Default for Users {
             urls: BTreeMap::new(),
             tokens: BTreeMap::new(),
             next_token: 0,
+            migration: None,
             enrollment: Enrollment::default(),
         }
     }
@@ -102,6 +107,19 @@ impl Users {
             }
             Err(refusal) => Outcome::UsersRefused(refusal),
         }
+    }
+
+    /// Whether a migration is in progress, which makes the cluster read-only.
+    #[inline]
+    pub fn is_migrating(&self) -> bool {
+        self.migration.as_ref().is_some_and(Migration::is_in_progress)
+    }
+
+    /// Replaces the users and roles with those of another cluster, and revokes all auth tokens.
+    pub(super) fn replace_accounts(&mut self, other: Users) {
+        (self.is_enabled, self.users, self.roles) = (other.is_enabled, other.users, other.roles);
+        self.revision = other.revision.max(self.revision + 1);
+        self.tokens.clear();
     }
 
     /// The user that the auth token with this digest was issued to.

@@ -13,6 +13,7 @@ use super::users::Users;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING, key_is_valid};
+use crate::proto::migration::MigrationRefusal;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::store::keys::keyspace::Keyspace;
@@ -30,6 +31,9 @@ pub(crate) struct WriteContext<'s> {
 impl WriteContext<'_> {
     /// Applies `op` and publishes the resulting revision.
     pub(crate) fn apply(&mut self, op: &Op<'_>) -> Outcome {
+        if self.users.is_migrating() && op.conflicts_with_migration() {
+            return Outcome::MigrationRefused(MigrationRefusal::ReadOnly);
+        }
         match *op {
             Op::Put { key, value } => self.put(key, NewValue::Set(value), NewLease::None),
             Op::Append { key, value } => self.put(key, NewValue::Append(value), NewLease::Keep),
@@ -59,6 +63,7 @@ impl WriteContext<'_> {
                 None => Outcome::LeaseUnknown,
             },
             Op::Compact { revision } => self.compact(Revision(revision)),
+            Op::Migrate { runner, ref op } => self.migrate(runner, op),
             Op::Users(ref op) => Arc::make_mut(self.users).apply(op),
         }
     }

@@ -7,6 +7,7 @@ mod frozen;
 mod golden;
 mod history;
 mod long_values;
+mod migration;
 mod model;
 mod once;
 mod partial;

@@ -1,0 +1,268 @@
+//! `quicraft migrate`: copies a running etcd cluster into an empty cluster, revision by revision.
+//!
+//! `load` copies a snapshot of the `source`, `mirror` then follows its watch stream, and `cutover`
+//! verifies the copy, fences the source and makes the `target` writable. All progress is stored in
+//! the target, so after any interruption the work continues from the target's revision.
+//!
+//! # Invariants
+//!
+//! - The target becomes writable only while the source rejects writes, and only at the source's
+//!   last revision. `detach` is the exception.
+//! - A fence is lifted only if the target is known to be still read-only.
+
+mod cutover;
+mod error;
+mod grpc;
+mod load;
+mod mirror;
+mod progress;
+mod source;
+mod target;
+mod verify;
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::json;
+use tokio::time::sleep;
+
+use self::cutover::Cutover;
+use self::error::Error;
+use self::mirror::Mirror;
+use self::progress::Progress;
+use self::source::{Endpoints, Source, SourceFlags};
+use self::target::Target;
+use crate::cli::console::{ClientFlags, Failure, Output, Result, Signals, confirm, eprint_line};
+use crate::client::Client;
+use crate::config::TIMEOUT;
+use crate::proto::migration::{MigrationStatus, Phase};
+
+/// Subcommands of `quicraft migrate`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum MigrateCommand {
+    /// Copy a running etcd cluster into this empty cluster, and follow its changes
+    ///
+    /// Keys keep their revisions, history and leases, and users keep their passwords. This cluster
+    /// is read-only until the cutover. The command runs until it is interrupted, and resumes when
+    /// it is run again. Requires the admin role, and etcd 3.5 or later.
+    FromEtcd(Box<FromEtcdArgs>),
+    /// Show the progress of the migration
+    Status,
+    /// End the migration without verifying it, because etcd is lost
+    ///
+    /// Warning: the writes that etcd acknowledged after this cluster's revision are lost.
+    Detach {
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// Arguments of `quicraft migrate from-etcd`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct FromEtcdArgs {
+    /// Verify the copy, make etcd reject writes with a CORRUPT alarm, and make this cluster
+    /// writable
+    #[arg(long)]
+    cutover: bool,
+    /// Cancel the cutover if etcd has rejected writes for this long
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = TIMEOUT)]
+    pause_timeout: Duration,
+    /// Load a new snapshot if etcd has compacted revisions that were not copied yet
+    #[arg(long)]
+    reload: bool,
+    #[command(flatten)]
+    source: SourceFlags,
+}
+
+/// Runs a `quicraft migrate` subcommand.
+pub(crate) fn run(command: &MigrateCommand, flags: &ClientFlags) -> Result {
+    let timeout = flags.timeout.max(REQUEST_TIMEOUT_MIN);
+    match command {
+        MigrateCommand::FromEtcd(args) => {
+            let endpoints = Endpoints::new(&args.source, timeout)?;
+            flags.with_client(false, async |client, output| {
+                let target = Target::new(client.with_timeout(timeout))?;
+                from_etcd(args, endpoints, target, output).await
+            })
+        }
+        MigrateCommand::Status => flags.with_client(false, status),
+        MigrateCommand::Detach { yes } => {
+            flags.with_client(false, async |client, output| detach(client, output, *yes).await)
+        }
+    }
+}
+
+async fn from_etcd(
+    args: &FromEtcdArgs,
+    endpoints: Endpoints,
+    target: Target,
+    output: &Output,
+) -> Result {
+    let mut signals = Signals::new()?;
+    let is_fenced = Cell::new(false);
+    let interrupted = async {
+        signals.next().await;
+        while is_fenced.get() {
+            sleep(SIGNAL_POLL).await;
+        }
+    };
+    let cutover = args.cutover.then(|| Cutover::new(args.pause_timeout, &is_fenced));
+    let progress = Progress::new(output.format);
+    let mut migration = Migration { endpoints, target, progress, cutover, reload: args.reload };
+    let (revision, pause) = tokio::select! {
+        biased;
+        ended = Box::pin(migration.run()) => ended?,
+        () = interrupted => {
+            return Err(Failure::new(130, "interrupted: run the same command again to resume"));
+        }
+    };
+    let text = || match pause {
+        Some(pause) => format!(
+            "cut over at revision {revision} in {} ms: this cluster accepts writes, and etcd \
+             rejects them. Move the clients now",
+            pause.as_millis()
+        ),
+        None => format!("the migration ended at revision {revision}: this cluster accepts writes"),
+    };
+    let pause_ms = pause.map(|pause| pause.as_millis() as u64);
+    let json = || json!({ "phase": "finished", "revision": revision, "pause_ms": pause_ms });
+    output.line(text, json).map_err(Failure::after_change)
+}
+
+/// One run of `quicraft migrate from-etcd`.
+struct Migration<'a> {
+    endpoints: Endpoints,
+    target: Target,
+    progress: Progress,
+    cutover: Option<Cutover<'a>>,
+    reload: bool,
+}
+
+impl Migration<'_> {
+    /// Runs until the migration has ended. Returns its last revision, and the time from the fence
+    /// to the end if this command has cut over.
+    async fn run(&mut self) -> Result<(u64, Option<Duration>)> {
+        let mut source = self.endpoints.connect().await.map_err(Error::into_failure)?;
+        cutover::check_alarms(&source).await.map_err(Error::into_failure)?;
+        let mut must_load = false;
+        loop {
+            match self.attempt(source.clone(), std::mem::take(&mut must_load)).await {
+                Ok((revision, pause)) => return Ok((revision, Some(pause))),
+                Err(Error::Finished) => {
+                    let revision = self.finished_at(&source).await.map_err(Error::into_failure)?;
+                    return Ok((revision, None));
+                }
+                Err(error @ Error::Compacted { .. }) if self.reload => {
+                    must_load = true;
+                    eprint_line(format_args!("warning: {error}; loading a new snapshot"));
+                }
+                Err(Error::Transient(cause)) => {
+                    eprint_line(format_args!("warning: {cause}; resuming"))
+                }
+                Err(error) => return Err(error.into_failure()),
+            }
+            source = self.reconnect().await?;
+        }
+    }
+
+    /// The revision at which another command has ended the migration. A cutover succeeds only if
+    /// that is still etcd's revision.
+    async fn finished_at(&self, source: &Source) -> Result<u64, Error> {
+        let Phase::Finished { revision } = self.target.status().await?.phase else {
+            return Err(Error::refused("the cluster was replaced during the migration"));
+        };
+        if self.cutover.is_some() && source.revision_since(revision).await? > revision {
+            return Err(Error::refused(format!(
+                "the migration ended at revision {revision}, and etcd has accepted writes since: \
+                 migrate into a new cluster"
+            )));
+        }
+        Ok(revision)
+    }
+
+    async fn reconnect(&mut self) -> Result<Source> {
+        let mut last_cause = String::new();
+        loop {
+            sleep(RETRY_INTERVAL).await;
+            match self.endpoints.connect().await {
+                Ok(source) => return Ok(source),
+                Err(Error::Transient(cause)) if cause == last_cause => {}
+                Err(Error::Transient(cause)) => {
+                    eprint_line(format_args!("warning: {cause}; retrying"));
+                    last_cause = cause;
+                }
+                Err(error) => return Err(error.into_failure()),
+            }
+        }
+    }
+
+    /// Continues the migration over one connection to etcd.
+    async fn attempt(&mut self, source: Source, must_load: bool) -> Result<(u64, Duration), Error> {
+        let Migration { endpoints, target, progress, cutover, .. } = self;
+        let auth = source.auth_state().await?;
+        let status = target.begin(source.cluster_id).await?;
+        source.revision_since(status.revision).await?;
+        let has_users = auth == (status.auth_is_enabled, status.auth_revision.max(1));
+        if must_load || status.phase == Phase::Loading || !has_users {
+            load::run(&source, target, progress).await?;
+        }
+        let mut mirror = Mirror::start(source, target, progress).await?;
+        if let Some(cutover) = cutover {
+            return cutover.run(&mut mirror, endpoints).await;
+        }
+        loop {
+            mirror.poll().await?;
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+async fn status(client: &Client, output: &Output) -> Result {
+    let Some(MigrationStatus { source, phase, revision, .. }) = client.migration().await? else {
+        return output.line(|| "no migration".to_owned(), || json!({ "phase": "none" }));
+    };
+    let (name, revision, state) = match phase {
+        Phase::Loading => ("loading", revision, "read-only, with an incomplete snapshot"),
+        Phase::Following => ("following", revision, "read-only"),
+        Phase::Finished { revision } => ("finished", revision, "writable"),
+    };
+    output.line(
+        || format!("{name}: revision {revision} of etcd cluster {source:x}; {state}"),
+        || json!({ "phase": name, "revision": revision, "source": format!("{source:x}") }),
+    )
+}
+
+async fn detach(client: &Client, output: &Output, yes: bool) -> Result {
+    let status = match client.migration().await? {
+        Some(status) if status.phase == Phase::Following => status,
+        Some(status) if status.phase == Phase::Loading => {
+            return Err(Failure::refused(
+                "the snapshot is incomplete, so keys are missing: resume the migration, or delete \
+                 this cluster's data and restore a backup of etcd",
+            ));
+        }
+        Some(_) | None => return Err(Failure::refused("no migration is in progress")),
+    };
+    let action = format!("abandon etcd's writes after revision {}", status.revision);
+    if !yes && !confirm::prompt(&action).await? {
+        return Err(Failure::interrupted());
+    }
+    let mut target = Target::new(client.clone())?;
+    target.begin(status.source).await.map_err(Error::into_failure)?;
+    target.finish().await.map_err(Error::into_failure)?;
+    let revision = target.revision;
+    let text = || format!("detached at revision {revision}: this cluster accepts writes");
+    let json = || json!({ "phase": "finished", "revision": revision });
+    output.line(text, json).map_err(Failure::after_change)
+}
+
+/// How often etcd's revision is read while the target has no lag.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a pending signal checks whether the write pause has ended.
+const SIGNAL_POLL: Duration = Duration::from_millis(20);
+/// The shortest timeout of a request to either cluster. A timeout restarts the snapshot transfer
+/// or the verification, so it must outlast an election and a memory compaction.
+const REQUEST_TIMEOUT_MIN: Duration = Duration::from_secs(20);
