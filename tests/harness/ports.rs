@@ -24,5 +24,22 @@ pub fn free_port() -> u16 {
     (0..PORTS).map(|_| next()).find(is_free).expect("no free port")
 }
 
+/// Finds a base port for `quicraft cluster`: five consecutive ports are currently free at each of
+/// the offsets 0, 100 and 200.
+pub fn base_port() -> u16 {
+    // Tests run concurrently, so each call tries a different range.
+    static NEXT_RANGE: AtomicU16 = AtomicU16::new(0);
+    let is_free = |port: u16| {
+        let address = ("127.0.0.1", port);
+        UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok()
+    };
+    let start = (std::process::id() % 200) as u16 * 200;
+    (0..100)
+        // Stay below the range of `free_port`.
+        .map(|_| 20_000 + (start + NEXT_RANGE.fetch_add(1, Ordering::Relaxed) * 210) % 7800)
+        .find(|&port| (0..5).all(|n| [0, 100, 200].iter().all(|more| is_free(port + n + more))))
+        .expect("no free port range")
+}
+
 const FIRST: u16 = 28_100;
 const PORTS: u16 = 4600;

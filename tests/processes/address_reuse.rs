@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::process::{Child, Command, Stdio};
 
-use crate::harness::{Cluster, QUICRAFT, clear_env, until};
+use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until};
 use quicraft::client::{Client, Consistency, Error, ScanRequest};
 use quicraft::pki::{Authority, Issue};
 
@@ -95,4 +95,21 @@ async fn a_rejoined_node_with_the_same_name_is_not_mistaken_for_the_old_one() {
         let text = error.to_string();
         assert!(text.contains("node 5 (n4)") || text.contains("no node 4"), "{error:?}");
     }
+}
+
+/// Node 3 remains a member, so the client keeps dialing its address.
+#[tokio::test]
+async fn another_member_at_the_address_of_a_stopped_node_is_reported() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.converge().await;
+    (1..3).for_each(|i| cluster.kill9(i));
+    let address = cluster.endpoint(2);
+    cluster.spawn_with(1, &["--client-listen", &address]);
+    let client = cluster.client_for(vec![cluster.endpoint(0)], WAIT_TIMEOUT).await;
+    let is_wrong = |error: &Error| matches!(error, Error::WrongNode { .. });
+    let error = until("n2 responds", async || client.status(3).await.err().filter(is_wrong)).await;
+    let text = error.to_string();
+    assert!(text.starts_with(&address) && text.contains("n2") && text.contains("n3"), "{text}");
+    let error = client.get_local("key", Some(3)).await.unwrap_err();
+    assert!(is_wrong(&error), "{error:?}");
 }

@@ -3,32 +3,15 @@
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use crate::harness::ports::base_port;
 use crate::harness::{QUICRAFT, clear_env};
 
 /// A `quicraft cluster` process running in a temporary directory. It is killed on drop.
 struct Cluster {
     dir: tempfile::TempDir,
     supervisor: Child,
-}
-
-/// Finds a base port for which five consecutive ports are currently free at each of the offsets 0,
-/// 100 and 200.
-fn base_port() -> u16 {
-    // The tests in this file run concurrently, so each call tries a different range.
-    static NEXT_RANGE: AtomicU16 = AtomicU16::new(0);
-    let is_free = |port: u16| {
-        let address = ("127.0.0.1", port);
-        std::net::UdpSocket::bind(address).is_ok() && std::net::TcpListener::bind(address).is_ok()
-    };
-    let start = (std::process::id() % 200) as u16 * 200;
-    (0..100)
-        // Stay below the port range of the harness.
-        .map(|_| 20_000 + (start + NEXT_RANGE.fetch_add(1, Relaxed) * 210) % 7800)
-        .find(|&port| (0..5).all(|n| [0, 100, 200].iter().all(|more| is_free(port + n + more))))
-        .expect("no free port range")
 }
 
 fn supervise(program: &Path, dir: &Path, args: &[&str]) -> Child {

@@ -1,4 +1,4 @@
-//! Checks that a test runs each command that a finding or a startup, repair or join error suggests.
+//! Checks that a test runs each command that a finding or any other message suggests.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,13 +8,6 @@ use quicraft::health::Name;
 
 use crate::files::files;
 use crate::suggestions::{WITHOUT_COMMAND, commands_in, form};
-
-/// The source directories that contain the messages of a node that starts, repairs itself or joins.
-const ERROR_SOURCES: &[&str] =
-    &["cli/host", "enrollment", "node", "pki", "raft", "server", "store", "wal"];
-/// Files in these directories that belong to other commands, or that are tests.
-const EXCLUDED: &[&str] =
-    &["cli/host/cluster/", "cli/host/plan.rs", "clients/certificates.rs", "tests"];
 
 /// A state that expects a finding also runs its command, so it is enough to find such a state.
 #[test]
@@ -30,11 +23,13 @@ fn every_finding_with_a_command_is_expected_in_some_state() {
 
 #[test]
 fn every_command_in_an_error_is_run_by_a_test() {
-    let tested = literals(Path::new("tests/states/errors.rs"));
+    let mut tests = files(Path::new("tests/states/errors"), "rs");
+    tests.push("tests/states/errors.rs".into());
+    let tested: Vec<String> = tests.iter().flat_map(|path| literals(path)).collect();
     let mut found = 0;
     let mut untested = BTreeSet::new();
-    for path in ERROR_SOURCES.iter().flat_map(|dir| files(&Path::new("src").join(dir), "rs")) {
-        if EXCLUDED.iter().any(|part| path.to_string_lossy().contains(part)) {
+    for path in files(Path::new("src"), "rs") {
+        if path.to_string_lossy().contains("tests") {
             continue;
         }
         // A literal that starts with `#` is a comment in a generated file.
@@ -48,8 +43,11 @@ fn every_command_in_an_error_is_run_by_a_test() {
             }
         }
     }
-    assert!(found > 20, "the search found only {found} commands");
-    assert!(untested.is_empty(), "errors.rs must run these commands: {untested:#?}");
+    assert!(found > 60, "the search found only {found} commands");
+    assert!(
+        untested.is_empty(),
+        "a test in errors.rs or errors/ must run these commands: {untested:#?}"
+    );
 }
 
 /// The string literals of a source file, including those in macros and attributes, but without

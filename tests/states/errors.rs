@@ -1,5 +1,7 @@
-//! Provokes startup, repair and join errors, runs the commands that they print, and checks that the
-//! commands help. `coverage` requires the form of every such command to appear in this file.
+//! Provokes errors, runs the commands that they print, and checks that the commands help.
+//! `coverage` requires the form of every such command to appear in this file or in a submodule.
+
+mod cli;
 
 use std::fs;
 use std::os::unix::fs::FileExt;

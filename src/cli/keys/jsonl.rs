@@ -333,7 +333,7 @@ fn explain(line: &[u8], error: &serde_json::Error) -> String {
         _ if !fields.contains_key("key") => "missing field \"key\"".to_owned(),
         Some(name) if name == "ttl" => format!(
             "the field \"ttl\" is not supported, because imported keys never expire: write this \
-             key with `quicraft put --ttl`; {convert}"
+             key with `quicraft put KEY VALUE --ttl TIME`; {convert}"
         ),
         Some(name) => format!("unknown field {name:?}: {convert}"),
         None => format!("a field is repeated at byte {} of the line", error.column()),

@@ -153,8 +153,8 @@ impl Service {
             let outcome = self.apply(caller, &op, Instant::now() + TIMEOUT).await?;
             if matches!(outcome, Outcome::UsersRefused(_)) {
                 return Err(invalid(
-                    "the revocation list is full: rotate the CA (`quicraft ca`), which \
-                     invalidates all of the revoked certificates",
+                    "the revocation list is full: rotate the CA, which invalidates all of the \
+                     revoked certificates, starting with `quicraft ca add`",
                 ));
             }
         }

@@ -27,7 +27,8 @@ pub(crate) async fn add(
     call: Call,
     request: pb::MemberAddRequest,
 ) -> Result<pb::MemberAddResponse> {
-    require_urls(&call, "to add a member, start the new node with `quicraft node --join`").await?;
+    let advice = "to add a member, start the new node with `quicraft node --join HOST:PORT`";
+    require_urls(&call, advice).await?;
     let urls = free_urls(&call, &request.peer_ur_ls, None)?;
     let add = Manage::Add {
         name: urls.clone(),

@@ -100,8 +100,9 @@ pub(super) fn send_request(data: &Path, verb: &str, node: &str) -> Result {
     let io = Failure::io("use", &path);
     let mut stream = UnixStream::connect(&path).map_err(|error| match error.kind() {
         ErrorKind::NotFound | ErrorKind::ConnectionRefused => Failure::unavailable(format!(
-            "no cluster is running in {}: start one with `quicraft cluster`",
-            data.display()
+            "no cluster is running in {}: start one with `quicraft cluster --data {}`",
+            data.display(),
+            show::shell_word(data)
         )),
         _ => io(error),
     })?;

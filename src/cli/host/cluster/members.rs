@@ -95,8 +95,10 @@ fn from_file(path: &Path) -> Result<Vec<Member>> {
             local(address).ok_or_else(|| {
                 let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
                 Failure::usage(format!(
-                    "{origin}: {host} is not an address of this machine: use 127.0.0.1, or run \
-                     `quicraft node --members-from` on each machine"
+                    "{origin}: {host} is not an address of this machine: use 127.0.0.1, or give \
+                     each machine its certificate and node.toml, and run `quicraft node \
+                     --members-from {} --init-or-join` there",
+                    super::show::shell_word(path)
                 ))
             })
         };

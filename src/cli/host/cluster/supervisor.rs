@@ -188,7 +188,9 @@ impl Supervisor {
             ("kill", None) => Err(format!("{name} is not running")),
             ("start", None) if !self.holds_data(name)? => Err(format!(
                 "{name} has lost its data, including its votes and acknowledged entries: replace \
-                 it with a new member by running `quicraft cluster start {name} --rejoin`"
+                 it with a new member by running `quicraft cluster start {name} --rejoin \
+                 --data {}`",
+                shell_word(&self.plan.args.data)
             )),
             ("start" | "rejoin", None) => {
                 self.start(index, verb == "rejoin").map_err(|error| error.to_string())?;

@@ -1,0 +1,153 @@
+//! The commands that the command-line tool and the HTTP port print.
+
+use std::fs;
+use std::process::Stdio;
+
+use super::{empty_machine, suggested};
+use crate::deployment::Deployment;
+use crate::harness::ports::base_port;
+use crate::harness::{Bootstrap, until, web};
+use crate::suggestions::form;
+
+impl Deployment {
+    /// Repeats a command on the machine of node `i` until it succeeds, and returns its standard
+    /// error.
+    async fn until_succeeds(&self, i: usize, line: &str) -> String {
+        let run = || Some(self.exec(&self.node_dir(i), line)).filter(|it| it.status.success());
+        String::from_utf8(until(line, async || run()).await.stderr).unwrap()
+    }
+
+    /// Repeats a command until its standard error suggests a command of this form.
+    async fn until_suggested(&self, i: usize, line: &str, wanted: &str) -> String {
+        let message = until(&format!("{line} suggests {wanted}"), async || {
+            let message = String::from_utf8(self.exec(&self.node_dir(i), line).stderr).unwrap();
+            let is_suggested = super::commands_in(&message).any(|command| form(command) == wanted);
+            is_suggested.then_some(message)
+        });
+        suggested(&message.await, wanted)
+    }
+
+    async fn until_logged(&self, i: usize, text: &str) {
+        until(text, async || self.cluster.log(i).contains(text).then_some(())).await;
+    }
+}
+
+#[tokio::test]
+async fn the_advice_of_client_commands_works() {
+    let deployment = Deployment::start_by(Bootstrap::Tokens, 1, "").await;
+    // `--now` skips the wait for the clients' renewals.
+    let add = deployment.until_suggested(0, "quicraft ca use", "ca add").await;
+    let next = suggested(&deployment.until_succeeds(0, &add).await, "ca use");
+    assert_eq!(deployment.until_suggested(0, "quicraft ca drop", "ca use").await, next);
+    let next = suggested(&deployment.until_succeeds(0, &format!("{next} --now")).await, "ca drop");
+    deployment.until_succeeds(0, &format!("{next} --now")).await;
+
+    let expiring = r#"{"key": "a", "value": "b", "ttl": 60}"#;
+    fs::write(deployment.node_dir(0).join("expiring.json"), expiring).unwrap();
+    deployment.run_on(0, "quicraft cert client reader --role readonly");
+    for (line, wanted) in [
+        ("quicraft import expiring.json", "put --ttl"),
+        ("quicraft lease show none", "lease list"),
+        ("quicraft cert show none.crt", "cert show"),
+        ("quicraft member remove n1 --id 99", "member list"),
+        ("quicraft put key value --name reader", "cert client --role"),
+        ("env QUICRAFT_XYZZY=1 quicraft node --check", "node --help"),
+    ] {
+        let command = deployment.until_suggested(0, line, wanted).await;
+        deployment
+            .until_succeeds(0, &command.replace("NAME", "writer").replace("TIME", "1h"))
+            .await;
+    }
+    deployment.until_succeeds(0, "quicraft put key value --name writer").await;
+
+    let refusal = web::get(deployment.http[0], "/api/v1/whoami").unwrap().body;
+    deployment.until_succeeds(0, &suggested(&refusal, "ui")).await;
+    // This advice appears only with a million leases, so the test spells it out.
+    let revoke = "quicraft lease revoke --unused 1h";
+    assert_eq!(form(revoke), "lease revoke --unused");
+    deployment.until_succeeds(0, revoke).await;
+}
+
+#[tokio::test]
+async fn the_advice_about_a_second_node_works() {
+    let mut deployment = Deployment::prepare_by(Bootstrap::Tokens, 1, 1, "").await;
+    deployment.start_node(0);
+    let token = deployment.cluster.token().await.pop().unwrap();
+    let address = deployment.cluster.endpoint(0);
+    let error = deployment.error_of(1, &format!("quicraft login {address} --token {token}"));
+    let join = suggested(&error, "node --join --token");
+    deployment.start_node_with(1, &join.replace("HOST:PORT", &address).replace("TOKEN", &token));
+    deployment.cluster.until_voters(2).await;
+    let remove = deployment.until_suggested(0, "quicraft cert revoke n2", "member remove").await;
+
+    deployment.cluster.kill9(1);
+    let put = "quicraft put key value --timeout 2s";
+    let status = deployment.until_suggested(0, put, "status").await;
+    let status = deployment.exec(&deployment.node_dir(0), &status);
+    assert!(String::from_utf8_lossy(&status.stdout).contains("no quorum"), "{status:?}");
+    let debug = "quicraft debug n2 --timeout 1s";
+    deployment.run_on(1, &deployment.until_suggested(0, debug, "node --report").await);
+
+    deployment.start_node(1);
+    deployment.until_succeeds(0, put).await;
+    // Two members have the same name only while one replaces the other, so the test adds the flag.
+    let remove = format!("{remove} --id 2");
+    assert_eq!(form(&remove), "member remove --id");
+    deployment.run_on(0, &format!("{remove} --timeout 30s"));
+}
+
+#[tokio::test]
+async fn the_advice_about_a_local_cluster_works() {
+    let mut deployment = empty_machine();
+    deployment.env.push(("QUICRAFT_BASE_PORT".to_owned(), base_port().to_string()));
+    fs::remove_file(deployment.node_dir(0).join("node.toml")).unwrap();
+    let start = "quicraft cluster start n2 --data 'my data'";
+    let cluster = suggested(&deployment.error_of(0, start), "cluster --data");
+    let log = fs::File::create(deployment.cluster.path("n1.log")).unwrap();
+    let mut command = deployment.command(&deployment.node_dir(0), &cluster);
+    let supervisor = command.stdout(log).stderr(Stdio::null()).spawn().unwrap();
+    deployment.cluster.adopt(0, supervisor);
+    deployment.until_logged(0, "Status pages").await;
+    let log = deployment.cluster.log(0);
+    let pages = log.lines().find(|line| line.contains("Status pages")).unwrap();
+    deployment.until_succeeds(0, &suggested(pages, "ui")).await;
+
+    deployment.until_succeeds(0, "quicraft put key value").await;
+    deployment.run_on(0, "quicraft cluster kill n2 --data 'my data'");
+    fs::remove_dir_all(deployment.node_dir(0).join("my data/n2")).unwrap();
+    let rejoin = suggested(&deployment.error_of(0, start), "cluster start --rejoin --data");
+    deployment.run_on(0, &rejoin);
+    deployment.until_logged(0, "member 4").await;
+    deployment.cluster.term(0).await;
+}
+
+#[tokio::test]
+async fn a_planned_node_starts() {
+    let mut deployment = empty_machine();
+    let plan = deployment.until_succeeds(0, "quicraft cluster plan n1=127.0.0.1").await;
+    // The test's own ports replace the default ports.
+    let config = fs::read_to_string(deployment.node_dir(0).join("cluster/n1/node.toml")).unwrap();
+    let config = config.replace("127.0.0.1:7001", &deployment.cluster.endpoint(0));
+    let config = config.replace("127.0.0.1:7101", &deployment.cluster.peer_endpoint(0));
+    let config = format!("segment = \"1MiB\"\nhttp_listen = \"off\"\n{config}");
+    fs::write(deployment.node_dir(0).join("node.toml"), config).unwrap();
+    deployment.run_on(0, "mv cluster/n1/certs certs");
+    deployment.start_node_with(0, &suggested(&plan, "node --init-or-join"));
+    deployment.until_logged(0, "became leader").await;
+}
+
+#[tokio::test]
+async fn a_member_list_of_other_machines_starts_a_node_on_each() {
+    let mut deployment = empty_machine();
+    let path = deployment.node_dir(0).join("nodes.conf");
+    let port = base_port() + 100;
+    let list = |host| fs::write(&path, format!("node0ip={host}\nnode0port={port}\n")).unwrap();
+    // The command only tries to bind this documentation address.
+    list("192.0.2.1");
+    let error = deployment.error_of(0, "quicraft cluster --members-from nodes.conf");
+    list("127.0.0.1");
+    deployment.run_on(0, "quicraft cert init");
+    deployment.run_on(0, "quicraft cert node n1 --host 127.0.0.1");
+    deployment.start_node_with(0, &suggested(&error, "node --members-from --init-or-join"));
+    deployment.until_logged(0, "became leader").await;
+}
