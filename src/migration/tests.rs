@@ -19,9 +19,9 @@ use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::proto::limits::LEASE_TTL_S_MIN;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
-use crate::proto::users::{Permission, Secret, UsersOp};
+use crate::proto::users::{CertificateOwner, Permission, Revocation, Secret, UsersOp};
 use crate::raft::Index;
-use crate::store::snapshot::Dir;
+use crate::store::snapshot::{Dir, Label};
 use crate::store::{Options, Range, Store};
 
 const OPTIONS: Options = Options::new(64 << 20, 7);
@@ -224,6 +224,46 @@ fn a_real_etcd_snapshot_is_fully_imported() {
     assert_eq!(seen(b"long", 15), Some((&[b'x'; 5000][..], [12, 12, 1, 0])));
     assert_eq!(seen(b"many/02", 15), Some((&b"c"[..], [13, 13, 1, 0])));
     assert_eq!(seen(b"many/65", 15), Some((&b"65"[..], [14, 14, 1, 0])));
+}
+
+#[test]
+fn users_roles_and_authentication_survive_a_round_trip() {
+    let mut store = Store::new(OPTIONS).unwrap();
+    let user = |name: &str, hash: Option<&str>| UsersOp::AddUser {
+        name: name.to_owned(),
+        password: hash.map(|hash| Secret(hash.to_owned())),
+    };
+    let grant =
+        |user: &str, role: &str| UsersOp::GrantRole { user: user.into(), role: role.into() };
+    let allow = |reads, writes, keys: KeyRange<'_>| UsersOp::GrantPermission {
+        role: "app".to_owned(),
+        permission: Permission { reads, writes, keys: keys.into() },
+    };
+    let owner = CertificateOwner { is_node: false, name: "eve".to_owned() };
+    let revocation = Revocation { before_ms: 1, until_ms: 2 };
+    for op in [
+        user("root", Some("$2a$10$hash")),
+        user("by-certificate", None),
+        UsersOp::AddRole { name: "app".to_owned() },
+        allow(true, false, KeyRange::key(b"one")),
+        allow(false, true, KeyRange::between(b"a", Some(b"b"))),
+        allow(true, true, KeyRange::between(b"z", None)),
+        grant("root", "root"),
+        grant("by-certificate", "app"),
+        UsersOp::Enable,
+        UsersOp::RevokeCertificates { owner, revocation },
+    ] {
+        assert_eq!(apply(&mut store, Op::Users(op)), Outcome::Done);
+    }
+    let label = Some(Label { taken_ms: 7, cluster: "demo-00c0ffee".to_owned() });
+    let users = Arc::clone(store.users());
+    let mut bytes = Vec::new();
+    let snapshot = Snapshot::with_label(store.reader(), Revision(1), vec![], users, label.clone());
+    snapshot.write(&mut bytes).unwrap();
+    assert_eq!(snapshot.bytes(), bytes.len() as u64);
+    let (restored, found) = loaded(&bytes).unwrap();
+    assert_eq!(restored.users(), store.users());
+    assert_eq!((found.has_auth, found.label), (true, label));
 }
 
 #[test]

@@ -1,16 +1,17 @@
-//! Restoring a data directory from a snapshot is atomic: it is either complete or empty.
+//! Restoring a data directory from a snapshot is atomic, and adapts the state to the new cluster.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quicraft::disk::MemDisk;
-use quicraft::node::{self, Error, OpenOptions, Opening};
+use quicraft::disk::{Disk, MemDisk};
+use quicraft::node::{self, Error, NewCluster, OpenOptions, Opening, State};
 use quicraft::proto::command::{Command, Op, Principal, Revision, SessionId};
+use quicraft::proto::users::{ALL_NODES, CertificateOwner, Revocation, UsersOp, revocation_of};
 use quicraft::raft::{Index, Term};
-use quicraft::store::snapshot::{Dir, SnapshotMeta};
-use quicraft::store::{Options, Pace, Store};
+use quicraft::store::snapshot::{Dir, Label, SnapshotMeta};
+use quicraft::store::{Options, Pace, Rebase, Store};
 
 use crate::cluster::{Cluster, bootstrap};
 
@@ -82,4 +83,93 @@ fn a_directory_with_data_is_not_restored_into() {
     let members = bootstrap(1).members;
     let error = node::restore(&options(&disk), members, &from, &path, SKIPPED).unwrap_err();
     assert!(matches!(error, Error::NotEmpty(_)), "{error}");
+}
+
+/// A store with a revoked client, a revoked node, a join token and a logged-in user.
+fn store_with_credentials() -> Store {
+    let mut store = Store::new(Options::new(1 << 20, 1)).unwrap();
+    let revoke = |is_node| UsersOp::RevokeCertificates {
+        owner: CertificateOwner { is_node, name: "eve".to_owned() },
+        revocation: Revocation { before_ms: 5, until_ms: u64::MAX },
+    };
+    let root = || "root".to_owned();
+    let ops = [
+        revoke(false),
+        revoke(true),
+        UsersOp::Invite { digest: [1; 32], invitation: Box::default() },
+        UsersOp::AddUser { name: root(), password: None },
+        UsersOp::GrantRole { user: root(), role: root() },
+        UsersOp::Enable,
+        UsersOp::AddToken { user: root(), digest: [2; 32] },
+    ];
+    store.apply(Index(1), Principal::CLUSTER, &Command::Clock { now_ms: 1000 });
+    for (id, op) in (2..).zip(ops) {
+        let command = Command::WriteOnce { id, since_index: 0, op: Op::Users(op) };
+        store.apply(Index(id), Principal(1), &command);
+    }
+    store
+}
+
+#[test]
+fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
+    for (is_file, keeps_ca) in [(true, true), (true, false), (false, true), (false, false)] {
+        let store = store_with_credentials();
+        let mut state = if is_file {
+            let dir = Dir::new(Arc::new(MemDisk::new()), "/snapshots".into());
+            dir.create().unwrap();
+            let path = quicraft::migration::write(store, [9; 16], &dir).unwrap().path;
+            State::File { dir, path }
+        } else {
+            State::Store { store: Box::new(store), cluster: [9; 16] }
+        };
+        let all_nodes = CertificateOwner { is_node: true, name: ALL_NODES.to_owned() };
+        let revocations = [(all_nodes, Revocation { before_ms: 9, until_ms: u64::MAX })].into();
+        let rebase =
+            Rebase { revision: Revision(1 << 51), now_ms: Some(77_000), keeps_ca, revocations };
+        let new = NewCluster { members: bootstrap(1).members, origin: [3; 16], rebase };
+        let options = options(&MemDisk::new());
+        assert_eq!(node::restore_state(&options, &mut state, &new).unwrap(), Revision(1 << 51));
+
+        let store = node::salvage(&options.disk, &options.dir).unwrap().store;
+        assert_eq!((store.oldest(), store.time_ms()), (Revision(1 << 51), 77_000));
+        let users = store.users();
+        let before_ms = |is_node| {
+            let owner = CertificateOwner { is_node, name: "eve".to_owned() };
+            revocation_of(&users.enrollment.revocations, &owner).map(|it| it.before_ms)
+        };
+        assert_eq!((before_ms(false), before_ms(true)), (keeps_ca.then_some(5), Some(9)));
+        assert_eq!(users.user_of(&[2; 32]).is_some(), keeps_ca);
+        assert!(users.is_enabled && users.enrollment.invitations.is_empty());
+    }
+}
+
+#[test]
+fn the_snapshots_of_a_node_that_lost_its_wal_are_not_replaced() {
+    let (from, path) = snapshot();
+    let options = options(&MemDisk::new());
+    node::restore(&options, bootstrap(1).members, &from, &path, SKIPPED).unwrap();
+    options.disk.remove_dir(&options.dir.join("wal")).unwrap();
+    let error = node::restore(&options, bootstrap(1).members, &from, &path, 1).unwrap_err();
+    assert!(matches!(error, Error::NotEmpty(_)), "{error}");
+}
+
+#[test]
+fn a_label_is_verified_and_does_not_change_the_snapshot() {
+    let disk = MemDisk::new();
+    let dir = Dir::new(Arc::new(disk.clone()), "/snapshots".into());
+    dir.create().unwrap();
+    let info = quicraft::migration::write(store_with_credentials(), [9; 16], &dir).unwrap();
+    let digest = dir.digest(&info.path).unwrap();
+    let label = Label { taken_ms: 1234, cluster: "demo-00c0ffee".to_owned() };
+    let file = disk.open(&info.path).unwrap();
+    file.write_at(info.bytes, &label.encode()).unwrap();
+    let about = dir.describe(&info.path).unwrap();
+    assert_eq!((about.label.as_ref(), about.bytes), (Some(&label), file.bytes().unwrap()));
+    assert_eq!(dir.digest(&info.path).unwrap(), digest);
+    for at in 0..label.encode().len() {
+        let mut bytes = label.encode();
+        bytes[at] ^= 1;
+        file.write_at(info.bytes, &bytes).unwrap();
+        assert!(dir.describe(&info.path).is_err(), "byte {at}");
+    }
 }

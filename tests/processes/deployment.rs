@@ -165,20 +165,15 @@ fn lost_disks_are_recovered_as_documented() {
     run_until(dir, "quicraft transfer n3", |_| true);
     run_until(dir, "quicraft get shape", |_| true);
 
-    // Quorum is lost permanently, so the third node's data is salvaged into a new cluster. All
-    // nodes are killed first, and the third is then restarted and killed again.
+    // Quorum is lost permanently, so the third node becomes a new cluster. All nodes are killed
+    // first, and the third is then restarted and killed again.
     wipe(nodes.remove(0), 1);
     wipe(nodes.remove(0), 2);
     drop(nodes);
     drop(machines.run(3, "quicraft node"));
-    let machine = machines.machine(3);
-    let (ok, output) = run(&machine, line(RECOVER, "quicraft log salvage data --keys"));
-    assert!(ok && output.contains("keys at revision"), "{output}");
-    let (new, _nodes) = Machines::bootstrap(3);
-    fs::copy(machine.join("left.json"), new.path().join("left.json")).unwrap();
-    let (ok, output) = run(new.path(), line(RECOVER, "quicraft import"));
-    assert!(ok && output.contains("written"), "{output}");
+    let _forced = machines.run(3, line(RECOVER, "quicraft node --force-new-cluster"));
+    run_until(dir, "quicraft put size large", |_| true);
     for (key, value) in [("color", "green"), ("shape", "round")] {
-        assert_eq!(run_until(new.path(), &format!("quicraft get {key}"), |_| true), value);
+        assert_eq!(run_until(dir, &format!("quicraft get {key}"), |_| true), value);
     }
 }

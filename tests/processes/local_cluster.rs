@@ -224,11 +224,17 @@ fn restore_bootstraps_a_new_cluster_from_a_backup() {
         assert!(text.contains(needle), "{text}");
         output.status.code().unwrap()
     };
-    assert_eq!(refused(&second, &[], "omit --restore"), 2);
-    // The certificates of the old cluster cannot be reused for a restored cluster.
-    let new = ["--base-port", &port, "--data", "new"];
-    assert_eq!(refused(&first, &new, "use another --certs"), 4);
-    assert!(!first.dir.path().join("new/n1").exists());
+    assert_eq!(refused(&second, &["--revision", "2"], "omit --restore"), 2);
+    // The same command restarts the cluster, and does not restore it again.
+    second.supervisor = supervise(QUICRAFT.as_ref(), second.dir.path(), &restore);
+    assert_eq!(second.expect(&["get", "greeting"]), "hello again");
+    // With the old cluster's certificate directory, its clients can use the restored cluster.
+    let certs = first.dir.path().join("certs");
+    let flags = ["-n", "1", "--base-port", &port, "--certs", certs.to_str().unwrap()];
+    let dir = tempfile::tempdir().unwrap();
+    let _third = Cluster::start_in(dir, QUICRAFT.as_ref(), &[&flags[..], &restore[..]].concat());
+    let get = ["get", "greeting", "--endpoints", &format!("127.0.0.1:{port}")];
+    assert_eq!(first.expect(&get), "hello");
     std::fs::write(&snapshot, "no snapshot").unwrap();
     let newer = ["--base-port", &port, "--data", "newer", "--certs", "newer"];
     assert_eq!(refused(&first, &newer, "corrupt"), 4);

@@ -18,6 +18,7 @@ mod cli_fuzz;
 mod corruption;
 mod deployment;
 mod diagnostics;
+mod disaster_recovery;
 mod disk_images;
 mod divergence;
 mod etcd_cluster;

@@ -1,4 +1,4 @@
-//! Permanent loss of quorum: which data the surviving node can still serve and export.
+//! Permanent loss of quorum: which data the surviving node can still serve, export and recover.
 
 use std::fs;
 use std::time::Duration;
@@ -25,6 +25,8 @@ async fn local_count(cluster: &Cluster, i: usize) -> (u64, String) {
 
 async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstrap: Bootstrap) {
     let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
+    let client = cluster.client().await;
+    let before = client.put("before", "").await.unwrap();
     // With one node down, every acknowledged write is on the disks of both remaining nodes.
     cluster.kill9(0);
     let work = Workload::start(&cluster, 8, 5000, SHORT).await;
@@ -37,8 +39,7 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstra
     for _ in 0..2 {
         cluster.spawn(2);
         let (count, warning) = local_count(&cluster, 2).await;
-        let has_hint =
-            warning.contains("has no leader") && warning.contains("quicraft log salvage");
+        let has_hint = warning.contains("has no leader") && warning.contains("--force-new-cluster");
         assert!(count > 500 && (warning.is_empty() || has_hint), "{count} keys, {warning}");
         let salvage = ["log", "salvage", "data/n3", "--keys", "early.json"];
         let refused = cluster.cli(&salvage);
@@ -54,6 +55,16 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstra
     let imported = new.cli(&["import", "left.json", "--timeout", "30s"]);
     assert!(imported.status.success(), "{imported:?}");
     assert!(check(&mut new, &records).await >= 1000);
+
+    // The survivor also continues on its own, and the client that was connected follows it.
+    cluster.spawn_with(2, &["--force-new-cluster"]);
+    let written = until("a write", async || client.put("after", "").await.ok()).await;
+    assert!(written > before + 1_000_000_000, "{written}");
+    let [forced, imported] = [&cluster, &new].map(|it| {
+        assert!(it.cli(&["export", "all.json", "--timeout", "30s"]).status.success());
+        fs::read_to_string(it.path("all.json")).unwrap().lines().count()
+    });
+    assert_eq!(forced, imported + 1);
 }
 
 async fn a_cleanly_stopped_node_knows_its_commit_index_without_quorum(bootstrap: Bootstrap) {

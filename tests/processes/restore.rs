@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::process::Output;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use tokio::task::JoinSet;
 
 use crate::harness::{Cluster, START_ATTEMPTS, until};
 use quicraft::client::{Client, ScanRequest};
+use quicraft::pki::Credentials;
 
 fn text(output: &Output) -> String {
     let error = String::from_utf8_lossy(&output.stderr);
@@ -54,7 +55,7 @@ async fn restore_cluster(snapshot: &Path) -> Cluster {
 
 #[tokio::test]
 async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster() {
-    let cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     for number in 0..500_u32 {
         client.put(format!("key {number:04}"), number.to_le_bytes().repeat(50)).await.unwrap();
@@ -69,10 +70,20 @@ async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster() 
         }
     });
     let before = client.put("last", "before the snapshot").await.unwrap();
+    until("the feature level that dates backups", async || {
+        let status = cluster.statuses().await;
+        (!status.is_empty() && status.iter().all(|it| it.level.0 >= 8)).then_some(())
+    })
+    .await;
+    let started = SystemTime::now();
     let saved = text(&cluster.cli(&["snapshot", "save", "cluster.snap"]));
     load.abort();
     assert!(saved.contains("cluster.snap: OK (checksums verified)"), "{saved}");
     let info = inspect(&cluster, "cluster.snap");
+    let taken = humantime::parse_rfc3339(info["taken_at"].as_str().unwrap()).unwrap();
+    assert!((started - Duration::from_secs(1)..=SystemTime::now()).contains(&taken), "{info}");
+    let name = Credentials::load(&cluster.path("certs"), "client").unwrap().identity().clone();
+    assert_eq!(info["cluster_name"], name.cluster);
     let revision = info["revision"].as_u64().unwrap();
     assert!(revision >= before, "{info}");
     let mut expected = rows(&client).await;
@@ -107,7 +118,7 @@ async fn an_etcd_snapshot_is_restored_and_converted_back() {
     text(&cluster.cli(&["snapshot", "convert", "new.snap", "etcd.db"]));
     let converted = inspect(&cluster, "etcd.db");
     assert_eq!((&converted["revision"], &converted["keys"]), (&revision.into(), &info["keys"]));
-    assert_eq!((&converted["leases"], &converted["users"]), (&1.into(), &0.into()));
+    assert_eq!((&converted["leases"], &converted["users"]), (&1.into(), &1.into()));
 }
 
 #[tokio::test]

@@ -20,6 +20,7 @@ test_each_bootstrap! {
     a_node_that_lost_its_data_rejoins,
     a_removed_node_is_added_again,
     a_single_node_is_salvaged,
+    a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines,
 }
 
 /// Returns the command of this form in an error message.
@@ -96,6 +97,58 @@ async fn a_single_node_is_salvaged(bootstrap: Bootstrap) {
     deployment.until_key_on(0).await;
 }
 
+async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(bootstrap: Bootstrap) {
+    const FORCE: &str = "quicraft node --force-new-cluster";
+    let mut deployment = with_a_key(bootstrap, 3).await;
+    deployment.until_key_on(2).await;
+    deployment.cluster.kill9(0);
+    deployment.cluster.kill9(2);
+    let refusal = deployment.error_of(2, FORCE);
+    assert!(refusal.contains("n2 is reachable"), "{refusal}");
+    deployment.cluster.kill9(1);
+    deployment.start_node_with(2, FORCE);
+    let on_n3 = format!("--timeout 30s --endpoints {}", deployment.cluster.endpoint(2));
+    let put = format!("quicraft put forced yes {on_n3}");
+    let is_written = || deployment.exec(&deployment.node_dir(0), &put).status.success();
+    until(&put, async || is_written().then_some(())).await;
+    let log = deployment.cluster.log(2);
+    assert!(log.contains("that reached only n1 or n2 are lost"), "{log}");
+
+    // The old certificate of n2 admits it neither with its data nor without.
+    let join = format!("quicraft node --join {} --rejoin", deployment.cluster.endpoint(2));
+    deployment.start_node_with(1, &join);
+    let is_rejected = || deployment.cluster.log(2).contains("/node/n2 on the");
+    until("the rejection of n2", async || is_rejected().then_some(())).await;
+    deployment.cluster.kill9(1);
+    let join = if bootstrap == Bootstrap::Tokens {
+        let token = suggested(&log, "token node").replace("NAME", "n2");
+        deployment.printed_by(&format!("{token} {on_n3}"))
+    } else {
+        let renew = suggested(&log, "cert renew").replace("NAME", "n2");
+        assert!(deployment.exec(&deployment.cluster.path(""), &renew).status.success());
+        suggested(&log, "node --join --rejoin")
+    };
+    deployment.start_node_with(1, &join);
+    let get = format!("quicraft get forced --local --endpoints {}", deployment.cluster.endpoint(1));
+    let has_key = || deployment.exec(&deployment.node_dir(0), &get).status.success();
+    until(&get, async || has_key().then_some(())).await;
+    deployment.until_key_on(1).await;
+
+    // After a power failure, the flag that was left in place must not split the cluster.
+    deployment.cluster.kill9(1);
+    deployment.cluster.kill9(2);
+    deployment.start_node_with(2, FORCE);
+    let is_ignored = || deployment.cluster.log(2).contains("ignoring --force-new-cluster");
+    until("the warning", async || is_ignored().then_some(())).await;
+    deployment.start_node(1);
+    let list = format!("quicraft member list {on_n3}");
+    let lists_n2 = || {
+        let output = deployment.exec(&deployment.node_dir(0), &list).stdout;
+        String::from_utf8_lossy(&output).contains("n2")
+    };
+    until(&list, async || lists_n2().then_some(())).await;
+}
+
 #[tokio::test]
 async fn a_node_that_cannot_be_truncated_exports_its_keys() {
     let mut deployment = Deployment::prepare_by(Bootstrap::Tokens, 1, 1, "").await;
@@ -115,6 +168,10 @@ async fn a_node_that_cannot_be_truncated_exports_its_keys() {
     deployment.error_of(0, &suggested(&refusal, "log salvage --keys"));
     let keys = fs::read_to_string(deployment.node_dir(0).join("keys.json")).unwrap();
     assert!(keys.contains("value") && !keys.contains("later"), "{keys}");
+    deployment.cluster.kill9(1);
+    deployment.start_node_with(0, &suggested(&refusal, "node --force-new-cluster"));
+    deployment.until_key_on(0).await;
+    assert!(deployment.cluster.log(0).contains("are lost: "));
 }
 
 #[tokio::test]

@@ -107,7 +107,7 @@ fn supervise(args: &ClusterArgs) -> Result {
     let new = match members::existing(&args.data)? {
         Some(_) => None,
         None => {
-            if args.restore.is_none() {
+            if args.restore.source.is_none() {
                 super::etcd_data::check(&args.data)?;
             }
             Some(members::choose(args)?)

@@ -1,0 +1,222 @@
+//! `quicraft node --new --restore`: the drill of `docs/restore.md`, and what it means for clients,
+//! old nodes and repeated commands.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::sync::Arc;
+
+use quicraft::pki::Credentials;
+use quicraft::tls::{ServerVerifier, client};
+
+use crate::harness::WAIT_TIMEOUT;
+use crate::harness::documents::{blocks, run, run_until, shell};
+use crate::harness::joiner::run_until_exit;
+use crate::join_tokens::{Machines, Node, voters};
+
+const PAGE: &str = include_str!("../../docs/restore.md");
+const NEW: &str = "quicraft node --new --host 10.0.0.1 --name n1";
+
+/// Returns the line in the page's `sh` blocks that starts with `start`.
+fn line(start: &str) -> &'static str {
+    blocks(PAGE, "sh").concat().into_iter().find(|line| line.starts_with(start)).unwrap()
+}
+
+/// Runs a command until it succeeds, and returns its output.
+fn ok(dir: &Path, line: &str) -> String {
+    run_until(dir, line, |_| true)
+}
+
+fn put(dir: &Path, key: &str) -> u64 {
+    ok(dir, &format!("quicraft put {key} value 2>/dev/null")).trim().parse().unwrap()
+}
+
+/// Runs a node that must exit, and returns its exit code and its message.
+fn refused(machines: &Machines, number: usize, line: &str) -> (Option<i32>, String) {
+    let line = format!("exec {}", line.replace("10.0.0", &machines.net));
+    let output = run_until_exit(&mut shell(&machines.machine(number), &line));
+    (output.status.code(), String::from_utf8(output.stderr).unwrap())
+}
+
+/// Starts a node that prints no join command, and appends its logs to the machine's `log`.
+fn restart(machines: &Machines, number: usize, line: &str) -> Node {
+    let dir = machines.machine(number);
+    let log = fs::File::options().create(true).append(true).open(dir.join("log")).unwrap();
+    let line = format!("exec {}", line.replace("10.0.0", &machines.net));
+    let process: Child = shell(&dir, &line).stdout(Stdio::null()).stderr(log).spawn().unwrap();
+    Node { process, dir, next: String::new() }
+}
+
+/// Starts three nodes with `first` and the join commands that they print.
+fn three_nodes(machines: &Machines, first: &str) -> Vec<Node> {
+    let mut nodes = vec![machines.start(1, first)];
+    for number in 2..=3 {
+        let join = format!("{} --name n{number}", nodes[number - 2].next);
+        nodes.push(machines.start(number, &join));
+    }
+    run_until(&machines.machine(1), "quicraft member list", |list| voters(list) == 3);
+    nodes
+}
+
+/// Enrolls the client `name` on machine `number`, and returns that machine's directory.
+fn enroll(machines: &Machines, number: usize, name: &str) -> PathBuf {
+    let login = ok(&machines.machine(1), &format!("quicraft token client {name} 2>/dev/null"));
+    let dir = machines.machine(number);
+    ok(&dir, &login);
+    dir
+}
+
+/// Calls the etcd API at `host` with the certificate `name` in `dir`, and returns the response.
+fn etcd(dir: &Path, name: &str, host: &str, path: &str, body: &str) -> String {
+    let call = || -> Option<String> {
+        let credentials = Credentials::load(&dir.join("certs"), name).unwrap();
+        let verifier = Arc::new(ServerVerifier::new(&credentials, None));
+        let config = Arc::new(client(b"http/1.1", &credentials, verifier).unwrap());
+        let tls = rustls::ClientConnection::new(config, host.to_owned().try_into().unwrap());
+        let tcp = TcpStream::connect((host, 2379)).ok()?;
+        tcp.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
+        let mut stream = rustls::StreamOwned::new(tls.unwrap(), tcp);
+        let head = format!("POST /v3/{path} HTTP/1.1\r\nhost: {host}:2379\r\nconnection: close");
+        write!(stream, "{head}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).ok()?;
+        let mut response = Vec::new();
+        // The connection may end without a TLS alert, after the response.
+        let _ = stream.read_to_end(&mut response);
+        String::from_utf8(response).ok()
+    };
+    call().unwrap_or_default()
+}
+
+/// Like [`etcd`], but retries until the call succeeds.
+fn etcd_ok(dir: &Path, host: &str, path: &str, body: &str) -> String {
+    let deadline = std::time::Instant::now() + WAIT_TIMEOUT;
+    loop {
+        let response = etcd(dir, "app", host, path, body);
+        if response.starts_with("HTTP/1.1 200") {
+            return response;
+        }
+        assert!(std::time::Instant::now() < deadline, "{path}: {response}");
+        std::thread::sleep(std::time::Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn three_destroyed_machines_are_restored_with_three_commands() {
+    let machines = Machines::new();
+    let [safe, backups] = [8, 9].map(|number| machines.machine(number));
+    let [safe, backups] = [&safe, &backups].map(|dir| dir.to_str().unwrap());
+    let localize = |line: &str| {
+        let line =
+            line.replace("/mnt/safe", safe).replace("s3://bucket/prod", &format!("{backups}/b"));
+        line.replace("0.0.0.0:2379", "10.0.0.1:2379")
+    };
+    let [first, third] = [1, 3].map(|number| format!("{}.{number}", machines.net));
+    let nodes = three_nodes(&machines, &format!("{NEW} --etcd-listen 10.0.0.1:2379"));
+    let admin = machines.machine(1);
+    ok(&admin, &localize(line("cp ")));
+    let [app, eve] = [(4, "app"), (5, "eve")].map(|(number, name)| enroll(&machines, number, name));
+    // The key is `a` and the value `b`, in base64.
+    etcd_ok(&app, &first, "kv/put", r#"{"key": "YQ==", "value": "Yg=="}"#);
+    put(&eve, "before");
+    ok(&admin, "quicraft cert revoke eve");
+    ok(&admin, &format!("quicraft snapshot save {backups}/b --overwrite"));
+    let unsaved = put(&app, "unsaved");
+    drop(nodes);
+    (1..=3).for_each(|number| fs::remove_dir_all(machines.machine(number)).unwrap());
+
+    let restore = format!("{} --name n1", localize(line("quicraft node")));
+    let _nodes = three_nodes(&machines, &restore);
+
+    let found = etcd_ok(&app, &third, "kv/range", r#"{"key": "YQ=="}"#);
+    assert!(found.contains("Yg=="), "{found}");
+    etcd_ok(&app, &first, "kv/put", r#"{"key": "YQ==", "value": "Yw=="}"#);
+    assert_eq!(ok(&app, "quicraft get a 2>/dev/null"), "c");
+    assert!(put(&app, "after") > unsaved);
+    assert_eq!(etcd(&eve, "eve", &first, "kv/range", r#"{"key": "YQ=="}"#), "");
+    let (is_ok, output) = run(&eve, "quicraft get a");
+    assert!(!is_ok && output.contains("revoked"), "{output}");
+    assert!(!admin.join("certs/ca.key").exists(), "the CA key stays offline");
+}
+
+#[test]
+fn an_old_node_cannot_join_and_a_second_restore_has_higher_revisions() {
+    let machines = Machines::new();
+    let first = machines.start(1, NEW);
+    let old = machines.machine(1);
+    put(&old, "key");
+    ok(&old, "quicraft snapshot save ../b.snap --overwrite");
+    // The backup does not know this node.
+    let second = machines.start(2, &format!("{} --name n2", first.next));
+    let mut revision = put(&old, "later");
+    drop((first, second));
+
+    // Machine 2 has no ca.key, only the intermediate CA.
+    for (number, ca, survivor) in [(3, "../2/certs", 2), (4, "../1/certs", 3)] {
+        let flags = format!("--name n{number} --restore ../b.snap --ca-from {ca}");
+        let _node =
+            machines.start(number, &format!("quicraft node --new --host 10.0.0.{number} {flags}"));
+        let dir = machines.machine(number);
+        let next = put(&dir, "after");
+        assert!(next > revision, "{next} after {revision}");
+        revision = next;
+        assert!(!run(&dir, "quicraft get later").0);
+
+        fs::remove_dir_all(machines.machine(survivor).join("data")).unwrap();
+        let join = format!("quicraft node --join 10.0.0.{number}:7001 --rejoin");
+        let (code, message) = refused(&machines, survivor, &join);
+        assert!(code == Some(1) && message.contains("revoked"), "{code:?}: {message}");
+        assert_eq!(voters(&ok(&dir, "quicraft member list")), 1);
+    }
+}
+
+#[test]
+fn a_new_ca_ignores_old_revocations_and_a_repeated_restore_only_restarts() {
+    let machines = Machines::new();
+    let node = machines.start(1, NEW);
+    let old = machines.machine(1);
+    put(&old, "key");
+    ok(&old, "quicraft cert client boss --role admin");
+    ok(&old, "quicraft cert revoke client --name boss");
+    ok(&old, "quicraft snapshot save ../b.snap --overwrite --name boss");
+    drop(node);
+    let (code, message) = refused(&machines, 1, &format!("{NEW} --restore ../b.snap"));
+    assert!(code == Some(4) && message.contains("did not restore"), "{code:?}: {message}");
+
+    let dir = machines.machine(2);
+    let (code, message) = refused(&machines, 2, "quicraft snapshot restore ../b.snap");
+    assert_eq!(code, Some(2), "{message}");
+    let advice = message.split('`').nth(1).unwrap().replace("HOST", "10.0.0.2 --name n1");
+    let (code, message) = refused(&machines, 2, &advice.replace("b.snap", "missing.snap"));
+    assert!(code == Some(2) && fs::read_dir(&dir).unwrap().count() == 0, "{code:?}: {message}");
+    let mut bytes = fs::read(old.join("../b.snap")).unwrap();
+    let at = bytes.len() - 200;
+    bytes[at] ^= 1;
+    fs::write(old.join("../corrupt.snap"), bytes).unwrap();
+    let (code, message) = refused(&machines, 2, &advice.replace("b.snap", "corrupt.snap"));
+    assert!(code == Some(4) && message.contains("corrupt at"), "{code:?}: {message}");
+
+    let node = machines.start(2, &advice);
+    assert_eq!(ok(&dir, "quicraft get key"), "value");
+    put(&dir, "after");
+    assert!(!ok(&dir, "quicraft ca status").contains("revoked: client"));
+    drop(node);
+    fs::remove_file(old.join("../b.snap")).unwrap();
+    let _node = restart(&machines, 2, &advice);
+    assert_eq!(ok(&dir, "quicraft get after"), "value");
+}
+
+#[test]
+fn the_data_directory_of_a_stopped_node_is_restored() {
+    let machines = Machines::new();
+    let node = machines.start(1, NEW);
+    let before = put(&machines.machine(1), "key");
+    let restore = "quicraft node --new --host 10.0.0.2 --restore ../1/data/n1 --ca-from ../1/certs";
+    let (code, message) = refused(&machines, 2, restore);
+    assert!(code == Some(4) && message.contains("in use"), "{code:?}: {message}");
+    drop(node);
+    let _node = machines.start(2, restore);
+    let old_client = format!("--certs ../1/certs --endpoints {}.2:7001", machines.net);
+    assert_eq!(ok(&machines.machine(2), &format!("quicraft get key {old_client}")), "value");
+    assert!(put(&machines.machine(2), "after") > before);
+}
