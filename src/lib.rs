@@ -57,6 +57,9 @@ pub mod api;
 pub mod auth;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
+pub mod backup;
+#[cfg(feature = "server")]
+#[cfg_attr(not(interior), doc(hidden))]
 pub mod bolt;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]

@@ -15,13 +15,18 @@ use super::{Disk, Error, File, Lock, OsDisk, Result, Space};
 #[derive(Clone, Debug, Default)]
 pub struct ReadDisk {
     /// An already open file, and the path under which `open` returns it.
-    opened: Option<(PathBuf, Arc<fs::File>)>,
+    opened: Option<(PathBuf, Arc<dyn File>)>,
 }
 
 impl ReadDisk {
     /// A disk on which opening `path` gives `file`.
     pub fn with(path: &Path, file: fs::File) -> ReadDisk {
-        ReadDisk { opened: Some((path.to_owned(), Arc::new(file))) }
+        ReadDisk::with_file(path, Arc::new(OsFile::new(file, path)))
+    }
+
+    /// Like [`ReadDisk::with`], for a file that need not be in the file system.
+    pub fn with_file(path: &Path, file: Arc<dyn File>) -> ReadDisk {
+        ReadDisk { opened: Some((path.to_owned(), file)) }
     }
 }
 
@@ -44,7 +49,7 @@ impl Disk for ReadDisk {
 
     fn open(&self, path: &Path) -> Result<Arc<dyn File>> {
         let file = match &self.opened {
-            Some((opened, file)) if opened == path => file.try_clone(),
+            Some((opened, file)) if opened == path => return Ok(Arc::clone(file)),
             Some(_) | None => fs::File::open(path),
         };
         let file = file.map_err(|error| Error::from_io("open", path, error))?;

@@ -14,6 +14,7 @@ pub mod partition;
 pub mod ports;
 pub mod programs;
 pub mod relay;
+pub mod s3;
 pub mod short_lived;
 pub mod suspend;
 pub mod web;

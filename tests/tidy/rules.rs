@@ -19,6 +19,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
     ("diagnostics", &["text.rs", "metrics", "disk", "wal"]),
     ("store", &["raft", "disk", "proto"]),
     ("migration", &["text.rs", "raft", "disk", "bolt", "proto", "wal", "store"]),
+    ("backup", &["raft", "disk", "proto", "wal", "store"]),
     ("tls", &["pki"]),
     ("quic", &["text.rs", "proto", "pki", "tls"]),
     ("enrollment", &["text.rs", "proto", "pki", "tls"]),
@@ -39,6 +40,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "pki",
             "wal",
             "store",
+            "backup",
             "tls",
             "quic",
             "enrollment",
@@ -80,6 +82,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "pki",
             "wal",
             "store",
+            "backup",
             "migration",
             "enrollment",
             "node",
@@ -256,6 +259,7 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
         reason: "this module is synchronous and driven by its caller",
         allowed_in: &[
             "api",
+            "backup/target",
             "cli",
             "client",
             "enrollment",
@@ -271,7 +275,15 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
     Restriction {
         path: "std::fs",
         reason: "file access goes through `disk`, which tests replace",
-        allowed_in: &["cli", "config", "diagnostics/report.rs", "disk", "pki", "tls/external.rs"],
+        allowed_in: &[
+            "backup/target/directory.rs",
+            "cli",
+            "config",
+            "diagnostics/report.rs",
+            "disk",
+            "pki",
+            "tls/external.rs",
+        ],
     },
 ];
 

@@ -1,0 +1,180 @@
+//! Uploads, lists and opens the full backups of a timeline.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::PathBuf;
+
+use super::error::Error;
+use super::manifest::{Backup, MANIFEST_BYTES_MAX};
+use super::names::{BackupName, MANIFEST_SUFFIX, SNAPSHOT_SUFFIX, Timeline, nonce};
+use super::options::Phase;
+use super::target::{Object, Target};
+use crate::store::snapshot::{self, Header};
+
+/// The backups of a timeline.
+#[derive(Debug, Default)]
+pub struct Listing {
+    /// The verified backups, oldest first.
+    pub backups: Vec<Backup>,
+    /// The backups whose manifest is corrupt, or whose snapshot is missing or has the wrong size.
+    pub corrupt: Vec<Error>,
+}
+
+impl Target {
+    /// Uploads the snapshot in `source` as a backup, verifies it by reading it back, and then
+    /// writes its manifest. Everything in the snapshot must have been committed by `time_ms`.
+    ///
+    /// # Errors
+    /// If the source or the target fails, or either corrupts the data. The backup does not count.
+    pub fn upload_backup(
+        &self,
+        timeline: &Timeline,
+        time_ms: u64,
+        parent: Option<u64>,
+        source: &mut dyn Read,
+    ) -> Result<Backup, Error> {
+        let (header, prefix) = read_header(source).map_err(Error::Source)?;
+        let (index, revision) = (header.meta.index, header.revision);
+        let bytes = header.file_bytes().ok_or_else(|| Error::Source(invalid_header()))?;
+        let mut backup = Backup {
+            name: BackupName { index, time_ms, revision, nonce: nonce() }.to_string(),
+            timeline: timeline.clone(),
+            parent,
+            time_ms,
+            index,
+            revision,
+            keys: header.counts.keys,
+            bytes: 0,
+            digest: [0; 16],
+        };
+        let key = backup.snapshot_key();
+        let mut source = prefix.as_slice().chain(source);
+        self.backend.upload(&key, bytes, &mut |bytes_max| {
+            self.options.check_cancelled()?;
+            self.options.report(Phase::Upload, backup.bytes.min(bytes), bytes);
+            let mut chunk = Vec::with_capacity(bytes_max.min(bytes) as usize);
+            source.by_ref().take(bytes_max).read_to_end(&mut chunk).map_err(Error::Source)?;
+            // The digest is not always last in the stream, because a label may follow the footer.
+            for (offset, byte) in (bytes - FOOTER_BYTES..).zip(&mut backup.digest) {
+                let found = offset.checked_sub(backup.bytes).and_then(|at| chunk.get(at as usize));
+                *byte = found.copied().unwrap_or(*byte);
+            }
+            backup.bytes += chunk.len() as u64;
+            Ok(chunk)
+        })?;
+        self.verify_backup(&backup).inspect_err(|_| self.discard(&key))?;
+        self.put_verified(&backup.manifest_key(), &backup.encode().into())?;
+        Ok(backup)
+    }
+
+    /// Lists a timeline's backups, without reading their snapshots.
+    ///
+    /// # Errors
+    /// If the target cannot be read.
+    pub fn backups(&self, timeline: &Timeline) -> Result<Listing, Error> {
+        self.listing(timeline, &self.backup_objects(timeline)?)
+    }
+
+    /// The location of a backup's snapshot.
+    pub fn url_of(&self, backup: &Backup) -> String {
+        self.url(&backup.snapshot_key())
+    }
+
+    /// Opens a backup's snapshot in place, after checking that it matches the manifest.
+    ///
+    /// # Errors
+    /// [`Error::Missing`], [`Error::Corrupt`], and access errors.
+    pub fn open_backup(&self, backup: &Backup) -> Result<(snapshot::Dir, PathBuf), Error> {
+        self.open_for(backup, Phase::Load)
+    }
+
+    fn open_for(&self, backup: &Backup, phase: Phase) -> Result<(snapshot::Dir, PathBuf), Error> {
+        let key = backup.snapshot_key();
+        let (dir, path) = self.open_snapshot(&key, backup.bytes, phase)?;
+        let digest = dir.digest(&path).map_err(|error| self.snapshot_error(&key, error))?;
+        if digest != backup.digest {
+            return Err(Error::corrupt(self.url(&key), "its digest does not match its manifest"));
+        }
+        Ok((dir, path))
+    }
+
+    /// Reads a backup's snapshot from the target and verifies every byte.
+    pub(super) fn verify_backup(&self, backup: &Backup) -> Result<(), Error> {
+        let (dir, path) = self.open_for(backup, Phase::Verify)?;
+        let verified = dir.verify(&path);
+        verified.map(drop).map_err(|error| self.snapshot_error(&backup.snapshot_key(), error))
+    }
+
+    /// Everything in a timeline's backup directory.
+    pub(super) fn backup_objects(&self, timeline: &Timeline) -> Result<Vec<Object>, Error> {
+        self.objects(timeline.backups_dir(), String::new()).collect()
+    }
+
+    /// The names of a timeline's backups, oldest first, without reading their manifests.
+    pub(super) fn backup_names(&self, timeline: &Timeline) -> Result<Vec<BackupName>, Error> {
+        Ok(manifest_names(&self.backup_objects(timeline)?))
+    }
+
+    pub(super) fn listing(
+        &self,
+        timeline: &Timeline,
+        objects: &[Object],
+    ) -> Result<Listing, Error> {
+        let sizes: BTreeMap<_, _> = objects.iter().map(|it| (it.name.as_str(), it.bytes)).collect();
+        let mut listing = Listing::default();
+        for name in manifest_names(objects) {
+            let backup = match self.manifest(timeline, &name) {
+                Ok(backup) => backup,
+                // Another node has pruned the backup in the meantime.
+                Err(Error::Missing { .. }) => continue,
+                Err(error) if error.is_lost() => {
+                    listing.corrupt.push(error);
+                    continue;
+                }
+                Err(error) => return Err(error),
+            };
+            let url = self.url_of(&backup);
+            match sizes.get(format!("{name}{SNAPSHOT_SUFFIX}").as_str()) {
+                Some(&bytes) if bytes == backup.bytes => listing.backups.push(backup),
+                Some(&bytes) => listing.corrupt.push(Error::wrong_size(url, bytes, backup.bytes)),
+                None => listing.corrupt.push(Error::Missing { url }),
+            }
+        }
+        Ok(listing)
+    }
+
+    pub(super) fn manifest(&self, timeline: &Timeline, name: &BackupName) -> Result<Backup, Error> {
+        let key = format!("{}/{name}{MANIFEST_SUFFIX}", timeline.backups_dir());
+        let backup = Backup::decode(&self.backend.get(&key, MANIFEST_BYTES_MAX)?, &self.url(&key))?;
+        if backup.manifest_key() != key {
+            return Err(Error::corrupt(self.url(&key), "it describes another cluster or backup"));
+        }
+        Ok(backup)
+    }
+}
+
+/// The backups that have a manifest among `objects`, oldest first.
+pub(super) fn manifest_names(objects: &[Object]) -> Vec<BackupName> {
+    let stems = objects.iter().filter_map(|object| object.name.strip_suffix(MANIFEST_SUFFIX));
+    let mut names: Vec<_> = stems.filter_map(BackupName::parse).collect();
+    names.sort();
+    names
+}
+
+/// Reads a snapshot's header, and returns it with the bytes that were consumed.
+fn read_header(source: &mut dyn Read) -> io::Result<(Header, Vec<u8>)> {
+    let mut bytes = Vec::new();
+    while bytes.len() < Header::bytes_of(&bytes) {
+        let (start, end) = (bytes.len(), Header::bytes_of(&bytes));
+        bytes.resize(end, 0);
+        source.read_exact(&mut bytes[start..])?;
+    }
+    Ok((Header::of(&bytes).ok_or_else(invalid_header)?, bytes))
+}
+
+fn invalid_header() -> io::Error {
+    io::Error::other("its header is corrupt")
+}
+
+/// The length of a snapshot's footer, which starts with the digest.
+const FOOTER_BYTES: u64 = 24;

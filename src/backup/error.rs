@@ -1,0 +1,122 @@
+//! The error type of backup targets and point-in-time recovery.
+
+use std::io;
+use std::path::PathBuf;
+
+use crate::proto::command::Revision;
+use crate::raft::Index;
+use crate::store;
+
+/// A failure to access a backup target or to recover from it. No message contains credentials.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The reason never quotes the location, which may contain a secret.
+    #[error("invalid backup target: {0}")]
+    Location(&'static str),
+    #[error("cannot access {url}: {reason}")]
+    Environment { url: String, reason: String },
+    #[error(
+        "the backup directory {} is missing or not shared on this machine: mount the same file \
+         system at the same path on every node", .0.display()
+    )]
+    NotMounted(PathBuf),
+    #[error("the backup directory {} does not exist: create or mount it first", .0.display())]
+    NoDirectory(PathBuf),
+    #[error("cannot {op} {}: {source}{}", path.display(), remedy(source))]
+    Directory { op: &'static str, path: PathBuf, source: io::Error },
+    #[error("cannot {op} {url}: {reason}")]
+    Request { op: &'static str, url: String, reason: String },
+    #[error("{url} is missing")]
+    Missing { url: String },
+    #[error("{url} is corrupt: {reason}")]
+    Corrupt { url: String, reason: String },
+    #[error("{url} was written by a newer version: upgrade quicraft")]
+    Version { url: String },
+    #[error("cannot read the snapshot to back up: {0}")]
+    Source(io::Error),
+    #[error(transparent)]
+    Store(store::Error),
+    #[error("{url} contains no backups")]
+    NoBackups { url: String },
+    #[error("no backup before the recovery target is intact: {0}")]
+    NoIntactBackup(String),
+    #[error("{url} contains backups of several clusters; specify one of these instead:{choices}")]
+    SeveralClusters { url: String, choices: String },
+    #[error("the recovery time {time} is in the future (it is now {now})")]
+    Future { time: String, now: String },
+    #[error(
+        "{requested} is before the oldest backup in {url}: the earliest possible recovery is \
+         --at {time} or --revision {revision}"
+    )]
+    BeforeFirstBackup { requested: String, url: String, time: String, revision: Revision },
+    #[error(
+        "{requested} is not in {url}, whose archive ends at {time}: the latest possible recovery \
+         is --revision {revision}"
+    )]
+    AfterArchive { requested: String, url: String, time: String, revision: Revision },
+    #[error("the archive in {url} has a gap: log entries {first} to {last} are missing")]
+    Gap { url: String, first: Index, last: Index },
+    #[error(
+        "cannot recover {requested}: {causes}. The last state before the gap is from {time}: \
+         restore it with --revision {revision}{}",
+        next_backup.map_or_else(String::new, |next| {
+            format!(", or the first backup after the gap with --revision {next}")
+        })
+    )]
+    BeyondGap {
+        requested: String,
+        causes: String,
+        time: String,
+        revision: Revision,
+        next_backup: Option<Revision>,
+    },
+    #[error(
+        "the archive in {url} does not continue the backup: the state hash differs at log entry \
+         {index}. Check whether a copy of the cluster wrote to the same target"
+    )]
+    Diverged { url: String, index: Index },
+    #[error(
+        "the recovered store needs more than {} MiB at revision {revision}: raise store_max, or \
+         use a machine with more memory", bytes >> 20
+    )]
+    TooLarge { bytes: u64, revision: Revision },
+    #[error("the operation was cancelled")]
+    Cancelled,
+}
+
+impl Error {
+    pub fn is_cancelled(&self) -> bool {
+        matches!(self, Error::Cancelled)
+    }
+
+    /// Whether the request is invalid regardless of what the target contains.
+    pub fn is_usage(&self) -> bool {
+        matches!(self, Error::Location(_) | Error::Future { .. })
+    }
+
+    /// Whether the error proves that an object is lost. After any other error it may be intact.
+    pub fn is_lost(&self) -> bool {
+        matches!(self, Error::Missing { .. } | Error::Corrupt { .. })
+    }
+
+    pub(super) fn corrupt(url: String, reason: impl Into<String>) -> Error {
+        Error::Corrupt { url, reason: reason.into() }
+    }
+
+    pub(super) fn wrong_size(url: String, bytes: u64, expected: u64) -> Error {
+        Error::corrupt(url, format!("its size is {bytes} bytes instead of {expected}"))
+    }
+}
+
+fn remedy(source: &io::Error) -> &'static str {
+    match source.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            "; free some space, or retain fewer backups"
+        }
+        io::ErrorKind::ReadOnlyFilesystem => {
+            "; under systemd, add the directory to the unit's ReadWritePaths="
+        }
+        io::ErrorKind::PermissionDenied => "; grant access to the user that runs quicraft",
+        _ => "",
+    }
+}

@@ -1,0 +1,46 @@
+//! Backups and the log archive in a directory or an S3 bucket, and point-in-time recovery.
+//!
+//! A [`Target`] holds one [`Timeline`] per cluster. A timeline consists of full [`Backup`]s and of
+//! [`Segment`]s of committed log entries. [`Target::recover`] loads a backup and replays the
+//! segments that follow it. `docs/format.md` describes the objects.
+//!
+//! Every operation blocks, and reads no clock: the caller supplies a thread and the time.
+//!
+//! # Invariants
+//!
+//! - Every object has a random name and is written once, so several nodes may upload concurrently.
+//! - An upload succeeds only after the object has been read back. A backup counts only once its
+//!   manifest exists, which is written last.
+//! - No operation on one timeline modifies another timeline or mixes their data.
+//! - Recovery never skips a log entry.
+//! - Credentials come only from the environment, and never appear in an object or an error.
+
+mod archive;
+mod catalog;
+mod error;
+mod location;
+mod manifest;
+mod names;
+mod options;
+mod recovery;
+mod replay;
+mod retention;
+mod segment;
+mod target;
+mod verification;
+
+pub use self::catalog::Listing;
+pub use self::error::Error;
+pub use self::location::Location;
+pub use self::manifest::Backup;
+pub use self::names::{Timeline, format_time};
+pub use self::options::{Options, Phase, Progress};
+pub use self::recovery::Recovered;
+pub use self::replay::{RecoveryOptions, RecoveryTarget};
+pub use self::retention::{Pruned, Retention};
+pub use self::segment::{Mark, Segment};
+pub use self::target::Target;
+pub use self::verification::Verification;
+
+/// The approximate memory needed to upload one backup and read it back.
+pub const MEMORY_BYTES: u64 = 12 << 20;

@@ -1,0 +1,75 @@
+//! The options of a target: cancellation, progress reports, timeouts and credentials.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use super::error::Error;
+
+/// Options for all operations on a target. Not `Debug`, because `env` holds credentials.
+#[derive(Clone)]
+pub struct Options {
+    /// A flag that makes operations fail with [`Error::Cancelled`] once it is set.
+    pub cancel: Arc<AtomicBool>,
+    /// Called during long operations, possibly from several threads.
+    pub on_progress: Arc<dyn Fn(Progress) + Send + Sync>,
+    /// How long an S3 request may go without a response, in addition to the time to send its body.
+    pub timeout: Duration,
+    /// The `AWS_*` environment variables; by default those of this process.
+    pub env: Vec<(String, String)>,
+}
+
+impl Default for Options {
+    fn default() -> Options {
+        let env = std::env::vars_os()
+            .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+            .filter(|(name, _)| name.starts_with("AWS_"));
+        Options {
+            cancel: Arc::default(),
+            on_progress: Arc::new(|_| ()),
+            timeout: TIMEOUT,
+            env: env.collect(),
+        }
+    }
+}
+
+impl Options {
+    pub(super) fn check_cancelled(&self) -> Result<(), Error> {
+        if self.cancel.load(Ordering::Relaxed) { Err(Error::Cancelled) } else { Ok(()) }
+    }
+
+    pub(super) fn report(&self, phase: Phase, done: u64, total: u64) {
+        (self.on_progress)(Progress { phase, done, total });
+    }
+}
+
+/// The progress of one phase of an operation, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    pub phase: Phase,
+    pub done: u64,
+    /// 0 if the total is unknown.
+    pub total: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    Upload,
+    Verify,
+    Load,
+    Replay,
+}
+
+impl fmt::Display for Phase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Phase::Upload => "uploading",
+            Phase::Verify => "verifying",
+            Phase::Load => "loading the backup",
+            Phase::Replay => "replaying the archive",
+        })
+    }
+}
+
+const TIMEOUT: Duration = Duration::from_secs(15);

@@ -1,0 +1,194 @@
+//! A target in a directory, usually on a network file system.
+//!
+//! The timeline's directory marks the file system as mounted. Only [`Backend::create_dir`] creates
+//! it, so a node never fills the disk beneath an empty mount point.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use bytes::Bytes;
+use rustix::fs::{Advice, fadvise};
+
+use super::backend::{Backend, Object, ObjectReader, Source, TOO_LARGE};
+use crate::backup::error::Error;
+use crate::disk::{self, NewFile, PacedWriter, parent};
+
+pub(super) struct Directory {
+    root: PathBuf,
+}
+
+impl Directory {
+    pub(super) fn new(root: PathBuf) -> Directory {
+        Directory { root }
+    }
+
+    /// Checks that the directory of the timeline that contains `key` exists.
+    fn check_mounted(&self, key: &str) -> Result<(), Error> {
+        let timeline = self.root.join(key.split('/').next().unwrap_or(key));
+        let exists = timeline.try_exists().map_err(failed("open", &timeline))?;
+        if exists { Ok(()) } else { Err(Error::NotMounted(timeline)) }
+    }
+
+    fn create(
+        &self,
+        key: &str,
+        write: impl FnOnce(&mut PacedWriter, &Path) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let path = self.root.join(key);
+        self.check_mounted(key)?;
+        create_dir(parent(&path))?;
+        let new = NewFile::create(path.clone(), 0o600, false).map_err(failed("create", &path))?;
+        let handle = || new.file().try_clone().map_err(failed("create", &path));
+        write(&mut PacedWriter::new(handle()?), &path)?;
+        let file = handle()?;
+        new.publish().map_err(failed("write", &path))?;
+        // The read-back should come from the device. Not every file system takes the advice.
+        let _ = fadvise(&file, 0, None, Advice::DontNeed);
+        Ok(())
+    }
+}
+
+impl Backend for Directory {
+    fn create_dir(&self, dir: &str) -> Result<(), Error> {
+        if !self.root.try_exists().map_err(failed("open", &self.root))? {
+            return Err(Error::NoDirectory(self.root.clone()));
+        }
+        create_dir(&self.root.join(dir))
+    }
+
+    fn put(&self, key: &str, content: Bytes) -> Result<(), Error> {
+        self.create(key, |file, path| file.write_all(&content).map_err(failed("write", path)))
+    }
+
+    fn upload(&self, key: &str, _: u64, source: Source<'_>) -> Result<(), Error> {
+        self.create(key, |file, path| {
+            loop {
+                let step = source(STEP_BYTES)?;
+                if step.is_empty() {
+                    return Ok(());
+                }
+                file.write_all(&step).map_err(failed("write", path))?;
+            }
+        })
+    }
+
+    fn get(&self, key: &str, bytes_max: u64) -> Result<Bytes, Error> {
+        let path = self.root.join(key);
+        let file = self.open(key)?;
+        if file.bytes() > bytes_max {
+            return Err(Error::corrupt(path.display().to_string(), TOO_LARGE));
+        }
+        let mut content = vec![0; file.bytes() as usize];
+        file.read_at(0, &mut content).map_err(|error| {
+            let (kind, reason) = (error.kind(), error.to_string());
+            if disk::Error::from_io("read", &path, error).is_data_loss() {
+                Error::corrupt(path.display().to_string(), reason)
+            } else {
+                failed("read", &path)(io::Error::new(kind, reason))
+            }
+        })?;
+        Ok(content.into())
+    }
+
+    fn open(&self, key: &str) -> Result<Box<dyn ObjectReader>, Error> {
+        let path = self.root.join(key);
+        match File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file))) {
+            Ok((bytes, file)) => Ok(Box::new(OpenFile { file, bytes })),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.check_mounted(key)?;
+                Err(Error::Missing { url: path.display().to_string() })
+            }
+            Err(error) => Err(failed("open", &path)(error)),
+        }
+    }
+
+    fn list(&self, dir: &str, after: &str) -> Result<(Vec<Object>, bool), Error> {
+        let path = self.root.join(dir);
+        let entries = match fs::read_dir(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return self.check_mounted(dir).map(|()| (Vec::new(), false));
+            }
+            entries => entries.map_err(failed("list", &path))?,
+        };
+        let mut names = BTreeSet::new();
+        let mut has_more = false;
+        for entry in entries {
+            let name = entry.map_err(failed("list", &path))?.file_name().into_string();
+            names.extend(name.ok().filter(|name| name.as_str() > after));
+            if names.len() > PAGE_OBJECTS {
+                has_more = names.pop_last().is_some();
+            }
+        }
+        let mut objects = Vec::with_capacity(names.len());
+        for name in names {
+            let metadata = match fs::metadata(path.join(&name)) {
+                // Another node has pruned the file in the meantime.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                metadata => metadata.map_err(failed("list", &path))?,
+            };
+            let modified =
+                metadata.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+            let modified_ms = modified.map_or(u64::MAX, |since| since.as_millis() as u64);
+            objects.push(Object { name, bytes: metadata.len(), modified_ms });
+        }
+        Ok((objects, has_more))
+    }
+
+    fn list_dirs(&self) -> Result<Vec<String>, Error> {
+        let entries = fs::read_dir(&self.root).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => Error::NoDirectory(self.root.clone()),
+            _ => failed("list", &self.root)(error),
+        })?;
+        let mut names = BTreeSet::new();
+        for entry in entries {
+            let entry = entry.map_err(failed("list", &self.root))?;
+            names.extend(entry.file_name().into_string().ok().filter(|_| entry.path().is_dir()));
+        }
+        Ok(names.into_iter().collect())
+    }
+
+    fn delete(&self, keys: &[String]) -> Result<(), Error> {
+        keys.iter().map(|key| self.root.join(key)).try_for_each(|path| {
+            match fs::remove_file(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                removed => removed.map_err(failed("delete", &path)),
+            }
+        })
+    }
+}
+
+struct OpenFile {
+    file: File,
+    bytes: u64,
+}
+
+impl ObjectReader for OpenFile {
+    fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
+        self.file.read_exact_at(buffer, offset)
+    }
+}
+
+/// Durably creates a directory if it does not exist. Never creates its parent.
+fn create_dir(path: &Path) -> Result<(), Error> {
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        created => created.and_then(|()| File::open(parent(path))?.sync_all()),
+    }
+    .map_err(failed("create", path))
+}
+
+fn failed(op: &'static str, path: &Path) -> impl Fn(io::Error) -> Error {
+    move |source| Error::Directory { op, path: path.to_owned(), source }
+}
+
+const STEP_BYTES: u64 = 1 << 20;
+/// The most objects in one listing. Each listing scans the whole directory.
+const PAGE_OBJECTS: usize = 10_000;

@@ -1,0 +1,13 @@
+//! Tests backup targets, retention and point-in-time recovery, without nodes: a store stands in for
+//! the cluster, and the targets are temporary directories and a fake S3 server.
+
+#![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
+
+mod fixture;
+mod formats;
+mod recovery;
+mod retention;
+#[allow(dead_code, unreachable_pub, reason = "other test binaries use a different subset")]
+#[path = "../harness/s3.rs"]
+mod s3;
+mod targets;

@@ -1,0 +1,271 @@
+//! Point-in-time recovery: exact states, corrupt backups, gaps, and several clusters in one target.
+
+use quicraft::backup::RecoveryTarget::{self, Latest, Time};
+use quicraft::backup::{RecoveryOptions, Segment};
+use quicraft::proto::command::{Command, Op, Revision};
+use quicraft::proto::lease::LeaseId;
+use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
+use quicraft::proto::users::{CertificateOwner, Revocation, UsersOp};
+use quicraft::raft::{EntryKind, Index, Term};
+use quicraft::store;
+use quicraft::wal::BatchBuilder;
+
+use crate::fixture::{
+    Cluster, HOUR_MS, LATER_MS, RECOVERY, START_MS, Storage, assert_contains, refusal, rows,
+};
+
+fn revision(number: u64) -> RecoveryTarget {
+    RecoveryTarget::Revision(Revision(number))
+}
+
+fn put_with_lease(cluster: &mut Cluster, key: &[u8], id: u64) {
+    cluster.write(Op::GrantLease { id: LeaseId(id), ttl_s: 60 });
+    let (value, lease) = (NewValue::Set(b"leased"), NewLease::Attach(LeaseId(id)));
+    cluster
+        .write(Op::Transact(Txn { steps: vec![Step::Put { key, value, lease, previous: false }] }));
+}
+
+#[test]
+fn every_revision_and_time_is_recovered_with_its_leases_and_users() {
+    for (_storage, target) in Storage::all() {
+        let mut cluster = Cluster::backed_up(1, &target);
+        let mut history = Vec::new();
+        for step in 1..=24_u64 {
+            cluster.now_ms += 700;
+            match step % 4 {
+                0 => put_with_lease(&mut cluster, &step.to_be_bytes(), step),
+                1 => cluster.write(Op::Users(UsersOp::AddRole { name: format!("role-{step}") })),
+                _ => {}
+            }
+            cluster.put_some(1);
+            let store = &cluster.store;
+            let state = (rows(store), store.leases(), store.users().roles.len());
+            history.push((cluster.now_ms, store.revision(), state));
+            if step % 2 == 0 {
+                cluster.archive(&target).unwrap();
+            }
+            if step % 9 == 0 {
+                cluster.back_up(&target).unwrap();
+            }
+        }
+        assert_eq!((cluster.store.leases(), cluster.store.users().roles.len()), (6, 6));
+        for (time_ms, revision, state) in history {
+            for point in [RecoveryTarget::Revision(revision), Time(time_ms), Time(time_ms + 709)] {
+                let store = target.recover(point, &RECOVERY).unwrap().store;
+                assert_eq!(
+                    (rows(&store), store.leases(), store.users().roles.len()),
+                    state,
+                    "{point}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn a_revision_in_the_middle_of_a_lease_expiry_is_recovered() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    (1..=3).for_each(|id| put_with_lease(&mut cluster, &[id], id.into()));
+    let before = cluster.store.revision().0;
+    cluster.apply(&Command::ExpireLeases { ids: [9, 1, 2, 3].map(LeaseId).into() });
+    cluster.archive(&target).unwrap();
+    for expired in 0..=3 {
+        let store = target.recover(revision(before + expired), &RECOVERY).unwrap().store;
+        assert_eq!((store.revision().0, store.keys()), (before + expired, 4 - expired));
+    }
+}
+
+#[test]
+fn entries_that_were_archived_after_an_outage_keep_their_times() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    // Log time is a day behind the wall clock, as after an earlier outage.
+    let write_next_second = |cluster: &mut Cluster| {
+        cluster.now_ms += 1000;
+        cluster.apply(&Command::Clock { now_ms: cluster.now_ms - 24 * HOUR_MS });
+        cluster.put_some(1);
+        (cluster.now_ms, cluster.store.revision())
+    };
+    write_next_second(&mut cluster);
+    cluster.archive(&target).unwrap();
+    let first = cluster.index() + 1;
+    let writes: Vec<_> = (0..4).map(|_| write_next_second(&mut cluster)).collect();
+    let last = cluster.store.revision();
+    cluster.now_ms += HOUR_MS;
+    cluster.term = Term(2);
+    cluster.put_some(1);
+    let late = Segment { marks: Vec::new(), ..cluster.segment(first, cluster.index()) };
+    target.upload_segment(&cluster.timeline, &late).unwrap();
+    let revision_at = |time_ms| target.recover(Time(time_ms), &RECOVERY).unwrap().store.revision();
+    for (time_ms, revision) in writes {
+        assert!(revision_at(time_ms - 11) < revision && revision_at(time_ms + 2000) >= revision);
+    }
+    assert_eq!(revision_at(cluster.now_ms - 20), last);
+}
+
+#[test]
+fn a_corrupt_newest_backup_is_reported_and_replaced_by_its_predecessor_and_the_archive() {
+    let damages: [fn(&Storage, &str, &str); 4] = [
+        |storage, snapshot, _| storage.flip_bit(snapshot),
+        |storage, snapshot, _| storage.edit(snapshot, Vec::clear),
+        |storage, snapshot, _| storage.delete(snapshot),
+        |storage, _, manifest| storage.flip_bit(manifest),
+    ];
+    for damage in damages {
+        for (storage, target) in Storage::all() {
+            let mut cluster = Cluster::backed_up(1, &target);
+            cluster.put_archived(3, &target);
+            let newest = cluster.back_up(&target).unwrap();
+            cluster.put_archived(2, &target);
+            damage(&storage, &storage.find(".snap")[1], &storage.find(".json")[1]);
+            let recovered = cluster.assert_recoverable(&target);
+            assert_eq!((recovered.replayed, recovered.warnings.len()), (5, 1));
+            assert_contains(&recovered.warnings[0], &newest.name);
+            assert_contains(&recovered.warnings[0], "using the backup from 2026-01-01T00:00:00");
+            let verified = target.verify(&cluster.timeline).unwrap();
+            assert_eq!((verified.backups, verified.segments, verified.problems.len()), (1, 2, 1));
+        }
+    }
+}
+
+#[test]
+fn an_older_state_is_not_silently_restored_in_place_of_a_corrupt_backup() {
+    let (storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    cluster.put_some(3);
+    cluster.back_up(&target).unwrap();
+    storage.flip_bit(&storage.find(".snap")[1]);
+    let message = refusal(&target, Latest);
+    assert_contains(&message, "is corrupt");
+    assert!(message.ends_with("restore it with --revision 2"), "{message}");
+    assert_eq!(target.recover(revision(2), &RECOVERY).unwrap().store.keys(), 1);
+    storage.flip_bit(&storage.find(".snap")[0]);
+    assert_contains(refusal(&target, Latest), "no backup before the recovery target is intact");
+}
+
+#[test]
+fn a_gap_is_refused_by_name() {
+    for damage in [Storage::delete, Storage::flip_bit] {
+        for (storage, target) in Storage::all() {
+            let mut cluster = Cluster::backed_up(1, &target);
+            cluster.put_archived(2, &target);
+            let before_gap = cluster.now_ms;
+            (0..2).for_each(|_| cluster.put_archived(2, &target));
+            damage(&storage, &storage.find(".seg")[1]);
+            for point in [Latest, Time(before_gap + 15), Time(cluster.now_ms), revision(5)] {
+                let message = refusal(&target, point);
+                assert_contains(&message, "log entries 6 to 7 are missing");
+                assert!(message.ends_with("restore it with --revision 4"), "{message}");
+            }
+            for point in [Time(before_gap), revision(4)] {
+                assert_eq!(target.recover(point, &RECOVERY).unwrap().store.revision(), Revision(4));
+            }
+            let problems = target.verify(&cluster.timeline).unwrap().problems;
+            assert_contains(problems.last().unwrap(), "log entries 6 to 7 are missing");
+            cluster.back_up(&target).unwrap();
+            assert_contains(refusal(&target, revision(5)), "after the gap with --revision 8");
+            cluster.assert_recoverable(&target);
+        }
+    }
+}
+
+#[test]
+fn a_point_outside_the_archive_names_the_nearest_one() {
+    let (_storage, target) = Storage::directory();
+    assert_contains(refusal(&target, Latest), "contains no backups");
+    let mut cluster = Cluster::backed_up(1, &target);
+    cluster.put_archived(2, &target);
+    for point in [Time(START_MS), revision(1)] {
+        assert_contains(refusal(&target, point), "--at 2026-01-01T00:00:00.030Z or --revision 2");
+    }
+    assert_contains(refusal(&target, Time(LATER_MS + 1)), "is in the future");
+    assert_contains(refusal(&target, revision(5)), "the latest possible recovery is --revision 4");
+    let idle = target.recover(Time(START_MS + HOUR_MS), &RECOVERY).unwrap();
+    assert_contains(&idle.warnings[0], "the archive ends at 2026-01-01T00:00:00.050Z");
+}
+
+#[test]
+fn several_clusters_in_one_target_need_a_choice_that_works_as_printed() {
+    for (storage, target) in Storage::all() {
+        target.prepare(&Cluster::new(99).timeline).unwrap();
+        let mut clusters = [1, 2].map(|id| Cluster::backed_up(id, &target));
+        clusters.iter_mut().for_each(|cluster| cluster.put_archived(2, &target));
+        let message = refusal(&target, Latest);
+        let choices: Vec<_> = message.lines().skip(1).collect();
+        assert_eq!(choices.len(), 2, "{message}");
+        for (line, cluster) in choices.into_iter().zip(&clusters) {
+            cluster.assert_recoverable(&storage.open(line.split_whitespace().next().unwrap()));
+        }
+    }
+}
+
+#[test]
+fn a_restored_cluster_continues_its_parent_unless_the_parent_is_still_running() {
+    let (_storage, target) = Storage::directory();
+    let mut old = Cluster::backed_up(2, &target);
+    old.put_archived(2, &target);
+    let mut new = Cluster::new(1);
+    (new.parent, new.now_ms) = (Some(2), START_MS + HOUR_MS);
+    target.prepare(&new.timeline).unwrap();
+    new.put_some(20);
+    new.back_up(&target).unwrap();
+    new.assert_recoverable(&target);
+    let earlier = target.recover(Time(old.now_ms), &RECOVERY).unwrap();
+    assert_eq!(rows(&earlier.store), rows(&old.store));
+    assert_eq!(earlier.highest_revision, new.store.revision());
+    old.now_ms = new.now_ms;
+    old.put_archived(1, &target);
+    assert_contains(refusal(&target, Latest), "several clusters");
+}
+
+#[test]
+fn entries_of_a_copied_cluster_or_a_newer_version_are_refused() {
+    let (storage, target) = Storage::directory();
+    let cluster = Cluster::backed_up(1, &target);
+    let mut copy = Cluster::new(3);
+    copy.put_some(2);
+    target.upload_segment(&cluster.timeline, &copy.segment(4, 4)).unwrap();
+    assert_contains(refusal(&target, Latest), "the state hash differs at log entry 4");
+    storage.delete(&storage.find(".seg")[0]);
+    let mut builder = BatchBuilder::new(Index(4));
+    builder.push(Term(1), EntryKind::Command, &[0, 0, 0, 0, 0, 0, 0, 0, 99]);
+    let unknown = Segment { batches: vec![builder.finish()], ..copy.segment(4, 4) };
+    target.upload_segment(&cluster.timeline, &unknown).unwrap();
+    assert_contains(refusal(&target, Latest), "upgrade quicraft");
+}
+
+#[test]
+fn revocations_after_a_backup_are_found_beyond_a_gap() {
+    let (storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    let backup = cluster.back_up(&target).unwrap();
+    cluster.put_archived(1, &target);
+    storage.delete(&storage.find(".seg")[0]);
+    let owner = CertificateOwner { is_node: false, name: "app".to_owned() };
+    let revocation = Revocation { before_ms: 1, until_ms: 2 };
+    cluster.write(Op::Users(UsersOp::RevokeCertificates { owner: owner.clone(), revocation }));
+    cluster.put_archived(1, &target);
+    assert_eq!(target.revocations_after(&backup).unwrap(), [(owner, revocation)]);
+}
+
+#[test]
+fn replay_compacts_memory_to_stay_within_the_limit() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    for round in 0..12_u8 {
+        for key in 0..64_u8 {
+            cluster.write(Op::Put { key: &[key], value: &[round; 32 << 10] });
+        }
+        cluster.apply(&Command::Compact { below: cluster.store.revision().0 });
+        cluster.archive(&target).unwrap();
+    }
+    let recover_within = |store_bytes_max: u64| {
+        let store = store::Options { split_bytes_max: store_bytes_max / 4 * 5, ..RECOVERY.store };
+        target.recover(Latest, &RecoveryOptions { store, store_bytes_max, ..RECOVERY })
+    };
+    let store = recover_within(8 << 20).unwrap().store;
+    assert!(cluster.store.bytes() > 24 << 20 && store.bytes() + store.retired_bytes() < 10 << 20);
+    assert!(rows(&store) == rows(&cluster.store));
+    assert_contains(recover_within(2 << 20).map(drop).unwrap_err(), "raise store_max");
+}
