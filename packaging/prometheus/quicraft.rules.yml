@@ -145,3 +145,13 @@ groups:
           summary: "the nodes of {{ $labels.job }} run {{ $value }} different versions"
           description: "A rolling upgrade was started but not completed."
           runbook: docs/alerts/VersionSkew.md
+
+      - alert: BackupFailing
+        expr: max by (job) (quicraft_finding{name=~"archive_behind|backup_overdue"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "the backups of {{ $labels.job }} are failing"
+          description: "Recent writes are not archived, or a full backup is overdue."
+          runbook: docs/alerts/BackupFailing.md

@@ -181,3 +181,18 @@ tests:
           - {labels: '{alertname="LeaderFlapping"}', value: 1}
           - {labels: '{alertname="VersionSkew"}', value: 1}
           - {labels: '{alertname="WatchSlow"}', value: 1}
+
+  - name: failing backups, but not the old backup of an idle cluster
+    interval: 1m
+    input_series:
+      - series: quicraft_finding{job="quicraft", instance="n1", name="archive_behind"}
+        values: "0 1x10"
+      - series: quicraft_finding{job="idle", instance="i1", name="backups"}
+        values: "1x11"
+      - series: quicraft_backup_age_seconds{job="idle", instance="i1"}
+        values: "864000+60x11"
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="BackupFailing", job="quicraft"}', value: 1}

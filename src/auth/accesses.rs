@@ -1,6 +1,7 @@
 //! Lists the accesses (an action and a key range) that each type of request must be authorized for.
 
 use super::{Access, Verb};
+use crate::proto::backup::BackupRequest;
 use crate::proto::certificates::{AuthorityStep, CertificateRequest};
 use crate::proto::command::{Command, Op};
 use crate::proto::inspect::Inspect;
@@ -75,12 +76,14 @@ pub fn of_inspect(request: &Inspect) -> Access<'static> {
         | Inspect::Metrics
         | Inspect::Facts
         | Inspect::Migration
+        | Inspect::Backup(BackupRequest::Identity)
         | Inspect::Certificates(
             CertificateRequest::Renew { .. } | CertificateRequest::Authority(AuthorityStep::Status),
         ) => Verb::Status,
         Inspect::LogLevel { .. }
         | Inspect::Report
         | Inspect::Invite { .. }
+        | Inspect::Backup(_)
         | Inspect::Certificates(_) => Verb::Manage,
         Inspect::DialBack { .. } => Verb::Join,
     })

@@ -65,8 +65,11 @@ enum Command {
     /// Inspect or salvage the write-ahead log (WAL) of a stopped node
     #[command(subcommand)]
     Log(host::log::LogCommand),
-    /// Back up and restore a cluster
-    #[command(subcommand, alias = "backup")]
+    /// Schedule, list and verify backups
+    #[command(subcommand)]
+    Backup(admin::backup::BackupCommand),
+    /// Save, inspect and restore backup files
+    #[command(subcommand)]
     Snapshot(admin::snapshot::SnapshotCommand),
     /// Print a shell completion script
     Completion {
@@ -162,6 +165,7 @@ pub fn main() -> ExitCode {
                 Err(failure) => Err(failure),
             },
             Command::Log(command) => host::log::run(&command),
+            Command::Backup(command) => admin::backup::run(command),
             Command::Snapshot(command) => admin::snapshot::run(command),
             Command::Completion { shell } => completion(shell),
             Command::Man { dir } => console::man::write(self::definition(), &dir),
@@ -196,7 +200,7 @@ pub fn definition() -> clap::Command {
             None => command,
         }
     });
-    console::overview::add_to(console::examples::add_to(definition))
+    console::overview::add_to(admin::backup::hide_aliases(console::examples::add_to(definition)))
 }
 
 /// Moves connection and output flags that precede the command to after it, where clap expects them:

@@ -26,6 +26,7 @@ use crate::task::Boxed;
 
 #[cfg(feature = "server")]
 use crate::proto::{
+    backup::BackupRequest,
     certificates::{CertificateRequest, TokenInfo},
     client::ClusterFingerprint,
     users::CertificateOwner,
@@ -464,6 +465,20 @@ impl Client {
         let mut all = pending.join_all().await;
         all.sort_by_key(|(index, _)| *index);
         all.into_iter().map(|(_, result)| result).collect()
+    }
+
+    /// Sends a backup request to a member, or else to the leader, and decodes the reply.
+    ///
+    /// # Errors
+    /// As [`Client::manage`].
+    pub(crate) async fn manage_backups<T: DeserializeOwned>(
+        &self,
+        member: Option<u64>,
+        request: BackupRequest,
+    ) -> Result<T, Error> {
+        let to = member.map_or(Target::Leader, Target::Node);
+        let request = Inspect::Backup(request);
+        self.request(FrameKind::Inspect, to, &request, "a backup request", json_file).await
     }
 
     /// Renews this client's certificate. Returns the trusted CAs and the new certificate.

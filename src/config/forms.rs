@@ -282,6 +282,9 @@ pub const TIMEOUT_OR_ZERO: Bounds<Duration> = time(Duration::ZERO, WAIT_MAX);
 pub const LEASE_TTL: Bounds<Duration> =
     time(Duration::from_secs(LEASE_TTL_S_MIN), Duration::from_secs(100 * YEAR_S));
 const YEAR_S: u64 = 31_557_600;
+/// The interval between scheduled full backups.
+pub const BACKUP_INTERVAL: Bounds<Duration> =
+    time(Duration::from_secs(1), Duration::from_secs(YEAR_S));
 /// The size of a value.
 pub const VALUE_SIZE: Bounds<usize> = size(0, VALUE_BYTES_CEILING);
 

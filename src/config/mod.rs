@@ -42,8 +42,8 @@ use crate::text_input::{self, SETTINGS_BYTES_MAX};
 use crate::{diagnostics, disk};
 
 pub use forms::{
-    Bounds, LEASE_TTL, REVISION, SKIPPED_REVISIONS, TIMEOUT, TIMEOUT_OR_ZERO, VALUE_SIZE,
-    ValueFormat, count, size,
+    BACKUP_INTERVAL, Bounds, LEASE_TTL, REVISION, SKIPPED_REVISIONS, TIMEOUT, TIMEOUT_OR_ZERO,
+    VALUE_SIZE, ValueFormat, count, size,
 };
 pub use forms::{parse_size, parse_time, show_size};
 pub use keys::{KEYS, Key, MEMORY_BYTES_MIN};

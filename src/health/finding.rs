@@ -61,6 +61,16 @@ pub enum Name {
     LinkDown,
     /// A node's machine does not have the node's configured address.
     AddressLost,
+    /// Backups are scheduled. States the age of the last one and the archive's lag.
+    Backups,
+    /// The backup archive lacks recent writes.
+    ArchiveBehind,
+    /// A full backup is failing or late.
+    BackupOverdue,
+    /// A member cannot use the backup target, so it cannot become the uploader.
+    BackupTargetUnusable,
+    /// A restored cluster does not follow the backup schedule that it inherited.
+    BackupsSuspended,
 }
 
 impl Name {
@@ -103,6 +113,11 @@ impl Name {
             Name::Rejected => ("turned_away", "tune.md"),
             Name::LinkDown => ("link_down", "recover.md#nodes-cannot-reach-each-other"),
             Name::AddressLost => ("address_lost", "operate.md#change-a-nodes-address"),
+            Name::Backups => ("backups", "backup.md"),
+            Name::ArchiveBehind => ("archive_behind", "alerts/BackupFailing.md"),
+            Name::BackupOverdue => ("backup_overdue", "alerts/BackupFailing.md"),
+            Name::BackupTargetUnusable => ("backup_target_unusable", "alerts/BackupFailing.md"),
+            Name::BackupsSuspended => ("backups_suspended", "backup.md#after-a-restore"),
         }
     }
 

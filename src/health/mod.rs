@@ -24,6 +24,7 @@
 //! `server`, `client` and `cli` collect the facts. The readiness of a single node is checked in
 //! `server/monitoring/checks.rs`.
 
+mod backups;
 mod cluster;
 mod facts;
 mod finding;
@@ -36,6 +37,7 @@ mod restart_hint;
 mod tests;
 
 pub use crate::proto::report::{Finding, Severity};
+pub use backups::{BackupReports, BackupStatus};
 pub use facts::{ClusterState, MemberView, Unreachable};
 pub use finding::Name;
 pub use quorum::WriteAvailability;
@@ -57,6 +59,8 @@ pub struct Evaluation {
     pub tolerance: usize,
     /// The findings, most urgent first.
     pub findings: Vec<Finding>,
+    /// The state of the scheduled backups; `None` if there is no schedule.
+    pub backup: Option<BackupStatus>,
 }
 
 /// Evaluates cluster health from the members' reports.
@@ -67,9 +71,12 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
     findings.extend(links::findings(facts, &quorum, &findings));
     findings.extend(resources::findings(facts, &quorum));
     findings.extend(cluster::symptoms(facts, &quorum));
-    if findings.iter().all(|finding| finding.severity >= Severity::Notice) {
+    let backups = BackupReports::of(facts);
+    let of_backups = backups.as_ref().map(BackupReports::findings).unwrap_or_default();
+    if findings.iter().chain(&of_backups).all(|finding| finding.severity >= Severity::Notice) {
         findings.push(cluster::healthy(facts, &quorum));
     }
+    findings.extend(of_backups);
     // Remove duplicates: every node reports the expiry of the same CA.
     let mut seen = Vec::new();
     findings.retain(|finding| {
@@ -85,6 +92,7 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
         can_elect: quorum.available(facts) >= quorum.size(),
         tolerance: quorum.tolerance(),
         findings,
+        backup: backups.as_ref().map(BackupReports::status),
     }
 }
 

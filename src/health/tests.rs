@@ -1,5 +1,6 @@
 //! Tests the findings that various cluster states produce.
 
+mod backups;
 mod links;
 mod states;
 

@@ -418,7 +418,8 @@ impl Node {
     }
 
     /// The index after which the log is kept, up to a size limit, so that lagging followers need no
-    /// snapshot. Counts live followers, and a follower that is still loading a snapshot.
+    /// snapshot. Counts live followers, a follower that is still loading a snapshot, and the backup
+    /// archive.
     fn retain_log_after(&self) -> Index {
         let entries = self.log.last_index().0 - self.log.base().0.0;
         let is_long = entries / LAGGING_LOG_MAX > self.settings.memory.snapshot_entries
@@ -426,7 +427,8 @@ impl Node {
         let followers = self.raft.followers().into_iter();
         let followers = followers.filter(|it| it.is_alive).map(|it| it.match_index);
         let starting = self.snapshots.sent.map(|(index, _)| index);
-        let needed = followers.chain(starting).filter(|_| !is_long).min();
+        let archive = self.archive_needs_after(self.snapshot_interval());
+        let needed = followers.chain(starting).chain(archive).filter(|_| !is_long).min();
         needed.unwrap_or(Index(u64::MAX))
     }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::archive::ArchiveHold;
 use super::divergence::Divergence;
 use super::{ClientIdentity, Responder};
 use crate::proto::client::Manage;
@@ -56,6 +57,8 @@ pub struct Input {
     pub snapshots_sent: Vec<(NodeId, SendResult)>,
     /// Whether the newest snapshot was found corrupt while it was being read for a client.
     pub snapshot_is_corrupt: bool,
+    /// A change to the part of the log that the backup archive still needs.
+    pub archive_hold: Option<ArchiveHold>,
     /// Snapshots received from a leader.
     pub snapshots_received: Vec<ReceivedSnapshot>,
     /// Requests a leadership transfer because this node is shutting down.
@@ -130,6 +133,8 @@ pub enum RequestBody {
     FetchRange(FetchRange),
     /// Requests a snapshot to replace a peer's corrupt one. Unlike `Snapshot`, it needs no leader.
     FetchSnapshot(FetchSnapshot),
+    /// Requests applied entries for the backup archive.
+    Committed { after: Index, bytes_max: usize },
     /// A lease query or keep-alive. A follower forwards it to the leader.
     Lease {
         request: LeaseRequest,

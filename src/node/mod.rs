@@ -16,6 +16,7 @@
 mod addresses;
 mod admission;
 mod apply;
+mod archive;
 mod authorization;
 mod checkpoints;
 mod cluster_limits;
@@ -43,6 +44,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub use addresses::Peer;
 pub use admission::{Admission, PeerRejection};
+pub use archive::{ArchiveHold, CommittedEntries};
 pub use authorization::{ClientIdentity, Origin, permissions_of};
 pub use divergence::Divergence;
 pub use error::Error;
@@ -122,6 +124,7 @@ pub struct Node {
     disk_space: DiskSpace,
     disk_usage: DiskUsage,
     limits: ClusterLimits,
+    archive_hold: ArchiveHold,
     outcomes: Outcomes,
     leader_transfer: LeaderTransfer,
     commit_marks: CommitMarks,
@@ -168,6 +171,7 @@ impl Node {
             self.step(Event::SnapshotSent { to, index }, None, output);
         }
         self.snapshots.is_corrupt |= std::mem::take(&mut input.snapshot_is_corrupt);
+        self.archive_hold = input.archive_hold.take().unwrap_or(self.archive_hold);
         self.snapshots.queue_compacted(&mut input.compacted);
         for checkpoint in input.checkpoints.drain(..) {
             self.on_checkpoint(checkpoint, output);

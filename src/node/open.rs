@@ -98,7 +98,10 @@ pub fn open(mut options: OpenOptions) -> Result<Opening, Error> {
         Err(store::Error::Disk(error)) if error.is_not_found() => Vec::new(),
         listed => listed?,
     };
-    let covered = snapshots.first().map_or(Index(0), |(index, _)| *index);
+    // The backup archive may still need entries that the snapshot covers.
+    let is_archived = |path: &Path| dir.has_backup_schedule(path).unwrap_or(false);
+    let skippable = snapshots.first().filter(|(_, path)| !is_archived(path));
+    let covered = skippable.map_or(Index(0), |(index, _)| *index);
     if let Some((_, newest)) = snapshots.first() {
         // Ignore errors here: they are reported when the snapshot is loaded.
         options.disk.announce(&|| dir.total_bytes(newest).unwrap_or(0));
@@ -328,6 +331,7 @@ fn assemble(
         disk_space: wal::DiskSpace::Available,
         disk_usage: DiskUsage::default(),
         limits: ClusterLimits::default(),
+        archive_hold: super::ArchiveHold::default(),
         outcomes: Outcomes::default(),
         leader_transfer: LeaderTransfer::default(),
     }

@@ -162,6 +162,9 @@ impl Node {
                 RequestBody::FetchSnapshot(want) => {
                     self.snapshots.request(responder, want.at_least);
                 }
+                RequestBody::Committed { after, bytes_max } => {
+                    responder.respond(Response::Committed(self.committed_after(after, bytes_max)));
+                }
                 RequestBody::Lease { .. } if self.remote_leader().is_some() => {
                     responder.refuse(self.not_leader());
                 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, oneshot};
 
+use super::archive::CommittedEntries;
 use crate::lock::Mutex;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Outcome, Revision};
@@ -33,6 +34,8 @@ pub enum Response {
     Fetched(Option<Batch>),
     /// The keys that a peer requested to repair its snapshot, if this node has them.
     Exported(Option<Box<Export>>),
+    /// Applied entries for the backup archive.
+    Committed(CommittedEntries),
     /// The response to a lease query. A keep-alive gets `Applied` instead.
     Lease(LeaseReply),
     /// The request was rejected.

@@ -40,6 +40,8 @@ pub struct Stats {
     pub waits_for_space: bool,
     /// Milliseconds for which readers have held replaced store memory that the node needs.
     pub pinned_ms: u64,
+    /// The index that precedes the first entry in the WAL.
+    pub log_base: u64,
 }
 
 /// Counts of client writes by outcome since startup.
@@ -66,6 +68,7 @@ impl Node {
             store_bytes_needed: self.store_bytes_needed(),
             waits_for_space: self.disk_space == DiskSpace::Exhausted,
             pinned_ms: u64::from(self.pinned_ticks()) * TICK_MS,
+            log_base: self.log.base().0.0,
         }
     }
 

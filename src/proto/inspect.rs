@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::BackupRequest;
 use super::certificates::CertificateRequest;
 
 /// A request that one specific node handles.
@@ -57,6 +58,8 @@ pub enum Inspect {
     /// Requests the state of the cluster's migration from etcd, as a report of one file that
     /// contains a [`MigrationStatus`](super::migration::MigrationStatus) or `null` as JSON.
     Migration,
+    /// A request that manages scheduled backups.
+    Backup(BackupRequest),
 }
 
 /// The name of the check that a joining node is reachable at its peer address.

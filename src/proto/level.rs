@@ -33,6 +33,8 @@ pub const RESOURCES: Level = Level(8);
 pub const MUTUAL_REPAIR: Level = Level(8);
 /// The first level at which a backup file may end with a label.
 pub const LABELS: Level = Level(8);
+/// The first level with a replicated backup schedule.
+pub const BACKUPS: Level = Level(8);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +77,7 @@ pub fn needed(command: &Command<'_>) -> Level {
                 UsersOp::RevokeCertificates { .. } | UsersOp::Invite { .. } | UsersOp::Admit { .. },
             ) => Level(3),
             Op::Users(UsersOp::InviteBy { .. } | UsersOp::RevokeInvitation { .. }) => AUTHORIZATION,
+            Op::Users(UsersOp::SetBackupSchedule(_)) => BACKUPS,
             Op::Users(_) => Level(1),
             Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),

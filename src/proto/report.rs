@@ -6,6 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::backup::BackupReport;
 use super::status::Status;
 
 /// A request for a node's report.
@@ -69,6 +70,8 @@ pub struct Report {
     pub lost_address: Option<String>,
     /// The node's view of the other members; `None` from older versions.
     pub peers: Option<Vec<Peer>>,
+    /// The node's view of the scheduled backups; `None` if there is no schedule.
+    pub backup: Option<BackupReport>,
     /// The node's evaluation of cluster health, most urgent first.
     pub findings: Vec<Finding>,
 }

@@ -1,5 +1,5 @@
 //! Replicated access control state: etcd users, roles, permissions, alarms and client URLs, as well
-//! as join tokens and certificate revocations.
+//! as join tokens, certificate revocations and the backup schedule.
 //!
 //! Passwords and tokens never enter the Raft log: a node hashes them first.
 
@@ -9,6 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::backup::Schedule;
 use super::range::{End, KeyRange};
 
 /// The name of the etcd root user and of the root role.
@@ -137,6 +138,8 @@ pub enum UsersOp {
         /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
     },
+    /// Replaces the backup schedule.
+    SetBackupSchedule(Box<Schedule>),
 }
 
 /// The replicated state of a join token.
@@ -173,6 +176,7 @@ impl UsersOp {
             self,
             UsersOp::SetAlarm { .. }
                 | UsersOp::SetUrl { .. }
+                | UsersOp::SetBackupSchedule(_)
                 | UsersOp::AddToken { .. }
                 | UsersOp::RevokeCertificates { .. }
                 | UsersOp::Invite { .. }

@@ -9,7 +9,8 @@
 //!
 //! `lifecycle` runs the node, `clients` handles client requests, `peers` manages peer connections,
 //! and `members` handles joining. `limits` bounds resource use, `monitoring` collects statistics,
-//! and `health` evaluates them. A follower redirects clients to the leader.
+//! and `health` evaluates them. `backups` runs scheduled backups. A follower redirects clients to
+//! the leader.
 //!
 //! # Invariants
 //!
@@ -19,6 +20,7 @@
 //! - Permissions are decided only in [`crate::auth`].
 
 mod activity;
+mod backups;
 mod certificate_hosts;
 mod certificates;
 mod clients;
@@ -41,6 +43,7 @@ mod tests;
 mod tokens;
 
 pub use activity::{Activity, Phase, RecoveryProgress};
+pub use backups::chunk_reader::ChunkReader;
 pub use clients::caller::{Caller, Encoder, RequestBatch};
 pub use clients::certificates::StreamGrant;
 pub use clients::retry::retry_until;

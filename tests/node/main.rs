@@ -1,5 +1,6 @@
 //! Tests of complete nodes without threads, network or clock, on disks that lose unsynced writes.
 
+mod archive;
 mod authorization;
 mod capacity;
 mod cluster;

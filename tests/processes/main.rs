@@ -10,6 +10,7 @@ mod harness;
 
 mod address_reuse;
 mod addresses;
+mod backups;
 mod bench;
 mod ca_rotation;
 mod certificate_repair;
@@ -50,6 +51,7 @@ mod minority;
 mod namespaces;
 mod operations;
 mod partitions;
+mod point_in_time;
 mod protocol_versions;
 mod quorum_loss;
 mod restore;

@@ -1,6 +1,7 @@
 //! Provokes errors, runs the commands that they print, and checks that the commands help.
 //! `coverage` requires the form of every such command to appear in this file or in a submodule.
 
+mod backups;
 mod cli;
 
 use std::fs;

@@ -2,6 +2,7 @@
 //! from the reports of a real cluster, after a change to one report.
 
 use quicraft::health::{ClusterState, MemberView, Unreachable, evaluate};
+use quicraft::proto::backup::BackupReport;
 use quicraft::proto::report::{Failure, Report};
 
 use crate::deployment::Deployment;
@@ -32,6 +33,10 @@ const CASES: &[Case] = &[
     ("snapshot_fails: n3's snapshots…", |n3| {
         report(n3).snapshot_failure = Some(Failure::default());
     }),
+    ("archive_behind: The backup archive is 60 s behind…", |n3| backup(n3).lag_ms = Some(60_000)),
+    ("backup_overdue: A full backup…", |n3| backup(n3).due_ms = Some(3_600_000)),
+    ("backup_target_unusable: n3 cannot…", |n3| backup(n3).target_error = Some(String::new())),
+    ("backups_suspended: Backups are suspended…", |n3| backup(n3).is_suspended = true),
     ("too_small: n3 is too small…", |n3| report(n3).store_bytes_needed = Some(1 << 40)),
     ("data_differs: n3's data…", |n3| report(n3).is_corrupt = true),
     ("certificate_expired: the CA's certificate…", |n3| {
@@ -48,6 +53,12 @@ const CLUSTER_CASES: &[Case] =
 
 fn report(view: &mut MemberView) -> &mut Report {
     view.report.as_mut().unwrap()
+}
+
+/// Gives a member a backup schedule, and makes it the most advanced member.
+fn backup(view: &mut MemberView) -> &mut BackupReport {
+    report(view).status.applied_index += 1000;
+    report(view).backup.insert(BackupReport::default())
 }
 
 async fn the_commands_of_rare_findings_work(bootstrap: Bootstrap) {

@@ -118,6 +118,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "clients",
             "health",
             "peers",
+            "backups",
             "lifecycle",
         ],
     ),

@@ -182,6 +182,7 @@ fn add_storage(families: &mut Families, service: &Service, status: &Status) {
     add_store(families, service, status);
     add_disk(families, service, status);
     add_snapshots(families, service, status);
+    add_backups(families, service);
 }
 
 fn add_store(families: &mut Families, service: &Service, status: &Status) {
@@ -228,6 +229,15 @@ fn add_snapshots(families: &mut Families, service: &Service, status: &Status) {
         .set(["lost"], events.snapshots_failed.get())
         .set(["no_room"], events.snapshots_no_space.get())
         .set(["received"], events.snapshots_received.get());
+}
+
+fn add_backups(families: &mut Families, service: &Service) {
+    let backup = service.monitoring.findings.newest().backup.filter(|it| !it.suspended);
+    families.set("quicraft_backup_enabled", backup.is_some());
+    let age_ms = backup.as_ref().and_then(|backup| backup.last_backup_age_ms);
+    families.set_known("quicraft_backup_age_seconds", age_ms.map(Duration::from_millis));
+    let lag = backup.map(|backup| Duration::from_millis(backup.archive_lag_ms));
+    families.set_known("quicraft_backup_archive_lag_seconds", lag);
 }
 
 fn add_clients(families: &mut Families, service: &Service, status: &Status) {

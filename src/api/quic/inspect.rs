@@ -80,6 +80,9 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
             });
         }
         Inspect::Certificates(request) => respond_to_certificates(number, request, stream),
+        Inspect::Backup(request) => send_later(number, stream, async move {
+            Ok(vec![json("backup.json", &service.manage_backups(&caller, request).await?)])
+        }),
     }
     Ok(())
 }

@@ -433,7 +433,10 @@ fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
         match response {
             Response::Applied(_) | Response::Managed(_) => {}
             // These response types never arrive here: the requesting task awaits them directly.
-            Response::Snapshot(_) | Response::Fetched(_) | Response::Exported(_) => {}
+            Response::Snapshot(_)
+            | Response::Fetched(_)
+            | Response::Exported(_)
+            | Response::Committed(_) => {}
             Response::Lease(found) => stream.finish(number, Op::Write, Some(Reply::Lease(found))),
             Response::ReadView(view) => match stream.take_waiting(number) {
                 Some(gets) => {

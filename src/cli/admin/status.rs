@@ -183,6 +183,7 @@ fn json_nodes(facts: &ClusterState, evaluation: &Evaluation) -> Json {
         "problem": evaluation.problem().map(|problem| &problem.text),
         "writes": evaluation.writes,
         "findings": evaluation.findings,
+        "backup": evaluation.backup,
         "nodes": nodes.collect::<Vec<_>>(),
     })
 }

@@ -14,7 +14,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Coordination", &["lease", "lock", "elect"]),
     ("Cluster", &["cluster", "node", "etcd", "member", "transfer"]),
     ("Security", &["token", "login", "cert", "ca"]),
-    ("Backup", &["snapshot", "export", "import", "migrate"]),
+    ("Backup", &["backup", "snapshot", "export", "import", "migrate"]),
     ("Diagnostics", &["status", "health", "ui", "log-level", "debug", "log", "bench"]),
     ("Other", &["completion"]),
 ];

@@ -60,6 +60,7 @@ impl Service {
             recorder: Recorder::default(),
             trends: Trends::default(),
             findings: Findings::default(),
+            backups: Default::default(),
             start: overview.start.clone(),
             started: Instant::now(),
             lost_address: Mutex::default(),

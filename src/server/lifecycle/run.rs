@@ -18,6 +18,7 @@ use crate::node::run::Threads;
 use crate::node::{Admission, Node, Opened, Opening, Promise};
 use crate::quic::Keyring;
 use crate::raft::DataId;
+use crate::server::backups;
 use crate::server::clients::urls;
 use crate::server::health::evaluation;
 use crate::server::limits::ports::Ports;
@@ -147,11 +148,12 @@ fn spawn_background(
     certificates: Boxed<'static, ()>,
     own: &Member,
 ) -> JoinSet<()> {
-    let work: [Boxed<'static, ()>; 5] = [
+    let work: [Boxed<'static, ()>; 6] = [
         certificates,
         Box::pin(addresses::watch_own(Arc::clone(service), own.clone())),
         Box::pin(housekeeping(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),
+        Box::pin(backups::run(Arc::clone(service))),
         Box::pin(evaluation::run(Arc::clone(service), Arc::clone(&overview.finding_log))),
     ];
     work.into_iter().collect()

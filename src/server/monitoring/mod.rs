@@ -3,6 +3,7 @@
 //! `checks` implements the health probes. `slow` logs slow requests, using `timing` and `syncs`.
 //! `recorder` keeps the last 10 minutes of samples, and `trends` tracks ongoing problems.
 
+pub(super) mod backups;
 pub(super) mod checks;
 pub(super) mod findings;
 pub(super) mod recorder;
@@ -34,6 +35,8 @@ pub struct Monitoring {
     /// Durations of ongoing problems, for health evaluation.
     pub(crate) trends: trends::Trends,
     pub findings: findings::Findings,
+    /// The progress of the scheduled backups.
+    pub(crate) backups: backups::BackupProgress,
     /// How the process was started, for restart hints in health findings.
     pub(crate) start: Start,
     /// When the node began to accept peer connections.

@@ -129,6 +129,7 @@ impl Service {
             uptime_ms: Some(self.monitoring.started.elapsed().as_millis() as u64),
             lost_address: self.monitoring.lost_address.lock().clone(),
             peers: Some(self.peers(steady_ms)),
+            backup: self.monitoring.backups.report(numbers.log_base),
             findings: self.monitoring.findings.newest().findings,
         }
     }

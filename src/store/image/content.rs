@@ -201,6 +201,7 @@ pub(crate) fn state(
     if !users.enrollment.creators.is_empty() {
         state.push((Tag::TOKEN_CREATORS, encode(&users.enrollment.creators)));
     }
+    state.extend(users.backup.as_ref().map(|schedule| (Tag::BACKUP_SCHEDULE, encode(schedule))));
     state.push((Tag::HISTORY, encode(history)));
     state
 }

@@ -297,6 +297,7 @@ impl LoadedSnapshot {
             self.section(Tag::USERS),
             self.section(Tag::ENROLLMENT),
             self.section(Tag::TOKEN_CREATORS),
+            self.section(Tag::BACKUP_SCHEDULE),
         )?;
         if let Some(migration) = self.section(Tag::MIGRATION) {
             users.migration = Some(crate::proto::decode(migration, "migration").ok()?);

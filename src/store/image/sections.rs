@@ -21,6 +21,7 @@
 //! | `MIGR` | the state of the migration from etcd, in postcard; omitted if there has been none |
 //! | `NEWC` | certificate revocations and join tokens, in postcard; omitted if empty |
 //! | `TOKC` | the creators of the join tokens, in postcard; omitted if empty, as before feature level 8 |
+//! | `BKUP` | the backup schedule, in postcard; omitted if there is none, as before feature level 8 |
 //! | `HIST` | the marks that map times to revisions, in postcard |
 //! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
 //! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](super::shared::FileList) |
@@ -62,6 +63,7 @@ impl Tag {
     pub(crate) const MIGRATION: Tag = Tag(*b"MIGR");
     pub(crate) const ENROLLMENT: Tag = Tag(*b"NEWC");
     pub(crate) const TOKEN_CREATORS: Tag = Tag(*b"TOKC");
+    pub(crate) const BACKUP_SCHEDULE: Tag = Tag(*b"BKUP");
     pub(crate) const HISTORY: Tag = Tag(*b"HIST");
     pub(crate) const DEAD: Tag = Tag(*b"DEAD");
     pub(crate) const EXTENTS: Tag = Tag(*b"EXTE");
@@ -78,8 +80,15 @@ impl Tag {
     }
 
     fn is_known(self) -> bool {
-        let state =
-            [Tag::LEVEL, Tag::SESSIONS, Tag::ONCE, Tag::USERS, Tag::HISTORY, Tag::MIGRATION];
+        let state = [
+            Tag::LEVEL,
+            Tag::SESSIONS,
+            Tag::ONCE,
+            Tag::USERS,
+            Tag::HISTORY,
+            Tag::MIGRATION,
+            Tag::BACKUP_SCHEDULE,
+        ];
         let others =
             [Tag::LEASES, Tag::IMPLICIT_LEASES, Tag::ENROLLMENT, Tag::TOKEN_CREATORS, Tag::DEAD];
         let keys = [Tag::SHARDS, Tag::CHUNKS, Tag::RETAINED, Tag::EXTENTS, Tag::IMAGE, Tag::VALUES];

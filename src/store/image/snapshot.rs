@@ -124,6 +124,12 @@ impl Dir {
         Ok(input.read_level(&header)?.unwrap_or(Level::FIRST))
     }
 
+    /// Whether a snapshot contains a backup schedule. Reads only the header.
+    pub(crate) fn has_backup_schedule(&self, path: &Path) -> Result<bool, Error> {
+        let header = ImageReader::open(self, path)?.header()?;
+        Ok(header.sections.iter().any(|section| section.tag == Tag::BACKUP_SCHEDULE))
+    }
+
     /// The metadata of an already verified snapshot. Reads only the header.
     pub(crate) fn meta(&self, path: &Path) -> Result<SnapshotMeta, Error> {
         Ok(ImageReader::open(self, path)?.header()?.meta)

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::enrollment::Enrollment;
 use super::migration::Migration;
+use crate::proto::backup::{Schedule, TARGET_BYTES_MAX};
 use crate::proto::command::Outcome;
 use crate::proto::limits::{
     ALARMS_MAX, PERMISSIONS_MAX, ROLES_MAX, TOKENS_MAX, URL_BYTES_MAX, URLS_MAX, USERS_MAX,
@@ -47,6 +48,9 @@ pub struct Users {
     /// The join tokens and revocations, which snapshots store in a separate section.
     #[serde(skip)]
     pub enrollment: Enrollment,
+    /// The backup schedule, which snapshots store in a separate section.
+    #[serde(skip)]
+    pub backup: Option<Schedule>,
 }
 
 /// Maps an auth token's digest to its user and its creation sequence number.
@@ -81,6 +85,7 @@ impl Default for Users {
             next_token: 0,
             migration: None,
             enrollment: Enrollment::default(),
+            backup: None,
         }
     }
 }
@@ -91,11 +96,13 @@ impl Users {
         users: Option<&[u8]>,
         enrollment: Option<&[u8]>,
         creators: Option<&[u8]>,
+        backup: Option<&[u8]>,
     ) -> Option<Users> {
         let users: Users = users.map_or(Some(Users::default()), decode_exact)?;
         let enrollment = enrollment.map_or(Some(Enrollment::default()), decode_exact)?;
         let creators = creators.map_or(Some(BTreeMap::new()), decode_exact)?;
-        Some(Users { enrollment: Enrollment { creators, ..enrollment }, ..users })
+        let backup = backup.map_or(Some(None), |bytes| decode_exact(bytes).map(Some))?;
+        Some(Users { enrollment: Enrollment { creators, ..enrollment }, backup, ..users })
     }
 
     /// Applies an operation, and increments the auth revision if permissions changed.
@@ -130,6 +137,11 @@ impl Users {
     /// Revokes the auth tokens of all users.
     pub(crate) fn revoke_all_tokens(&mut self) {
         self.tokens.clear();
+    }
+
+    /// The backup schedule, if it is enabled.
+    pub fn backup_schedule(&self) -> Option<&Schedule> {
+        self.backup.as_ref().filter(|schedule| schedule.is_enabled)
     }
 
     pub fn is_root(&self, user: &str) -> bool {
@@ -202,6 +214,7 @@ impl Users {
             }
             UsersOp::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on)?,
             UsersOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
+            UsersOp::SetBackupSchedule(schedule) => self.set_backup(schedule)?,
             UsersOp::AddToken { user, digest } => self.add_token(user, *digest)?,
             UsersOp::RevokeCertificates { .. }
             | UsersOp::Invite { .. }
@@ -249,6 +262,14 @@ impl Users {
             check_capacity(self.urls.len(), URLS_MAX)?;
         }
         self.urls.insert(member, url.clone());
+        Ok(())
+    }
+
+    fn set_backup(&mut self, schedule: &Schedule) -> Result<(), UsersRefusal> {
+        if schedule.destination.target.len() > TARGET_BYTES_MAX {
+            return Err(UsersRefusal::Invalid);
+        }
+        self.backup = Some(schedule.clone());
         Ok(())
     }
 

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 use super::series::{self, ClusterEvent, Series};
 use crate::health::{
-    ClusterState, Evaluation, Finding, MemberView, Severity, WriteAvailability, evaluate,
+    BackupStatus, ClusterState, Evaluation, Finding, MemberView, Severity, WriteAvailability,
+    evaluate,
 };
 use crate::proto::client::{MemberKind, RoleName};
 use crate::proto::report::Report;
@@ -35,6 +36,8 @@ pub(super) struct View {
     findings: Vec<Finding>,
     /// The findings in their original JSON format, kept for compatibility.
     health: Vec<Json>,
+    /// The state of the scheduled backups, which the findings also summarize.
+    backup: Option<BackupStatus>,
     nodes: Vec<Node>,
     /// Each member's time series (such as write rate and lag) for the last few seconds.
     series: Vec<Series>,
@@ -49,7 +52,7 @@ pub(super) fn view(
     own: u64,
     now: Instant,
 ) -> View {
-    let Evaluation { accepts_writes: takes_writes, writes, tolerance, findings, .. } =
+    let Evaluation { accepts_writes: takes_writes, writes, tolerance, findings, backup, .. } =
         evaluate(facts);
     let members = &facts.members;
     let own_report = members.iter().find(|seen| seen.member.id == own);
@@ -71,6 +74,7 @@ pub(super) fn view(
         failure_tolerance: tolerance,
         health: findings.iter().map(health).collect(),
         findings,
+        backup,
         nodes: members
             .iter()
             .map(|seen| node(facts, seen, last_reports.get(&seen.member.id), now))

@@ -1,0 +1,330 @@
+//! `quicraft backup`: manages scheduled backups, and examines the backups in a target.
+//!
+//! The nodes access the schedule's target with their own credentials. `list`, `verify` and
+//! `now --to` (in `target`) access a target from this machine instead.
+
+mod target;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use indicatif::{ProgressBar, ProgressStyle};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::health;
+use super::snapshot::{self, SnapshotCommand};
+use crate::backup::{self, Location, format_time};
+use crate::cli::console::{ClientFlags, Failure, Output, Result, human_bytes, terminal_text};
+use crate::client::{Client, Error};
+use crate::config::{BACKUP_INTERVAL, Bounds, count};
+use crate::health::{BackupReports, BackupStatus, ClusterState};
+use crate::proto::backup::{BackupRequest, Destination, Retention, RunningBackup, VerifiedBackup};
+
+/// Subcommands of `quicraft backup`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Schedule full backups, and archive every write
+    ///
+    /// Every member must be running and able to write to TARGET. The nodes use the S3 credentials
+    /// in their own environment. Run the command again to change the schedule. Requires the admin
+    /// role.
+    Enable(EnableArgs),
+    /// Show the schedule, the last verified backup and the archive's lag
+    Status {
+        #[command(flatten, next_help_heading = "Cluster")]
+        flags: ClientFlags,
+    },
+    /// List the backups and the archived entries in a target
+    List(TargetArgs),
+    /// Take a full backup now, and wait until it is verified
+    Now {
+        /// Write one backup from this machine to this directory or S3 URL, without a schedule
+        #[arg(long, value_name = "TARGET")]
+        to: Option<String>,
+        #[command(flatten, next_help_heading = "Cluster")]
+        flags: ClientFlags,
+    },
+    /// Read all backups and archived entries in a target, and verify their checksums
+    Verify(TargetArgs),
+    /// Stop taking backups and archiving writes; existing backups are kept
+    Disable {
+        #[command(flatten, next_help_heading = "Cluster")]
+        flags: ClientFlags,
+    },
+    // `quicraft backup` was released as an alias of `quicraft snapshot`.
+    #[command(flatten)]
+    Snapshot(SnapshotCommand),
+}
+
+/// Arguments of `quicraft backup enable`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct EnableArgs {
+    /// A directory that all nodes share, or s3://BUCKET/PREFIX
+    // Parsed later, because clap would print an invalid URL together with any credentials in it.
+    target: String,
+    /// Time between full backups
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = BACKUP_INTERVAL)]
+    every: Duration,
+    /// Number of hourly backups to keep
+    #[arg(long, value_name = "N", default_value_t = 24, value_parser = KEPT)]
+    keep_hourly: u32,
+    /// Number of daily backups to keep
+    #[arg(long, value_name = "N", default_value_t = 14, value_parser = KEPT)]
+    keep_daily: u32,
+    /// Number of monthly backups to keep
+    #[arg(long, value_name = "N", default_value_t = 6, value_parser = KEPT)]
+    keep_monthly: u32,
+    #[command(flatten, next_help_heading = "Cluster")]
+    flags: ClientFlags,
+}
+
+/// Arguments of the commands that read a target.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct TargetArgs {
+    /// A directory or S3 URL that this machine can read; needs no running cluster [default: the
+    /// cluster's target]
+    target: Option<String>,
+    #[command(flatten, next_help_heading = "Cluster")]
+    flags: ClientFlags,
+}
+
+/// Hides the subcommands that `quicraft backup` shares with `quicraft snapshot`.
+pub(crate) fn hide_aliases(definition: clap::Command) -> clap::Command {
+    let snapshot = definition.find_subcommand("snapshot").cloned().unwrap_or_default();
+    let hide = |own: clap::Command| {
+        snapshot.find_subcommand(own.get_name()).map_or(own, |it| it.clone().hide(true))
+    };
+    definition.mut_subcommands(|command| match command.get_name() {
+        "backup" => command.mut_subcommands(hide),
+        _ => command,
+    })
+}
+
+/// Runs a `quicraft backup` subcommand.
+pub(crate) fn run(command: BackupCommand) -> Result {
+    match command {
+        BackupCommand::Enable(args) => {
+            let location = Location::parse(&args.target).map_err(failure)?;
+            args.flags.with_client(false, async |client, output| {
+                enable(&args, &location, client, output).await
+            })
+        }
+        BackupCommand::Status { flags } => flags.with_client(false, status),
+        BackupCommand::List(args) => target::list(&args),
+        BackupCommand::Now { to: Some(to), flags } => target::upload(&to, &flags),
+        BackupCommand::Now { to: None, flags } => flags.with_client(false, now),
+        BackupCommand::Verify(args) => target::verify(&args),
+        BackupCommand::Disable { flags } => flags.with_client(false, async |client, output| {
+            client.manage_backups::<()>(None, BackupRequest::Disable).await?;
+            let text = "backups are disabled; the existing backups are kept";
+            let printed = output.line(|| text.to_owned(), || json!({"enabled": false}));
+            printed.map_err(Failure::after_change)
+        }),
+        BackupCommand::Snapshot(command) => snapshot::run(command),
+    }
+}
+
+async fn enable(
+    args: &EnableArgs,
+    location: &Location,
+    client: &Client,
+    output: &Output,
+) -> Result {
+    let members = client.current_members().await?;
+    let patient = client.with_timeout(client.timeout().max(TARGET_TIMEOUT));
+    let rejected = |name: &str, error| {
+        let name = terminal_text(name.as_bytes());
+        match error {
+            Error::Invalid { reason } => {
+                Failure::refused(format!("backups were not enabled: {name}: {reason}"))
+            }
+            error @ (Error::Timeout { .. } | Error::Unreachable { .. }) => Failure::unavailable(
+                format!("backups were not enabled: {name} must check the target: {error}"),
+            ),
+            error => error.into(),
+        }
+    };
+    // Do not wait for the target's timeout on a member that is down.
+    for member in &members {
+        client.status(member.id).await.map_err(|error| rejected(&member.name, error))?;
+    }
+    let first =
+        members.first().ok_or_else(|| Failure::unavailable("the cluster has no members"))?;
+    let prepare = BackupRequest::Prepare(location.to_string());
+    let prepared = patient.manage_backups(Some(first.id), prepare).await;
+    let destination: Destination = prepared.map_err(|error| rejected(&first.name, error))?;
+    for member in &members {
+        let check = BackupRequest::Check(destination.clone());
+        let checked = patient.manage_backups::<()>(Some(member.id), check).await;
+        checked.map_err(|error| rejected(&member.name, error))?;
+    }
+    let interval_s = args.every.as_secs();
+    let retention =
+        Retention { hourly: args.keep_hourly, daily: args.keep_daily, monthly: args.keep_monthly };
+    let request = BackupRequest::Enable { destination, interval_s, retention };
+    client.manage_backups::<()>(None, request).await?;
+    let target = location.to_string();
+    let text = format!("backups to {target} are enabled: {}", schedule_text(interval_s, retention));
+    let json = json!({
+        "enabled": true, "target": target, "interval_s": interval_s, "retention": retention,
+    });
+    output.line(|| text, || json).map_err(Failure::after_change)
+}
+
+fn schedule_text(interval_s: u64, Retention { hourly, daily, monthly }: Retention) -> String {
+    let every = humantime::format_duration(Duration::from_secs(interval_s));
+    format!("every {every}, keeping {hourly} hourly, {daily} daily and {monthly} monthly")
+}
+
+/// Collects the members' reports, of which there must be at least one.
+async fn collect(client: &Client) -> Result<ClusterState> {
+    let facts = health::collect(client).await;
+    if facts.members.iter().all(|view| view.report.is_err()) {
+        return Err(Failure::unavailable("no node responded"));
+    }
+    Ok(facts)
+}
+
+async fn status(client: &Client, output: &Output) -> Result {
+    let facts = collect(client).await?;
+    let Some(status) = BackupReports::of(&facts).map(|reports| reports.status()) else {
+        let text = "backups are not enabled: run `quicraft backup enable TARGET`";
+        return output.line(|| text.to_owned(), || json!({"enabled": false}));
+    };
+    let json = || {
+        let mut json = json!(status);
+        json["enabled"] = true.into();
+        json
+    };
+    output.line(|| status_text(&status), json)
+}
+
+fn status_text(status: &BackupStatus) -> String {
+    let mut rows = vec![("target", status.target.clone())];
+    if status.suspended {
+        let why = "the schedule belongs to the cluster that this one was restored from";
+        let next = format!("to resume, run `quicraft backup enable '{}'`", status.target);
+        rows.push(("suspended", format!("{why}; {next}")));
+    } else {
+        let last = status.last_backup.zip(status.last_backup_age_ms).map(|(backup, age_ms)| {
+            let age = humantime::format_duration(Duration::from_secs(age_ms / 1000));
+            format!("{}, {age} ago", backup_text(&backup))
+        });
+        let archive = match status.archived_index {
+            _ if status.gap => "has a gap until the next full backup succeeds".to_owned(),
+            Some(index) => format!("through entry {index}, lag {} s", status.archive_lag_ms / 1000),
+            None => "not started".to_owned(),
+        };
+        rows.extend([
+            ("schedule", schedule_text(status.interval_s, status.retention)),
+            ("uploader", status.uploader.clone().unwrap_or_else(|| "none".to_owned())),
+            ("last backup", last.unwrap_or_else(|| "none".to_owned())),
+            ("archive", archive),
+        ]);
+        rows.extend(status.running.map(progress_of).map(|(step, done, bytes)| {
+            ("running", format!("{step}, {} of {}", human_bytes(done), human_bytes(bytes)))
+        }));
+        rows.extend(status.errors.iter().map(|error| ("error", error.clone())));
+    }
+    let lines = rows.iter().map(|(name, value)| format!("{name:13}{value}"));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+fn backup_text(backup: &VerifiedBackup) -> String {
+    let (time, size) = (format_time(backup.taken_ms), human_bytes(backup.bytes));
+    format!("revision {} at {time} ({size})", backup.revision)
+}
+
+/// The current step of a backup, the bytes that the step has processed, and the total.
+fn progress_of(running: RunningBackup) -> (&'static str, u64, u64) {
+    match running {
+        RunningBackup { bytes: 0, .. } => ("taking a snapshot", 0, 0),
+        RunningBackup { verified_bytes: 0, .. } => {
+            ("uploading", running.uploaded_bytes, running.bytes)
+        }
+        _ => ("verifying", running.verified_bytes, running.bytes),
+    }
+}
+
+/// Has the uploader take a full backup, and follows its progress.
+async fn now(client: &Client, output: &Output) -> Result {
+    let facts = collect(client).await?;
+    let reports = BackupReports::of(&facts);
+    let mut members = reports.iter().flat_map(|reports| &reports.members);
+    let uploader = members.find(|(_, report)| report.is_uploader).map(|(view, _)| view.member.id);
+    let id = match uploader {
+        Some(id) => id,
+        None => client.local_status().await?.node_id,
+    };
+    let number = match client.manage_backups(Some(id), BackupRequest::Now).await {
+        Err(Error::Invalid { reason }) => {
+            return Err(Failure::refused(format!(
+                "{reason}: run `quicraft backup enable TARGET`, or `quicraft backup now --to \
+                 TARGET` for a single backup"
+            )));
+        }
+        requested => requested?,
+    };
+    let bar = progress_bar();
+    let done = wait_for_backup(client, id, number, &bar).await;
+    bar.finish_and_clear();
+    let backup = done?;
+    let printed = output.line(|| format!("backed up {}", backup_text(&backup)), || json!(backup));
+    printed.map_err(Failure::after_change)
+}
+
+/// Polls member `id` until it has completed the request with this number.
+async fn wait_for_backup(
+    client: &Client,
+    id: u64,
+    number: u64,
+    bar: &ProgressBar,
+) -> Result<VerifiedBackup> {
+    let interrupted = "the node that was taking the backup has stopped, or the schedule has \
+                       changed: run `quicraft backup now` again";
+    let mut heard = Instant::now();
+    while heard.elapsed() < client.timeout() {
+        sleep(POLL).await;
+        let facts = health::collect(client).await;
+        let view = facts.members.into_iter().find(|view| view.member.id == id);
+        let Some(report) = view.and_then(|view| view.report.ok()?.backup) else { continue };
+        heard = Instant::now();
+        if report.requested < number {
+            break;
+        }
+        if let Some((step, done, bytes)) = report.running.map(progress_of) {
+            show_progress(bar, step, done, bytes);
+        }
+        match (report.backup_error, report.newest) {
+            _ if report.completed < number => {}
+            (Some(error), _) => {
+                return Err(Failure::refused(format!("the backup failed: {error}")));
+            }
+            (None, Some(newest)) => return Ok(newest),
+            (None, None) => break,
+        }
+    }
+    Err(Failure::unavailable(interrupted))
+}
+
+/// A progress bar on standard error, which is hidden unless that is a terminal.
+fn progress_bar() -> ProgressBar {
+    let style = ProgressStyle::with_template("{msg} {bar:30} {bytes} of {total_bytes}");
+    ProgressBar::new(0).with_style(style.expect("invalid progress bar template"))
+}
+
+fn show_progress(bar: &ProgressBar, step: impl ToString, done: u64, bytes: u64) {
+    bar.set_message(step.to_string());
+    bar.set_length(bytes.max(done));
+    bar.set_position(done);
+}
+
+fn failure(error: backup::Error) -> Failure {
+    if error.is_usage() { Failure::usage(error) } else { Failure::refused(error) }
+}
+
+const KEPT: Bounds<u32> = count(0, 10_000);
+/// How long a node may take to check a target, including its retries.
+const TARGET_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL: Duration = Duration::from_millis(200);

@@ -1,0 +1,191 @@
+//! The backup commands that access a target from this machine: `list`, `verify` and `now --to`.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bytes::Bytes;
+use indicatif::ProgressBar;
+use serde_json::{Value as Json, json};
+
+use super::{TargetArgs, failure, progress_bar, show_progress};
+use crate::backup::{Backup, Location, Options, Progress, Target, Timeline, format_time};
+use crate::cli::admin::health;
+use crate::cli::console::{
+    ClientFlags, Column, Failure, Output, Result, counted, eprint_line, human_bytes, print_line,
+    table, terminal_text, terminal_width,
+};
+use crate::client::{Client, Error};
+use crate::proto::backup::{BackupIdentity, BackupRequest};
+use crate::proto::level;
+use crate::server::ChunkReader;
+use crate::store::snapshot::Label;
+use crate::task;
+
+/// Opens a target whose transfers appear on a progress bar.
+fn open(target: &str, bar: &ProgressBar) -> Result<Target> {
+    let bar = bar.clone();
+    let on_progress = Arc::new(move |progress: Progress| {
+        show_progress(&bar, progress.phase, progress.done, progress.total);
+    });
+    let options = Options { on_progress, ..Options::default() };
+    Target::open(&Location::parse(target).map_err(failure)?, options).map_err(failure)
+}
+
+/// Opens the given target with all its timelines, or else the cluster's target with its timeline.
+fn open_timelines(args: &TargetArgs, bar: &ProgressBar) -> Result<(Target, Vec<Timeline>)> {
+    let (name, own) = match &args.target {
+        Some(name) => (name.clone(), None),
+        None => {
+            let identity: BackupIdentity = args.flags.with_client(false, async |client, _| {
+                Ok(client.manage_backups(None, BackupRequest::Identity).await?)
+            })?;
+            let missing = "backups are not enabled: specify a directory or an S3 URL";
+            let name = identity.target.ok_or_else(|| Failure::usage(missing))?;
+            (name, Some(identity.lineage.timeline))
+        }
+    };
+    let target = open(&name, bar)?;
+    let mut timelines = target.timelines().map_err(failure)?;
+    // A restored cluster has no timeline until backups are enabled again.
+    if timelines.iter().any(|timeline| Some(timeline.id) == own) {
+        timelines.retain(|timeline| Some(timeline.id) == own);
+    }
+    if timelines.is_empty() {
+        return Err(Failure::refused(format!("{name} contains no backups, as seen from here")));
+    }
+    Ok((target, timelines))
+}
+
+fn backup_json(target: &Target, backup: &Backup) -> Json {
+    json!({
+        "url": target.url_of(backup), "taken_ms": backup.time_ms, "revision": backup.revision.0,
+        "index": backup.index.0, "keys": backup.keys, "bytes": backup.bytes,
+    })
+}
+
+const COLUMNS: [Column; 5] =
+    [("TAKEN", 0), ("REVISION", 0), ("ENTRY", 3), ("KEYS", 2), ("SIZE", 1)];
+
+pub(super) fn list(args: &TargetArgs) -> Result {
+    let (target, timelines) = open_timelines(args, &ProgressBar::hidden())?;
+    let (mut lines, mut objects) = (Vec::new(), Vec::new());
+    for timeline in &timelines {
+        let listing = target.backups(timeline).map_err(failure)?;
+        let ranges = target.archived_ranges(timeline).map_err(failure)?;
+        let ranges: Vec<[u64; 2]> = ranges.iter().map(|it| [it.start().0, it.end().0]).collect();
+        listing.corrupt.iter().for_each(|error| eprint_line(format_args!("warning: {error}")));
+        let row = |backup: &Backup| {
+            let numbers = [backup.revision.0, backup.index.0, backup.keys].map(|it| it.to_string());
+            [&[format_time(backup.time_ms)][..], &numbers[..], &[human_bytes(backup.bytes)]]
+                .concat()
+        };
+        let rows: Vec<Vec<String>> = listing.backups.iter().map(row).collect();
+        let name = timeline.to_string();
+        lines.extend([format!("{name}:"), table(&COLUMNS, 1, &rows, terminal_width())]);
+        lines.extend(archive_lines(&ranges));
+        let backups: Vec<Json> =
+            listing.backups.iter().map(|it| backup_json(&target, it)).collect();
+        let archived: Vec<Json> =
+            ranges.iter().map(|[first, last]| json!({"first": first, "last": last})).collect();
+        objects.push(json!({"name": name, "backups": backups, "archived": archived}));
+    }
+    Output::stdout(args.flags.output).line(|| lines.join("\n"), || json!({"timelines": objects}))
+}
+
+/// Describes the ranges of archived entries, and the gaps between them.
+fn archive_lines(ranges: &[[u64; 2]]) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut next = None;
+    for &[first, last] in ranges {
+        lines.extend(next.map(|next| format!("gap: entries {next} to {} are missing", first - 1)));
+        lines.push(format!("archived: entries {first} to {last}"));
+        next = Some(last.saturating_add(1));
+    }
+    lines
+}
+
+pub(super) fn verify(args: &TargetArgs) -> Result {
+    let bar = progress_bar();
+    let (target, timelines) = open_timelines(args, &bar)?;
+    let (mut backups, mut segments, mut bytes, mut problems) = (0, 0, 0, Vec::new());
+    for timeline in &timelines {
+        let verified = target.verify(timeline).map_err(failure)?;
+        backups += verified.backups as u64;
+        segments += verified.segments as u64;
+        bytes += verified.bytes;
+        problems.extend(verified.problems.iter().map(ToString::to_string));
+    }
+    bar.finish_and_clear();
+    let output = Output::stdout(args.flags.output);
+    let json = json!({
+        "backups": backups, "segments": segments, "bytes": bytes, "problems": problems,
+    });
+    let text = || {
+        let (backups, segments) =
+            (counted(backups, "backup"), counted(segments, "archive segment"));
+        let total = format!("verified {backups} and {segments} ({})", human_bytes(bytes));
+        let problems = problems.iter().map(|problem| terminal_text(problem.as_bytes()));
+        problems.chain([total]).collect::<Vec<_>>().join("\n")
+    };
+    print_line(output.render(text, || json))?;
+    match (problems.len(), backups) {
+        (0, 0) => Err(Failure::refused("there is no backup to restore from")),
+        (0, _) => Ok(()),
+        (count, _) => Err(Failure::refused(format!(
+            "found {}: to take a new backup, run `quicraft backup now`",
+            counted(count as u64, "problem")
+        ))),
+    }
+}
+
+/// Streams one backup from the cluster to a target. Starts over if the node fails meanwhile.
+pub(super) fn upload(to: &str, flags: &ClientFlags) -> Result {
+    let bar = progress_bar();
+    let target = open(to, &bar)?;
+    let uploaded = flags.with_client(false, async |client, _| {
+        let mut tries = 1;
+        loop {
+            match upload_once(client, &target).await {
+                Err(Failure::Client(Error::ScanBroken { .. })) if tries < TRIES_MAX => tries += 1,
+                Err(failure) => return Err(health::explain(failure, client, true).await),
+                done => return done,
+            }
+        }
+    });
+    bar.finish_and_clear();
+    let backup = uploaded?;
+    let text = || format!("backed up revision {} to {}", backup.revision, target.url_of(&backup));
+    let printed = Output::stdout(flags.output).line(text, || backup_json(&target, &backup));
+    printed.map_err(Failure::after_change)
+}
+
+async fn upload_once(client: &Client, target: &Target) -> Result<Backup> {
+    let BackupIdentity { cluster, lineage, .. } =
+        client.manage_backups(None, BackupRequest::Identity).await?;
+    let has_label = client.local_status().await?.level >= level::LABELS;
+    let mut stream = client.snapshot().await?;
+    stream.header().await?;
+    let taken_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    let label = has_label.then(|| Label { taken_ms, cluster: cluster.clone() }.encode());
+    let (sender, mut source) = ChunkReader::new();
+    let (target, timeline) = (target.clone(), Timeline { cluster, id: lineage.timeline });
+    let upload = task::spawn_blocking(move || {
+        target.prepare(&timeline)?;
+        target.upload_backup(&timeline, taken_ms, lineage.parent, &mut source)
+    });
+    let download = async move {
+        while let Some(chunk) = stream.next().await? {
+            if sender.send(chunk).await.is_err() {
+                return Ok(());
+            }
+        }
+        // If the upload has stopped, it reports the cause.
+        let _ = sender.send(Bytes::from(label.unwrap_or_default())).await;
+        Ok::<(), Error>(())
+    };
+    let (downloaded, uploaded) = tokio::join!(download, upload);
+    downloaded?;
+    uploaded.map_err(Failure::refused)?.map_err(failure)
+}
+
+const TRIES_MAX: u32 = 3;

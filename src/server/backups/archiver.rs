@@ -1,0 +1,223 @@
+//! Uploads committed entries to the archive every [`INTERVAL`], while this node is the uploader.
+//!
+//! Entries that change nothing that a restore keeps, such as clock entries, wait until a write
+//! follows them, so an idle cluster uploads nothing. A node that is not the uploader checks that it
+//! could take over.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::job::Job;
+use crate::backup::{self, Segment};
+use crate::node::{CommittedEntries, RequestBody, Response};
+use crate::proto::backup::{ArchivedRange, VerifiedBackup};
+use crate::proto::command::{Command, decode_entry};
+use crate::raft::{EntryKind, Index};
+use crate::server::activity::{clock_ms, wall_clock_ms};
+use crate::wal::Batch;
+
+/// Archives entries, or stands by, until dropped.
+pub(super) async fn run(job: &Job) {
+    let mut next_round = Instant::now();
+    let mut next_check = Some(Instant::now());
+    loop {
+        let now = Instant::now();
+        let (is_uploader, is_current) = job.update(|it| (it.known.is_uploader, it.is_current));
+        if is_uploader && now >= next_round {
+            next_round = now + INTERVAL;
+            let archived = archive(job, next_check.is_some()).await;
+            next_check = record(job, archived);
+        } else if !is_uploader && next_check.is_some_and(|due| now >= due) {
+            next_check = record(job, check(job).await);
+        } else if !is_current {
+            probe(job).await;
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// Records the result of using the target. After a failure, returns when to check it again.
+fn record(job: &Job, result: Result<(), String>) -> Option<Instant> {
+    let error = result.err();
+    let before = job.update(|it| std::mem::replace(&mut it.known.target_error, error.clone()));
+    match (&before, &error) {
+        (None, Some(error)) => tracing::warn!("cannot use the backup target: {error}"),
+        (Some(_), None) => tracing::info!("the backup target is usable again"),
+        (None, None) | (Some(_), Some(_)) => {}
+    }
+    error.map(|_| Instant::now() + RECHECK_INTERVAL)
+}
+
+/// Checks that the target is the one that the cluster has prepared.
+async fn check(job: &Job) -> Result<(), String> {
+    let nonce = job.schedule.destination.nonce;
+    timed(job, job.with_target(move |target, timeline| target.check(timeline, nonce))).await
+}
+
+/// Runs a request to the target, so that the node's report shows if it stalls.
+async fn timed<T>(job: &Job, request: impl Future<Output = T>) -> T {
+    job.update(|state| state.waiting_since_ms = Some(clock_ms()));
+    let result = request.await;
+    job.update(|state| state.waiting_since_ms = None);
+    result
+}
+
+/// Waits briefly until this node has applied every acknowledged write, and returns whether it has.
+async fn probe(job: &Job) -> bool {
+    let response = timeout(PROBE_TIMEOUT, job.service.request_internal(RequestBody::Probe, 0));
+    let is_current = matches!(response.await, Ok(Response::ReadView(_)));
+    job.update(|state| state.is_current = is_current);
+    is_current
+}
+
+/// Archives every change that this node has applied, even if it has lost the quorum.
+async fn archive(job: &Job, needs_check: bool) -> Result<(), String> {
+    if needs_check {
+        check(job).await?;
+    }
+    let known = job.update(|state| state.known.archive);
+    let resumed = match known {
+        Some(range) => Some(range),
+        None => timed(job, resume(job)).await?,
+    };
+    let started_ms = clock_ms();
+    let is_current = probe(job).await;
+    let Some(CommittedEntries { applied, .. }) = read(job, u64::MAX).await else { return Ok(()) };
+    let empty = ArchivedRange { last: applied.0, after: applied.0 };
+    let Some(mut range) = resumed.or(is_current.then_some(empty)) else { return Ok(()) };
+    if is_current && range.last > applied.0 {
+        return Err(format!(
+            "{} has entries up to index {}, but this cluster's log ends at index {applied}: a copy \
+             of the cluster writes to the same target, or the data directories are old copies",
+            job.schedule.destination.target, range.last
+        ));
+    }
+    let advance = |range| job.update(|it| it.known.archive = it.known.archive.max(Some(range)));
+    advance(range);
+    while range.last < applied.0 {
+        match upload_next(job, range.last).await? {
+            Upload::Through(last) => range.last = last.0,
+            Upload::NoChanges => break,
+            Upload::Purged if job.update(|state| state.must_skip) => {
+                tracing::warn!(
+                    "the backup archive has a gap: entries {} to {applied} were purged from the \
+                     WAL before they could be archived; taking a full backup",
+                    range.last + 1
+                );
+                range = empty;
+            }
+            Upload::Purged | Upload::Postponed => return Ok(()),
+        }
+        advance(range);
+    }
+    if is_current {
+        job.update(|state| state.complete_ms = state.complete_ms.max(Some(started_ms)));
+    }
+    Ok(())
+}
+
+/// Reads the progress from the target, because no member knows it. `None` if there is none.
+async fn resume(job: &Job) -> Result<Option<ArchivedRange>, String> {
+    let listed = job.with_target(|target, timeline| {
+        Ok((target.backups(timeline)?, target.archived_through(timeline)?))
+    });
+    let (listing, through) = listed.await?;
+    listing.corrupt.iter().for_each(|error| tracing::warn!("ignoring a backup: {error}"));
+    let newest = listing.backups.iter().map(verified).max();
+    job.update(|state| state.known.newest = state.known.newest.max(newest));
+    let backed_up = newest.map(|newest| newest.index);
+    let last = through.map(|index| index.0).or(backed_up);
+    Ok(last.map(|last| ArchivedRange { last, after: last.min(backed_up.unwrap_or(last)) }))
+}
+
+/// The summary of a backup that members report to each other.
+pub(super) fn verified(backup: &backup::Backup) -> VerifiedBackup {
+    let (index, revision) = (backup.index.0, backup.revision.0);
+    VerifiedBackup { index, taken_ms: backup.time_ms, revision, bytes: backup.bytes }
+}
+
+/// The result of an attempt to upload the next segment.
+enum Upload {
+    /// The entries up to this index are archived.
+    Through(Index),
+    /// No remaining entry needs to be archived yet.
+    NoChanges,
+    /// This node does not have the next entry.
+    Purged,
+    /// The event loop is overloaded.
+    Postponed,
+}
+
+async fn upload_next(job: &Job, after: u64) -> Result<Upload, String> {
+    let _memory = timed(job, job.reserve(SEGMENT_COPIES * segment_bytes(job))).await;
+    let Some(CommittedEntries { applied, state_hash, batches }) = read(job, after).await else {
+        return Ok(Upload::Postponed);
+    };
+    let Some(batches) = batches else {
+        if after < job.service.stats().log_base {
+            return Ok(Upload::Purged);
+        }
+        return Err(format!("cannot read the entries after index {after} from this node's WAL"));
+    };
+    let Some(last) = batches.last().map(Batch::last_index) else { return Ok(Upload::NoChanges) };
+    if last == applied && !has_changes(&batches) {
+        return Ok(Upload::NoChanges);
+    }
+    let segment = Segment {
+        batches,
+        time_ms: wall_clock_ms(),
+        marks: job.marks_from(Index(after)),
+        state_hash: (last == applied).then_some(state_hash),
+    };
+    let upload = job.with_target(move |target, timeline| target.upload_segment(timeline, &segment));
+    timed(job, upload).await.map(|()| Upload::Through(last))
+}
+
+async fn read(job: &Job, after: u64) -> Option<CommittedEntries> {
+    let body = RequestBody::Committed { after: Index(after), bytes_max: segment_bytes(job) };
+    match job.service.request_internal(body, 0).await {
+        Response::Committed(entries) => Some(entries),
+        _ => None,
+    }
+}
+
+/// The size of a segment, such that its upload takes at most half of the working memory that a full
+/// backup leaves.
+fn segment_bytes(job: &Job) -> usize {
+    let left = job.service.limits.working.bytes_max().saturating_sub(backup::MEMORY_BYTES as usize);
+    (left / 2 / SEGMENT_COPIES).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
+}
+
+/// Whether any entry may change keys, leases or permissions.
+fn has_changes(batches: &[Batch]) -> bool {
+    let entries = batches.iter().flat_map(Batch::borrowed);
+    let mut commands = entries.filter(|(meta, _)| meta.kind == EntryKind::Command);
+    commands.any(|(_, body)| decode_entry(body).map_or(true, |(_, command)| is_change(&command)))
+}
+
+fn is_change(command: &Command<'_>) -> bool {
+    match command {
+        Command::Write { .. } | Command::WriteOnce { .. } | Command::ExpireLeases { .. } => true,
+        Command::Clock { .. }
+        | Command::OpenSession
+        | Command::CloseSession(_)
+        | Command::Compact { .. }
+        | Command::RaiseLevel { .. }
+        | Command::CheckpointLeases { .. }
+        | Command::RenewLease { .. } => false,
+    }
+}
+
+/// How often entries are archived. With a takeover, a write is archived within about 5 seconds.
+const INTERVAL: Duration = Duration::from_secs(2);
+/// How often a node checks whether it has become the uploader.
+const POLL: Duration = Duration::from_millis(100);
+/// How often a node that is not the uploader retries a target that it could not use.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a node may take to catch up with the leader before another member takes over.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const SEGMENT_BYTES_MIN: usize = 128 << 10;
+const SEGMENT_BYTES_MAX: usize = 8 << 20;
+/// A segment is in memory as entries, encoded, and as it is read back.
+const SEGMENT_COPIES: usize = 3;

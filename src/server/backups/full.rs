@@ -1,0 +1,223 @@
+//! Takes full backups: when one is due and this node is the uploader, or on request.
+//!
+//! The node streams one of its own snapshots to the target, as it would to a client. The backup
+//! counts only after it has been read back. Expired backups are pruned after each success.
+
+use std::io::Read;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::archiver::verified;
+use super::chunk_reader::ChunkReader;
+use super::job::{Job, blocking, open};
+use crate::backup::{self, Backup, Options, Phase, Progress};
+use crate::lock::Mutex;
+use crate::node::{RequestBody, Response};
+use crate::proto::backup::{ArchivedRange, BackupReport, Retention, RunningBackup};
+use crate::proto::client::Refusal;
+use crate::server::activity::{clock_ms, wall_clock_ms};
+use crate::server::clients::retry::retry_until;
+use crate::server::clients::snapshot_source::{Error as SourceError, SnapshotReader};
+use crate::store::snapshot::Label;
+
+/// Takes backups until dropped.
+pub(super) async fn run(job: &Job) {
+    let mut retry_at = Instant::now();
+    let mut pause = RETRY_MIN;
+    let mut is_continuity_known = false;
+    loop {
+        sleep(POLL).await;
+        let (is_turn, requested, is_requested) = job.update(|state| {
+            let known = &state.known;
+            let is_due = is_due(known, wall_clock_ms());
+            state.due_since_ms = is_due.then(|| state.due_since_ms.unwrap_or_else(clock_ms));
+            let is_free = !state.is_running_elsewhere && known.target_error.is_none();
+            let is_turn = is_due && is_free && known.is_uploader && Instant::now() >= retry_at;
+            (is_turn, known.requested, known.requested > known.completed)
+        });
+        if !is_turn && !is_requested {
+            is_continuity_known = is_continuity_known || find_gap(job).await;
+            continue;
+        }
+        job.update(|state| state.known.running = Some(RunningBackup::default()));
+        let taken = take(job).await;
+        match &taken {
+            Ok(_) => pause = RETRY_MIN,
+            Err(error) => {
+                tracing::warn!("the full backup failed: {error}");
+                (retry_at, pause) = (Instant::now() + pause, RETRY_MAX.min(pause * 2));
+            }
+        }
+        job.update(|state| {
+            let known = &mut state.known;
+            known.newest = known.newest.max(taken.as_ref().ok().map(verified));
+            known.backup_error = taken.as_ref().err().cloned();
+            (known.running, known.completed) = (None, requested);
+        });
+        if taken.is_ok() {
+            let error = prune(job).await.err();
+            error.iter().for_each(|error| tracing::warn!("cannot prune backups: {error}"));
+            job.update(|state| state.known.prune_error = error);
+        }
+    }
+}
+
+/// Whether the archive has no backup to start from, or has changes and the interval has passed.
+fn is_due(known: &BackupReport, now_ms: u64) -> bool {
+    let Some(archive) = known.archive else { return false };
+    known.newest.is_none_or(|newest| {
+        // A backup from the future must not postpone the next one.
+        let is_old = now_ms.abs_diff(newest.taken_ms) / 1000 >= known.schedule.interval_s;
+        newest.index < archive.after || is_old && newest.index < archive.last
+    })
+}
+
+/// Looks for a gap that was left open when all nodes stopped. This lists the whole archive, so the
+/// archiver does not wait for it. Returns whether this node, as the uploader, has done so.
+async fn find_gap(job: &Job) -> bool {
+    let is_ready = |it: &BackupReport| it.is_uploader && it.target_error.is_none();
+    if !job.update(|state| is_ready(&state.known) && state.known.archive.is_some()) {
+        return false;
+    }
+    let ranges = job.with_target(|target, timeline| target.archived_ranges(timeline)).await;
+    let Ok(ranges) = ranges else {
+        sleep(RETRY_MIN).await;
+        return false;
+    };
+    let start = ranges.last().map_or(0, |range| range.start().0.saturating_sub(1));
+    job.update(|state| {
+        let corrected = |it: ArchivedRange| ArchivedRange { after: it.after.max(start), ..it };
+        state.known.archive = state.known.archive.map(corrected);
+    });
+    true
+}
+
+/// Takes a snapshot, uploads it, and reads it back.
+async fn take(job: &Job) -> Result<Backup, String> {
+    let started = Instant::now();
+    let requested_ms = wall_clock_ms();
+    let file = open_snapshot(job).await?;
+    let committed_ms = job.marks_from(file.index()).first().map(|mark| mark.time_ms);
+    let time_ms = committed_ms.unwrap_or_else(wall_clock_ms).max(requested_ms);
+    let _memory = job.reserve(backup::MEMORY_BYTES as usize).await;
+    let running = RunningBackup { bytes: file.bytes(), ..RunningBackup::default() };
+    let running = Arc::new(Mutex::new(running));
+    let options = Options { on_progress: recorder(Arc::clone(&running)), ..job.options() };
+    let target = open(&job.schedule.destination.target, options).await?;
+    let (timeline, parent) = (job.timeline(), job.schedule.destination.lineage.parent);
+    let label = Label { taken_ms: time_ms, cluster: timeline.cluster.clone() }.encode();
+    let (sender, snapshot) = ChunkReader::new();
+    let upload = blocking(move || {
+        let mut source = snapshot.chain(&label[..]);
+        let backup = target.upload_backup(&timeline, time_ms, parent, &mut source)?;
+        Ok((target.url_of(&backup), backup))
+    });
+    let publish = async {
+        loop {
+            job.update(|state| state.known.running = Some(*running.lock()));
+            sleep(POLL).await;
+        }
+    };
+    let (read, uploaded) = tokio::select! {
+        done = async { tokio::join!(send_chunks(job, file, sender), upload) } => done,
+        never = publish => never,
+    };
+    read?;
+    let (url, backup) = uploaded?;
+    let seconds = started.elapsed().as_secs_f64();
+    tracing::info!("backed up revision {} to {url} in {seconds:.1} s", backup.revision);
+    Ok(backup)
+}
+
+/// Returns a callback that records the progress of an upload and its verification.
+fn recorder(running: Arc<Mutex<RunningBackup>>) -> Arc<dyn Fn(Progress) + Send + Sync> {
+    Arc::new(move |progress| match progress.phase {
+        Phase::Upload => running.lock().uploaded_bytes = progress.done,
+        _ => running.lock().verified_bytes = progress.done,
+    })
+}
+
+/// Opens a snapshot that includes every write acknowledged so far.
+async fn open_snapshot(job: &Job) -> Result<SnapshotReader, String> {
+    let request = || async {
+        match job.service.request_internal(RequestBody::Snapshot, 0).await {
+            Response::Snapshot(index) => Ok(index),
+            Response::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::Unknown),
+        }
+    };
+    let index = retry_until(Instant::now() + SNAPSHOT_TIMEOUT, request).await;
+    let index = index.map_err(|refusal| match refusal {
+        Refusal::NoSpace => "cannot write a snapshot: free space on this node's disk",
+        _ => "cannot take a snapshot: this node has no leader, or is overloaded",
+    })?;
+    SnapshotReader::open(&job.service.snapshots, index).await.map_err(|it| unreadable(job, &it))
+}
+
+/// Sends the snapshot at the configured transfer rate, until it ends or the upload stops.
+async fn send_chunks(
+    job: &Job,
+    mut file: SnapshotReader,
+    sender: mpsc::Sender<Bytes>,
+) -> Result<(), String> {
+    let mut throttle = job.service.snapshots.throttle();
+    loop {
+        let chunk = file.chunk().await.map_err(|error| unreadable(job, &error))?;
+        throttle.spend(chunk.len()).await;
+        if chunk.is_empty() || sender.send(chunk.into()).await.is_err() {
+            return Ok(());
+        }
+    }
+}
+
+/// Describes a failure to read the snapshot, and has the node rewrite it if it is corrupt.
+fn unreadable(job: &Job, error: &SourceError) -> String {
+    if error.is_corruption() {
+        job.service.inbox.update(|input| input.snapshot_is_corrupt = true);
+    }
+    format!("cannot read this node's snapshot: {error}")
+}
+
+async fn prune(job: &Job) -> Result<(), String> {
+    let Retention { hourly, daily, monthly } = job.schedule.retention;
+    let retention = backup::Retention { hourly, daily, monthly };
+    let pruned = job.with_target(move |target, timeline| {
+        target.prune(timeline, retention, wall_clock_ms())?.failure.map_or(Ok(()), Err)
+    });
+    pruned.await
+}
+
+/// How often a node checks whether a backup is due, and updates the progress of one.
+const POLL: Duration = Duration::from_millis(200);
+/// The pause after a failed backup, which doubles with each further failure.
+const RETRY_MIN: Duration = Duration::from_secs(2);
+const RETRY_MAX: Duration = Duration::from_secs(300);
+/// How long a backup waits for a leader.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::backup::{Schedule, VerifiedBackup};
+
+    #[test]
+    fn a_backup_is_due_after_the_interval_only_if_something_changed() {
+        let is_due_at = |now_s: u64, after, last| {
+            let known = BackupReport {
+                schedule: Schedule { interval_s: 60, ..Schedule::default() },
+                archive: Some(ArchivedRange { last, after }),
+                newest: Some(VerifiedBackup { index: 50, taken_ms: 100_000, ..Default::default() }),
+                ..BackupReport::default()
+            };
+            is_due(&known, now_s * 1000)
+        };
+        assert!(!is_due_at(159, 10, 51) && is_due_at(160, 10, 51));
+        assert!(!is_due_at(9999, 10, 50), "an idle cluster");
+        assert!(is_due_at(101, 51, 51), "a gap is closed immediately");
+        assert!(is_due_at(40, 10, 51), "the clock was set back");
+    }
+}

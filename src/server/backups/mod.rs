@@ -1,0 +1,112 @@
+//! Runs the replicated backup schedule: continuous archiving and full backups.
+//!
+//! Every node runs the same tasks, and compares its status report with those of the other members
+//! once per second. From the reports it learns the progress, and whether it is the *uploader*
+//! (`uploader`). The uploader archives committed entries (`archiver`) and takes the full backups
+//! (`full`). `requests` handles `quicraft backup`. The objects in the target belong to
+//! [`crate::backup`].
+//!
+//! # Invariants
+//!
+//! - Only applied entries are archived, and objects are never overwritten, so any number of nodes
+//!   may act as the uploader at the same time.
+//! - Backups add nothing to the Raft log except changes to the schedule.
+//! - The target is accessed only on blocking threads, never on the event loop's thread.
+
+mod archiver;
+pub(super) mod chunk_reader;
+mod full;
+mod job;
+mod requests;
+mod uploader;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use self::job::Job;
+use crate::health::BackupReports;
+use crate::node::ArchiveHold;
+use crate::proto::backup::Schedule;
+use crate::raft::Index;
+use crate::server::Service;
+use crate::server::activity::clock_ms;
+
+/// Follows the replicated schedule until dropped.
+pub(crate) async fn run(service: Arc<Service>) {
+    loop {
+        let current = schedule_of(&service);
+        let schedule = current.clone().unwrap_or_default();
+        let is_suspended = schedule.is_enabled && !service.owns(&schedule);
+        service.monitoring.backups.reset(schedule.clone(), is_suspended);
+        let hold = if is_suspended { ArchiveHold::Nothing } else { ArchiveHold::Everything };
+        service.inbox.update(|input| input.archive_hold = Some(hold));
+        let changed = async {
+            while schedule_of(&service) == current {
+                sleep(SCHEDULE_POLL).await;
+            }
+        };
+        if !schedule.is_enabled || is_suspended {
+            changed.await;
+            continue;
+        }
+        let job = Job::new(Arc::clone(&service), schedule);
+        tokio::select! {
+            () = changed => {}
+            () = job.sample_commit_index() => {}
+            () = exchange_progress(&job) => {}
+            () = archiver::run(&job) => {}
+            () = full::run(&job) => {}
+        }
+    }
+}
+
+/// The schedule, once the node knows which cluster it belongs to.
+fn schedule_of(service: &Service) -> Option<Schedule> {
+    service.origin()?;
+    service.users()?.backup.clone()
+}
+
+/// Merges the other members' progress into this node's, and decides whether it is the uploader.
+async fn exchange_progress(job: &Job) {
+    let Job { service, schedule, .. } = job;
+    loop {
+        // Durations count back from before the request, so that no exchange can reduce the lag.
+        let requested_ms = clock_ms();
+        let facts = service.collect_reports(Duration::ZERO).await;
+        let reports = BackupReports::following(&facts, schedule);
+        let own = service.node_id();
+        let choice = uploader::choose(&reports).filter(|choice| choice.id == own);
+        let is_running_elsewhere = reports.members.iter().any(|(view, report)| {
+            view.member.id != own && report.running.is_some() && report.is_responsive
+        });
+        let archive = job.update(|state| {
+            if choice.is_some() && !state.known.is_uploader {
+                tracing::info!("this node now uploads to {}", schedule.destination.target);
+            }
+            state.known.is_uploader = choice.is_some();
+            state.must_skip = choice.is_some_and(|choice| choice.lacks_entries);
+            state.is_running_elsewhere = is_running_elsewhere;
+            state.known.archive = state.known.archive.max(reports.archive());
+            if reports.newest() > state.known.newest {
+                (state.known.newest, state.known.backup_error) = (reports.newest(), None);
+                state.known.prune_error = None;
+            }
+            let complete_ms = reports.lag_ms().map(|lag_ms| requested_ms.saturating_sub(lag_ms));
+            state.complete_ms = state.complete_ms.max(complete_ms);
+            state.known.archive
+        });
+        if let Some(archive) = archive {
+            let hold = ArchiveHold::After(Index(archive.last));
+            service.inbox.update(|input| input.archive_hold = Some(hold));
+        }
+        sleep(EXCHANGE_INTERVAL).await;
+    }
+}
+
+/// How often a node checks whether the schedule has changed.
+const SCHEDULE_POLL: Duration = Duration::from_millis(250);
+/// The pause between two exchanges of reports. Together with the report timeout, it is the time in
+/// which another member takes over from a failed uploader.
+const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);

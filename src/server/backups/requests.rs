@@ -1,0 +1,153 @@
+//! Handles the requests of `quicraft backup`.
+//!
+//! To enable backups, the client has one node prepare the target and all members check it, and only
+//! then replaces the schedule. The leader authorizes the client before a node accesses a target.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::rand;
+use serde_json::{Value as Json, json};
+use tokio::time::{Instant, sleep};
+
+use super::job::{blocking, open};
+use crate::backup::{Location, Options, Timeline};
+use crate::proto::backup::{
+    BackupIdentity, BackupRequest, Destination, Lineage, Schedule, TARGET_BYTES_MAX,
+};
+use crate::proto::client::Refusal;
+use crate::proto::command::{Op, Outcome};
+use crate::proto::level;
+use crate::proto::users::UsersOp;
+use crate::server::{Caller, Service};
+
+impl Service {
+    /// Handles a backup request whose caller has the required role.
+    ///
+    /// # Errors
+    /// [`Refusal::Invalid`] if the target cannot be used, or another refusal without a quorum.
+    pub async fn manage_backups(
+        self: &Arc<Self>,
+        caller: &Caller,
+        request: BackupRequest,
+    ) -> Result<Json, Refusal> {
+        self.confirm_access(caller).await?;
+        self.catch_up(caller, Instant::now() + TIMEOUT).await?;
+        let current = self.users().and_then(|users| users.backup.clone());
+        Ok(match request {
+            BackupRequest::Identity => json!(self.backup_identity(current.as_ref())),
+            BackupRequest::Prepare(target) => json!(self.prepare(target, current.as_ref()).await?),
+            BackupRequest::Check(destination) => {
+                let Destination { target, lineage, nonce } = destination;
+                let timeline = Timeline { cluster: self.status().cluster, id: lineage.timeline };
+                let target = open(&target, Options::default()).await.map_err(invalid)?;
+                json!(blocking(move || target.check(&timeline, nonce)).await.map_err(invalid)?)
+            }
+            BackupRequest::Enable { destination, interval_s, retention } => {
+                check_target(&destination.target)?;
+                let (cluster, origin) = (self.status().cluster, self.origin().unwrap_or_default());
+                let is_enabled = true;
+                let schedule =
+                    Schedule { is_enabled, destination, interval_s, retention, cluster, origin };
+                json!(self.set_schedule(caller, schedule).await?)
+            }
+            BackupRequest::Disable => match current.filter(|schedule| schedule.is_enabled) {
+                Some(it) => {
+                    json!(self.set_schedule(caller, Schedule { is_enabled: false, ..it }).await?)
+                }
+                None => json!(()),
+            },
+            BackupRequest::Now => json!(self.request_backup(current)?),
+        })
+    }
+
+    /// The origin of this cluster's bootstrap; `None` until a joining node has received it.
+    pub(super) fn origin(&self) -> Option<[u8; 16]> {
+        self.membership.admission.borrow().bootstrap().map(|bootstrap| bootstrap.origin)
+    }
+
+    /// Whether this cluster has set the schedule, rather than one that it was restored from.
+    pub(super) fn owns(&self, schedule: &Schedule) -> bool {
+        self.origin() == Some(schedule.origin) && self.status().cluster == schedule.cluster
+    }
+
+    /// Until the cluster has a schedule of its own, its timeline is derived from its origin.
+    fn backup_identity(&self, schedule: Option<&Schedule>) -> BackupIdentity {
+        let lineage = match schedule {
+            Some(schedule) if self.owns(schedule) => schedule.destination.lineage,
+            inherited => {
+                let origin = u128::from_le_bytes(self.origin().unwrap_or_default());
+                let parent = inherited.map(|schedule| schedule.destination.lineage.timeline);
+                Lineage { timeline: (origin >> 64) as u64 ^ origin as u64, parent }
+            }
+        };
+        let target = schedule.map(|schedule| schedule.destination.target.clone());
+        BackupIdentity { cluster: self.status().cluster, lineage, target }
+    }
+
+    /// Creates this cluster's directory in the target.
+    async fn prepare(
+        &self,
+        target: String,
+        schedule: Option<&Schedule>,
+    ) -> Result<Destination, Refusal> {
+        let level = self.status().level;
+        if level < level::BACKUPS {
+            return Err(Refusal::LevelTooLow { needed: level::BACKUPS, level });
+        }
+        check_target(&target)?;
+        let BackupIdentity { cluster, mut lineage, .. } = self.backup_identity(schedule);
+        // Two restores of one backup have the same origin, but their entries must never be mixed.
+        if !schedule.is_some_and(|schedule| self.owns(schedule)) {
+            let mut random = [0; 8];
+            rand::fill(&mut random).map_err(|_| Refusal::BUSY)?;
+            let parent = lineage.parent.or(Some(lineage.timeline));
+            lineage = Lineage { timeline: u64::from_le_bytes(random), parent };
+        }
+        let timeline = Timeline { cluster, id: lineage.timeline };
+        let opened = open(&target, Options::default()).await.map_err(invalid)?;
+        let nonce = blocking(move || opened.prepare(&timeline)).await.map_err(invalid)?;
+        Ok(Destination { target, lineage, nonce })
+    }
+
+    async fn set_schedule(&self, caller: &Caller, schedule: Schedule) -> Result<(), Refusal> {
+        let op = Op::Users(UsersOp::SetBackupSchedule(Box::new(schedule)));
+        if self.apply(caller, &op, Instant::now() + TIMEOUT).await? != Outcome::Done {
+            return Err(invalid("the backup schedule is invalid".to_owned()));
+        }
+        // Let the members notice the change, so that the client's next command sees it.
+        sleep(super::SCHEDULE_POLL * 2).await;
+        Ok(())
+    }
+
+    /// Has this node take a full backup, and returns the number of the request.
+    fn request_backup(&self, schedule: Option<Schedule>) -> Result<u64, Refusal> {
+        let schedule = schedule.filter(|schedule| schedule.is_enabled && self.owns(schedule));
+        let schedule = schedule.ok_or_else(|| invalid("backups are not enabled".to_owned()))?;
+        let known = &mut self.monitoring.backups.lock().known;
+        // The backup tasks may not have noticed a new schedule yet.
+        if known.schedule != schedule {
+            return Err(Refusal::BUSY);
+        }
+        known.requested += 1;
+        Ok(known.requested)
+    }
+}
+
+/// Checks that a target may enter the log: only its canonical form is sure to have no credentials,
+/// and to mean the same on every node.
+fn check_target(target: &str) -> Result<(), Refusal> {
+    let location = Location::parse(target).map_err(|error| invalid(error.to_string()))?;
+    if location.to_string() != target || target.len() > TARGET_BYTES_MAX {
+        let rule = format!("an absolute path or an S3 URL of at most {TARGET_BYTES_MAX} bytes");
+        return Err(invalid(format!("the backup target must be {rule}")));
+    }
+    Ok(())
+}
+
+fn invalid(reason: String) -> Refusal {
+    Refusal::Invalid { reason }
+}
+
+/// The timeout for each step that needs a quorum.
+const TIMEOUT: Duration = Duration::from_secs(5);

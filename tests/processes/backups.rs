@@ -1,0 +1,231 @@
+//! `quicraft backup` on running clusters: the schedule, unusable targets, and what operators see.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+
+use quicraft::pki::{Authority, Issue, Role};
+use serde_json::Value as Json;
+
+use crate::harness::backups::printed;
+use crate::harness::s3::{FakeS3, Fault};
+use crate::harness::{Cluster, until};
+
+/// All files below a directory.
+fn files(dir: impl AsRef<Path>) -> BTreeSet<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.flat_map(|path| if path.is_dir() { files(path) } else { [path].into() }).collect()
+}
+
+/// Runs a command until the cluster is available, and checks its exit code and its message.
+async fn fails(cluster: &Cluster, args: &[&str], code: i32, message: &str) -> String {
+    let what = format!("{args:?} fails with {code}: {message}");
+    until(&what, async || {
+        let output = cluster.cli(args);
+        let text = printed(&output);
+        assert!(!output.status.success(), "{args:?}: {text}");
+        eprintln!("{args:?}: {text}");
+        (output.status.code() == Some(code) && text.contains(message)).then_some(text)
+    })
+    .await
+}
+
+async fn value(cluster: &Cluster, key: &str) -> Option<Vec<u8>> {
+    cluster.client().await.get(key).await.unwrap().map(|value| value.bytes.to_vec())
+}
+
+#[tokio::test]
+async fn a_follower_takes_backups_that_are_visible_and_an_idle_cluster_uploads_nothing() {
+    let mut cluster = Cluster::start(3).await;
+    assert_eq!(cluster.backup(&["status"]).await["enabled"], false);
+    fails(&cluster, &["backup", "now"], 4, "backups are not enabled").await;
+    let target = cluster.enable_backups(&["--every", "1s"]).await;
+    let client = cluster.client().await;
+    let revision = client.put("key", "value").await.unwrap();
+    let has_write = |status: &Json| status["last_backup"]["revision"] == revision;
+    cluster.until_backups("a scheduled backup", has_write).await;
+    until("a follower that uploads", async || {
+        (cluster.current_leader().await? != cluster.uploader().await).then_some(())
+    })
+    .await;
+
+    let summary = cluster.until_finding("backups").await;
+    let summary = summary["text"].as_str().unwrap();
+    assert!(summary.contains(&format!("ago (revision {revision}), archive lag ")), "{summary}");
+    until("the metrics of every node", async || {
+        for id in 1..=3 {
+            let metrics = String::from_utf8(client.metrics(id).await.ok()?.to_vec()).unwrap();
+            let has = |name| metrics.contains(&format!("\nquicraft_backup_{name}"));
+            ["enabled 1", "age_seconds ", "archive_lag_seconds "]
+                .into_iter()
+                .all(has)
+                .then_some(())?;
+        }
+        Some(())
+    })
+    .await;
+
+    // Sessions and clock entries are appended to the log, but are not worth an upload.
+    until("three rounds of archiving without an upload", async || {
+        cluster.until_archived().await;
+        let before = files(&target);
+        for _ in 0..2 {
+            cluster.cli(&["get", "key"]);
+            cluster.until_archived().await;
+        }
+        (files(&target) == before).then_some(())
+    })
+    .await;
+    assert_eq!(cluster.converge().await.revision, revision);
+
+    let taken = cluster.backup(&["now"]).await;
+    assert_eq!(taken["revision"], revision);
+    let listed = cluster.backup(&["list"]).await;
+    let newest = listed["timelines"][0]["backups"].as_array().unwrap().last().unwrap();
+    assert_eq!(newest["taken_ms"], taken["taken_ms"]);
+    let inspected = cluster.cli(&["backup", "inspect", newest["url"].as_str().unwrap()]);
+    assert!(printed(&inspected).contains("taken"), "{inspected:?}");
+    cluster.backup(&["disable"]).await;
+    cluster.until_backups("disabled backups", |status| status["enabled"] == false).await;
+
+    (0..3).for_each(|node| cluster.kill9(node));
+    assert_eq!(cluster.backup(&["verify", &target]).await["problems"], Json::Array(Vec::new()));
+    let path = newest["url"].as_str().unwrap();
+    let mut bytes = fs::read(path).unwrap();
+    bytes[200] ^= 1;
+    fs::write(path, bytes).unwrap();
+    fails(&cluster, &["backup", "verify", &target], 4, "found 1 problem").await;
+}
+
+#[tokio::test]
+async fn only_an_administrator_enables_backups_and_only_to_a_target_that_all_nodes_share() {
+    let mut cluster = Cluster::start(2).await;
+    let authority = Authority::load(&cluster.path("certs")).unwrap();
+    authority.issue_client("app", Role::ReadWrite, Issue::default()).unwrap();
+    fs::create_dir(cluster.path("backups")).unwrap();
+    for command in [&["enable", "backups"][..], &["disable"], &["now"]] {
+        fails(&cluster, &[&["backup"], command, &["--name", "app"]].concat(), 4, "admin").await;
+    }
+    assert!(files(cluster.path("backups")).is_empty());
+    fails(&cluster, &["backup", "enable", "missing"], 4, "backups were not enabled: n1").await;
+    let with_secret = ["backup", "enable", "s3://key:hunter2@bucket/prefix"];
+    assert!(!fails(&cluster, &with_secret, 2, "credentials").await.contains("hunter2"));
+
+    // The same path leads to a different directory on each node, as on separate machines.
+    cluster.kill9(1);
+    fs::create_dir_all(cluster.path("machine2/backups")).unwrap();
+    let mut node = std::process::Command::new(&cluster.binary);
+    crate::harness::clear_env(&mut node);
+    node.arg("node").arg("--config").arg(cluster.path("n2.toml"));
+    node.arg("--data").arg(cluster.path("data/n2")).arg("--certs").arg(cluster.path("certs"));
+    let node = node.current_dir(cluster.path("machine2")).stderr(Stdio::null()).spawn();
+    cluster.adopt(1, node.unwrap());
+    let unshared = ["backup", "enable", "/proc/self/cwd/backups"];
+    fails(&cluster, &unshared, 4, "backups were not enabled: n2").await;
+    assert_eq!(cluster.backup(&["status"]).await["enabled"], false);
+
+    // A single backup needs neither a schedule nor the admin role.
+    let revision = cluster.client().await.put("key", "value").await.unwrap();
+    fs::create_dir(cluster.path("single")).unwrap();
+    let taken = cluster.backup(&["now", "--to", "single", "--name", "app"]).await;
+    assert_eq!(taken["revision"], revision);
+    let restored = Cluster::restored(cluster.path("single").to_str().unwrap(), &[]).await.unwrap();
+    assert_eq!(value(&restored, "key").await.unwrap(), b"value");
+}
+
+#[tokio::test]
+async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes() {
+    let cluster = Cluster::start_with(1, "snapshot_after = \"64KiB\"\nsegment = \"64KiB\"").await;
+    let target = cluster.enable_backups(&[]).await;
+    let client = cluster.client().await;
+    let unmount = || {
+        fs::rename(&target, cluster.path("unmounted")).unwrap();
+        fs::create_dir(&target).unwrap();
+    };
+    let mount = || {
+        fs::remove_dir(&target).expect("nothing is written to the mount point");
+        fs::rename(cluster.path("unmounted"), &target).unwrap();
+    };
+    let has_error = |status: &Json| status["errors"][0].is_string();
+
+    unmount();
+    let mut early = 0;
+    for _ in 0..20 {
+        early = client.put("key", [b'a'; 8 << 10]).await.unwrap();
+    }
+    cluster.until_backups("an error", has_error).await;
+    mount();
+    cluster.until_archived().await;
+
+    unmount();
+    let missing = client.put("key", "lost").await.unwrap();
+    cluster.until_backups("an error", has_error).await;
+    until("a gap", async || {
+        for _ in 0..20 {
+            client.put("key", [b'b'; 32 << 10]).await.unwrap();
+        }
+        (cluster.backup(&["status"]).await["gap"] == true).then_some(())
+    })
+    .await;
+    let finding = cluster.until_finding("archive_behind").await;
+    assert!(finding["text"].as_str().unwrap().contains("has a gap"), "{finding}");
+    assert_eq!(cluster.cli(&["status", "--check"]).status.code(), Some(4));
+    mount();
+    cluster.until_archived().await;
+    client.put("key", "after the gap").await.unwrap();
+    cluster.until_archived().await;
+    assert!(cluster.log(0).contains("the backup archive has a gap"));
+    assert!(printed(&cluster.cli(&["backup", "list"])).contains("gap: entries "));
+
+    let at = async |revision: u64| {
+        Cluster::restored(&target, &["--revision", &revision.to_string()]).await
+    };
+    assert_eq!(value(&at(early).await.unwrap(), "key").await.unwrap(), [b'a'; 8 << 10]);
+    let error = at(missing).await.err().unwrap();
+    assert!(error.contains("gap"), "{error}");
+
+    // The restored cluster inherits the schedule, and must not write to the target on its own.
+    drop(client);
+    let before = files(&target);
+    let restored = Cluster::restored(&target, &[]).await.unwrap();
+    assert_eq!(value(&restored, "key").await.unwrap(), b"after the gap");
+    restored.client().await.put("key", "restored").await.unwrap();
+    restored.until_finding("backups_suspended").await;
+    fails(&restored, &["backup", "now"], 4, "backups are not enabled").await;
+    assert_eq!(files(&target), before);
+    restored.backup(&["enable", &target]).await;
+    restored.until_backups("a backup", |status| status["last_backup"].is_object()).await;
+    assert!(files(&target).is_superset(&before));
+}
+
+#[tokio::test]
+async fn backups_to_s3_survive_errors_and_credentials_appear_nowhere() {
+    let s3 = FakeS3::start();
+    let mut cluster = Cluster::prepare(1, "log_level = \"debug\"");
+    let log = fs::File::create(cluster.path("n1.log")).unwrap();
+    let node = cluster.node_command(0).envs(s3.env()).stderr(log).spawn().unwrap();
+    cluster.adopt(0, node);
+    cluster.backup(&["enable", &s3.url("prod")]).await;
+    cluster.until_backups("a backup", |status| status["last_backup"].is_object()).await;
+
+    s3.set_fault(Fault::TruncateUploads);
+    let revision = cluster.client().await.put("key", "value").await.unwrap();
+    fails(&cluster, &["backup", "now"], 4, "the backup failed").await;
+    let status = cluster.backup(&["status"]).await;
+    assert!(status["last_backup"]["revision"].as_u64() < Some(revision), "{status}");
+    s3.set_fault(Fault::None);
+    assert_eq!(cluster.backup(&["now"]).await["revision"], revision);
+    cluster.until_archived().await;
+
+    let outputs = [&["status", "-o", "json"][..], &["backup", "status"]];
+    let mut contents: Vec<Vec<u8>> = outputs.iter().map(|args| cluster.cli(args).stdout).collect();
+    cluster.kill9(0);
+    contents.extend(files(cluster.path("")).iter().map(|path| fs::read(path).unwrap()));
+    contents.push(cluster.cli(&["log", "dump", "data/n1"]).stdout);
+    contents.extend(s3.keys().iter().map(|key| s3.get(key)));
+    let texts: Vec<_> = contents.iter().map(|bytes| String::from_utf8_lossy(bytes)).collect();
+    let (_, secret) = s3.env().into_iter().find(|(name, _)| name.contains("SECRET")).unwrap();
+    assert!(texts.iter().any(|text| text.contains("s3://")));
+    assert!(!texts.iter().any(|text| text.contains(&*secret)), "the secret key was written");
+}
