@@ -32,6 +32,24 @@ etcd:
   enabled: false
   tls: mutual
 
+# Access to the backup target. Enable backups with `quicraft backup enable`; see README.md.
+backup:
+  # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and any other AWS_* variables.
+  existingSecret: ""
+  # A ReadWriteMany PersistentVolumeClaim, which is mounted at /backups.
+  existingClaim: ""
+
+# Bootstraps the cluster from a backup. Requires replicaCount: 1; see README.md.
+restore:
+  # An s3:// URL, or a path under /backups.
+  source: ""
+  # A time such as 2026-01-31T14:05:00Z, or a revision in quotes. By default, the latest state.
+  at: ""
+  revision: ""
+
+# An existing ServiceAccount, for S3 credentials from EKS Pod Identity or web identity (IRSA).
+serviceAccountName: ""
+
 # Additional node.toml settings, for example:
 # config: |
 #   store_max = "2GiB"

@@ -2,6 +2,12 @@
 {{- if and (not .Values.existingSecret) (not .Values.certManager.enabled) }}
 {{- fail "set existingSecret to a secret with the cluster's certificates, or certManager.enabled: see the chart's README.md" }}
 {{- end }}
+{{- if and .Values.restore.source (ne (int .Values.replicaCount) 1) }}
+{{- fail "restore.source requires replicaCount=1: restore one pod, then scale up as the chart's README.md describes" }}
+{{- end }}
+{{- if and (or .Values.restore.at .Values.restore.revision) (not .Values.restore.source) }}
+{{- fail "restore.at and restore.revision require restore.source" }}
+{{- end }}
 {{- $old := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if and $old (gt (int $old.spec.replicas) (int .Values.replicaCount)) (not .Values.membersAreRemoved) }}
 {{- fail (printf "%s has %d replicas: remove the members above %d with `quicraft member remove` first, then add --set membersAreRemoved=true" $name (int $old.spec.replicas) (int .Values.replicaCount)) }}
@@ -28,6 +34,9 @@ spec:
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       automountServiceAccountToken: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ . }}
+      {{- end }}
       enableServiceLinks: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       securityContext: {{- toYaml .Values.podSecurityContext | nindent 8 }}
@@ -67,7 +76,24 @@ spec:
         - name: quicraft
           image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
           imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- if .Values.restore.source }}
+          args:
+            - node
+            - --new
+            - {{ printf "--restore=%s" .Values.restore.source | quote }}
+            {{- with .Values.restore.at }}
+            - {{ printf "--at=%s" . | quote }}
+            {{- end }}
+            {{- with .Values.restore.revision }}
+            - {{ printf "--revision=%s" . | quote }}
+            {{- end }}
+          {{- else }}
           args: [node, --init-or-join]
+          {{- end }}
+          {{- with .Values.backup.existingSecret }}
+          envFrom:
+            - secretRef: { name: {{ . }} }
+          {{- end }}
           env:
             - name: QUICRAFT_CONFIG
               value: /etc/quicraft/node.toml
@@ -91,7 +117,8 @@ spec:
           startupProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 5
-            failureThreshold: 60
+            {{- /* The HTTP port opens only after a restore, which may take hours. */}}
+            failureThreshold: {{ if .Values.restore.source }}17280{{ else }}60{{ end }}
           livenessProbe:
             httpGet: { path: /livez, port: http }
             periodSeconds: 10
@@ -110,7 +137,14 @@ spec:
             - { name: data, mountPath: /var/lib/quicraft }
             - { name: config, mountPath: /etc/quicraft/node.toml, subPath: node.toml, readOnly: true }
             - { name: certs, mountPath: /etc/quicraft/certs, readOnly: true }
+            {{- if .Values.backup.existingClaim }}
+            - { name: backups, mountPath: /backups }
+            {{- end }}
       volumes:
+        {{- with .Values.backup.existingClaim }}
+        - name: backups
+          persistentVolumeClaim: { claimName: {{ . }} }
+        {{- end }}
         - name: config
           configMap: { name: {{ $name }} }
         - name: certs
