@@ -158,7 +158,7 @@ pub enum MigrationRefusal {
     #[error("the cluster holds data of a different etcd cluster: check the etcd endpoints")]
     OtherSource,
     /// The sender is not the current runner.
-    #[error("another `quicraft migrate` command has taken over the migration")]
+    #[error("another command has taken over the migration")]
     Superseded,
     /// The migration has ended.
     #[error("the migration has already ended")]

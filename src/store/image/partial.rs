@@ -186,6 +186,7 @@ impl PartialStore {
         let may_change = move |command: &Command<'_>| {
             let steps = op_of(command).map(steps_of).unwrap_or_default();
             steps.iter().filter_map(written_keys).any(|written| overlap(&written, &keys))
+                || is_migration(command)
                 || removed_leases(command).iter().any(|id| leases.contains(&id.0))
         };
         Some((export, may_change))
@@ -221,6 +222,7 @@ impl PartialStore {
         mut is_certain: bool,
         bytes_max: u64,
     ) -> Option<bool> {
+        (!is_migration(original)).then_some(())?;
         let mut command = original.clone();
         let mut is_assumed = false;
         if let Command::Write { op, .. } | Command::WriteOnce { op, .. } = &mut command {
@@ -333,6 +335,11 @@ fn op_of<'c, 'a>(command: &'c Command<'a>) -> Option<&'c Op<'a>> {
     }
 }
 
+/// Whether a command may write any keys, in any number of revisions.
+fn is_migration(command: &Command<'_>) -> bool {
+    matches!(op_of(command), Some(Op::Migrate { .. }))
+}
+
 /// The transaction steps that have the same effect on keys as `op`, except for lease removals.
 fn steps_of<'a>(op: &Op<'a>) -> Vec<Step<'a>> {
     let put = |key, value, lease| vec![Step::Put { key, value, lease, previous: false }];
@@ -345,6 +352,7 @@ fn steps_of<'a>(op: &Op<'a>) -> Vec<Step<'a>> {
         | Op::RevokeLease { .. }
         | Op::RevokeUnused { .. }
         | Op::Compact { .. }
+        | Op::Migrate { .. }
         | Op::Users(_) => Vec::new(),
     }
 }
