@@ -18,6 +18,7 @@ mod json;
 mod listeners;
 mod memory;
 mod metrics;
+mod migrate;
 mod permissions;
 mod random;
 #[allow(dead_code, reason = "only the simulator uses every method")]
@@ -27,6 +28,7 @@ mod rng;
 mod rpc;
 #[allow(dead_code, reason = "shared with long.rs")]
 mod server;
+mod takeover;
 mod tls;
 
 use std::error::Error;

@@ -242,3 +242,18 @@ fn error(headers: &HeaderMap) -> Option<String> {
     let status = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok)?;
     Some(format!("error {}: {}\n", status.code() as i32, status.message()))
 }
+
+/// Calls a method on a new connection until the server is available, and returns the response.
+/// The request may be applied more than once.
+pub(crate) async fn call_when_available(
+    address: SocketAddr,
+    method: &str,
+    request: &str,
+) -> String {
+    crate::harness::until(method, async || {
+        let mut connection = Connection::from_stream(TcpStream::connect(address).await.ok()?).await;
+        let response = connection.call(method, request).await.ok()?;
+        (!response.contains("error 14: ")).then_some(response)
+    })
+    .await
+}

@@ -8,6 +8,7 @@
 pub mod backups;
 pub mod bootstrap;
 pub mod documents;
+pub mod etcd_dir;
 pub mod floods;
 pub mod isolated_init;
 pub mod joiner;

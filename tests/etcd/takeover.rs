@@ -1,0 +1,156 @@
+//! `quicraft etcd` on a data directory of etcd.
+
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use tempfile::TempDir;
+
+use crate::harness::etcd_dir::{EtcdDir, publish_request, put_request};
+use crate::harness::joiner::run_until_exit;
+use crate::harness::programs::ChildGuard;
+use crate::harness::{QUICRAFT, clear_env};
+use crate::rpc::call_when_available;
+use crate::server::free_address;
+
+struct Member {
+    root: TempDir,
+    client: SocketAddr,
+    peer_url: String,
+}
+
+impl Member {
+    fn new() -> Member {
+        let peer_url = format!("http://{}", free_address());
+        Member { root: tempfile::tempdir().unwrap(), client: free_address(), peer_url }
+    }
+
+    fn with(data: &EtcdDir) -> Member {
+        let member = Member::new();
+        data.write(&member.path(""));
+        member
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join("data").join(name)
+    }
+
+    /// A command line without `--name` and `--initial-cluster`, as is usual after a restore.
+    fn command(&self) -> Command {
+        let client = format!("http://{}", self.client);
+        let mut command = Command::new(QUICRAFT);
+        clear_env(&mut command);
+        command.args(["etcd", "--listen-peer-urls", &self.peer_url, "--data-dir"]);
+        command.arg(self.path("")).stdin(Stdio::null());
+        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        command
+    }
+
+    fn start(&self) -> ChildGuard {
+        ChildGuard::start(&mut self.command())
+    }
+
+    /// Returns the error of a start that must fail without changing the directory.
+    fn refusal(&self) -> String {
+        let count = || fs::read_dir(self.path("")).unwrap().count();
+        let before = count();
+        let output = run_until_exit(&mut self.command());
+        assert_eq!((output.status.code(), count()), (Some(1), before), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    async fn call(&self, method: &str, request: &str) -> String {
+        call_when_available(self.client, method, request).await
+    }
+
+    async fn expect(&self, method: &str, request: &str, part: &str) {
+        let response = self.call(method, request).await;
+        assert!(response.contains(part), "{method} {request}: {response}");
+    }
+
+    fn etcd_files(&self) -> [Vec<u8>; 2] {
+        let files = ["member/snap/db", "member/wal/0000000000000000-0000000000000000.wal"];
+        files.map(|file| fs::read(self.path(file)).unwrap())
+    }
+}
+
+/// Creates `d` at the revision after etcd's last one, however often it is sent.
+const CREATE: &str = r#"compare: {key: "d" version: 0} success: {request_put: {key: "d"}}"#;
+
+#[tokio::test]
+async fn a_stopped_etcd_is_taken_over_with_its_history_leases_and_users() {
+    let mut data = EtcdDir::stopped();
+    // etcd 3.4 does not count these entries as applied.
+    data.requests.extend([Vec::new(), publish_request()]);
+    let member = Member::with(&data);
+    let files = member.etcd_files();
+    let process = member.start();
+    member.expect("KV/Range", r#"key: "a""#, "header{revision:5}").await;
+    member.expect("KV/Range", r#"key: "a" revision: 3"#, r#"value:"old""#).await;
+    member.expect("KV/Range", r#"key: "a" revision: 2"#, "has been compacted").await;
+    member.expect("Lease/LeaseTimeToLive", "ID: 7 keys: true", r#"keys:["b"]"#).await;
+    member.expect("Auth/UserList", "", r#"users:["ann"]"#).await;
+    member.expect("KV/Txn", CREATE, "header{revision:6}").await;
+    drop(process);
+    let process = member.start();
+    member.expect("KV/Range", r#"key: "d""#, "mod_revision:6").await;
+    drop(process);
+    assert!(member.etcd_files() == files && member.path("member-is-old.txt").exists());
+
+    // The node's own data is lost, so etcd's would bring back an old state.
+    fs::rename(member.path("wal"), member.path("lost")).unwrap();
+    assert!(member.refusal().contains("it was taken over before"));
+    fs::rename(member.path("lost"), member.path("wal")).unwrap();
+
+    // etcd runs again on its old files.
+    EtcdDir { applied: 5, ..data }.write(&member.path(""));
+    let error = member.refusal();
+    let command = error.split('`').find(|part| part.starts_with("mv ")).expect(&error);
+    assert!(Command::new("sh").args(["-c", command]).status().unwrap().success());
+    let _process = member.start();
+    member.expect("KV/Range", r#"key: "d""#, "mod_revision:6").await;
+}
+
+#[tokio::test]
+async fn the_members_that_restored_one_snapshot_form_a_cluster() {
+    let all = [Member::new(), Member::new(), Member::new()];
+    let listed = (1..).zip(&all).map(|(n, member)| (format!("cp{n}"), member.peer_url.clone()));
+    let listed: Vec<_> = listed.collect();
+    for (own, member) in all.iter().enumerate() {
+        EtcdDir::restored(&listed, own).write(&member.path(""));
+    }
+    let _processes = all.each_ref().map(Member::start);
+    all[0].expect("KV/Txn", CREATE, "header{revision:6}").await;
+    for member in &all {
+        member.expect("KV/Range", r#"key: "a" range_end: "z""#, "count:3").await;
+    }
+    all[1].expect("Cluster/MemberList", "", &all[2].peer_url).await;
+}
+
+#[test]
+fn a_directory_that_may_lack_acknowledged_writes_is_refused() {
+    let stopped = EtcdDir::stopped();
+    let mut killed = stopped.clone();
+    killed.requests.push(put_request());
+    assert!(Member::with(&killed).refusal().contains("may lack 1 write of its WAL"));
+
+    let mut clustered = stopped.clone();
+    clustered.members.push(("other".to_owned(), "http://127.0.0.1:1".to_owned()));
+    assert!(Member::with(&clustered).refusal().contains("a cluster with other members"));
+    let removed = EtcdDir { own: 1, ..stopped.clone() };
+    assert!(Member::with(&removed).refusal().contains("a cluster with other members"));
+
+    let member = Member::with(&stopped);
+    let database = File::open(member.path("member/snap/db")).unwrap();
+    database.lock().unwrap();
+    assert!(member.refusal().contains("etcd is still running"));
+    database.unlock().unwrap();
+
+    let wal = member.path("member/wal/0000000000000000-0000000000000000.wal");
+    let [_, bytes] = member.etcd_files();
+    fs::write(&wal, &bytes[..bytes.len() - 4096 - 9]).unwrap();
+    assert!(member.refusal().contains("a record is incomplete or corrupt"));
+    fs::remove_file(&wal).unwrap();
+    assert!(member.refusal().contains("a segment is missing"));
+}
