@@ -126,7 +126,8 @@ proptest! {
         bytes.extend(*blake3::hash(&bytes).as_bytes());
         match Segment::decode(bytes.into(), 9, "url") {
             Ok(decoded) => prop_assert!(decoded.first_index() <= decoded.last_index().next()),
-            Err(error) => prop_assert!(error.is_lost() || matches!(error, Error::Version { .. })),
+            Err(Error::Version { .. }) => {}
+            Err(error) => prop_assert!(error.is_lost()),
         }
     }
 }

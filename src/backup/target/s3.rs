@@ -18,6 +18,7 @@ use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedLis
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
 use object_store::{BackoffConfig, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use tracing::dispatcher::{Dispatch, with_default};
 
 use super::backend::{Backend, Object, ObjectReader, Source, TOO_LARGE};
 use super::http::{Client, root_cause};
@@ -122,7 +123,8 @@ impl Bucket {
         };
         let block = || -> io::Result<Result<T, Error>> {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let result = runtime.block_on(request);
+            // `object_store` logs every retry, whereas the caller reports only the final error.
+            let result = with_default(&Dispatch::none(), || runtime.block_on(request));
             // Do not wait for a DNS lookup that has timed out.
             runtime.shutdown_background();
             Ok(result)
