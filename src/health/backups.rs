@@ -121,32 +121,34 @@ impl<'a> BackupReports<'a> {
     }
 
     /// The findings about backups. The last one always states the backup's age and the lag.
-    pub(super) fn findings(&self) -> Vec<Finding> {
+    pub(super) fn findings(&self, accepts_writes: bool) -> Vec<Finding> {
         let status = self.status();
         if status.suspended {
             let text = "Backups are suspended: the schedule belongs to the cluster that this one \
                         was restored from. Enable or disable them";
             return vec![problem(Name::BackupsSuspended, Severity::Notice, text, Vec::new())];
         }
-        let archive = self.archive_finding(&status);
+        let archive = self.archive_finding(&status, accepts_writes);
         let target = archive.is_none().then(|| self.target_finding()).flatten();
         let summary = finding(Name::Backups, Severity::Good, Vec::new(), status.summary());
         let summary = Finding { reasons: self.errors(|it| &it.prune_error), ..summary };
         [archive, self.overdue_finding(), target, Some(summary)].into_iter().flatten().collect()
     }
 
-    fn archive_finding(&self, status: &BackupStatus) -> Option<Finding> {
+    fn archive_finding(&self, status: &BackupStatus, accepts_writes: bool) -> Option<Finding> {
+        let reasons = self.errors(|it| &it.target_error);
+        // Without a quorum the lag grows, because no node can confirm that the archive is complete.
+        let is_explained = !accepts_writes && reasons.is_empty();
         let text = if status.gap {
             "The backup archive has a gap: newer writes cannot be restored until the next full \
              backup succeeds"
                 .to_owned()
-        } else if status.archive_lag_ms > LAG_MS_MAX {
+        } else if status.archive_lag_ms > LAG_MS_MAX && !is_explained {
             let lag = rounded(status.archive_lag_ms);
             format!("The backup archive is {lag} behind: newer writes cannot be restored")
         } else {
             return None;
         };
-        let reasons = self.errors(|it| &it.target_error);
         Some(problem(Name::ArchiveBehind, Severity::Warning, &text, reasons))
     }
 

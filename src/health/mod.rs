@@ -72,7 +72,8 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
     findings.extend(resources::findings(facts, &quorum));
     findings.extend(cluster::symptoms(facts, &quorum));
     let backups = BackupReports::of(facts);
-    let of_backups = backups.as_ref().map(BackupReports::findings).unwrap_or_default();
+    let of_backups = backups.as_ref().map(|it| it.findings(quorum.accepts_writes()));
+    let of_backups = of_backups.unwrap_or_default();
     if findings.iter().chain(&of_backups).all(|finding| finding.severity >= Severity::Notice) {
         findings.push(cluster::healthy(facts, &quorum));
     }

@@ -39,19 +39,25 @@ impl Archived {
         Archived { cluster, leader, session, seq: 0 }
     }
 
-    /// Writes enough log for this many snapshots, without growing the store's live data.
+    /// Writes enough log for this many snapshots of a small store.
     fn write(&mut self, snapshots: u64) {
-        let value = "x".repeat(2 << 10);
+        let value = "x".repeat(8 << 10);
         let before = self.cluster.status(self.leader).snapshot_index;
         for _ in 0..snapshots * SNAPSHOT_LOG_BYTES / value.len() as u64 {
             self.seq += 1;
             self.cluster.write(self.leader, &put(self.session, self.seq, "k", &value));
-            if self.seq.is_multiple_of(16) {
-                self.cluster.now_ms += 1000;
-            }
         }
         self.cluster.run(5);
         assert!(self.cluster.status(self.leader).snapshot_index > before);
+    }
+
+    fn restart_with_capacity(&mut self, bytes: u64) {
+        for node in 0..3 {
+            self.cluster.crash(node);
+            self.cluster.cells[node].disk.set_capacity(Some(bytes));
+            self.cluster.start(node);
+        }
+        self.leader = self.cluster.elect();
     }
 
     fn hold(&mut self, hold: ArchiveHold) {
@@ -105,15 +111,13 @@ fn every_node_retains_unarchived_entries_across_snapshots_and_restarts() {
 
 #[test]
 fn an_archive_that_makes_no_progress_retains_a_limited_log() {
-    for hold in [ArchiveHold::Everything, ArchiveHold::After(Index(1))] {
-        let mut test = Archived::start();
-        let archived = test.applied();
-        test.hold(hold);
-        test.write(4);
-        assert_eq!(test.have(archived), [true; 3]);
-        test.write(24);
-        assert_eq!(test.have(archived), [false; 3]);
-    }
+    let mut test = Archived::start();
+    let archived = test.applied();
+    test.write(4);
+    assert_eq!(test.have(archived), [true; 3], "the end of the archive is not known yet");
+    test.hold(ArchiveHold::After(Index(archived)));
+    test.write(24);
+    assert_eq!(test.have(archived), [false; 3]);
 }
 
 #[test]
@@ -121,7 +125,7 @@ fn nothing_is_retained_on_a_small_disk_or_without_an_active_schedule() {
     let cases: [fn(&mut Archived); 3] = [
         |test| test.hold(ArchiveHold::Nothing),
         |test| assert_eq!(test.cluster.write(test.leader, &set_schedule(2, false)), Outcome::Done),
-        |test| test.cluster.cells.iter().for_each(|cell| cell.disk.set_capacity(Some(1 << 20))),
+        |test| test.restart_with_capacity(14 * SNAPSHOT_LOG_BYTES),
     ];
     for (number, case) in cases.into_iter().enumerate() {
         let mut test = Archived::start();

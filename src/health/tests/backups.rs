@@ -45,6 +45,13 @@ fn a_lagging_archive_or_a_gap_is_a_warning() {
 }
 
 #[test]
+fn a_lost_quorum_is_not_reported_as_a_lagging_archive() {
+    let state = backed_up(|_, it| it.lag_ms = Some(11_000)).dies(2).dies(3);
+    let names: Vec<String> = evaluate(&state).findings.into_iter().map(|it| it.name).collect();
+    assert_eq!(names, ["majority_down", "backups"]);
+}
+
+#[test]
 fn a_full_backup_is_overdue_if_it_fails_or_takes_a_whole_interval() {
     assert_eq!(names(|_, it| it.due_ms = Some(3_500_000)), "healthy backups");
     assert_eq!(names(|_, it| it.due_ms = Some(3_700_000)), "backup_overdue backups");
