@@ -194,6 +194,9 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
     restored.until_finding("backups_suspended").await;
     fails(&restored, &["backup", "now"], 4, "backups are not enabled").await;
     assert_eq!(files(&target), before);
+    let again = Cluster::prepare_empty(1, "");
+    let note = printed(&again.cli(&["snapshot", "restore", &target, "--config", "n1.toml"]));
+    assert!(note.contains(&format!("run `quicraft backup enable '{target}'`")), "{note}");
     restored.backup(&["enable", &target]).await;
     restored.until_backups("a backup", |status| status["last_backup"].is_object()).await;
     assert!(files(&target).is_superset(&before));

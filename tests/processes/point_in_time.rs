@@ -126,18 +126,20 @@ async fn restored_rows(target: &str, flags: &[&str]) -> Rows {
     rows
 }
 
-/// Kills the uploader twice and the leader once, each time until the others have archived more.
-async fn kill_nodes(cluster: &mut Cluster) {
-    for round in 0..3 {
-        let node = if round == 1 { cluster.leader().await } else { cluster.uploader().await };
-        if round == 2 {
-            cluster.backup(&["now"]).await;
-        }
+/// Kills the uploader and then the leader, each until the other nodes have archived more. Then
+/// suspends the uploader, so that two nodes upload when it resumes.
+async fn disrupt(cluster: &mut Cluster) {
+    for is_leader in [false, true] {
+        let node = if is_leader { cluster.leader().await } else { cluster.uploader().await };
         cluster.kill9(node);
         cluster.until_archived().await;
         cluster.spawn(node);
         cluster.leader().await;
     }
+    let node = cluster.uploader().await;
+    cluster.pause(node).await;
+    cluster.until_archived().await;
+    cluster.resume(node);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -151,7 +153,7 @@ async fn restores_to_random_revisions_and_times_equal_the_history() {
         let client = cluster.client().await;
         writers.push(write(client, Rng(rng.below(1 << 30)), Arc::clone(&stop)));
     }
-    kill_nodes(&mut cluster).await;
+    disrupt(&mut cluster).await;
 
     // The writes since `safe_ms` are those that may be lost with all nodes.
     let safe_ms = loop {

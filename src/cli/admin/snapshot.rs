@@ -30,7 +30,7 @@ use crate::node;
 use crate::pki::{self, Credentials};
 use crate::proto::level;
 use crate::server::{self, Settings};
-use crate::store::snapshot::{Description, Dir, Label};
+use crate::store::snapshot::{Description, Dir, Label, Preview};
 
 /// Subcommands of `quicraft snapshot`.
 #[derive(Clone, Debug, Subcommand)]
@@ -219,7 +219,9 @@ async fn download_once(client: &Client, staged: &File, bar: &ProgressBar) -> Res
 fn restore(args: RestoreArgs) -> Result {
     let RestoreArgs { file, skip_revisions, point, node } = args;
     let settings = node.load()?.settings;
-    let dir = open(&file, &point, &settings)?.into_file(&file)?;
+    let backup = open(&file, &point, &settings)?;
+    let note = suspension_note(&backup.about);
+    let dir = backup.into_file(&file)?;
     let status = || format!("restoring {}", settings.data.display());
     let restore = || server::restore(&settings, &dir, &file, skip_revisions);
     let revision = with_progress(status, restore)
@@ -229,7 +231,17 @@ fn restore(args: RestoreArgs) -> Result {
         settings.data.display(),
         file.display()
     );
+    note.iter().for_each(eprint_line);
     print_line(text).map_err(Failure::after_change)
+}
+
+/// Explains that a cluster which starts from this state does not follow its backup schedule.
+pub(crate) fn suspension_note(about: &Preview) -> Option<String> {
+    let target = &about.users.backup_schedule()?.destination.target;
+    Some(format!(
+        "Backups are suspended in the new cluster. To resume them, run `quicraft backup enable \
+         '{target}'`."
+    ))
 }
 
 /// Points to the one-step restore if the node has no CA, or has the old cluster's.

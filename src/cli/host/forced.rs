@@ -1,6 +1,6 @@
 //! `quicraft node --force-new-cluster`: recovers from a permanent loss of quorum on a survivor.
 
-use crate::cli::admin::snapshot::time_text;
+use crate::cli::admin::snapshot::{suspension_note, time_text};
 use crate::cli::console::{Failure, Result, eprint_line, keys, with_progress};
 use crate::pki::has_signer;
 use crate::server::{self, Forced, OldNodes, Settings};
@@ -70,6 +70,7 @@ fn report(settings: &Settings, forced: &Forced) -> Vec<String> {
             old.index
         ));
     }
+    lines.extend(suspension_note(old));
     lines
 }
 

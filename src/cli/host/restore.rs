@@ -324,6 +324,7 @@ pub(super) fn into_nodes(
         new.rebase.revision
     ));
     eprint_line(ca_note(&about, new.rebase.keeps_ca, has_old_ca));
+    snapshot::suspension_note(&about).iter().for_each(eprint_line);
     Ok(())
 }
 
