@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod backup_directory;
 mod cgroup;
 mod full_disk;
 #[path = "../harness/mod.rs"]
@@ -63,6 +64,8 @@ fn main() -> ExitCode {
     add("filled_xfs", Some(&XFS), |log_io| Box::pin(filled_by_others(&XFS, log_io)));
     add("filled_btrfs", Some(&BTRFS), |log_io| Box::pin(filled_by_others(&BTRFS, log_io)));
     add("filled_tmpfs", Some(&TMPFS), |log_io| Box::pin(filled_by_others(&TMPFS, log_io)));
+    let backups = || -> Test { Box::pin(backup_directory::full_or_unmounted()) };
+    trials.push(trial("full_or_unmounted_backup_directory".to_owned(), Some(&TMPFS), backups));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
 
