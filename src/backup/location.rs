@@ -75,6 +75,7 @@ impl Location {
     pub(super) fn join(&self, key: &str) -> Location {
         let mut joined = self.clone();
         match &mut joined {
+            _ if key.is_empty() => {}
             Location::Directory(path) => path.push(key),
             Location::S3 { prefix, .. } if prefix.is_empty() => key.clone_into(prefix),
             Location::S3 { prefix, .. } => *prefix = format!("{prefix}/{key}"),

@@ -176,7 +176,9 @@ impl Target {
     fn describe(&self, history: &History) -> String {
         let BackupName { time_ms, revision, .. } = history.newest();
         let url = self.url(&history.timeline.to_string());
-        format!("\n  {url}  (newest backup: {}, revision {revision})", format_time(*time_ms))
+        // The URL is meant to be pasted into a shell, and may contain `?`, `&` or spaces.
+        let url = url.replace('\'', r"'\''");
+        format!("\n  '{url}'  (newest backup: {}, revision {revision})", format_time(*time_ms))
     }
 
     /// Loads the newest intact backup before `target`, with a warning for each corrupt one.

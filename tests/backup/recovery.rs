@@ -195,7 +195,7 @@ fn several_clusters_in_one_target_need_a_choice_that_works_as_printed() {
         let choices: Vec<_> = message.lines().skip(1).collect();
         assert_eq!(choices.len(), 2, "{message}");
         for (line, cluster) in choices.into_iter().zip(&clusters) {
-            cluster.assert_recoverable(&storage.open(line.split_whitespace().next().unwrap()));
+            cluster.assert_recoverable(&storage.open(line.split('\'').nth(1).unwrap()));
         }
     }
 }

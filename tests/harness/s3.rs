@@ -244,8 +244,9 @@ impl State {
         let (first, last) = range.strip_prefix("bytes=").unwrap().split_once('-').unwrap();
         let (first, last): (usize, usize) = (first.parse().unwrap(), last.parse().unwrap());
         let Some(part) = bytes.get(first..=last) else { return error(416, "InvalidRange") };
+        // Like rclone, omit status 206 for some ranges.
         Response(
-            206,
+            if first == 0 { 200 } else { 206 },
             format!("Content-Range: bytes {first}-{last}/{}\r\n", bytes.len()),
             part.into(),
         )

@@ -10,9 +10,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::header::{HOST, USER_AGENT};
+use http::header::{CONTENT_RANGE, HOST, USER_AGENT};
 use http::uri::Scheme;
-use http::{HeaderValue, Uri};
+use http::{HeaderValue, StatusCode, Uri};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
 use hyper_util::rt::TokioIo;
@@ -106,11 +106,16 @@ impl Client {
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let timeout = self.transfer_timeout(request.body().content_length() as u64);
         let response = async {
-            let (head, body) = within(timeout, sender.send_request(request)).await??.into_parts();
+            let (mut head, body) =
+                within(timeout, sender.send_request(request)).await??.into_parts();
             let timeout = self.transfer_timeout(body.size_hint().lower());
             let mut body = within(timeout, self.read_body(body)).await??;
             if !head.status.is_success() {
                 body = error_code(&String::from_utf8_lossy(&body)).unwrap_or_default().into();
+            }
+            // Some servers, such as rclone, return the requested range with status 200.
+            if head.status == StatusCode::OK && head.headers.contains_key(CONTENT_RANGE) {
+                head.status = StatusCode::PARTIAL_CONTENT;
             }
             Ok(HttpResponse::from_parts(head, body.into()))
         };
