@@ -19,7 +19,7 @@ impl Deployment {
 
     /// Repeats a command until its standard error suggests a command of this form.
     async fn until_suggested(&self, i: usize, line: &str, wanted: &str) -> String {
-        let message = until(&format!("{line} suggests {wanted}"), async || {
+        let message = until(line, async || {
             let message = String::from_utf8(self.exec(&self.node_dir(i), line).stderr).unwrap();
             let is_suggested = super::commands_in(&message).any(|command| form(command) == wanted);
             is_suggested.then_some(message)
