@@ -224,6 +224,7 @@ async fn three_members_bootstrap_from_a_static_list_and_restart_with_the_same_fl
     for member in &members {
         assert_eq!(members[2].entry(member).await.unwrap()["name"], member.name);
         assert_eq!(member.log().matches("peers are not authenticated").count(), 1);
+        assert!(!member.log().contains("certificate is invalid"));
     }
     let ids =
         async |at: &Member| Vec::from_iter(at.members().await.iter().map(|it| it["ID"].clone()));

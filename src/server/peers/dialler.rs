@@ -198,11 +198,13 @@ impl Dialler {
         let keyring = &self.context.service.keyring;
         let mut silence = SilenceDetector::default();
         let with = keyring.current();
+        // The keyring cannot verify etcd's peer certificates; see `LinkContext::dial`.
+        let uses_keyring = self.context.etcd_peers.is_none();
         loop {
             let (why, pause) = tokio::select! {
                 () = silence.wait_silent(connection) => (SILENT, BACKOFF_MAX),
                 () = keyring.changed(&with) => ("certificates were reloaded", STABLE_AFTER),
-                _ = quic::invalidated(connection, keyring) => {
+                _ = quic::invalidated(connection, keyring), if uses_keyring => {
                     ("certificate is invalid", STABLE_AFTER)
                 }
             };
@@ -223,7 +225,8 @@ impl Dialler {
                     }
                 }
             }
-            if let Some(invalid) = quic::revalidate(connection, &keyring.current()) {
+            if uses_keyring && let Some(invalid) = quic::revalidate(connection, &keyring.current())
+            {
                 invalid.close(connection);
             }
         }

@@ -108,7 +108,7 @@ struct Requester {
 impl Requester {
     fn new(settings: &Settings) -> Result<Requester, Error> {
         let credentials = load_credentials(settings)?;
-        let peers = etcd_peers(settings, &credentials)?.expect("only `quicraft etcd` calls this");
+        let peers = etcd_peers(settings, &credentials)?.expect("the node has peer URLs");
         let cluster = credentials.identity().cluster.clone();
         Ok(Requester { cluster, peers, endpoint: quic::client_endpoint()? })
     }
