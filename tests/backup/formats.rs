@@ -30,22 +30,22 @@ fn a_location_has_one_canonical_form() {
 #[test]
 fn an_invalid_location_is_rejected_without_being_quoted() {
     for (text, reason) in [
-        ("s3://key:SECRET@bucket/prod", "must not contain credentials"),
-        ("s3://key:SE/CRET?x@bucket/prod", "must not contain credentials"),
-        ("s3://b/p?endpoint=https://key:SECRET@host", "must not contain credentials"),
-        ("s3://b/p?secret_access_key=SECRET", "only parameters"),
-        ("s3://b/p?endpoint=SECRET:9000", "https://HOST:PORT"),
-        ("s3://b/p?endpoint=http://SECRET:99999", "https://HOST:PORT"),
-        ("s3://key:SECRET/prod", "s3://BUCKET/PREFIX"),
-        ("s3://b/../SECRET", "component"),
-        ("s3:SECRET", "s3://BUCKET/PREFIX"),
-        ("gs://SECRET/prod", "s3://BUCKET/PREFIX"),
-        ("/mnt/SECRET\n", "control characters"),
+        ("s3://key:HIDDEN@bucket/prod", "must not contain credentials"),
+        ("s3://key:HI/DDEN?x@bucket/prod", "must not contain credentials"),
+        ("s3://b/p?endpoint=https://key:HIDDEN@host", "must not contain credentials"),
+        ("s3://b/p?secret_access_key=HIDDEN", "only parameters"),
+        ("s3://b/p?endpoint=HIDDEN:9000", "https://HOST:PORT"),
+        ("s3://b/p?endpoint=http://HIDDEN:99999", "https://HOST:PORT"),
+        ("s3://key:HIDDEN/prod", "s3://BUCKET/PREFIX"),
+        ("s3://b/../HIDDEN", "component"),
+        ("s3:HIDDEN", "s3://BUCKET/PREFIX"),
+        ("gs://HIDDEN/prod", "s3://BUCKET/PREFIX"),
+        ("/mnt/HIDDEN\n", "control characters"),
         ("", "1 to 800 bytes"),
     ] {
         let error = Location::parse(text).unwrap_err();
         assert_contains(&error, reason);
-        assert!(error.is_usage() && !error.to_string().contains("CRET"), "{error}");
+        assert!(error.is_usage() && !error.to_string().contains("DDEN"), "{error}");
     }
 }
 
