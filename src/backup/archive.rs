@@ -81,6 +81,25 @@ impl Target {
         Ok(ranges)
     }
 
+    /// Whether the archive has reached the last of `entries`, but lacks some of them.
+    pub(super) fn has_gap(
+        &self,
+        timeline: &Timeline,
+        entries: RangeInclusive<Index>,
+    ) -> Result<bool, Error> {
+        let (mut next, last) = entries.into_inner();
+        for stored in self.segments(timeline, next) {
+            let name = stored?.name;
+            if name.first <= next {
+                next = name.last.next();
+            }
+            if name.last >= last {
+                return Ok(next <= last);
+            }
+        }
+        Ok(false)
+    }
+
     /// Reads the newest intact segment.
     pub(super) fn last_segment(&self, timeline: &Timeline) -> Result<Option<Segment>, Error> {
         // The whole archive takes long to list, and it normally ends after a recent backup.

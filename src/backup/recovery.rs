@@ -125,7 +125,11 @@ impl Target {
     fn histories(&self) -> Result<Vec<History>, Error> {
         let mut histories = Vec::new();
         for timeline in self.all_timelines()? {
-            let backups = self.backup_names(&timeline)?;
+            let backups = match self.backup_names(&timeline) {
+                // Another cluster's backups may belong to another user.
+                Err(_) if !self.is_selected(&timeline) => continue,
+                backups => backups?,
+            };
             if !backups.is_empty() {
                 histories.push(History { timeline, backups });
             }

@@ -103,6 +103,25 @@ impl Target {
         }
     }
 
+    /// Adds to the selection each backup of the retained hours that follows a gap in the archive,
+    /// because no earlier backup can replace it.
+    fn retained(
+        &self,
+        timeline: &Timeline,
+        retention: Retention,
+        backups: &[Backup],
+    ) -> Result<BTreeSet<usize>, Error> {
+        let mut retained = retention.select(backups);
+        let hours = Retention { daily: 0, monthly: 0, ..retention }.select(backups);
+        for at in hours.first().map_or(0, |first| first + 1)..backups.len() {
+            let entries = backups[at - 1].index.next()..=backups[at].index;
+            if !retained.contains(&at) && self.has_gap(timeline, entries)? {
+                retained.insert(at);
+            }
+        }
+        Ok(retained)
+    }
+
     fn expired(
         &self,
         timeline: &Timeline,
@@ -111,7 +130,7 @@ impl Target {
     ) -> Result<Expired, Error> {
         let objects = self.backup_objects(timeline)?;
         let backups = self.listing(timeline, &objects)?.backups;
-        let retained = retention.select(&backups);
+        let retained = self.retained(timeline, retention, &backups)?;
         let oldest = retained.first().map_or(Index(0), |at| backups[*at].index);
         let newest = backups.last().map(|backup| backup.index);
         let dir = timeline.backups_dir();

@@ -27,7 +27,8 @@ fn put_with_lease(cluster: &mut Cluster, key: &[u8], id: u64) {
 
 #[test]
 fn every_revision_and_time_is_recovered_with_its_leases_and_users() {
-    for (_storage, target) in Storage::all() {
+    // A recovery from the bucket makes dozens of connections, so only some states are tried there.
+    for ((_storage, target), stride) in Storage::all().into_iter().zip([1, 7]) {
         let mut cluster = Cluster::backed_up(1, &target);
         let mut history = Vec::new();
         for step in 1..=24_u64 {
@@ -49,7 +50,7 @@ fn every_revision_and_time_is_recovered_with_its_leases_and_users() {
             }
         }
         assert_eq!((cluster.store.leases(), cluster.store.users().roles.len()), (6, 6));
-        for (time_ms, revision, state) in history {
+        for (time_ms, revision, state) in history.into_iter().step_by(stride) {
             for point in [RecoveryTarget::Revision(revision), Time(time_ms), Time(time_ms + 709)] {
                 let store = target.recover(point, &RECOVERY).unwrap().store;
                 assert_eq!(

@@ -53,6 +53,20 @@ fn the_newest_backups_survive_any_retention_and_any_clock() {
 }
 
 #[test]
+fn a_recent_backup_that_follows_a_gap_is_retained() {
+    let (storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    for _ in 0..5 {
+        cluster.put_archived(1, &target);
+        cluster.back_up(&target).unwrap();
+    }
+    storage.delete(&storage.find(".seg")[1]);
+    target.prune(&cluster.timeline, Retention::default(), LATER_MS).unwrap();
+    let backups = target.backups(&cluster.timeline).unwrap().backups;
+    assert_eq!(backups.iter().map(|backup| backup.index.0).collect::<Vec<_>>(), [3, 5, 7, 8]);
+}
+
+#[test]
 fn a_snapshot_without_a_manifest_is_pruned_once_it_is_old_and_superseded() {
     for (storage, target) in Storage::all() {
         let mut cluster = Cluster::backed_up(1, &target);
