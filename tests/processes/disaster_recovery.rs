@@ -14,6 +14,7 @@ use quicraft::tls::{ServerVerifier, client};
 use crate::harness::WAIT_TIMEOUT;
 use crate::harness::documents::{blocks, run, run_until, shell};
 use crate::harness::joiner::run_until_exit;
+use crate::harness::s3::FakeS3;
 use crate::join_tokens::{Machines, Node, voters};
 
 const PAGE: &str = include_str!("../../docs/restore.md");
@@ -107,8 +108,7 @@ fn three_destroyed_machines_are_restored_with_three_commands() {
     let [safe, backups] = [8, 9].map(|number| machines.machine(number));
     let [safe, backups] = [&safe, &backups].map(|dir| dir.to_str().unwrap());
     let localize = |line: &str| {
-        let line =
-            line.replace("/mnt/safe", safe).replace("s3://bucket/prod", &format!("{backups}/b"));
+        let line = line.replace("/mnt/safe", safe).replace("s3://bucket/prod", backups);
         line.replace("0.0.0.0:2379", "10.0.0.1:2379")
     };
     let [first, third] = [1, 3].map(|number| format!("{}.{number}", machines.net));
@@ -120,8 +120,9 @@ fn three_destroyed_machines_are_restored_with_three_commands() {
     etcd_ok(&app, &first, "kv/put", r#"{"key": "YQ==", "value": "Yg=="}"#);
     put(&eve, "before");
     ok(&admin, "quicraft cert revoke eve");
-    ok(&admin, &format!("quicraft snapshot save {backups}/b --overwrite"));
-    let unsaved = put(&app, "unsaved");
+    ok(&admin, &format!("quicraft backup enable {backups}"));
+    ok(&admin, "quicraft backup now");
+    let last = put(&app, "last");
     drop(nodes);
     (1..=3).for_each(|number| fs::remove_dir_all(machines.machine(number)).unwrap());
 
@@ -132,11 +133,42 @@ fn three_destroyed_machines_are_restored_with_three_commands() {
     assert!(found.contains("Yg=="), "{found}");
     etcd_ok(&app, &first, "kv/put", r#"{"key": "YQ==", "value": "Yw=="}"#);
     assert_eq!(ok(&app, "quicraft get a 2>/dev/null"), "c");
-    assert!(put(&app, "after") > unsaved);
+    assert!(put(&app, "after") > last);
     assert_eq!(etcd(&eve, "eve", &first, "kv/range", r#"{"key": "YQ=="}"#), "");
     let (is_ok, output) = run(&eve, "quicraft get a");
     assert!(!is_ok && output.contains("revoked"), "{output}");
     assert!(!admin.join("certs/ca.key").exists(), "the CA key stays offline");
+    let log = fs::read_to_string(admin.join("log")).unwrap();
+    let resume = log.split('`').find(|it| it.starts_with("quicraft backup enable")).unwrap();
+    ok(&admin, resume);
+    ok(&admin, "quicraft backup now");
+}
+
+#[test]
+fn a_restore_to_an_earlier_revision_keeps_later_revocations() {
+    let s3 = FakeS3::start();
+    let env: Vec<_> = s3.env().into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let (env, url) = (format!("env {}", env.join(" ")), s3.url("prod"));
+    let machines = Machines::new();
+    let node = machines.start(1, &format!("{env} {NEW}"));
+    let admin = machines.machine(1);
+    let eve = enroll(&machines, 4, "eve");
+    let early = put(&eve, "early");
+    ok(&admin, &format!("{env} quicraft backup enable '{url}'"));
+    ok(&admin, &format!("{env} quicraft backup now"));
+    let late = put(&eve, "late");
+    ok(&admin, "quicraft cert revoke eve");
+    ok(&admin, &format!("{env} quicraft backup now"));
+    drop(node);
+
+    let restore = format!("{env} {NEW} --restore '{url}' --ca-from ../1/certs");
+    let (code, message) = refused(&machines, 2, &format!("{restore} --at 2001-01-01T00:00:00Z"));
+    assert!(code == Some(4) && message.contains("2001"), "{code:?}: {message}");
+    let _node = machines.start(2, &format!("{restore} --revision {early}"));
+    assert_eq!(ok(&admin, "quicraft scan"), "early\tvalue\n");
+    assert!(put(&admin, "after") > late);
+    let (is_ok, output) = run(&eve, "quicraft get early");
+    assert!(!is_ok && output.contains("revoked"), "{output}");
 }
 
 #[test]
@@ -162,10 +194,19 @@ fn an_old_node_cannot_join_and_a_second_restore_has_higher_revisions() {
         revision = next;
         assert!(!run(&dir, "quicraft get later").0);
 
-        fs::remove_dir_all(machines.machine(survivor).join("data")).unwrap();
         let join = format!("quicraft node --join 10.0.0.{number}:7001 --rejoin");
+        if survivor == 2 {
+            // A client ignores the old node among its endpoints, because that has no leader.
+            let _old = restart(&machines, 2, "quicraft node");
+            let endpoints = [2, 3].map(|number| format!("{}.{number}:7001", machines.net));
+            ok(&old, &format!("quicraft get key --local --endpoints {}", endpoints[0]));
+            let get =
+                format!("quicraft get after --timeout 30s --endpoints {}", endpoints.join(","));
+            (0..5).for_each(|_| assert_eq!(run(&old, &format!("{get} 2>/dev/null")).1, "value"));
+        }
+        fs::remove_dir_all(machines.machine(survivor).join("data")).unwrap();
         let (code, message) = refused(&machines, survivor, &join);
-        assert!(code == Some(1) && message.contains("revoked"), "{code:?}: {message}");
+        assert!(code == Some(76) && message.contains("revoked"), "{code:?}: {message}");
         assert_eq!(voters(&ok(&dir, "quicraft member list")), 1);
     }
 }
@@ -213,7 +254,7 @@ fn the_data_directory_of_a_stopped_node_is_restored() {
     let before = put(&machines.machine(1), "key");
     let restore = "quicraft node --new --host 10.0.0.2 --restore ../1/data/n1 --ca-from ../1/certs";
     let (code, message) = refused(&machines, 2, restore);
-    assert!(code == Some(4) && message.contains("in use"), "{code:?}: {message}");
+    assert!(code == Some(4) && message.contains("is locked"), "{code:?}: {message}");
     drop(node);
     let _node = machines.start(2, restore);
     let old_client = format!("--certs ../1/certs --endpoints {}.2:7001", machines.net);

@@ -115,12 +115,10 @@ async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(boot
     let log = deployment.cluster.log(2);
     assert!(log.contains("that reached only n1 or n2 are lost"), "{log}");
 
-    // The old certificate of n2 admits it neither with its data nor without.
+    // The old certificate of n2 does not admit it.
     let join = format!("quicraft node --join {} --rejoin", deployment.cluster.endpoint(2));
-    deployment.start_node_with(1, &join);
-    let is_rejected = || deployment.cluster.log(2).contains("/node/n2 on the");
-    until("the rejection of n2", async || is_rejected().then_some(())).await;
-    deployment.cluster.kill9(1);
+    let refusal = deployment.error_of(1, &join);
+    assert!(refusal.contains("has revoked this node's certificate"), "{refusal}");
     let join = if bootstrap == Bootstrap::Tokens {
         let token = suggested(&log, "token node").replace("NAME", "n2");
         deployment.printed_by(&format!("{token} {on_n3}"))

@@ -21,6 +21,7 @@ use crate::pki::{self, Credentials};
 use crate::proto::certificates::{
     Authorities, AuthorityStep, CertificateRequest, TrustedAuthority,
 };
+use crate::proto::users::ALL_NODES;
 
 /// Subcommands of `quicraft ca`.
 #[derive(Clone, Debug, Subcommand)]
@@ -331,7 +332,11 @@ fn print_status(survey: &Survey) -> Result {
     revoked.iter().try_for_each(|it| {
         let kind = if it.owner.is_node { "node" } else { "client" };
         let before = SystemTime::UNIX_EPOCH + Duration::from_millis(it.before_ms);
-        print_line(format!("revoked: {kind} {}, issued before {}", it.owner.name, date(before)))
+        let owner = match &*it.owner.name {
+            ALL_NODES => "all other nodes".to_owned(),
+            name => format!("{kind} {name}"),
+        };
+        print_line(format!("revoked: {owner}, issued before {}", date(before)))
     })
 }
 

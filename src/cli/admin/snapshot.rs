@@ -5,6 +5,7 @@
 
 mod etcd;
 mod sources;
+mod target;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek};
@@ -19,6 +20,7 @@ use serde_json::json;
 use self::sources::dir_of;
 pub(crate) use self::sources::{Backup, PointFlags};
 use super::health;
+use crate::backup::Location;
 use crate::cli::console::{
     ClientFlags, Failure, Format, NodeFlags, Result, Target, Writer, eprint_line, human_bytes,
     print_line, terminal_text, with_progress,
@@ -266,7 +268,10 @@ fn restore_failure(error: &server::Error, file: &Path, settings: &Settings) -> F
 }
 
 /// Opens a backup of any kind for a node with these settings, and reports what is not imported.
-pub(crate) fn open(source: &Path, flags: &PointFlags, _limits: &Settings) -> Result<Backup> {
+pub(crate) fn open(source: &Path, flags: &PointFlags, limits: &Settings) -> Result<Backup> {
+    if let Some(source) = source.to_str().filter(|text| Location::is_target(text)) {
+        return target::recover(source, flags.point()?, limits);
+    }
     let status = || format!("reading {}", source.display());
     let backup = with_progress(status, || Backup::open_local(source, flags))?;
     if let Some(parts) = backup.etcd.as_ref().and_then(etcd::not_imported) {

@@ -83,7 +83,19 @@ pub(crate) fn join(
 }
 
 fn refused(error: ClientError) -> Failure {
+    if is_revoked(&error) {
+        return Failure::new(
+            EXIT_DATA_REJECTED,
+            "cannot join: the cluster has revoked this node's certificate, as it does after a \
+             restore or forced recovery. To add this machine, run the command that `quicraft token \
+             node NAME` prints, or issue a new certificate with `quicraft cert renew NAME`",
+        );
+    }
     Failure::new(1, format!("cannot join: {error}"))
+}
+
+fn is_revoked(error: &ClientError) -> bool {
+    matches!(error, ClientError::Rejected { reason, .. } if reason.contains("our certificate was revoked"))
 }
 
 /// Whether the node's data does not belong to the cluster at `endpoints`. If that cluster is
@@ -93,7 +105,11 @@ async fn has_foreign_data(settings: &Settings, endpoints: &[String]) -> Result<b
     if !holds_data || endpoints.is_empty() {
         return Ok(false);
     }
-    let Ok(client) = probe(settings, endpoints.to_vec()).await else { return Ok(false) };
+    let client = match probe(settings, endpoints.to_vec()).await {
+        Ok(client) => client,
+        Err(error) if is_revoked(&error) => return Err(refused(error)),
+        Err(_) => return Ok(false),
+    };
     let mark = client.cluster_fingerprint();
     let members = client.members();
     client.close().await;

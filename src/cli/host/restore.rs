@@ -320,7 +320,7 @@ pub(super) fn into_nodes(
         "Restored {} at revision {}{}. Revisions continue at {}.",
         keys(about.keys),
         about.revision,
-        taken.map_or_else(String::new, |time| format!(" from the backup of {time}")),
+        taken.map_or_else(String::new, |time| format!(", as of {time}")),
         new.rebase.revision
     ));
     eprint_line(ca_note(&about, new.rebase.keeps_ca, has_old_ca));

@@ -67,7 +67,10 @@ mod tests {
         assert_eq!(of(None, 7, 7, 7), (false, None));
         assert_eq!(of(Some(1), 9, 9, 7), (false, None), "later entries were applied");
         let (false, Some(text)) = of(None, 7, 7, 8) else { panic!("expected a warning") };
-        assert!(text.contains("the last 1 entry") && text.contains("salvage"), "{text}");
+        assert!(
+            text.contains("the last 1 entry") && text.contains("--force-new-cluster"),
+            "{text}"
+        );
         for (leader, commit) in [(Some(1), 7), (None, 9)] {
             let (true, Some(text)) = of(leader, 7, commit, 9) else { panic!("no warning") };
             assert!(text.contains("2 entries") && text.contains("command again"), "{text}");

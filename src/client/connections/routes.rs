@@ -198,6 +198,7 @@ impl Routes {
             result.iter().for_each(|link| link.close(CLOSED));
             return;
         }
+        let has_leader = hello.leader.is_some();
         let mut foreign_links = Vec::new();
         let result = result.and_then(|link| {
             let learnt = state.learn(&address, &link.hello);
@@ -366,6 +367,7 @@ impl Routes {
         let mut state = self.state.lock();
         state.next = state.next.wrapping_add(1);
         state.leader_link = None;
+        state.has_leader = false;
     }
 }
 
@@ -409,6 +411,8 @@ struct State {
     leader_link: Option<Arc<Link>>,
     value_bytes_max: Option<u64>,
     applied_index: u64,
+    /// Whether the last node that responded knew a leader, and no request has failed since.
+    has_leader: bool,
     /// The fingerprint of the cluster, as reported by its nodes.
     fingerprint: ClusterFingerprint,
     next: usize,
@@ -445,6 +449,10 @@ impl State {
         let HelloReply { members, tail: TailWith(fingerprint), .. } = hello;
         let mut foreign_links = Vec::new();
         if self.fingerprint.conflicts_with(fingerprint) {
+            let is_successor = self.applied_index >= SUCCESSOR_INDEX_MIN;
+            if is_successor && hello.applied_index < self.applied_index && !has_leader {
+                return Err(DialError::unreachable(address, "its cluster has been replaced"));
+            }
             if !self.is_replaced_by(address, hello) {
                 let found = names(members);
                 let known = names(self.members.values());
@@ -464,6 +472,7 @@ impl State {
         if !members.is_empty() && hello.applied_index >= self.applied_index {
             self.members = members.iter().map(|member| (member.id, member.clone())).collect();
         }
+        self.has_leader = has_leader;
         self.value_bytes_max = Some(hello.value_bytes_max);
         self.applied_index = self.applied_index.max(hello.applied_index);
         Ok(foreign_links)
@@ -475,7 +484,8 @@ impl State {
             return !self.covers_endpoints() && self.covers_known_addresses(address, hello);
         }
         // The cluster that was restored later wins, unless the older one is still serving.
-        let is_serving = self.leader_link.as_ref().is_some_and(|link| link.is_open());
+        let is_serving = self.leader_link.as_ref().is_some_and(|link| link.is_open())
+            || self.has_leader && self.open_links().next().is_some();
         hello.applied_index > self.applied_index && !is_serving
     }
 

@@ -1,5 +1,5 @@
-//! Opens whatever a cluster can be restored from: a backup target, a backup file of any version, an
-//! etcd snapshot, or the data directory of a stopped node.
+//! Opens the local sources of a restore: a backup file of any version, an etcd snapshot, or the
+//! data directory of a stopped node.
 
 use std::fs::File;
 use std::io;
@@ -25,7 +25,7 @@ use crate::{pki, wal};
 pub(crate) struct PointFlags {
     /// Restore a backup target to this time, such as 2026-01-31T12:00:00Z, or age, such as 10m
     /// [default: the latest state]
-    #[arg(long, value_name = "TIME", value_parser = checked_point)]
+    #[arg(long, value_name = "TIME|AGE", value_parser = checked_point)]
     pub(crate) at: Option<String>,
     /// Restore a backup target to this revision
     #[arg(long, value_name = "N", conflicts_with = "at", value_parser = REVISION)]
@@ -38,7 +38,10 @@ pub(crate) struct PointFlags {
 
 /// Keeps the text, so that a repeated command is recognized even if it gives an age.
 fn checked_point(text: &str) -> Result<String, String> {
-    HistoryPoint::parse(text).map(|_| text.to_owned())
+    match HistoryPoint::parse(text)? {
+        HistoryPoint::Revision(_) => Err("a number is not a time: use --revision".to_owned()),
+        HistoryPoint::Time(_) | HistoryPoint::Ago(_) => Ok(text.to_owned()),
+    }
 }
 
 impl PointFlags {
@@ -64,7 +67,9 @@ pub(crate) struct Backup {
 impl Backup {
     /// Opens a file or a data directory. A backup file in the current format is not loaded.
     pub(crate) fn open_local(path: &Path, flags: &PointFlags) -> Result<Backup> {
-        if flags.point()?.is_some() {
+        if flags.point()?.is_some()
+            && (path.is_file() || path.join("wal").exists() || source::is_stdin(path))
+        {
             return Err(Failure::usage(format!(
                 "--at and --revision require a backup target with an archive, but {} is not one: \
                  omit the flag to restore a single backup file or data directory",
@@ -119,6 +124,13 @@ pub(super) fn dir_of(path: &Path, file: File) -> Dir {
 
 /// Loads the data directory of a stopped node.
 fn from_directory(path: &Path) -> Result<Backup> {
+    if !path.join("wal").exists() {
+        return Err(Failure::usage(format!(
+            "{} contains neither backups nor a node's data: is the path correct, and is its disk \
+             mounted?",
+            path.display()
+        )));
+    }
     let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
     let refused =
         |error: &dyn std::fmt::Display| Failure::refused(format!("{}: {error}", path.display()));

@@ -1,0 +1,93 @@
+//! Recovers a state from a backup target, for a restore.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::sources::Backup;
+use crate::backup::{self, Location, Progress, RecoveryOptions, RecoveryTarget, Target};
+use crate::cli::console::{Failure, HistoryPoint, Result, eprint_line, human_bytes, with_progress};
+use crate::lock::Mutex;
+use crate::proto::command::Revision;
+use crate::proto::users::Revocations;
+use crate::server::Settings;
+use crate::store::{self, snapshot::Label};
+
+/// Loads the newest backup before `point` and replays the archive on it, within the memory limits
+/// of a node with these settings.
+pub(super) fn recover(
+    source: &str,
+    point: Option<HistoryPoint>,
+    limits: &Settings,
+) -> Result<Backup> {
+    let location = Location::parse(source).map_err(failure)?;
+    let latest = Arc::new(Mutex::new(None));
+    let reported = Arc::clone(&latest);
+    let on_progress = Arc::new(move |progress: Progress| *reported.lock() = Some(progress));
+    let options = backup::Options { on_progress, ..backup::Options::default() };
+    let target = Target::open(&location, options).map_err(failure)?;
+    let status = || match *latest.lock() {
+        None => format!("reading {location}"),
+        Some(Progress { phase, done, total: 0 }) => format!("{phase}: {}", human_bytes(done)),
+        Some(Progress { phase, done, total }) => {
+            format!("{phase}: {} of {}", human_bytes(done), human_bytes(total))
+        }
+    };
+    let now = SystemTime::now();
+    let wanted = match point {
+        None => RecoveryTarget::Latest,
+        Some(HistoryPoint::Revision(revision)) => RecoveryTarget::Revision(Revision(revision)),
+        Some(HistoryPoint::Time(time)) => RecoveryTarget::Time(unix_ms(time)),
+        Some(HistoryPoint::Ago(ago)) => {
+            RecoveryTarget::Time(now.checked_sub(ago).map_or(0, unix_ms))
+        }
+    };
+    // A loaded backup brings its own hash seed.
+    let store = store::Options {
+        shard_bytes: limits.store_shard_bytes,
+        split_bytes_max: limits.store_split_bytes_max,
+        ..store::Options::new(limits.store_address_bytes, 0)
+    };
+    let options =
+        RecoveryOptions { store, store_bytes_max: limits.store_bytes_max, now_ms: unix_ms(now) };
+    let recover = || {
+        let recovered = target.recover(wanted, &options)?;
+        let later = point.map(|_| latest_revocations(&target, &recovered.backup)).transpose()?;
+        Ok((recovered, later.unwrap_or_default()))
+    };
+    let (recovered, later_revocations) = with_progress(status, recover).map_err(failure)?;
+    recovered.warnings.iter().for_each(|text| eprint_line(format_args!("warning: {text}")));
+    let mut backup = Backup::of_store(recovered.store, recovered.meta.cluster);
+    let cluster = recovered.backup.timeline.cluster;
+    backup.about.label = Some(Label { taken_ms: recovered.time_ms, cluster });
+    Ok(Backup { highest_revision: recovered.highest_revision, later_revocations, ..backup })
+}
+
+/// The revocations in the latest state of the cluster that `loaded` is a backup of.
+fn latest_revocations(
+    target: &Target,
+    loaded: &backup::Backup,
+) -> Result<Revocations, backup::Error> {
+    let read = |backup: &backup::Backup| {
+        let (dir, path) = target.open_backup(backup).ok()?;
+        Some(Revocations::clone(&dir.preview(&path).ok()?.users.enrollment.revocations))
+    };
+    // The archive after an older backup has the revocations of an unreadable newer one.
+    let backups = target.backups(&loaded.timeline)?.backups;
+    let mut newer = backups.iter().rev().filter(|backup| backup.index > loaded.index);
+    let newest = newer.find_map(|backup| Some((backup, read(backup)?)));
+    let (base, mut all) = newest.unwrap_or_else(|| (loaded, Revocations::new()));
+    for (owner, new) in target.revocations_after(base)? {
+        let known = all.entry(owner).or_insert(new);
+        known.before_ms = known.before_ms.max(new.before_ms);
+        known.until_ms = known.until_ms.max(new.until_ms);
+    }
+    Ok(all)
+}
+
+fn unix_ms(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
+}
+
+fn failure(error: backup::Error) -> Failure {
+    if error.is_usage() { Failure::usage(error) } else { Failure::refused(error) }
+}
