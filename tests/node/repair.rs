@@ -206,7 +206,7 @@ impl Writer {
 
     /// Compacts the whole history, and takes a snapshot on one node.
     fn snapshot(&mut self, node: usize) {
-        self.write(Op::Put { key: b"last", value: b"v" });
+        self.write(Op::Put { key: b"first", value: b"v" });
         let revision = self.cluster.status(self.leader).revision;
         assert_eq!(self.write(Op::Compact { revision }), Outcome::Done);
         self.cluster.expect_equal_states();

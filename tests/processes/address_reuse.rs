@@ -106,10 +106,11 @@ async fn another_member_at_the_address_of_a_stopped_node_is_reported() {
     let address = cluster.endpoint(2);
     cluster.spawn_with(1, &["--client-listen", &address]);
     let client = cluster.client_for(vec![cluster.endpoint(0)], WAIT_TIMEOUT).await;
+    until("n2 is running", async || client.put("key", "value").await.ok()).await;
     let is_wrong = |error: &Error| matches!(error, Error::WrongNode { .. });
-    let error = until("n2 responds", async || client.status(3).await.err().filter(is_wrong)).await;
-    let text = error.to_string();
-    assert!(text.starts_with(&address) && text.contains("n2") && text.contains("n3"), "{text}");
-    let error = client.get_local("key", Some(3)).await.unwrap_err();
-    assert!(is_wrong(&error), "{error:?}");
+    let status = until("a status", async || client.status(3).await.err().filter(is_wrong)).await;
+    let get = async || client.get_local("key", Some(3)).await.err().filter(is_wrong);
+    for text in [status, until("a get", get).await].map(|error| error.to_string()) {
+        assert!(text.starts_with(&address) && text.contains("n2") && text.contains("n3"), "{text}");
+    }
 }

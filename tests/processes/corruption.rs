@@ -389,7 +389,6 @@ async fn two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_c
         statuses.iter().all(|status| is_past(status.snapshot_index)).then_some(())
     })
     .await;
-    cluster.converge().await;
     cluster.kill9(1);
     ["n2", "n3"].into_iter().for_each(|name| corrupt_keys(&cluster, name));
     cluster.spawn(2);
@@ -406,17 +405,21 @@ async fn two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_c
 async fn a_peer_stops_sending_a_shard_when_writes_need_its_memory() {
     let extra = "store_max = \"12MiB\"\n";
     let (mut cluster, client) = with_purged_wal(Bootstrap::Configuration, 3, extra).await;
-    let put = async |key: usize| {
-        let put = async || client.put(format!("large{}", key % 30), vec![7; 200 << 10]).await.ok();
-        until("a put", put).await
-    };
-    for key in 0..30 {
-        put(key).await;
+    // The versions of one key cannot be split, so the first shard needs several messages.
+    let put = async || client.put("a", vec![7; 200 << 10]).await.ok();
+    for _ in 0..27 {
+        until("a put", async || put().await).await;
     }
     let written = cluster.converge().await.applied_index;
+    for _ in 0..3 {
+        until("a put", async || put().await).await;
+    }
     until("the snapshots have the large values", async || {
+        if cluster.statuses().await.iter().all(|it| it.snapshot_index >= written) {
+            return Some(());
+        }
         fill_concurrently(&client, 1).await;
-        cluster.statuses().await.iter().all(|it| it.snapshot_index >= written).then_some(())
+        None
     })
     .await;
     cluster.converge().await;
@@ -426,10 +429,8 @@ async fn a_peer_stops_sending_a_shard_when_writes_need_its_memory() {
     cluster.leader().await;
     let is_logged = |text: &str| (0..2).any(|i| cluster.log(i).contains(text));
     until("the transfer", async || is_logged("sending a shard to n3").then_some(())).await;
-    let mut keys = 0..;
     until("a peer aborts the transfer", async || {
-        let revision = put(keys.next()?).await;
-        client.compact(revision).await.ok()?;
+        put().await;
         is_logged("aborted sending a shard to n3").then_some(())
     })
     .await;
