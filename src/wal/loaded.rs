@@ -2,7 +2,7 @@
 //! the device, never through a memory map.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use super::format::{BLOCK_BYTES, Codec, Kind, RecordHeader, SECTOR_BYTES};
 use super::segment::{
@@ -30,6 +30,7 @@ pub(super) struct Segment {
     pub(super) bytes: Vec<u8>,
     /// Whether some pages could not be read. They are filled with [`UNREADABLE`] in `bytes`.
     has_unreadable: bool,
+    written_end: OnceLock<usize>,
 }
 
 /// The result of opening a segment file.
@@ -107,7 +108,8 @@ impl UnreadSegment {
         let path = self.path.clone();
         let header = self.header;
         let codec = Codec::new(header.salt);
-        let preamble = Segment { path, header, codec, bytes, has_unreadable };
+        let preamble =
+            Segment { path, header, codec, bytes, has_unreadable, written_end: OnceLock::new() };
         let mut offset = SEGMENT_HEADER_BYTES;
         while let Some((head, _)) = preamble.record(offset) {
             if head.kind == Kind::Position {
@@ -129,7 +131,7 @@ impl UnreadSegment {
         // held are still reported as missing.
         bytes.resize(header.bytes as usize, 0);
         let codec = Codec::new(header.salt);
-        Ok(Segment { path, header, codec, bytes, has_unreadable })
+        Ok(Segment { path, header, codec, bytes, has_unreadable, written_end: OnceLock::new() })
     }
 
     /// Whether the segment is large enough to be worth reading on a separate thread.
@@ -172,14 +174,24 @@ impl Segment {
         offset: usize,
         ordinal: u64,
     ) -> impl Iterator<Item = (usize, RecordHeader)> + '_ {
-        let offsets = (offset..self.bytes.len()).step_by(BLOCK_BYTES);
+        let offsets = (offset..self.written_end()).step_by(BLOCK_BYTES);
         let heads = offsets.filter_map(|offset| Some((offset, self.record_header(offset)?)));
         heads.filter(move |(_, head)| head.ordinal > ordinal)
     }
 
     /// Whether the segment is all zeros (never written) from `offset` to its end.
     pub(super) fn is_blank_from(&self, offset: usize) -> bool {
-        self.bytes[offset..].iter().all(|byte| *byte == 0)
+        self.bytes[offset..self.written_end().max(offset)].iter().all(|byte| *byte == 0)
+    }
+
+    /// An offset after which the segment is all zeros. Comparing whole pages is much faster than
+    /// searching the unused end of a segment for records.
+    fn written_end(&self) -> usize {
+        *self.written_end.get_or_init(|| {
+            let is_written = |page: &[u8]| page != &[0; PAGE_BYTES][..page.len()];
+            let last = self.bytes.chunks(PAGE_BYTES).rposition(is_written);
+            last.map_or(0, |last| ((last + 1) * PAGE_BYTES).min(self.bytes.len()))
+        })
     }
 
     /// Whether the invalid record at `offset` is a torn write: its header or a sector of its body
