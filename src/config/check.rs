@@ -7,7 +7,8 @@ use super::machine::Machine;
 use super::{Config, Error, Origin};
 use crate::proto::address::check_address;
 use crate::proto::limits::MEMBERS_MAX;
-use crate::server::{EtcdPort, EtcdTls, EtcdUrl, Settings, TlsVersion};
+use crate::server::{EtcdPort, EtcdTls, EtcdUrl, Settings};
+use crate::tls::TlsVersion;
 
 /// More members than this slow down every write and add little fault tolerance.
 const MEMBERS_RECOMMENDED_MAX: usize = 7;

@@ -12,10 +12,12 @@ use super::forms::{
 };
 use super::{Config, Error, Origin};
 use crate::diagnostics::LogFormat as LineForm;
+use crate::pki::Role;
 use crate::proto::address::{check_address, is_host_name, is_name};
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
 use crate::raft::INDEX_MAX;
-use crate::server::{EtcdTls, EtcdUrl, LogIo, Role, TlsVersion};
+use crate::server::{EtcdTls, EtcdUrl, LogIo};
+use crate::tls::TlsVersion;
 
 /// A configuration key.
 pub struct Key {

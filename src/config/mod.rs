@@ -33,12 +33,11 @@ use thiserror::Error;
 use tracing::level_filters::LevelFilter;
 
 use self::machine::Machine;
+use crate::pki::Role;
 use crate::proto::limits::{TXN_OPERATIONS_MAX_DEFAULT, VALUE_BYTES_MAX_DEFAULT};
-use crate::server::{
-    EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, MemoryBudget, Role, Settings,
-    TlsPolicy,
-};
+use crate::server::{EtcdPort, EtcdTls, HttpPort, LogIo, Member, MemoryBudget, Settings};
 use crate::text_input::{self, SETTINGS_BYTES_MAX};
+use crate::tls::{ExternalFiles, TlsPolicy};
 use crate::{diagnostics, disk};
 
 pub use forms::{

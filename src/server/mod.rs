@@ -80,8 +80,7 @@ pub use peers::start::{
     check_etcd_member_stopped, join_etcd_cluster, keep_peer_urls, rejoin_etcd_cluster,
 };
 pub use settings::{
-    EtcdMember, EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, PeerFiles, Role,
-    Settings, TlsPolicy, TlsVersion,
+    EtcdMember, EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, PeerFiles, Settings,
 };
 pub use setup::renew_if_invalid;
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use super::etcd_url::EtcdUrl;
 use super::memory::MemoryBudget;
-pub use crate::pki::Role;
-pub use crate::tls::{ExternalFiles, PeerFiles, TlsPolicy, TlsVersion};
+use crate::pki::Role;
+use crate::tls::TlsPolicy;
+pub use crate::tls::{ExternalFiles, PeerFiles};
 pub use crate::wal::LogIo;
 
 /// A cluster member, as listed in every node's configuration.

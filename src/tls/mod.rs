@@ -14,6 +14,8 @@ mod keyring;
 mod openssl_defaults;
 #[cfg(feature = "server")]
 mod pinned;
+#[cfg(feature = "server")]
+mod policy;
 mod rejection_log;
 #[cfg(feature = "server")]
 mod tcp;
@@ -42,9 +44,11 @@ pub use keyring::{
 };
 #[cfg(feature = "server")]
 pub use pinned::pinned_client;
+#[cfg(feature = "server")]
+pub use policy::{TlsPolicy, TlsVersion};
 pub use rejection_log::RejectionLog;
 #[cfg(feature = "server")]
-pub use tcp::{ClientAuth, TlsPolicy, TlsVersion, explain, tcp_server};
+pub use tcp::{ClientAuth, explain, tcp_server};
 
 use crate::lock::Mutex;
 use crate::pki::{Certificate, Credentials, Identity, Problem, Trust};

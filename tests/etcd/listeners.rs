@@ -37,6 +37,11 @@ fn open_ports(pid: u32) -> BTreeSet<(&'static str, u16)> {
     ports
 }
 
+fn bytes_written(pid: u32) -> u64 {
+    let counters = fs::read_to_string(format!("/proc/{pid}/io")).unwrap();
+    counters.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap().parse().unwrap()
+}
+
 #[tokio::test]
 async fn a_node_opens_only_the_listeners_that_it_was_given() {
     let [plain, secure, metrics] = [(); 3].map(|()| free_address());
@@ -135,9 +140,25 @@ async fn a_single_node_starts_without_an_election_timeout_and_writes_little() {
             names.all(|name| name != "wal-ahead\n").then_some(())
         })
         .await;
-        let counters = fs::read_to_string(format!("/proc/{}/io", cluster.pid(0))).unwrap();
-        let bytes = counters.lines().find_map(|line| line.strip_prefix("wchar: ")).unwrap();
-        assert!(bytes.parse::<u64>().unwrap() < 2_000_000, "the {start} wrote {bytes} bytes");
+        let bytes = bytes_written(cluster.pid(0));
+        assert!(bytes < 2_000_000, "the {start} wrote {bytes} bytes");
         assert!(cluster.term(0).await.success());
     }
+}
+
+#[tokio::test]
+async fn the_next_segment_is_zeroed_once_the_wal_grows() {
+    let address = free_address();
+    let settings = format!("segment = \"16MiB\"\netcd_listen = \"http://{address}\"");
+    let cluster = Cluster::start_with(1, &settings).await;
+    let mut client = Connection::open(address).await;
+    let put = format!("key: \"k\" value: \"{}\"", "v".repeat(256 << 10));
+    for _ in 0..10 {
+        call(&mut client, "KV/Put", &put).await;
+    }
+    until("16 MiB of zeros", async || {
+        call(&mut client, "KV/Put", "key: \"k\"").await;
+        (bytes_written(cluster.pid(0)) > 16 << 20).then_some(())
+    })
+    .await;
 }

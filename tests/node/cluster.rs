@@ -43,6 +43,7 @@ pub(crate) struct Cluster {
     snapshot_log_bytes: u64,
     pub(crate) store_bytes_max: u64,
     pub(crate) memory: node::MemoryLimits,
+    pub(crate) retention: node::Retention,
     /// The largest store that any node has had at the end of a turn.
     pub(crate) store_bytes_peak: u64,
     /// A node whose compactions do not report back, and their results.
@@ -109,6 +110,7 @@ impl Cluster {
             snapshot_log_bytes,
             store_bytes_max,
             memory: node::MemoryLimits::default(),
+            retention: node::Retention { revisions: 1000, age_ms: 3_600_000, interval_ms: 0 },
             store_bytes_peak: 0,
             delayed_compactions: None,
             smaller_stores: std::collections::BTreeMap::new(),
@@ -171,7 +173,7 @@ impl Cluster {
                 store_bytes_max: *self.smaller_stores.get(&node).unwrap_or(&self.store_bytes_max),
                 memory: self.memory,
                 snapshot_log_bytes: self.snapshot_log_bytes,
-                retention: node::Retention { revisions: 1000, age_ms: 3_600_000, interval_ms: 0 },
+                retention: self.retention,
                 levels: self.levels[node],
             },
             initial_members: std::collections::BTreeMap::new(),

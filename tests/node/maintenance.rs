@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use quicraft::node::Retention;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 
@@ -106,6 +107,25 @@ fn compacted_history_is_freed_without_further_writes() {
     cluster.seconds_pass(1);
     let left = cluster.status(leader).store_bytes;
     assert!(left < 100_000, "{left} bytes");
+}
+
+#[test]
+fn history_is_compacted_once_per_interval() {
+    let mut cluster = Cluster::new(1);
+    cluster.retention = Retention { revisions: 5, age_ms: u64::MAX, interval_ms: 100_000 };
+    cluster.crash(0);
+    cluster.start(0);
+    let leader = cluster.elect();
+    let session = cluster.open_session(leader);
+    let mut oldest = Vec::new();
+    for seq in 1..=25 {
+        let op = Op::Put { key: b"k", value: b"v" };
+        cluster.write(leader, &Command::Write { session, seq, acked_below: seq, op });
+        cluster.seconds_pass(10);
+        oldest.push(cluster.status(leader).oldest_revision);
+    }
+    oldest.dedup();
+    assert!(matches!(oldest[..], [1, 5..=7, 15..=17]), "{oldest:?}");
 }
 
 #[test]

@@ -69,7 +69,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "migration",
         ],
     ),
-    ("config", &["raft", "disk", "diagnostics", "proto", "wal", "server"]),
+    ("config", &["raft", "disk", "diagnostics", "proto", "pki", "wal", "tls", "server"]),
     (
         "cli",
         &[

@@ -16,7 +16,8 @@ use crate::proto::client::{Manage, MemberInfo, Refusal};
 use crate::proto::users::Invitation;
 use crate::raft::NodeId;
 use crate::server::membership::check_contact;
-use crate::server::{EtcdTls, EtcdUrl, ExternalFiles, Settings, TlsPolicy};
+use crate::server::{EtcdTls, EtcdUrl, Settings};
+use crate::tls::{ExternalFiles, TlsPolicy};
 
 impl Service {
     /// Handles one step of a node's enrollment.
