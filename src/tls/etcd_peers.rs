@@ -20,7 +20,8 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{
-    ALGORITHMS, ExternalError, ExternalFiles, ExternalKeyring, Rejection, chain_rejection, provider,
+    ALGORITHMS, ExternalError, ExternalFiles, ExternalKeyring, Rejection, RejectionLog,
+    chain_rejection, provider,
 };
 use crate::lock::Mutex;
 use crate::pki::Credentials;
@@ -42,6 +43,7 @@ pub struct PeerTls {
     server: Option<ExternalKeyring>,
     client: Option<ExternalKeyring>,
     skips_client_hosts: bool,
+    rejections: RejectionLog,
 }
 
 impl PeerTls {
@@ -59,6 +61,7 @@ impl PeerTls {
             server: load(files.map(|files| files.server.clone()))?,
             client: load(files.and_then(|files| files.client.clone()))?,
             skips_client_hosts: files.is_some_and(|files| files.skips_client_hosts),
+            rejections: RejectionLog::default(),
         }))
     }
 
@@ -199,7 +202,13 @@ impl ClientCertVerifier for PeerTls {
         intermediates: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify_chain(&chain_of(end_entity, intermediates), false)?;
+        self.verify_chain(&chain_of(end_entity, intermediates), false).inspect_err(|error| {
+            // The peer port logs all other reasons itself.
+            if *error == Error::from(CertificateError::ApplicationVerificationFailure) {
+                let text = format!("rejected a peer: {}", rejection(error.clone()));
+                self.rejections.warn("allowed names", text);
+            }
+        })?;
         Ok(ClientCertVerified::assertion())
     }
 

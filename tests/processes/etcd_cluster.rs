@@ -302,7 +302,7 @@ async fn peer_certificates_are_verified_and_reloaded() {
     new.logs("the peer certificate of d is not valid").await;
     ca.issue(&new, "127.0.0.1", "not-a-peer");
     join(&mut new, a);
-    new.logs("our certificate").await;
+    a.logs("none of the allowed common names").await;
     assert!(a.entry(&new).await.unwrap()["name"].is_null());
     ca.issue(&new, "127.0.0.1", "peer");
     assert!(new.has("key1").await);

@@ -70,7 +70,15 @@ pub async fn check_etcd_member_stopped(settings: &Settings) -> Result<(), Error>
     let logged = membership.contacts.get(&NodeId(id)).map(|it| &it.peer_address);
     let at = logged.unwrap_or(&own_member(settings)?.peer_address).clone();
     let requester = Requester::new(settings)?;
-    match timeout(PROBE_TIMEOUT, requester.send(&StartRequest::Identify, &at)).await {
+    let identify = async {
+        loop {
+            match requester.send(&StartRequest::Identify, &at).await {
+                Err(quic::Error::TimedOut { .. }) => {}
+                response => return response,
+            }
+        }
+    };
+    match timeout(PROBE_TIMEOUT, identify).await {
         Ok(Ok(StartResponse::Member { cluster, id: found, .. }))
             if cluster == requester.cluster && found == id =>
         {
@@ -127,14 +135,15 @@ impl Requester {
         let request = StartRequest::Join { name, urls, data, rejoins };
         let mut reported = BTreeSet::new();
         for urls in others.iter().cycle() {
-            let why = match self.send(&request, urls).await {
-                Ok(StartResponse::Member { cluster, id, members }) => {
+            let why = match timeout(3 * JOIN_TIMEOUT, self.send(&request, urls)).await {
+                Ok(Ok(StartResponse::Member { cluster, id, members })) => {
                     let members = members.into_iter().map(known_member).collect();
                     return Ok((cluster, JoinResponse { id, members }));
                 }
-                Ok(StartResponse::Rejected(why)) => return Err(text::sanitize_line(&why)),
-                Ok(StartResponse::Unavailable(why)) => text::sanitize_line(&why),
-                Err(why) => why,
+                Ok(Ok(StartResponse::Rejected(why))) => return Err(text::sanitize_line(&why)),
+                Ok(Ok(StartResponse::Unavailable(why))) => text::sanitize_line(&why),
+                Ok(Err(error)) => format!("{error}{}", quic::udp_hint(&error).unwrap_or_default()),
+                Err(_) => "timed out".to_owned(),
             };
             let why = format!("{urls}: {why}");
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
@@ -148,19 +157,13 @@ impl Requester {
         Err("no other member is known: list the current members in --initial-cluster".to_owned())
     }
 
-    async fn send(&self, request: &StartRequest, urls: &str) -> Result<StartResponse, String> {
-        let explain =
-            |error: quic::Error| format!("{error}{}", quic::udp_hint(&error).unwrap_or_default());
-        let exchange = async {
-            let lists = [urls.to_owned()];
-            let connection = self.peers.dial(&self.endpoint, &lists, Purpose::Start).await?;
-            let request = framed(FrameKind::StartRequest, request);
-            let response = streams::request(&connection, &request, MEMBERS_BYTES_MAX).await;
-            connection.close(Closing::Done.into(), b"asked");
-            Ok::<StartResponse, quic::Error>(proto::decode(&response?.body, "start response")?)
-        };
-        let response = timeout(3 * JOIN_TIMEOUT, exchange).await;
-        response.map_err(|_| "timed out".to_owned())?.map_err(explain)
+    async fn send(&self, request: &StartRequest, urls: &str) -> Result<StartResponse, quic::Error> {
+        let lists = [urls.to_owned()];
+        let connection = self.peers.dial(&self.endpoint, &lists, Purpose::Start).await?;
+        let request = framed(FrameKind::StartRequest, request);
+        let response = streams::request(&connection, &request, MEMBERS_BYTES_MAX).await;
+        connection.close(Closing::Done.into(), b"asked");
+        Ok(proto::decode(&response?.body, "start response")?)
     }
 }
 
@@ -172,4 +175,4 @@ fn known_member(Contact { name, peer_address, client_address }: Contact) -> Know
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A slow response must not be mistaken for none, because a clone would then start.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
