@@ -198,7 +198,6 @@ impl Routes {
             result.iter().for_each(|link| link.close(CLOSED));
             return;
         }
-        let has_leader = hello.leader.is_some();
         let mut foreign_links = Vec::new();
         let result = result.and_then(|link| {
             let learnt = state.learn(&address, &link.hello);
@@ -447,6 +446,7 @@ impl State {
     /// If the node belongs to a different cluster than the nodes that responded earlier.
     fn learn(&mut self, address: &str, hello: &HelloReply) -> Result<Vec<Arc<Link>>, DialError> {
         let HelloReply { members, tail: TailWith(fingerprint), .. } = hello;
+        let has_leader = hello.leader.is_some();
         let mut foreign_links = Vec::new();
         if self.fingerprint.conflicts_with(fingerprint) {
             let is_successor = self.applied_index >= SUCCESSOR_INDEX_MIN;
