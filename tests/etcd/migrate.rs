@@ -267,6 +267,9 @@ async fn a_failed_cutover_leaves_the_source_writable() {
     source.client.put("key", "first").await.unwrap();
     let error = source.cut_over(&url, 4).await;
     assert!(error.contains("the cluster is not empty"), "{error}");
+    assert!(target.cluster.cli(&["cert", "client", "writer"]).status.success());
+    let error = target.cut_over(&format!("{url} --name writer"), 4).await;
+    assert!(error.contains("permission denied"), "{error}");
     let slow = format!("from-etcd {url} --cutover --pause-timeout 1ms");
     assert!(target.migrate(&slow, 4).await.contains("the cutover was cancelled"));
     assert!(source.accepts_etcd_writes().await);
@@ -285,8 +288,8 @@ async fn a_failed_cutover_leaves_the_source_writable() {
     source.cluster.kill9(0);
     assert!(shell("rm -r data && mv old data").success());
     source.respawn(0);
-    source.client = source.cluster.client().await;
     call_when_available(source.etcd, "KV/Range", r#"key: "key""#).await;
+    source.client = source.cluster.client().await;
     assert!(target.cut_over(&url, 4).await.contains("etcd was restored or replaced"));
     source.client.put("key", "other").await.unwrap();
     let error = target.cut_over(&url, 4).await;

@@ -20,14 +20,12 @@ pub struct EtcdDir {
     pub requests: Vec<Vec<u8>>,
     /// How many of the requests the database includes.
     pub applied: u64,
-    /// The value that revision 4 gives to `a`.
-    pub value: &'static str,
 }
 
 impl EtcdDir {
     /// The result of `etcdutl snapshot restore`.
     pub fn restored(members: &[(String, String)], own: usize) -> EtcdDir {
-        EtcdDir { members: members.to_vec(), own, requests: Vec::new(), applied: 0, value: "new" }
+        EtcdDir { members: members.to_vec(), own, requests: Vec::new(), applied: 0 }
     }
 
     /// A single member named `default` that was stopped cleanly.
@@ -61,7 +59,7 @@ impl EtcdDir {
         let puts = [
             ((2, 0), "a", "old", [2, 1, 0]),
             ((3, 0), "b", "leased", [3, 1, 7]),
-            ((4, 0), "a", self.value, [2, 2, 0]),
+            ((4, 0), "a", "new", [2, 2, 0]),
             ((4, 1), "c", "", [4, 1, 0]),
         ];
         for ((main, sub), key, value, [created, version, lease]) in puts {

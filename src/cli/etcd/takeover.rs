@@ -117,15 +117,16 @@ fn check_complete(dir: &Path, state: &MemberState, is_forced: bool) -> Result {
         return Err(refusal(
             dir,
             "it belongs to a cluster with other members, which may have later writes. With etcd \
-             running and its clients stopped, run `etcdctl snapshot save etcd.db`, and restore that \
-             file for each member with `etcdutl snapshot restore`. To migrate without downtime, \
-             see docs/migrate.md",
+             running and its clients stopped, run `etcdctl snapshot save etcd.db`, and restore \
+             that file for each member with `etcdutl snapshot restore`. To migrate without \
+             downtime, see docs/migrate.md",
         ));
     }
     if state.unapplied > 0 {
         let why = format!(
             "etcd was not stopped cleanly, and its database may lack {} of its WAL. Start etcd \
-             itself once more with its usual flags (`etcd --data-dir {}`), and stop it with SIGTERM",
+             itself once more with its usual flags (`etcd --data-dir {}`), and stop it with \
+             SIGTERM",
             counted(state.unapplied, "write"),
             quoted(dir)
         );
@@ -170,8 +171,8 @@ fn refusal(dir: &Path, why: &str) -> Failure {
 
 fn unreadable(dir: &Path) -> impl Fn(migration::Error) -> Failure {
     move |error| {
-        let advice = "Start etcd itself on the directory, run `etcdctl snapshot save etcd.db`, and \
-                      restore that file into a new directory with `etcdutl snapshot restore`";
+        let advice = "Start etcd itself on the directory, run `etcdctl snapshot save etcd.db`, \
+                      and restore that file into a new directory with `etcdutl snapshot restore`";
         refusal(dir, &format!("{error}. {advice}"))
     }
 }

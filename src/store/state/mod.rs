@@ -3,13 +3,14 @@
 //!
 //! Besides the keys, the replicated state consists of `users`, `leases`, the revision `history`,
 //! and the tables that deduplicate retried writes (`session`, and `once` for sessionless writes).
-//! `import` builds a store from the history of another database, and `migration` copies that
+//! `import` builds a store from the history of another database, and `migrate` copies that
 //! history through the log.
 
 pub(super) mod enrollment;
 pub(super) mod history;
 pub(super) mod import;
 pub(super) mod leases;
+mod migrate;
 pub(super) mod migration;
 pub(super) mod once;
 pub(super) mod range_view;

@@ -38,6 +38,7 @@ impl Cutover<'_> {
         mirror: &mut Mirror<'_>,
         endpoints: &mut Endpoints,
     ) -> Result<(u64, Duration)> {
+        check_history(mirror).await?;
         verify::bulk(mirror).await?;
         let fence = FENCE_PREFIX | mirror.target.runner.id & FENCE_ID_MASK;
         self.is_fenced.set(true);
@@ -72,6 +73,18 @@ impl Cutover<'_> {
             error => Err(error),
         }
     }
+}
+
+/// Warns if the target has discarded history for lack of space.
+async fn check_history(mirror: &Mirror<'_>) -> Result {
+    let oldest = mirror.target.status().await?.oldest;
+    if oldest > 1 && mirror.source.oldest(oldest - 1, oldest).await? < oldest {
+        eprint_line(format_args!(
+            "warning: this cluster is short of memory and has discarded the history before \
+             revision {oldest}, so older watches cannot resume: raise store_max"
+        ));
+    }
+    Ok(())
 }
 
 /// Makes the target equal to the fenced source.
