@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use quicraft::node::{self, Input, Node, Opening, Output};
+use quicraft::raft::Index;
 use quicraft::store::Pace;
 use quicraft::wal::Writer;
 
@@ -24,12 +25,15 @@ pub(crate) struct RunningClone {
 }
 
 impl World {
-    /// Starts a clone of a node's disk, unless one is running.
+    /// Starts a clone of a running node's disk, which is in the state after a power cut.
     pub(crate) fn start_clone(&mut self, node: usize) -> Result<(), Violation> {
         // A clone could advertise a feature level that its downgraded original does not support.
         let has_clones = self.options.seed % 8 == 3 && !self.options.is_rolling;
         let host = &self.hosts[node];
-        let is_member = self.oracle.is_bootstrapped() && !host.was_wiped;
+        let original = host.process.as_ref().map(|process| process.node.core());
+        let has_joined = original.is_some_and(|core| core.durable_index() > Index(0));
+        let is_intact = !host.was_wiped && !host.is_corrupt && !host.may_be_full();
+        let is_member = self.oracle.is_bootstrapped() && has_joined && is_intact;
         if !has_clones || !is_member || host.images.clone.is_some() {
             return Ok(());
         }

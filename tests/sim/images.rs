@@ -82,6 +82,7 @@ impl World {
     /// Checks that a clone knows where to ask for the original, and that an image from before the
     /// joins is recognized as soon as a member connects to it.
     pub(crate) fn clone_disk(&mut self, node: usize) -> Result<(), Violation> {
+        self.start_clone(node)?;
         let host = &self.hosts[node];
         // A membership is recorded before its entry is durable, so a learner whose log is empty
         // after a crash may still have that record.
@@ -95,7 +96,6 @@ impl World {
                 return Err(format!("a clone of n{} has addresses only for {known:?}", node + 1));
             }
             self.coverage.count("image: clone knows the members");
-            self.start_clone(node)?;
         }
         let Some(first) = self.hosts[0].images.first.take() else { return Ok(()) };
         let Ok(Opening::Ready(copy)) = node::open(self.options_on(0, &first)) else {
