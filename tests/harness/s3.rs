@@ -8,7 +8,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 pub const BUCKET: &str = "bucket";
 pub const ACCESS_KEY: &str = "AKIAFAKEACCESSKEY";
@@ -109,7 +109,10 @@ impl FakeS3 {
 
     /// Waits until [`Fault::Stall`] holds a request.
     pub fn wait_for_stalled_request(&self) {
-        drop(self.shared.changed.wait_while(self.shared.lock(), |state| state.stalled == 0));
+        let (changed, timeout) = (&self.shared.changed, Duration::from_secs(120));
+        let waited = changed.wait_timeout_while(self.shared.lock(), timeout, |it| it.stalled == 0);
+        let has_timed_out = waited.unwrap().1.timed_out();
+        assert!(!has_timed_out, "no request has arrived");
     }
 
     pub fn keys(&self) -> Vec<String> {

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use quicraft::client::LogLevel;
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::harness::s3::{FakeS3, Fault};
 use crate::harness::suspend::SuspendedThread;
-use crate::harness::{Cluster, WAIT_TIMEOUT, until};
+use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, until};
 
 /// A node running under a simulated service manager. It is killed on drop.
 struct Service {
@@ -67,6 +68,24 @@ async fn a_node_is_ready_after_recovery_even_without_quorum() {
     kill_process(Pid::from_child(&service.node), Signal::TERM).unwrap();
     service.wait_for("STOPPING=1");
     assert_eq!(service.node.wait().unwrap().code(), Some(0));
+}
+
+#[test]
+fn a_slow_restore_extends_the_startup_timeout() {
+    let (dir, s3) = (tempfile::tempdir().unwrap(), FakeS3::start());
+    s3.set_fault(Fault::Stall);
+    let path = dir.path().join("notify");
+    let socket = UnixDatagram::bind(&path).unwrap();
+    let mut command = Command::new(QUICRAFT);
+    command.args(["node", "--new", "--host", "127.0.0.1", "--restore", &s3.url("prod")]);
+    command.current_dir(&dir).envs(s3.env()).env("NOTIFY_SOCKET", path);
+    let service = Service { socket, node: command.stderr(Stdio::null()).spawn().unwrap() };
+    s3.wait_for_stalled_request();
+    for _ in 0..2 {
+        assert!(
+            service.wait_for("STATUS=restoring").pop().unwrap().contains("EXTEND_TIMEOUT_USEC")
+        );
+    }
 }
 
 #[test]

@@ -200,6 +200,8 @@ fn first_start(args: &NodeArgs) -> LocalBoxed<'_, Result<bool>> {
         let host = args.host.as_deref();
         match (args.restore.request()?, &args.join, &args.token) {
             (Some(request), ..) if args.new => {
+                // A socket that cannot be used is reported when the node starts.
+                let _notifier = SystemdNotifier::during_restore();
                 let ca_from = args.ca_from.as_deref();
                 restore::bootstrap(NodeRestore { keys, host, ca_from, request }).await
             }

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use tokio::runtime::Builder;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::proto::client::{MemberInfo, RoleName, Status};
 use crate::server::{Overview, Phase};
@@ -44,11 +44,35 @@ impl SystemdNotifier {
             overview: Arc::clone(overview),
             reported: ReportedState::default(),
         };
-        let runtime = Builder::new_current_thread().enable_time().build()?;
+        SystemdNotifier::spawn(async move |ended| reporter.run(ended).await).map(Some)
+    }
+
+    /// Like [`SystemdNotifier::start`], but only extends the startup timeout, for a restore that
+    /// precedes the node's start. Requests to a backup target have timeouts of their own.
+    pub(super) fn during_restore() -> io::Result<Option<SystemdNotifier>> {
+        let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(None) };
+        let socket = connect(&name)?;
+        let text = format!("EXTEND_TIMEOUT_USEC={}\nSTATUS=restoring", EXTENSION.as_micros());
+        let extend = async move |mut ended: oneshot::Receiver<()>| {
+            while timeout(POLL_INTERVAL_MAX, &mut ended).await.is_err() {
+                // Ignore a full queue, because the message is repeated.
+                let _ = socket.send(text.as_bytes());
+            }
+        };
+        SystemdNotifier::spawn(extend).map(Some)
+    }
+
+    fn spawn(
+        report: impl AsyncFnOnce(oneshot::Receiver<()>) + Send + 'static,
+    ) -> io::Result<SystemdNotifier> {
         let (end, ended) = oneshot::channel();
-        let body = move || runtime.block_on(reporter.run(ended));
+        // Built on the new thread, because a runtime must not be dropped inside another one.
+        let body = move || {
+            let runtime = Builder::new_current_thread().enable_time().build();
+            runtime.expect("a runtime without I/O needs no resources").block_on(report(ended));
+        };
         let thread = thread::Builder::new().name("notify".to_owned()).spawn(body)?;
-        Ok(Some(SystemdNotifier { end: Some(end), thread: Some(thread) }))
+        Ok(SystemdNotifier { end: Some(end), thread: Some(thread) })
     }
 }
 
