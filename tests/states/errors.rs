@@ -3,6 +3,8 @@
 
 mod backups;
 mod cli;
+#[cfg(feature = "etcd")]
+mod etcd;
 
 use std::fs;
 use std::os::unix::fs::FileExt;

@@ -65,8 +65,8 @@ impl Options {
     pub(super) fn new(values: &Values) -> Result<Options> {
         let name = values.text("name").unwrap_or("default").to_owned();
         let advertise_peer_urls = urls(values, "initial-advertise-peer-urls", Some(PEER_PORT))?;
-        let mut listen_client_urls = urls(values, "listen-client-urls", Some(CLIENT_PORT))?;
-        listen_client_urls.extend(urls(values, "listen-client-http-urls", None)?);
+        let mut listen_client_urls = tcp_urls(values, "listen-client-urls", Some(CLIENT_PORT))?;
+        listen_client_urls.extend(tcp_urls(values, "listen-client-http-urls", None)?);
         let state =
             values.choice("initial-cluster-state", &[("new", false), ("existing", true)])?;
         let mut initial_cluster = initial_cluster(values)?;
@@ -80,8 +80,8 @@ impl Options {
             listen_peer_urls: urls(values, "listen-peer-urls", Some(PEER_PORT))?,
             advertise_peer_urls,
             listen_client_urls,
-            listen_metrics_urls: urls(values, "listen-metrics-urls", None)?,
-            advertise_client_urls: urls(values, "advertise-client-urls", Some(CLIENT_PORT))?,
+            listen_metrics_urls: tcp_urls(values, "listen-metrics-urls", None)?,
+            advertise_client_urls: tcp_urls(values, "advertise-client-urls", Some(CLIENT_PORT))?,
             initial_cluster,
             is_existing: state.unwrap_or(false),
             cluster_token: values.text("initial-cluster-token").unwrap_or("etcd-cluster").into(),
@@ -181,6 +181,15 @@ fn urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Vec<Ur
         urls.extend(default_port.map(local));
     }
     Ok(urls)
+}
+
+/// Like [`urls`], for client and metrics URLs, whose ports are not chosen by the system.
+fn tcp_urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Vec<Url>> {
+    let urls = urls(values, name, default_port)?;
+    match urls.iter().find(|url| url.port() == 0) {
+        Some(url) => Err(values.error(name, format!("{url} needs a port from 1 to 65535"))),
+        None => Ok(urls),
+    }
 }
 
 /// Reads `NAME=URL,…`, in which a member with several URLs appears once for each.

@@ -133,6 +133,7 @@ fn invalid_input_is_rejected_with_its_source() {
         ("--listen-peer-urls http://a:1/", "no path"),
         ("--listen-peer-urls unix://a:1", "Unix sockets"),
         ("--listen-metrics-urls https://a:1", "needs this flag or --auto-tls"),
+        ("--listen-metrics-urls http://a:0", "--listen-metrics-urls: http://a:0 needs a port"),
         ("--initial-cluster http://a:1", "is not NAME=URL"),
         ("--initial-cluster-state old", "expected one of new, existing"),
         ("--peer-cert-file c", "--peer-key-file is also required"),
@@ -225,7 +226,10 @@ experimental-watch-progress-notify-interval: 5000000000
 listen-client-urls: https://127.0.0.1:1
 advertise-client-urls: https://a:1
 listen-peer-urls: https://127.0.0.1:2
-cipher-suites: [A, B]
+cipher-suites: [
+  A,
+  B
+]
 force-new-cluster: false
 client-transport-security: &tls
   cert-file: c
