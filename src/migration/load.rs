@@ -135,6 +135,10 @@ fn leases(database: &Database<'_>, import: &mut Import) -> Result<u64, Error> {
 
 /// Reads what a Quicraft cluster adds to its backups: the label, and its revocations into `users`.
 fn backup_details(database: &Database<'_>, users: &mut Users) -> Result<Option<Label>, Error> {
+    // etcd preserves the bucket, which is outdated once etcd has recorded members in the database.
+    if count(database, "members")? > 0 {
+        return Ok(None);
+    }
     let mut label = None;
     database.rows(QUICRAFT.as_bytes(), |row| {
         if row.key == LABEL {

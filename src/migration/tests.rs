@@ -267,6 +267,22 @@ fn users_roles_and_authentication_survive_a_round_trip() {
 }
 
 #[test]
+fn a_label_is_ignored_after_etcd_has_run_on_the_backup() {
+    let label = Label { taken_ms: 7, cluster: "demo-00c0ffee".to_owned() };
+    let write = |out: &mut dyn io::Write, layout| {
+        let mut file = Writer::new(out, layout).unwrap();
+        for (bucket, value) in [("members", b"{}".to_vec()), ("quicraft", label.encode())] {
+            file.bucket(bucket.as_bytes()).unwrap();
+            file.put(b"label", &value).unwrap();
+        }
+        file.finish().unwrap()
+    };
+    let mut bytes = Vec::new();
+    write(&mut bytes, write(&mut io::sink(), Layout::default()));
+    assert_eq!(loaded_with(&bytes, true).unwrap().1.label, None);
+}
+
+#[test]
 fn a_changed_byte_or_a_missing_end_is_an_error() {
     let bytes = std::fs::read(golden()).unwrap();
     for at in (0..bytes.len()).step_by(997).chain([bytes.len() - 1]) {

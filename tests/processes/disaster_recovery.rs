@@ -242,6 +242,11 @@ fn a_new_ca_ignores_old_revocations_and_a_repeated_restore_only_restarts() {
     put(&dir, "after");
     assert!(!ok(&dir, "quicraft ca status").contains("revoked: client"));
     drop(node);
+    // These are the files of a restore that was killed just before it recorded its completion.
+    ok(&dir, "rm node.toml && mv data/n1/restored data/n1/restoring");
+    let node = machines.start(2, &advice);
+    assert_eq!(ok(&dir, "quicraft get after"), "value");
+    drop(node);
     fs::remove_file(old.join("../b.snap")).unwrap();
     let _node = restart(&machines, 2, &advice);
     assert_eq!(ok(&dir, "quicraft get after"), "value");
