@@ -45,11 +45,12 @@ impl Side {
     }
 
     /// Starts `quicraft migrate from-etcd` with this cluster as its target.
-    fn follow(&self, url: &str) -> ChildGuard {
+    fn follow(&self, arguments: &str) -> ChildGuard {
         let log = File::create(self.cluster.path("migrate.log")).unwrap();
         let mut command = Command::new(QUICRAFT);
         clear_env(&mut command);
-        command.args(["migrate", "from-etcd", url]).current_dir(self.cluster.path(""));
+        command.args(["migrate", "from-etcd"]).args(arguments.split(' '));
+        command.current_dir(self.cluster.path(""));
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         ChildGuard(command.spawn().unwrap())
     }
@@ -256,7 +257,12 @@ async fn the_source_is_reached_with_the_tls_flags_of_etcdctl() {
     let identity = format!("--cert {0}/client.crt --key {0}/client.key", certs.display());
     let error = target.cut_over(&format!("{url} {identity} --cacert certs/ca.crt"), 3).await;
     assert!(error.contains("certificate"), "{error}");
-    target.cut_over(&format!("{url} {identity} --cacert {}/ca.crt", certs.display()), 0).await;
+    let arguments = format!("{url} {identity} --cacert {}/ca.crt", certs.display());
+    let mut follower = target.follow(&arguments);
+    target.until_following(2).await;
+    target.cut_over(&arguments, 0).await;
+    let exit = until("the idle follower's exit", async || follower.0.try_wait().unwrap()).await;
+    assert!(exit.success() && target.log().contains("the migration ended"), "{}", target.log());
     assert_eq!(target.content().await, source.content().await);
 }
 

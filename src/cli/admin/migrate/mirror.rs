@@ -21,7 +21,7 @@ use crate::api::etcd::messages::mvccpb::{Event, KeyValue};
 use crate::cli::console::next_result;
 use crate::migration::Batch;
 use crate::proto::lease::LeaseId;
-use crate::proto::migration::Record;
+use crate::proto::migration::{Phase, Record};
 
 /// Keeps the target up to date over one connection to the source. Any error ends it.
 pub(super) struct Mirror<'a> {
@@ -78,6 +78,10 @@ impl<'a> Mirror<'a> {
     pub(super) async fn poll(&mut self) -> Result {
         let lag = self.catch_up().await?;
         if Instant::now() >= self.next_sync {
+            // While the source is idle, no rejected batch reveals another command's cutover.
+            if let Phase::Finished { .. } = self.target.status().await?.phase {
+                return Err(Error::Finished);
+            }
             self.sync().await?;
         }
         self.report(lag);
