@@ -42,10 +42,10 @@ fn every_revision_and_time_is_recovered_with_its_leases_and_users() {
             let store = &cluster.store;
             let state = (rows(store), store.leases(), store.users().roles.len());
             history.push((cluster.now_ms, store.revision(), state));
-            if step % 2 == 0 {
+            if step.is_multiple_of(2) {
                 cluster.archive(&target).unwrap();
             }
-            if step % 9 == 0 {
+            if step.is_multiple_of(9) {
                 cluster.back_up(&target).unwrap();
             }
         }

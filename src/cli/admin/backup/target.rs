@@ -8,7 +8,7 @@ use indicatif::ProgressBar;
 use serde_json::{Value as Json, json};
 
 use super::{TargetArgs, failure, progress_bar, show_progress};
-use crate::backup::{Backup, Location, Options, Progress, Target, Timeline, format_time};
+use crate::backup::{Backup, Listing, Location, Options, Progress, Target, Timeline, format_time};
 use crate::cli::admin::health;
 use crate::cli::console::{
     ClientFlags, Column, Failure, Output, Result, counted, eprint_line, human_bytes, print_line,
@@ -49,6 +49,10 @@ fn open_timelines(args: &TargetArgs, bar: &ProgressBar) -> Result<(Target, Vec<T
     // A restored cluster has no timeline until backups are enabled again.
     if timelines.iter().any(|timeline| Some(timeline.id) == own) {
         timelines.retain(|timeline| Some(timeline.id) == own);
+    } else {
+        // A failed `enable` leaves an empty timeline. An unreadable one is reported later.
+        let is_empty = |found: Listing| found.backups.is_empty() && found.corrupt.is_empty();
+        timelines.retain(|timeline| !target.backups(timeline).is_ok_and(is_empty));
     }
     if timelines.is_empty() {
         return Err(Failure::refused(format!("{name} contains no backups, as seen from here")));
