@@ -376,24 +376,26 @@ async fn a_corrupt_shard_is_fetched_from_a_member_that_joined_after_the_snapshot
 async fn two_nodes_fetch_a_snapshot_if_the_history_of_their_corrupt_shards_was_compacted(
     bootstrap: Bootstrap,
 ) {
-    let (mut cluster, client) = with_purged_wal(bootstrap, 3, "history_revisions = 1\n").await;
+    let (mut cluster, client) = with_purged_wal(bootstrap, 3, "").await;
     cluster.converge().await;
     cluster.kill9(2);
-    let killed_at = cluster.statuses().await.iter().map(|it| it.applied_index).max().unwrap();
-    until("the other nodes have compacted their stores", async || {
+    let compact = async || client.compact(client.put("k", "v").await.ok()?).await.ok();
+    until("the compaction", compact).await;
+    let statuses = async || cluster.statuses().await.iter().map(|it| it.commit_index).max();
+    let compacted_at = until("a status", statuses).await;
+    until("the other nodes have a snapshot without the history", async || {
         fill_concurrently(&client, 2).await;
-        // Compact explicitly, because automatic history compaction runs only once per second.
-        client.compact(client.put("k", "v").await.ok()?).await.ok()?;
         let statuses = cluster.statuses().await;
-        let is_past = |index| index > killed_at + 20 * KEYS as u64;
-        statuses.iter().all(|status| is_past(status.snapshot_index)).then_some(())
+        let is_past = statuses.iter().all(|status| status.snapshot_index > compacted_at);
+        (is_past && statuses.len() == 2).then_some(())
     })
     .await;
-    cluster.kill9(1);
+    // A restart discards the compacted revisions that are still in memory.
+    (0..2).for_each(|i| cluster.kill9(i));
     ["n2", "n3"].into_iter().for_each(|name| corrupt_keys(&cluster, name));
-    cluster.spawn(2);
-    let is_replaced = || cluster.log(2).contains("replaced with another node's snapshot");
-    until("n3 has fetched a snapshot", async || is_replaced().then_some(())).await;
+    [0, 2].into_iter().for_each(|i| cluster.spawn(i));
+    let has_fetched = || cluster.log(2).contains("fetched the snapshot at index");
+    until("n3 has fetched a snapshot", async || has_fetched().then_some(())).await;
     cluster.spawn(1);
     cluster.converge().await;
     check(&client, 2).await;

@@ -141,6 +141,7 @@ fn take(repair: &mut Repair, from: NodeId, received: RepairData, service: &Servi
             keys.is_ok_and(|keys| repair.on_keys(from, &keys) && keys != FetchedKeys::End)
         }
         RepairData::Snapshot(Ok(index)) => {
+            tracing::info!("fetched the snapshot at index {index} from member {from}");
             repair.on_snapshot(index);
             false
         }
