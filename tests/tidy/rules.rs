@@ -84,6 +84,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "store",
             "backup",
             "migration",
+            "tls",
             "enrollment",
             "node",
             "client",
