@@ -51,6 +51,7 @@ impl Member {
         command.current_dir(self.dir.path()).stderr(File::create(self.path("log")).unwrap());
         command.args(["etcd", "--data-dir=data", "--log-format=console", "--name", &self.name]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        command.args(["--heartbeat-interval=50", "--election-timeout=300"]);
         command.args(["--listen-peer-urls", &self.peer_urls[0]]);
         command.args(["--initial-advertise-peer-urls", &self.peer_urls.join(",")]);
         self.child = Some(ChildGuard(command.args(&self.flags).args(flags).spawn().unwrap()));
