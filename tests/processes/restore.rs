@@ -144,12 +144,14 @@ async fn corrupt_backups_and_backups_of_the_same_cluster_are_not_restored() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 4;
     fs::write(&path, bytes).unwrap();
+    let other = Cluster::prepare_empty(1, "");
+    fs::copy(&path, other.path("cluster.snap")).unwrap();
     for args in [&fresh[..], &["snapshot", "inspect", "cluster.snap"]] {
-        let refused = cluster.cli(args);
+        let refused = other.cli(args);
         assert_eq!(refused.status.code(), Some(4));
         assert!(String::from_utf8_lossy(&refused.stderr).contains("corrupt at offset"));
     }
-    assert!(!Path::new(&cluster.path("data/new/wal")).exists());
+    assert!(!Path::new(&other.path("data/new/wal")).exists());
     let unreachable = cluster.cli(&[
         "snapshot",
         "save",

@@ -114,7 +114,7 @@ async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(boot
     let put = format!("quicraft put forced yes {on_n3}");
     let is_written = || deployment.exec(&deployment.node_dir(0), &put).status.success();
     until(&put, async || is_written().then_some(())).await;
-    let log = deployment.cluster.log(2);
+    let log = deployment.cluster.log(2)[deployment.log_offsets[2]..].to_owned();
     assert!(log.contains("that reached only n1 or n2 are lost"), "{log}");
 
     // The old certificate of n2 does not admit it.

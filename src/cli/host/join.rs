@@ -95,7 +95,8 @@ fn refused(error: ClientError) -> Failure {
 }
 
 fn is_revoked(error: &ClientError) -> bool {
-    matches!(error, ClientError::Rejected { reason, .. } if reason.contains("our certificate was revoked"))
+    let ClientError::Rejected { reason, .. } = error else { return false };
+    reason.contains("our certificate was revoked")
 }
 
 /// Whether the node's data does not belong to the cluster at `endpoints`. If that cluster is

@@ -10,14 +10,12 @@ use super::content;
 use super::files::{Dir, NewFile, Pace};
 use super::format::{ImageReader, ImageWriter};
 use super::header::Header;
-use super::label::Label;
 use super::load::LoadedSnapshot;
 use super::sections::{BLOCK_BYTES, Section, Tag};
 use super::shared::file::{FileSource, in_parallel};
-use super::snapshot::{self, SnapshotInfo, SnapshotMeta};
-use crate::proto::command::{Level, Revision};
+use super::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
+use crate::proto::command::Revision;
 use crate::proto::users::{ALL_NODES, Revocations};
-use crate::raft::Index;
 use crate::store::{Error, Store, Users};
 
 /// How the initial state of a new cluster differs from the state that it is restored from. Join
@@ -55,23 +53,6 @@ impl Rebase {
         users.enrollment.invitations.clear();
         users.enrollment.creators.clear();
     }
-}
-
-/// What a restore needs to know about a state before it reads the keys.
-#[derive(Clone, Debug)]
-pub struct Preview {
-    /// The ID of the cluster that the state belongs to; all zeros if it is unknown.
-    pub cluster: [u8; 16],
-    pub index: Index,
-    pub revision: Revision,
-    pub level: Level,
-    pub keys: u64,
-    /// The approximate size of the state, in memory and as a snapshot.
-    pub bytes: u64,
-    /// The replicated time in Unix milliseconds; 0 if it is unknown.
-    pub time_ms: u64,
-    pub label: Option<Label>,
-    pub users: Arc<Users>,
 }
 
 impl Store {

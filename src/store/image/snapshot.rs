@@ -15,6 +15,7 @@
 //! [`Checkpoint::write`]: crate::store::Checkpoint::write
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::files::CORRUPT_EXTENSION;
 pub use super::files::Dir;
@@ -22,13 +23,12 @@ use super::format::{self, ImageReader, ImageWriter};
 pub(crate) use super::header::Header;
 use super::header::{DIGEST_BYTES, END_BYTES};
 pub use super::label::Label;
-pub use super::rebase::Preview;
 use super::sections::Tag;
 use super::shared::file::{FileSource, in_parallel};
 use crate::proto::command::{Level, Revision};
 use crate::raft::{Index, Term};
 pub use crate::store::meta::{MEMBERSHIP_BYTES_MAX, SnapshotMeta};
-use crate::store::{Error, Options, Store};
+use crate::store::{Error, Options, Store, Users};
 
 /// A description of a newly written snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +70,23 @@ pub struct Description {
     pub bytes: u64,
     /// When and where the snapshot was taken, if it is a backup that records this.
     pub label: Option<Label>,
+}
+
+/// What a restore needs to know about a state before it reads the keys.
+#[derive(Clone, Debug)]
+pub struct Preview {
+    /// The ID of the cluster that the state belongs to; all zeros if it is unknown.
+    pub cluster: [u8; 16],
+    pub index: Index,
+    pub revision: Revision,
+    pub level: Level,
+    pub keys: u64,
+    /// The approximate size of the state, in memory and as a snapshot.
+    pub bytes: u64,
+    /// The replicated time in Unix milliseconds; 0 if it is unknown.
+    pub time_ms: u64,
+    pub label: Option<Label>,
+    pub users: Arc<Users>,
 }
 
 impl Dir {
