@@ -391,10 +391,11 @@ async fn a_member_with_corrupt_data_replaces_itself() {
         }
     }
     members[2].start(&[]);
+    members[2].logs("restarting as new member").await;
+    assert!(members[2].has("key1").await);
     until("the replacement", async || {
         let all = members[0].members().await;
         (all.len() == 3 && all.iter().all(|it| it["ID"] != before)).then_some(())
     })
     .await;
-    assert!(members[2].has("key1").await);
 }
