@@ -54,7 +54,7 @@ pub(crate) async fn update(
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse> {
     require_urls(&call, "to change a member's addresses, edit that node's configuration").await?;
-    let id = find(&call, request.id)?.id;
+    let id = find(&call, request.id).await?.id;
     let urls = free_urls(&call, &request.peer_ur_ls, Some(id))?;
     manage(&call, Manage::SetPeerUrls { id, urls }).await?;
     let (header, members) = current_members(&call);
@@ -95,7 +95,7 @@ pub(crate) async fn remove(
     call: Call,
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse> {
-    let MemberInfo { id, kind, .. } = find(&call, request.id)?;
+    let MemberInfo { id, kind, .. } = find(&call, request.id).await?;
     let members = call.service().members();
     let voters = members.iter().filter(|member| member.kind == MemberKind::Voter).count();
     if kind == MemberKind::Voter && voters == 1 {
@@ -113,7 +113,7 @@ pub(crate) async fn promote(
     call: Call,
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse> {
-    let member = find(&call, request.id)?;
+    let member = find(&call, request.id).await?;
     if !is_learner(&call, &member) {
         return Err(errors::NOT_A_LEARNER.into());
     }
@@ -122,13 +122,19 @@ pub(crate) async fn promote(
     Ok(pb::MemberPromoteResponse { header, members })
 }
 
-fn find(call: &Call, id: u64) -> Result<MemberInfo> {
+/// Looks up a member. A lagging node catches up before it reports an unknown ID, because kubeadm
+/// takes that error to mean that the member has been removed.
+async fn find(call: &Call, id: u64) -> Result<MemberInfo> {
     call.authorize(Verb::Manage)?;
-    let members = call.service().members();
-    let mut members = members.into_iter();
-    members
-        .find(|it| call.shared.member_id(it.id) == id)
-        .ok_or_else(|| errors::MEMBER_UNKNOWN.into())
+    let local = || {
+        let mut members = call.service().members().into_iter();
+        members.find(|it| call.shared.member_id(it.id) == id)
+    };
+    if let Some(member) = local() {
+        return Ok(member);
+    }
+    call.catch_up_all().await?;
+    local().ok_or_else(|| errors::MEMBER_UNKNOWN.into())
 }
 
 /// Changes the membership, and returns the member's ID once this node has applied the change.
