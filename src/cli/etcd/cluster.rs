@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::path::Path;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -78,12 +79,26 @@ pub(super) async fn prepare_data(
         return Ok(());
     }
     if !options.is_existing {
+        check_never_started(&settings.data)?;
         return server::init(settings).map_err(explain);
     }
     overview.activity().enter(Phase::Joining);
     let others = options.initial_cluster.iter().filter(|member| member.name != options.name);
     let others: Vec<String> = others.map(|member| joined(&member.peer_urls)).collect();
     server::join_etcd_cluster(settings, &others).await.map_err(explain)
+}
+
+/// Fails if a directory without a WAL has held one: `snapshots` is created after the WAL. The
+/// command line that restarts a member would otherwise bootstrap it again, without its writes.
+fn check_never_started(data: &Path) -> Result {
+    if !data.join("snapshots").is_dir() {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "the member in {} has lost its WAL. Restore a backup into an empty --data-dir, or remove \
+         the member from its cluster and add it again. To start empty, use an empty --data-dir",
+        data.display()
+    )))
 }
 
 /// Reads the member file, or writes it from the flags if the directory holds no member yet.
@@ -245,6 +260,15 @@ mod tests {
         assert_eq!(usual, name("b=http://b:1,a=http://a:2,a=http://a:1,"));
         assert_ne!(usual, name("a=http://a:1,b=http://b:1"));
         assert_ne!(usual, name("a=http://a:1,a=http://a:2,b=http://b:1 --initial-cluster-token t"));
+    }
+
+    #[test]
+    fn a_member_that_has_lost_its_wal_is_not_bootstrapped_again() {
+        let dir = tempfile::tempdir().unwrap();
+        check_never_started(dir.path()).unwrap();
+        std::fs::create_dir(dir.path().join("snapshots")).unwrap();
+        let error = check_never_started(dir.path()).unwrap_err().to_string();
+        assert!(error.contains("has lost its WAL"), "{error}");
     }
 
     #[test]

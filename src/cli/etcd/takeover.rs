@@ -79,8 +79,11 @@ impl Takeover {
         let new = node::NewCluster { members, origin, rebase: Rebase::to(revision) };
         let mut state = node::State::Store { store: Box::new(store), cluster: [0; 16] };
         match server::restore_state(settings, &mut state, &new) {
-            // An earlier start was interrupted before it could rename the marker.
-            Ok(_) | Err(server::Error::Data(node::Error::NotEmpty(_))) => {}
+            Ok(_) => {}
+            // An earlier start was interrupted before it could rename the marker. Without a WAL,
+            // the error refers to leftover snapshots instead, and nothing was imported.
+            Err(server::Error::Data(node::Error::NotEmpty(_)))
+                if node::holds_data(&OsDisk, dir).unwrap_or(false) => {}
             Err(error) => return Err(error.into()),
         }
         fs::rename(&pending, dir.join(MARKER)).map_err(Failure::io("rename", &pending))?;
@@ -179,13 +182,11 @@ fn unreadable(dir: &Path) -> impl Fn(migration::Error) -> Failure {
 
 /// The error for a directory whose database was taken over, and whose node data is gone.
 fn outdated(dir: &Path) -> Failure {
-    let why = format!(
-        "it was taken over before, so it lacks all later writes, and the node's own data is \
-         missing. Restore a backup, or add this member to its cluster again with an empty \
-         directory. To accept the loss of those writes, run `rm {}`",
-        quoted(&dir.join(MARKER))
-    );
-    refusal(dir, &why)
+    let why = "it was taken over before, so it lacks all later writes, and the node's own data is \
+               missing. Restore a backup, or add this member to its cluster again with an empty \
+               directory. To accept the loss of those writes, move everything except member out of \
+               the directory";
+    refusal(dir, why)
 }
 
 /// The error for a directory with node data, and with a database that is not the imported one.
