@@ -79,9 +79,18 @@ impl Translation {
 
     fn listeners(&mut self, options: &Options) {
         self.set("client_listen", "off");
-        self.set_list("etcd_listen", &options.listen_client_urls);
+        // In etcd, 0.0.0.0 also accepts IPv6.
+        let is_ipv6 = options.advertise_client_urls.iter().any(|url| url.address.starts_with('['));
+        let bound = |urls: &[Url]| -> Vec<Url> {
+            let dual = |url: &Url| match url.address.strip_prefix("0.0.0.0:").filter(|_| is_ipv6) {
+                Some(port) => Url { is_tls: url.is_tls, address: format!("[::]:{port}") },
+                None => url.clone(),
+            };
+            urls.iter().map(dual).collect()
+        };
+        self.set_list("etcd_listen", &bound(&options.listen_client_urls));
         self.set_list("etcd_advertise", &options.advertise_client_urls);
-        self.set_list("etcd_metrics_listen", &options.listen_metrics_urls);
+        self.set_list("etcd_metrics_listen", &bound(&options.listen_metrics_urls));
         // An http:// URL is an explicit request for plaintext.
         self.set("etcd_insecure", true);
         self.set("http_hosts", "*");

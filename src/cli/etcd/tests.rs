@@ -67,6 +67,19 @@ const HTTPS: &str = "--listen-client-urls=https://127.0.0.1:1 --advertise-client
     --cert-file=c --key-file=k --listen-peer-urls=https://127.0.0.1:2";
 
 #[test]
+fn a_wildcard_listener_accepts_ipv6_if_an_ipv6_address_is_advertised() {
+    let listen = "--listen-client-urls=http://0.0.0.0:1 --listen-metrics-urls=http://0.0.0.0:2";
+    assert_keys(
+        &format!("{listen} --advertise-client-urls=http://[2001:db8::1]:1"),
+        "etcd_listen=http://[::]:1 etcd_metrics_listen=http://[::]:2",
+    );
+    assert_keys(
+        &format!("{listen} --advertise-client-urls=http://a:1"),
+        "etcd_listen=http://0.0.0.0:1",
+    );
+}
+
+#[test]
 fn the_defaults_are_etcds() {
     assert_keys(
         "",
