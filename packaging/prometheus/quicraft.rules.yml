@@ -147,7 +147,7 @@ groups:
           runbook: docs/alerts/VersionSkew.md
 
       - alert: BackupFailing
-        expr: max by (job) (quicraft_finding{name=~"archive_behind|backup_overdue"}) == 1
+        expr: max by (job) (quicraft_finding{name=~"archive_behind|backup_overdue|backups_suspended"}) == 1
         for: 5m
         labels:
           severity: warning

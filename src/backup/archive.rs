@@ -63,15 +63,17 @@ impl Target {
     }
 
     /// The ranges of archived entries according to the segments' names, in ascending order.
+    /// Segments that end before `from` are not listed.
     ///
     /// # Errors
     /// If the target cannot be listed.
     pub fn archived_ranges(
         &self,
         timeline: &Timeline,
+        from: Index,
     ) -> Result<Vec<RangeInclusive<Index>>, Error> {
         let mut ranges: Vec<RangeInclusive<Index>> = Vec::new();
-        for stored in self.segments(timeline, Index(0)) {
+        for stored in self.segments(timeline, from) {
             let SegmentName { mut first, last, .. } = stored?.name;
             while let Some(joined) = ranges.pop_if(|range| range.end().next() >= first) {
                 first = first.min(*joined.start());

@@ -196,6 +196,11 @@ impl Target {
         let mut corrupt = Vec::new();
         for name in history.before(target) {
             let loaded = self.manifest(&history.timeline, name).and_then(|backup| {
+                // Up to 1/9 of a snapshot consists of patches, which need no memory of their own.
+                if backup.bytes / 9 * 8 > options.load_bytes_max {
+                    let (bytes, revision) = (options.load_bytes_max, backup.revision);
+                    return Err(Error::TooLarge { bytes, revision });
+                }
                 let (dir, path) = self.open_backup(&backup)?;
                 let loaded = Store::load(&dir, &path, options.store)
                     .map_err(|error| self.snapshot_error(&backup.snapshot_key(), error))?;

@@ -50,6 +50,8 @@ pub struct RecoveryOptions {
     pub store: store::Options,
     /// The size below which memory compactions try to keep the store.
     pub store_bytes_max: u64,
+    /// The memory that a loaded backup may need. A larger backup is refused before it is loaded.
+    pub load_bytes_max: u64,
     /// The wall-clock time in Unix milliseconds.
     pub now_ms: u64,
 }

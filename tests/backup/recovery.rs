@@ -270,3 +270,12 @@ fn replay_compacts_memory_to_stay_within_the_limit() {
     assert!(rows(&store) == rows(&cluster.store));
     assert_contains(recover_within(2 << 20).map(drop).unwrap_err(), "raise store_max");
 }
+
+#[test]
+fn a_backup_that_exceeds_the_memory_limit_is_refused_before_it_is_read() {
+    let (storage, target) = Storage::directory();
+    Cluster::backed_up(1, &target);
+    storage.flip_bit(&storage.find(".snap")[0]);
+    let refused = target.recover(Latest, &RecoveryOptions { load_bytes_max: 8, ..RECOVERY });
+    assert_contains(refused.map(drop).unwrap_err(), "raise store_max");
+}

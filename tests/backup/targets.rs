@@ -261,7 +261,8 @@ fn two_nodes_can_upload_at_once() {
             }
         });
         assert_eq!(target.backups(&timeline).unwrap().backups.len(), 3);
-        assert_eq!(target.archived_ranges(&timeline).unwrap(), [Index(1)..=Index(80)]);
+        assert_eq!(target.archived_ranges(&timeline, Index(0)).unwrap(), [Index(1)..=Index(80)]);
+        assert_eq!(target.archived_ranges(&timeline, Index(81)).unwrap(), []);
         assert!(target.verify(&timeline).unwrap().problems.is_empty());
         assert_eq!(cluster.assert_recoverable(&target).replayed, 67);
     }

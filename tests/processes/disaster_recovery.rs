@@ -152,7 +152,7 @@ fn a_restore_to_an_earlier_revision_keeps_later_revocations() {
     let machines = Machines::new();
     let node = machines.start(1, &format!("{env} {NEW}"));
     let admin = machines.machine(1);
-    let eve = enroll(&machines, 4, "eve");
+    let [eve, bob] = [(4, "eve"), (5, "bob")].map(|(number, name)| enroll(&machines, number, name));
     let early = put(&eve, "early");
     ok(&admin, &format!("{env} quicraft backup enable '{url}'"));
     ok(&admin, &format!("{env} quicraft backup now"));
@@ -164,10 +164,20 @@ fn a_restore_to_an_earlier_revision_keeps_later_revocations() {
     let restore = format!("{env} {NEW} --restore '{url}' --ca-from ../1/certs");
     let (code, message) = refused(&machines, 2, &format!("{restore} --at 2001-01-01T00:00:00Z"));
     assert!(code == Some(4) && message.contains("2001"), "{code:?}: {message}");
-    let _node = machines.start(2, &format!("{restore} --revision {early}"));
+    let node = machines.start(2, &format!("{restore} --revision {early}"));
     assert_eq!(ok(&admin, "quicraft scan"), "early\tvalue\n");
     assert!(put(&admin, "after") > late);
     let (is_ok, output) = run(&eve, "quicraft get early");
+    assert!(!is_ok && output.contains("revoked"), "{output}");
+
+    // A revocation in the restored cluster also holds after a restore to before that cluster.
+    ok(&admin, "quicraft cert revoke bob");
+    ok(&admin, &format!("{env} quicraft backup enable '{url}'"));
+    ok(&admin, &format!("{env} quicraft backup now"));
+    drop(node);
+    let _node = machines.start(3, &format!("{restore} --revision {early}"));
+    assert_eq!(ok(&admin, "quicraft scan"), "early\tvalue\n");
+    let (is_ok, output) = run(&bob, "quicraft get early");
     assert!(!is_ok && output.contains("revoked"), "{output}");
 }
 

@@ -19,6 +19,7 @@ use crate::lock::Mutex;
 use crate::node::{RequestBody, Response};
 use crate::proto::backup::{ArchivedRange, BackupReport, Retention, RunningBackup};
 use crate::proto::client::Refusal;
+use crate::raft::Index;
 use crate::server::activity::{clock_ms, wall_clock_ms};
 use crate::server::clients::retry::retry_until;
 use crate::server::clients::snapshot_source::{Error as SourceError, SnapshotReader};
@@ -76,14 +77,16 @@ fn is_due(known: &BackupReport, now_ms: u64) -> bool {
     })
 }
 
-/// Looks for a gap that was left open when all nodes stopped. This lists the whole archive, so the
-/// archiver does not wait for it. Returns whether this node, as the uploader, has done so.
+/// Looks for a gap that was left open when all nodes stopped. Only a gap after the newest backup
+/// matters, and the older archive may have millions of segments. Returns whether this node, as the
+/// uploader, has done so.
 async fn find_gap(job: &Job) -> bool {
     let is_ready = |it: &BackupReport| it.is_uploader && it.target_error.is_none();
     if !job.update(|state| is_ready(&state.known) && state.known.archive.is_some()) {
         return false;
     }
-    let ranges = job.with_target(|target, timeline| target.archived_ranges(timeline)).await;
+    let from = Index(job.update(|state| state.known.newest.map_or(0, |newest| newest.index)));
+    let ranges = job.with_target(move |target, it| target.archived_ranges(it, from)).await;
     let Ok(ranges) = ranges else {
         sleep(RETRY_MIN).await;
         return false;
@@ -182,13 +185,21 @@ fn unreadable(job: &Job, error: &SourceError) -> String {
     format!("cannot read this node's snapshot: {error}")
 }
 
+/// Deletes expired backups and segments. One run deletes a limited number of segments, so there is
+/// a run for each hour of the interval; otherwise the archive would outgrow a daily schedule.
 async fn prune(job: &Job) -> Result<(), String> {
     let Retention { hourly, daily, monthly } = job.schedule.retention;
     let retention = backup::Retention { hourly, daily, monthly };
-    let pruned = job.with_target(move |target, timeline| {
-        target.prune(timeline, retention, wall_clock_ms())?.failure.map_or(Ok(()), Err)
-    });
-    pruned.await
+    for _ in 0..job.schedule.interval_s.div_ceil(3600).max(1) {
+        let segments = job.with_target(move |target, timeline| {
+            let pruned = target.prune(timeline, retention, wall_clock_ms())?;
+            pruned.failure.map_or(Ok(pruned.segments), Err)
+        });
+        if segments.await? == 0 {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// How often a node checks whether a backup is due, and updates the progress of one.

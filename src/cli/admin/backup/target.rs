@@ -17,6 +17,7 @@ use crate::cli::console::{
 use crate::client::{Client, Error};
 use crate::proto::backup::{BackupIdentity, BackupRequest};
 use crate::proto::level;
+use crate::raft::Index;
 use crate::server::ChunkReader;
 use crate::store::snapshot::Label;
 use crate::task;
@@ -75,7 +76,7 @@ pub(super) fn list(args: &TargetArgs) -> Result {
     let (mut lines, mut objects) = (Vec::new(), Vec::new());
     for timeline in &timelines {
         let listing = target.backups(timeline).map_err(failure)?;
-        let ranges = target.archived_ranges(timeline).map_err(failure)?;
+        let ranges = target.archived_ranges(timeline, Index(0)).map_err(failure)?;
         let ranges: Vec<[u64; 2]> = ranges.iter().map(|it| [it.start().0, it.end().0]).collect();
         listing.corrupt.iter().for_each(|error| eprint_line(format_args!("warning: {error}")));
         let row = |backup: &Backup| {

@@ -47,8 +47,9 @@ pub(super) fn recover(
         split_bytes_max: limits.store_split_bytes_max,
         ..store::Options::new(limits.store_address_bytes, 0)
     };
-    let options =
-        RecoveryOptions { store, store_bytes_max: limits.store_bytes_max, now_ms: unix_ms(now) };
+    let store_bytes_max = limits.store_bytes_max;
+    let load_bytes_max = limits.memory.deleting_store_bytes(store_bytes_max);
+    let options = RecoveryOptions { store, store_bytes_max, load_bytes_max, now_ms: unix_ms(now) };
     let recover = || {
         let recovered = target.recover(wanted, &options)?;
         let later = point.map(|_| latest_revocations(&target, &recovered.backup)).transpose()?;
@@ -62,7 +63,8 @@ pub(super) fn recover(
     Ok(Backup { highest_revision: recovered.highest_revision, later_revocations, ..backup })
 }
 
-/// The revocations in the latest state of the cluster that `loaded` is a backup of.
+/// The revocations in the latest state of the cluster that `loaded` is a backup of, and of the
+/// clusters with the same CA that have replaced it.
 fn latest_revocations(
     target: &Target,
     loaded: &backup::Backup,
@@ -71,15 +73,26 @@ fn latest_revocations(
         let (dir, path) = target.open_backup(backup).ok()?;
         Some(Revocations::clone(&dir.preview(&path).ok()?.users.enrollment.revocations))
     };
-    // The archive after an older backup has the revocations of an unreadable newer one.
-    let backups = target.backups(&loaded.timeline)?.backups;
-    let mut newer = backups.iter().rev().filter(|backup| backup.index > loaded.index);
-    let newest = newer.find_map(|backup| Some((backup, read(backup)?)));
-    let (base, mut all) = newest.unwrap_or_else(|| (loaded, Revocations::new()));
-    for (owner, new) in target.revocations_after(base)? {
-        let known = all.entry(owner).or_insert(new);
-        known.before_ms = known.before_ms.max(new.before_ms);
-        known.until_ms = known.until_ms.max(new.until_ms);
+    let mut all = Revocations::new();
+    for timeline in target.timelines()? {
+        let is_own = timeline.id == loaded.timeline.id;
+        if !is_own && timeline.cluster != loaded.timeline.cluster {
+            continue;
+        }
+        let is_newer = |backup: &&backup::Backup| {
+            if is_own { backup.index > loaded.index } else { backup.time_ms > loaded.time_ms }
+        };
+        // The archive after an older backup has the revocations of an unreadable newer one.
+        let backups = target.backups(&timeline)?.backups;
+        let mut newer = backups.iter().rev().filter(is_newer);
+        let newest = newer.find_map(|backup| Some((backup, read(backup)?)));
+        let base = newest.or_else(|| is_own.then(|| (loaded, Revocations::new())));
+        let Some((base, stored)) = base else { continue };
+        for (owner, new) in stored.into_iter().chain(target.revocations_after(base)?) {
+            let known = all.entry(owner).or_insert(new);
+            known.before_ms = known.before_ms.max(new.before_ms);
+            known.until_ms = known.until_ms.max(new.until_ms);
+        }
     }
     Ok(all)
 }
