@@ -537,29 +537,6 @@ impl Client {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_browser_url_uses_a_reachable_host() {
-        for (listens, endpoint, expected, is_remote) in [
-            ("127.0.0.1:7201", "127.0.0.1:7001", "127.0.0.1:7201", false),
-            ("127.0.0.1:7201", "localhost:7001", "127.0.0.1:7201", false),
-            ("127.0.0.1:7201", "n1.example:7001", "127.0.0.1:7201", true),
-            ("0.0.0.0:7201", "n1.example:7001", "n1.example:7201", false),
-            ("[::]:7201", "[fd00::1]:7001", "[fd00::1]:7201", false),
-            ("10.0.0.1:7201", "n1.example:7001", "10.0.0.1:7201", false),
-        ] {
-            assert_eq!(
-                browser_host(listens, endpoint),
-                (expected.to_owned(), is_remote),
-                "{listens}"
-            );
-        }
-    }
-}
-
 /// The requests of `quicraft migrate`.
 #[cfg(feature = "etcd")]
 impl Client {
@@ -592,5 +569,28 @@ impl Client {
     /// The cluster's `value_max`, which also limits the size of a request.
     pub(crate) fn value_bytes_max(&self) -> Option<u64> {
         self.inner.routes.value_bytes_max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_browser_url_uses_a_reachable_host() {
+        for (listens, endpoint, expected, is_remote) in [
+            ("127.0.0.1:7201", "127.0.0.1:7001", "127.0.0.1:7201", false),
+            ("127.0.0.1:7201", "localhost:7001", "127.0.0.1:7201", false),
+            ("127.0.0.1:7201", "n1.example:7001", "127.0.0.1:7201", true),
+            ("0.0.0.0:7201", "n1.example:7001", "n1.example:7201", false),
+            ("[::]:7201", "[fd00::1]:7001", "[fd00::1]:7201", false),
+            ("10.0.0.1:7201", "n1.example:7001", "10.0.0.1:7201", false),
+        ] {
+            assert_eq!(
+                browser_host(listens, endpoint),
+                (expected.to_owned(), is_remote),
+                "{listens}"
+            );
+        }
     }
 }

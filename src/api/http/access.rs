@@ -26,7 +26,7 @@ pub(crate) enum Requester {
     #[cfg_attr(not(feature = "etcd"), expect(dead_code, reason = "this build has no etcd port"))]
     EtcdPort,
     /// A client on a listener for etcd's metrics and probes.
-    MetricsPort,
+    MetricsListener,
     /// A client on the HTTP port, with its certificate chain (empty if it presented none).
     HttpPort(Vec<CertificateDer<'static>>),
 }
@@ -47,7 +47,7 @@ pub(super) fn authenticate<'a, B>(
     let admitted = match (token(request.headers()), requester) {
         (Some(token), _) => service.token_holder(token),
         (None, Requester::HttpPort(chain)) => by_certificate(&service, chain),
-        (None, Requester::EtcdPort | Requester::MetricsPort) => None,
+        (None, Requester::EtcdPort | Requester::MetricsListener) => None,
     };
     let Some((caller, until)) = admitted else {
         return Err(unauthorized("not authenticated: run `quicraft ui` to get a new link\n"));

@@ -38,8 +38,9 @@ pub(super) async fn serve(
     permit: Arc<TcpPermit>,
 ) -> io::Result<()> {
     let Listener { site, acceptors, is_etcd_metrics } = &*listener;
-    let requester =
-        |chain| if *is_etcd_metrics { Requester::MetricsPort } else { Requester::HttpPort(chain) };
+    let requester = |chain| {
+        if *is_etcd_metrics { Requester::MetricsListener } else { Requester::HttpPort(chain) }
+    };
     stream.set_nodelay(true)?;
     if is_tls && reject_plaintext(&mut stream).await? {
         return Ok(());

@@ -97,7 +97,7 @@ fn with_allow(mut response: Response<Body>) -> Response<Body> {
 fn is_host_allowed<B>(site: &Site, requester: &Requester, request: &Request<B>) -> bool {
     let accepts_any = match requester {
         Requester::EtcdPort => request.uri().path() == "/health",
-        Requester::MetricsPort => true,
+        Requester::MetricsListener => true,
         Requester::HttpPort(_) => false,
     };
     accepts_any || hosts::are_allowed(request, |name| site.is_own_name(name))
@@ -111,7 +111,7 @@ async fn dispatch<B>(
 ) -> Result<Response<Body>, Response<Body>> {
     let not_found = || text(StatusCode::NOT_FOUND, "404 page not found\n");
     let route = match requester {
-        Requester::MetricsPort => Route::on_metrics_port(request.uri().path()),
+        Requester::MetricsListener => Route::on_metrics_port(request.uri().path()),
         Requester::EtcdPort | Requester::HttpPort(_) => Route::of(request.uri().path()),
     };
     let route = route.ok_or_else(not_found)?;

@@ -98,9 +98,7 @@ pub async fn run(
         promise_ms,
         service: Arc::clone(&service),
     });
-    let etcd_peers = ports.etcd_peers.clone();
-    let peers = accept::PeerListener { receiver, service: Arc::clone(&service), etcd_peers };
-    task::spawn(Arc::new(peers).accept(ports.peer.clone()));
+    accept_peers(&ports, receiver, Arc::clone(&service));
     start_frontends(Arc::clone(&service), ports.client.clone(), keyring);
     let mut background = spawn_background(&service, overview, watch, own_member(settings)?);
     let result = match opening {
@@ -125,6 +123,12 @@ pub async fn run(
     ports.close().await;
     overview.set_service(None);
     result
+}
+
+/// Starts accepting connections on the peer port.
+fn accept_peers(ports: &Ports, receiver: Option<Receiver>, service: Arc<Service>) {
+    let peers = accept::PeerListener { receiver, service, etcd_peers: ports.etcd_peers.clone() };
+    task::spawn(Arc::new(peers).accept(ports.peer.clone()));
 }
 
 /// The state for a new [`Service`], and the duration of the node's lease promise in milliseconds.
