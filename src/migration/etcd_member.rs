@@ -4,12 +4,13 @@
 use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256};
+use prost::Message;
 use serde::Deserialize;
 
 use super::database::EtcdDatabase;
 use super::error::Error;
 use super::etcd_wal;
-use super::records::{AUTH, KEYS, LEASES, META, OLDEST, ROLES, USERS};
+use super::records::{ALARMS, AUTH, KEYS, LEASES, META, OLDEST, ROLES, USERS};
 use crate::disk::Disk;
 
 /// A member of an etcd cluster.
@@ -32,6 +33,14 @@ pub struct MemberState {
     pub has_run: bool,
     /// The number of writes in the WAL that the database may lack.
     pub unapplied: u64,
+    pub has_corrupt_alarm: bool,
+}
+
+/// The key of a row in the `alarm` bucket.
+#[derive(Clone, PartialEq, Message)]
+struct Alarm {
+    #[prost(int32, tag = "2")]
+    kind: i32,
 }
 
 impl EtcdDatabase {
@@ -63,8 +72,13 @@ impl EtcdDatabase {
             dir: wal.to_owned(),
             reason: "a member cannot be decoded",
         })?;
+        let mut has_corrupt_alarm = false;
+        database.rows(ALARMS.as_bytes(), |row| {
+            has_corrupt_alarm |= Alarm::decode(row.key).is_ok_and(|alarm| alarm.kind == CORRUPT);
+            Ok::<_, Error>(())
+        })?;
         let etcd_wal::WalSummary { member_id, cluster_id, unapplied, .. } = found;
-        Ok(MemberState { member_id, cluster_id, members, has_run, unapplied })
+        Ok(MemberState { member_id, cluster_id, members, has_run, unapplied, has_corrupt_alarm })
     }
 
     /// A digest that changes whenever etcd runs on the file, because every transaction rewrites one
@@ -82,17 +96,19 @@ impl EtcdDatabase {
         Ok(u128::from_le_bytes(truncate(hash)))
     }
 
-    /// A digest of the imported data. It is equal for all restores of one snapshot, although their
-    /// files differ.
+    /// A digest of the imported data, and its size. Both are equal for all restores of one
+    /// snapshot, although their files differ.
     ///
     /// # Errors
     /// If the file is unreadable or corrupt.
-    pub fn content_digest(&self) -> Result<[u8; 16], Error> {
+    pub fn content_digest(&self) -> Result<([u8; 16], u64), Error> {
         let database = self.bolt()?;
         let mut hash = Context::new(&SHA256);
+        let mut bytes = 0;
         for bucket in [KEYS, LEASES, AUTH, USERS, ROLES, META] {
             database.rows(bucket.as_bytes(), |row| {
                 if bucket != META || OLDEST.iter().any(|key| row.key == key.as_bytes()) {
+                    bytes += row.value.len() as u64;
                     for field in [bucket.as_bytes(), row.key, row.value] {
                         hash.update(&(field.len() as u64).to_le_bytes());
                         hash.update(field);
@@ -101,7 +117,7 @@ impl EtcdDatabase {
                 Ok::<_, Error>(())
             })?;
         }
-        Ok(truncate(hash))
+        Ok((truncate(hash), bytes))
     }
 }
 
@@ -109,5 +125,7 @@ fn truncate(hash: Context) -> [u8; 16] {
     *hash.finish().as_ref().first_chunk().expect("a digest has 32 bytes")
 }
 
+/// etcd's number for the CORRUPT alarm.
+const CORRUPT: i32 = 2;
 /// Covers both meta pages with any page size.
 const FINGERPRINT_BYTES: u64 = 128 << 10;

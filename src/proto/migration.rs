@@ -132,6 +132,8 @@ pub enum Phase {
 pub struct MigrationStatus {
     /// The etcd cluster ID of the source.
     pub source: u64,
+    /// The [`Runner::id`] of the process that drives the migration.
+    pub runner: u64,
     /// The progress of the migration.
     pub phase: Phase,
     /// The current revision.

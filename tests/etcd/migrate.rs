@@ -306,5 +306,38 @@ async fn a_failed_cutover_leaves_the_source_writable() {
     assert!(target.migrate("detach", 2).await.contains("add --yes"));
     target.migrate("detach --yes", 0).await;
     assert_eq!(target.client.put("key", "own").await.unwrap(), revision + 2);
-    assert!(target.cut_over(&url, 4).await.contains("etcd has accepted writes since"));
+    assert!(target.cut_over(&url, 4).await.contains("etcd has been writable since"));
+}
+
+#[tokio::test]
+async fn only_the_fence_of_an_unfinished_cutover_is_lifted() {
+    let (source, target, other) = tokio::join!(Side::single(), Side::single(), Side::single());
+    let url = source.url();
+    let follower = target.follow(&url);
+    target.until_following(1).await;
+    drop(follower);
+    // Raise the alarm that the killed command would have left behind in its write pause.
+    let status = target.migrate("status -o json", 0).await;
+    let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+    let runner = u64::from_str_radix(status["runner"].as_str().unwrap(), 16).unwrap();
+    let fence = u64::from_be_bytes(*b"QCFT\0\0\0\0") | u64::from(runner as u32);
+    let alarm = format!("action: ACTIVATE alarm: CORRUPT memberID: {fence}");
+    call_when_available(source.etcd, "Maintenance/Alarm", &alarm).await;
+    assert!(!source.accepts_etcd_writes().await);
+    let follower = target.follow(&url);
+    target.until_following(1).await;
+    assert!(source.accepts_etcd_writes().await);
+    drop(follower);
+
+    target.cut_over(&url, 0).await;
+    let _follower = other.follow(&url);
+    other.until_following(source.content().await.0).await;
+    assert!(other.log().contains("another cutover has fenced it"));
+    assert!(!source.accepts_etcd_writes().await);
+
+    let alarms = call_when_available(source.etcd, "Maintenance/Alarm", "").await;
+    let member = alarms.split("memberID:").nth(1).unwrap().split(',').next().unwrap();
+    let disarm = format!("action: DEACTIVATE alarm: CORRUPT memberID: {member}");
+    call_when_available(source.etcd, "Maintenance/Alarm", &disarm).await;
+    assert!(target.cut_over(&url, 4).await.contains("etcd has been writable since"));
 }

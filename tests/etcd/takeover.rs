@@ -141,6 +141,9 @@ fn a_directory_that_may_lack_acknowledged_writes_is_refused() {
     let removed = EtcdDir { own: 1, ..stopped.clone() };
     assert!(Member::with(&removed).refusal().contains("a cluster with other members"));
 
+    let fenced = EtcdDir { has_corrupt_alarm: true, ..stopped.clone() };
+    assert!(Member::with(&fenced).refusal().contains("a CORRUPT alarm"));
+
     let member = Member::with(&stopped);
     let database = File::open(member.path("member/snap/db")).unwrap();
     database.lock().unwrap();

@@ -20,12 +20,19 @@ pub struct EtcdDir {
     pub requests: Vec<Vec<u8>>,
     /// How many of the requests the database includes.
     pub applied: u64,
+    pub has_corrupt_alarm: bool,
 }
 
 impl EtcdDir {
     /// The result of `etcdutl snapshot restore`.
     pub fn restored(members: &[(String, String)], own: usize) -> EtcdDir {
-        EtcdDir { members: members.to_vec(), own, requests: Vec::new(), applied: 0 }
+        EtcdDir {
+            members: members.to_vec(),
+            own,
+            requests: Vec::new(),
+            applied: 0,
+            has_corrupt_alarm: false,
+        }
     }
 
     /// A single member named `default` that was stopped cleanly.
@@ -53,6 +60,10 @@ impl EtcdDir {
         let position =
             |main: u64, sub: u64| [&main.to_be_bytes()[..], b"_", &sub.to_be_bytes()].concat();
         let mut file = Writer::new(out, layout)?;
+        file.bucket(b"alarm")?;
+        if self.has_corrupt_alarm {
+            file.put(&[number(1, 1), number(2, 2)].concat(), b"")?;
+        }
         file.bucket(b"authUsers")?;
         file.put(b"ann", &[bytes(1, b"ann"), bytes(2, b"hash")].concat())?;
         file.bucket(b"key")?;

@@ -90,6 +90,7 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
 fn migration_status(view: &ReadView) -> Option<MigrationStatus> {
     view.users.migration.as_ref().map(|migration| MigrationStatus {
         source: migration.source,
+        runner: migration.runner.id,
         phase: migration.phase,
         revision: view.at.0,
         oldest: view.reader.oldest().0,

@@ -110,7 +110,8 @@ async fn from_etcd(
     };
     let cutover = args.cutover.then(|| Cutover::new(args.pause_timeout, &is_fenced));
     let progress = Progress::new(output.format);
-    let mut migration = Migration { endpoints, target, progress, cutover, reload: args.reload };
+    let mut migration =
+        Migration { endpoints, target, progress, cutover, reload: args.reload, predecessor: None };
     let (revision, pause) = tokio::select! {
         biased;
         ended = Box::pin(migration.run()) => ended?,
@@ -121,7 +122,7 @@ async fn from_etcd(
     let text = || match pause {
         Some(pause) => format!(
             "cut over at revision {revision} in {} ms: this cluster accepts writes, and etcd \
-             rejects them. Move the clients now",
+             rejects them. Move the clients and stop etcd now",
             pause.as_millis()
         ),
         None => format!("the migration ended at revision {revision}: this cluster accepts writes"),
@@ -138,6 +139,8 @@ struct Migration<'a> {
     progress: Progress,
     cutover: Option<Cutover<'a>>,
     reload: bool,
+    /// The superseded process, until its fence is known to be lifted.
+    predecessor: Option<u64>,
 }
 
 impl Migration<'_> {
@@ -145,7 +148,6 @@ impl Migration<'_> {
     /// to the end if this command has cut over.
     async fn run(&mut self) -> Result<(u64, Option<Duration>)> {
         let mut source = self.endpoints.connect().await.map_err(Error::into_failure)?;
-        cutover::check_alarms(&source).await.map_err(Error::into_failure)?;
         let mut must_load = false;
         loop {
             match self.attempt(source.clone(), std::mem::take(&mut must_load)).await {
@@ -168,14 +170,17 @@ impl Migration<'_> {
     }
 
     /// The revision at which another command has ended the migration. A cutover succeeds only if
-    /// that is still etcd's revision.
+    /// etcd is still fenced at that revision.
     async fn finished_at(&self, source: &Source) -> Result<u64, Error> {
         let Phase::Finished { revision } = self.target.status().await?.phase else {
             return Err(Error::refused("the cluster was replaced during the migration"));
         };
-        if self.cutover.is_some() && source.revision_since(revision).await? > revision {
+        if self.cutover.is_some()
+            && (cutover::fences(source).await?.is_empty()
+                || source.revision_since(revision).await? > revision)
+        {
             return Err(Error::refused(format!(
-                "the migration ended at revision {revision}, and etcd has accepted writes since: \
+                "the migration ended at revision {revision}, and etcd has been writable since: \
                  migrate into a new cluster"
             )));
         }
@@ -200,9 +205,24 @@ impl Migration<'_> {
 
     /// Continues the migration over one connection to etcd.
     async fn attempt(&mut self, source: Source, must_load: bool) -> Result<(u64, Duration), Error> {
-        let Migration { endpoints, target, progress, cutover, .. } = self;
+        let Migration { endpoints, target, progress, cutover, predecessor, .. } = self;
         let auth = source.auth_state().await?;
+        if target.runner.attempt == 0 && predecessor.is_none() {
+            cutover::fences(&source).await?;
+            let runner = target.client.migration().await?.map(|status| status.runner);
+            *predecessor = runner.filter(|runner| *runner != target.runner.id);
+        }
         let status = target.begin(source.cluster_id).await?;
+        if let Some(runner) = *predecessor {
+            cutover::lift_abandoned(&source, runner).await?;
+            *predecessor = None;
+        }
+        if !cutover::fences(&source).await?.is_empty() {
+            eprint_line(
+                "warning: etcd rejects writes, because another cutover has fenced it. If its \
+                 clients have not moved, run `etcdctl alarm disarm`",
+            );
+        }
         source.revision_since(status.revision).await?;
         let has_users = auth == (status.auth_is_enabled, status.auth_revision.max(1));
         if must_load || status.phase == Phase::Loading || !has_users {
@@ -220,7 +240,8 @@ impl Migration<'_> {
 }
 
 async fn status(client: &Client, output: &Output) -> Result {
-    let Some(MigrationStatus { source, phase, revision, .. }) = client.migration().await? else {
+    let Some(MigrationStatus { source, runner, phase, revision, .. }) = client.migration().await?
+    else {
         return output.line(|| "no migration".to_owned(), || json!({ "phase": "none" }));
     };
     let (name, revision, state) = match phase {
@@ -230,7 +251,10 @@ async fn status(client: &Client, output: &Output) -> Result {
     };
     output.line(
         || format!("{name}: revision {revision} of etcd cluster {source:x}; {state}"),
-        || json!({ "phase": name, "revision": revision, "source": format!("{source:x}") }),
+        || {
+            let [source, runner] = [source, runner].map(|id| format!("{id:x}"));
+            json!({ "phase": name, "revision": revision, "source": source, "runner": runner })
+        },
     )
 }
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use tracing::info;
 
 use super::options::{InitialMember, Options};
-use crate::cli::console::{Failure, Result, counted};
+use crate::cli::console::{Failure, Result, counted, human_bytes};
 use crate::cli::host::etcd_data;
 use crate::disk::{Disk, OsDisk, ReadDisk, write_new};
 use crate::migration::{self, EtcdDatabase, EtcdMember, MemberState};
@@ -68,10 +68,19 @@ impl Takeover {
     pub(super) fn run(self, settings: &Settings) -> Result {
         let Takeover { dir, database, marker, .. } = &self;
         info!("taking over etcd's data in {}", dir.join("member").display());
+        let (origin, bytes) = database.content_digest().map_err(unreadable(dir))?;
+        if bytes > settings.store_bytes_max {
+            let why = format!(
+                "its keys and history need {} of memory, and the store is limited to {}. Raise the \
+                 memory limit and --quota-backend-bytes, or run `etcdctl compaction` on etcd",
+                human_bytes(bytes),
+                human_bytes(settings.store_bytes_max)
+            );
+            return Err(refusal(dir, &why));
+        }
         let pending = dir.join(PENDING_MARKER);
         write_new(&pending, 0o644, true, marker.as_bytes())
             .map_err(Failure::io("write", &pending))?;
-        let origin = database.content_digest().map_err(unreadable(dir))?;
         let loaded = migration::load(&ReadDisk::default(), &dir.join(DATABASE), true);
         let (store, found) = loaded.map_err(|error| refusal(dir, &error.to_string()))?;
         let (revision, keys) = (store.revision(), store.keys());
@@ -123,6 +132,14 @@ fn check_complete(dir: &Path, state: &MemberState, is_forced: bool) -> Result {
              running and its clients stopped, run `etcdctl snapshot save etcd.db`, and restore \
              that file for each member with `etcdutl snapshot restore`. To migrate without \
              downtime, see docs/migrate.md",
+        ));
+    }
+    if state.has_corrupt_alarm {
+        return Err(refusal(
+            dir,
+            "it has a CORRUPT alarm, so it is damaged, or a migration has moved its later writes \
+             to another cluster. To use it anyway, start etcd, run `etcdctl alarm disarm`, and \
+             stop etcd with SIGTERM",
         ));
     }
     if state.unapplied > 0 {

@@ -15,7 +15,7 @@ pub struct Migration {
     pub phase: Phase,
     /// The source's auth revision when its users were copied; 0 if they have not been.
     pub auth_revision: u64,
-    pub(super) runner: Runner,
+    pub runner: Runner,
     /// The parts of an incomplete batch. Copies of this state share them.
     pub(super) staged: Vec<Arc<ByteBuf>>,
 }

@@ -3,8 +3,9 @@
 //!
 //! The fence is a CORRUPT alarm. etcd commits it to its Raft log, and from that entry on every
 //! member rejects puts, deletes, compactions, and the grant and expiry of leases, but still serves
-//! reads and watches. A NOSPACE alarm would admit deletes. Each process raises its alarm for a
-//! member ID of its own, so that it never lifts another process's fence.
+//! reads, watches, keep-alives and changes to users. A NOSPACE alarm would admit deletes. Each
+//! process raises its alarm for a member ID of its own, so that no process lifts a fence on which
+//! another one relies.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -40,7 +41,7 @@ impl Cutover<'_> {
     ) -> Result<(u64, Duration)> {
         check_history(mirror).await?;
         verify::bulk(mirror).await?;
-        let fence = FENCE_PREFIX | mirror.target.runner.id & FENCE_ID_MASK;
+        let fence = fence_of(mirror.target.runner.id);
         self.is_fenced.set(true);
         self.pauses += 1;
         let started = Instant::now();
@@ -92,6 +93,7 @@ async fn copy_tail(mirror: &mut Mirror<'_>, fence: u64) -> Result {
     mirror.catch_up().await?;
     mirror.sync().await?;
     verify::tail(mirror).await?;
+    mirror.check_users().await?;
     let is_fenced = mirror.source.alarm(AlarmAction::Get, 0).await?.contains(&fence);
     let revision = mirror.target.revision;
     if !is_fenced || mirror.source.revision_since(revision).await? != revision {
@@ -142,8 +144,17 @@ async fn lift(source: &Source, endpoints: &mut Endpoints, fence: u64, cause: &Er
     ))))
 }
 
-/// Refuses a source that has found itself corrupt, and warns of a fence that was left behind.
-pub(super) async fn check_alarms(source: &Source) -> Result {
+/// Lifts the fence of a process that has been superseded before it could end the migration.
+pub(super) async fn lift_abandoned(source: &Source, runner: u64) -> Result {
+    if fences(source).await?.contains(&fence_of(runner)) {
+        source.alarm(AlarmAction::Deactivate, fence_of(runner)).await?;
+        eprint_line("lifted the fence of an interrupted cutover");
+    }
+    Ok(())
+}
+
+/// Lists the fences of the source. Fails if it has found itself corrupt.
+pub(super) async fn fences(source: &Source) -> Result<Vec<u64>> {
     let alarms = source.alarm(AlarmAction::Get, 0).await?;
     if let Some(member) = alarms.iter().find(|member| **member & !FENCE_ID_MASK != FENCE_PREFIX) {
         return Err(Error::refused(format!(
@@ -151,10 +162,11 @@ pub(super) async fn check_alarms(source: &Source) -> Result {
              `etcdctl alarm disarm`"
         )));
     }
-    if !alarms.is_empty() {
-        eprint_line("warning: etcd rejects writes, because an earlier cutover has fenced it");
-    }
-    Ok(())
+    Ok(alarms)
+}
+
+fn fence_of(runner: u64) -> u64 {
+    FENCE_PREFIX | (runner & FENCE_ID_MASK)
 }
 
 /// The upper half of the member ID in a fence. The lower half identifies the process.

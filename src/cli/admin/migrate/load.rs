@@ -84,6 +84,12 @@ async fn delete_outdated(database: &EtcdDatabase, target: &Target, batch: &mut B
         if known.is_outdated(&row.key, row.revision) {
             batch.change(&Record::Delete { key: &row.key })?;
         }
+        if batch.records > OUTDATED_KEYS_MAX || batch.bytes.len() > OUTDATED_BYTES_MAX {
+            return Err(Error::refused(
+                "too many keys have changed in etcd since the last copied revision: migrate into a \
+                 new cluster",
+            ));
+        }
     }
     Ok(())
 }
@@ -91,3 +97,7 @@ async fn delete_outdated(database: &EtcdDatabase, target: &Target, batch: &mut B
 async fn joined<T>(task: JoinHandle<T>) -> T {
     task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }
+
+/// Limits on the outdated keys, which every node deletes in one iteration of its event loop.
+const OUTDATED_KEYS_MAX: u32 = 250_000;
+const OUTDATED_BYTES_MAX: usize = 64 << 20;

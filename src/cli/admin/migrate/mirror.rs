@@ -164,10 +164,7 @@ impl<'a> Mirror<'a> {
     /// result is at least as recent as the last [`Mirror::catch_up`].
     pub(super) async fn sync(&mut self) -> Result {
         let started = Instant::now();
-        if self.source.auth_state().await? != self.auth {
-            // etcd reveals password hashes only in a snapshot, which the next attempt loads.
-            return Err(Error::Transient("etcd's users or roles have changed".to_owned()));
-        }
+        self.check_users().await?;
         let current: BTreeSet<u64> = self.source.leases().await?.collect();
         // Listing many leases is slow, and must take only a small share of etcd's time.
         self.next_sync = Instant::now() + SYNC_INTERVAL.max(started.elapsed() * 10);
@@ -179,6 +176,14 @@ impl<'a> Mirror<'a> {
             self.oldest = oldest;
         }
         self.target.apply(batch).await
+    }
+
+    pub(super) async fn check_users(&self) -> Result {
+        if self.source.auth_state().await? != self.auth {
+            // etcd reveals password hashes only in a snapshot, which the next attempt loads.
+            return Err(Error::Transient("etcd's users or roles have changed".to_owned()));
+        }
+        Ok(())
     }
 
     async fn sync_leases(&mut self, mut current: BTreeSet<u64>, batch: &mut Batch) -> Result {
