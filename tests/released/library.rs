@@ -150,7 +150,7 @@ impl Library {
                 self.derived(&item.attrs, public_path);
                 let names = item.variants.iter().map(|variant| variant.ident.to_string());
                 self.exhaustive(&item.attrs, public_path, names.collect());
-                for variant in &item.variants {
+                for variant in item.variants.iter().filter(|it| !is_hidden(&it.attrs)) {
                     let public_path = format!("{public_path}::{}", variant.ident);
                     self.line(format!(
                         "variant {public_path}{}",

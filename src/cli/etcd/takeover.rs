@@ -179,8 +179,8 @@ fn adopt_members(options: &mut Options, state: &MemberState) -> Result<(), Strin
 
 fn marker_text(fingerprint: u128) -> String {
     format!(
-        "Quicraft has taken over etcd's data. The directory \"member\" is unchanged, and lacks all\n\
-         later writes. Delete it when you no longer need to go back to etcd.\n\n\
+        "Quicraft has taken over etcd's data. The directory \"member\" is unchanged, and lacks\n\
+         all later writes. Delete it when you no longer need to go back to etcd.\n\n\
          fingerprint {fingerprint:032x}\n"
     )
 }
