@@ -90,7 +90,7 @@ impl Issuer {
         let bad = |error: crate::pki::Error| error.to_string();
         let signer = Authority::load_signer(&self.certs).map_err(bad)?;
         let identity = Identity { cluster: signer.cluster().to_owned(), who };
-        let terms = IssueParams { issued_at, lifetime: self.lifetime, renews: true };
+        let terms = IssueParams { issued_at, ..IssueParams::now(self.lifetime, true) };
         let certificate = signer.certify(&identity, hosts, public_key, terms).map_err(bad)?;
         let authorities = self.text("ca.crt")?;
         Ok(Enrolled { name: identity.name().to_owned(), authorities, certificate, signer: None })

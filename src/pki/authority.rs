@@ -21,7 +21,9 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
-use super::certificate::{CLOCK_SKEW_MAX, SERIAL_BYTES, SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES};
+use super::certificate::{
+    CLOCK_SKEW_MAX, SERIAL_BYTES, SERIAL_BYTES_RENEWED, SERIAL_BYTES_RENEWING, SERIAL_TIME_BYTES,
+};
 use super::credentials::check_validity;
 use super::files::{certificates_in, check_private, inherit_access, read, read_certificates};
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
@@ -83,12 +85,14 @@ pub(crate) struct IssueParams {
     pub(crate) lifetime: Duration,
     /// Whether nodes renew the certificate automatically.
     pub(crate) renews: bool,
+    /// When the node was enrolled (Unix milliseconds), if it is renewing its own certificate.
+    pub(crate) enrolled_ms: Option<u64>,
 }
 
 impl IssueParams {
     /// Parameters for a certificate that is issued now.
     pub(crate) fn now(lifetime: Duration, renews: bool) -> IssueParams {
-        IssueParams { issued_at: SystemTime::now(), lifetime, renews }
+        IssueParams { issued_at: SystemTime::now(), lifetime, renews, enrolled_ms: None }
     }
 }
 
@@ -260,7 +264,8 @@ impl Authority {
         let names = own.iter().cloned().chain(others).collect();
         let mut params = params(names, &identity.to_string(), identity.name())?;
         set_validity(&mut params, (terms.issued_at + terms.lifetime).min(self.parsed.not_after));
-        params.serial_number = Some(serial_number(terms.issued_at, terms.renews)?);
+        params.serial_number =
+            Some(serial_number(terms.issued_at, terms.renews, terms.enrolled_ms)?);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = if identity.is_node() {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
@@ -313,7 +318,7 @@ impl Authority {
         let title = format!("{} signer {}", self.cluster(), random_suffix()?);
         let mut params = params(vec![], &authority_uri(self.cluster()), &title)?;
         set_validity(&mut params, self.parsed.not_after);
-        params.serial_number = Some(serial_number(SystemTime::now(), false)?);
+        params.serial_number = Some(serial_number(SystemTime::now(), false, None)?);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = AUTHORITY_USAGES.to_vec();
         params.use_authority_key_identifier_extension = true;
@@ -407,8 +412,8 @@ impl Authority {
         // automatic renewal must not fall behind that date.
         let ahead = terms.issued_at..=terms.issued_at + CLOCK_SKEW_MAX;
         let is_ahead = terms.renews && ahead.contains(&old.issued_at());
-        let terms =
-            if is_ahead { IssueParams { issued_at: old.issued_at(), ..terms } } else { terms };
+        let issued_at = if is_ahead { old.issued_at() } else { terms.issued_at };
+        let terms = IssueParams { issued_at, enrolled_ms: old.enrolled_ms(), ..terms };
         let certificate = if with_new_key {
             let key = new_key()?;
             let certificate = self.sign(identity, hosts, terms, &key)?;
@@ -437,7 +442,7 @@ pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
     let title = format!("{cluster} authority {}", random_suffix()?);
     let mut params = params(vec![], &authority_uri(cluster), &title)?;
     set_validity(&mut params, SystemTime::now() + days(AUTHORITY_DAYS));
-    params.serial_number = Some(serial_number(SystemTime::now(), false)?);
+    params.serial_number = Some(serial_number(SystemTime::now(), false, None)?);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = AUTHORITY_USAGES.to_vec();
     let issuer = CertifiedIssuer::self_signed(params, key).map_err(issue_error)?;
@@ -445,12 +450,24 @@ pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
 }
 
 /// Builds a serial number from the issue time and random bytes, so it is unique even for a renewal.
-fn serial_number(issued_at: SystemTime, renews: bool) -> Result<SerialNumber, Error> {
+/// Only an automatic renewal records the enrollment time: a manual one readmits a revoked node.
+fn serial_number(
+    issued_at: SystemTime,
+    renews: bool,
+    enrolled_ms: Option<u64>,
+) -> Result<SerialNumber, Error> {
     let time = issued_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let time = u64::try_from(time.as_millis()).unwrap_or(u64::MAX).to_be_bytes();
-    let mut serial = random::<SERIAL_BYTES_RENEWING>()?;
-    serial[..SERIAL_TIME_BYTES].copy_from_slice(&time[time.len() - SERIAL_TIME_BYTES..]);
-    let bytes = if renews { SERIAL_BYTES_RENEWING } else { SERIAL_BYTES };
+    let issued_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let (bytes, times) = match (renews, enrolled_ms) {
+        (true, Some(enrolled_ms)) => (SERIAL_BYTES_RENEWED, vec![issued_ms, enrolled_ms]),
+        (true, None) => (SERIAL_BYTES_RENEWING, vec![issued_ms]),
+        (false, _) => (SERIAL_BYTES, vec![issued_ms]),
+    };
+    let mut serial = random::<SERIAL_BYTES_RENEWED>()?;
+    for (index, time) in times.into_iter().map(u64::to_be_bytes).enumerate() {
+        let field = &mut serial[index * SERIAL_TIME_BYTES..][..SERIAL_TIME_BYTES];
+        field.copy_from_slice(&time[time.len() - SERIAL_TIME_BYTES..]);
+    }
     Ok(SerialNumber::from_slice(&serial[..bytes]))
 }
 

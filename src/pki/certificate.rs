@@ -66,8 +66,8 @@ impl Certificate {
     /// The issue time, which our CAs encode in the serial number because `not_before` is backdated
     /// by an hour. Falls back to `not_before` for other certificates.
     pub(crate) fn issued_at(&self) -> SystemTime {
-        let has_timestamp =
-            [SERIAL_BYTES, SERIAL_BYTES_RENEWING].contains(&(self.serial.len() / 2));
+        let lengths = [SERIAL_BYTES, SERIAL_BYTES_RENEWING, SERIAL_BYTES_RENEWED];
+        let has_timestamp = lengths.contains(&(self.serial.len() / 2));
         let time = self.serial.get(..2 * SERIAL_TIME_BYTES).filter(|_| has_timestamp);
         let time = time.and_then(|digits| u64::from_str_radix(digits, 16).ok());
         let issued_at = time.map(|ms| UNIX_EPOCH + Duration::from_millis(ms));
@@ -79,15 +79,33 @@ impl Certificate {
 
     /// The earliest time at which the certificate may have been issued, in Unix milliseconds. A
     /// later revocation covers it. Allows for the clock of an issuing node being ahead.
+    ///
+    /// A certificate that a node has renewed itself is as old as the one that it replaces, so that
+    /// no node escapes a revocation by renewing.
     pub(crate) fn earliest_issue_ms(&self) -> u64 {
         let margin = if self.is_auto_renewed() { CLOCK_SKEW_MAX } else { Duration::ZERO };
         let issued_at = self.issued_at().duration_since(UNIX_EPOCH).unwrap_or_default();
-        u64::try_from(issued_at.saturating_sub(margin).as_millis()).unwrap_or(u64::MAX)
+        let own_ms = u64::try_from(issued_at.saturating_sub(margin).as_millis());
+        own_ms.unwrap_or(u64::MAX).min(self.inherited_ms().unwrap_or(u64::MAX))
+    }
+
+    /// The enrollment time that an automatic renewal of this certificate inherits, in Unix
+    /// milliseconds. `None` for a client, whose renewals the cluster authorizes.
+    pub(super) fn enrolled_ms(&self) -> Option<u64> {
+        self.owner().filter(|owner| owner.is_node)?;
+        Some(self.inherited_ms().unwrap_or_else(|| self.earliest_issue_ms()))
+    }
+
+    fn inherited_ms(&self) -> Option<u64> {
+        let is_renewed = self.serial.len() / 2 == SERIAL_BYTES_RENEWED && self.is_auto_renewed();
+        let digits = self.serial.get(2 * SERIAL_TIME_BYTES..4 * SERIAL_TIME_BYTES);
+        u64::from_str_radix(digits.filter(|_| is_renewed)?, 16).ok()
     }
 
     /// Whether nodes renew this certificate automatically. Manually issued ones are not renewed.
     pub(crate) fn is_auto_renewed(&self) -> bool {
-        self.serial.len() / 2 == SERIAL_BYTES_RENEWING && self.issued_at() != self.not_before
+        [SERIAL_BYTES_RENEWING, SERIAL_BYTES_RENEWED].contains(&(self.serial.len() / 2))
+            && self.issued_at() != self.not_before
     }
 
     /// How to replace this certificate before or after it expires. The holder of a certificate that
@@ -214,6 +232,9 @@ pub(super) const SERIAL_TIME_BYTES: usize = 6;
 pub(super) const SERIAL_BYTES: usize = SERIAL_TIME_BYTES + 8;
 /// The serial number length that marks a certificate as automatically renewed.
 pub(super) const SERIAL_BYTES_RENEWING: usize = SERIAL_BYTES + 1;
+/// The serial number length of a certificate that a node has renewed itself. A second timestamp,
+/// the time of the node's enrollment, follows the first.
+pub(super) const SERIAL_BYTES_RENEWED: usize = 2 * SERIAL_TIME_BYTES + 7;
 /// The maximum tolerated clock skew between a node and a joining machine.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);
 const DAY: Duration = Duration::from_secs(24 * 3600);

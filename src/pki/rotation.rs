@@ -144,7 +144,9 @@ pub(crate) fn use_signer(
     let hosts = &old.certificate().hosts;
     // Revocation goes by issue time, so an earlier time could make the new certificate revoked.
     let issued_at = SystemTime::now().max(old.certificate().issued_at());
-    let terms = IssueParams { issued_at, lifetime, renews: old.certificate().is_auto_renewed() };
+    let (renews, enrolled_ms) =
+        (old.certificate().is_auto_renewed(), old.certificate().enrolled_ms());
+    let terms = IssueParams { issued_at, lifetime, renews, enrolled_ms };
     let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
     let authorities = read(&dir.join(AUTHORITIES), HINT)?;
     let key = read(&dir.join(format!("{name}.key")), HINT)?;

@@ -226,7 +226,7 @@ const RENEWAL_PAUSE: Duration = Duration::from_secs(10);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pki::{Authority, Issue};
+    use crate::pki::{Authority, Identity, Issue, IssueParams};
 
     #[test]
     fn renewals_are_spread_over_several_days_a_month_before_expiry() {
@@ -242,6 +242,32 @@ mod tests {
         let days: std::collections::BTreeSet<u64> =
             (1..=9).map(|number| due_on(&format!("n{number}"))).collect();
         assert!(days.len() > 2 && days.iter().all(|day| (49..59).contains(day)), "{days:?}");
+    }
+
+    #[test]
+    fn a_revocation_covers_a_node_however_often_it_renews_its_own_certificate() {
+        const HOUR: Duration = Duration::from_secs(3600);
+        let dir = tempfile::tempdir().unwrap();
+        Authority::create(dir.path(), "demo").unwrap().create_signer().unwrap();
+        let signer = Authority::load_signer(dir.path()).unwrap();
+        let now = SystemTime::now();
+        let at = |issued_at| IssueParams { issued_at, ..IssueParams::now(HOUR * 24, true) };
+        let load = || Credentials::load(dir.path(), "n1").unwrap().certificate().clone();
+        signer.issue(&Identity::node(signer.cluster(), "n1"), &[], at(now), false).unwrap();
+        let enrolled = load();
+        for hours in 1..=2 {
+            signer.renew_with("n1", at(now + HOUR * hours), false).unwrap();
+            let renewed = load();
+            assert_eq!(renewed.earliest_issue_ms(), enrolled.earliest_issue_ms());
+            assert_eq!(renewed.issued_at(), enrolled.issued_at() + HOUR * hours);
+            assert!(renewed.is_auto_renewed());
+        }
+        // A renewal while the clock is behind has no lasting effect.
+        signer.renew_with("n1", at(now - HOUR / 2), false).unwrap();
+        signer.renew_with("n1", at(now + HOUR), false).unwrap();
+        assert_eq!(load().earliest_issue_ms(), enrolled.earliest_issue_ms());
+        signer.renew("n1", 90, false).unwrap();
+        assert!(load().earliest_issue_ms() > enrolled.earliest_issue_ms(), "a manual renewal");
     }
 
     #[test]

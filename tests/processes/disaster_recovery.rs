@@ -7,6 +7,7 @@ use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use quicraft::pki::Credentials;
 use quicraft::tls::{ServerVerifier, client};
@@ -15,6 +16,7 @@ use crate::harness::WAIT_TIMEOUT;
 use crate::harness::documents::{blocks, run, run_until, shell};
 use crate::harness::joiner::run_until_exit;
 use crate::harness::s3::FakeS3;
+use crate::harness::short_lived::reissue;
 use crate::join_tokens::{Machines, Node, voters};
 
 const PAGE: &str = include_str!("../../docs/restore.md");
@@ -98,7 +100,7 @@ fn etcd_ok(dir: &Path, host: &str, path: &str, body: &str) -> String {
             return response;
         }
         assert!(std::time::Instant::now() < deadline, "{path}: {response}");
-        std::thread::sleep(std::time::Duration::from_millis(50));
+        std::thread::sleep(Duration::from_millis(50));
     }
 }
 
@@ -219,6 +221,30 @@ fn an_old_node_cannot_join_and_a_second_restore_has_higher_revisions() {
         assert!(code == Some(76) && message.contains("revoked"), "{code:?}: {message}");
         assert_eq!(voters(&ok(&dir, "quicraft member list")), 1);
     }
+}
+
+#[test]
+fn an_old_node_that_renews_its_certificate_joins_only_with_a_new_token() {
+    let machines = Machines::new();
+    let first = machines.start(1, NEW);
+    let second = machines.start(2, &format!("{} --name n2", first.next));
+    ok(&machines.machine(1), "quicraft snapshot save ../b.snap --overwrite");
+    drop((first, second));
+    let flags = "--name n3 --restore ../b.snap --ca-from ../2/certs";
+    let _node = machines.start(3, &format!("quicraft node --new --host 10.0.0.3 {flags}"));
+    let [old, new] = [2, 3].map(|number| machines.machine(number));
+    put(&new, "after");
+
+    let certs = old.join("certs");
+    reissue(&certs, &certs, "n2", SystemTime::now() - Duration::from_secs(48 * 3600));
+    assert!(Credentials::load(&certs, "n2").is_err(), "the certificate has expired");
+    let (code, message) = refused(&machines, 2, "quicraft node --join 10.0.0.3:7001 --rejoin");
+    assert!(code == Some(76) && message.contains("revoked"), "{code:?}: {message}");
+    assert!(Credentials::load(&certs, "n2").is_ok(), "the node has renewed it");
+
+    let join = ok(&new, "quicraft token node n2 2>/dev/null");
+    let _joined = restart(&machines, 2, join.trim());
+    run_until(&new, "quicraft member list", |list| list.contains("n2"));
 }
 
 #[test]
