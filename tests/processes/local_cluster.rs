@@ -5,6 +5,8 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::harness::documents::shell;
+use crate::harness::joiner::run_until_exit;
 use crate::harness::ports::base_port;
 use crate::harness::{QUICRAFT, clear_env};
 
@@ -209,7 +211,18 @@ fn restore_bootstraps_a_new_cluster_from_a_backup() {
     let snapshot = first.dir.path().join("cluster.snap");
     let restore = ["--restore", snapshot.to_str().unwrap()];
 
-    let mut second = start(&[&["-n", "2"], &restore[..]].concat());
+    // These are the files of a restore that was killed early. Only its completion is accepted.
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("data/n1/snapshots")).unwrap();
+    std::fs::write(dir.path().join("data/restoring"), restore.join(" ") + "\n").unwrap();
+    let plain = format!("exec quicraft cluster -n 2 --base-port {}", base_port());
+    let output = run_until_exit(&mut shell(dir.path(), &plain));
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(output.status.code() == Some(4) && message.contains("interrupted"), "{message}");
+    let advice: Vec<_> = message.split('`').nth(1).unwrap().split(' ').collect();
+    assert_eq!(advice[..2], ["quicraft", "cluster"]);
+
+    let mut second = Cluster::start_in(dir, QUICRAFT.as_ref(), &advice[2..]);
     assert_eq!(second.expect(&["get", "greeting"]), "hello");
     second.expect(&["put", "greeting", "hello again"]);
     assert_eq!(second.nodes().len(), 2);

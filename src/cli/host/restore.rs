@@ -119,6 +119,15 @@ impl Request<'_> {
     }
 }
 
+/// The source of the restore that was interrupted in `data`, and the flags for its point.
+pub(super) fn interrupted(data: &Path) -> Option<(PathBuf, String)> {
+    let record = fs::read_to_string(data.join(RESTORING)).ok()?;
+    let record = record.strip_prefix("--restore ")?.strip_suffix('\n')?;
+    let end = record.rfind(" --at ").or_else(|| record.rfind(" --revision "));
+    let (source, point) = record.split_at(end.unwrap_or(record.len()));
+    Some((source.into(), point.to_owned()))
+}
+
 /// The command line of `quicraft node --new --restore`.
 pub(super) struct NodeRestore<'a> {
     pub(super) keys: &'a NodeFlags,

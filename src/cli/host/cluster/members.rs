@@ -5,14 +5,14 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use super::ClusterArgs;
 use super::ports::{self, BASE_PORT_DEFAULT, Listen, ReservedPorts};
 use crate::cli::admin::snapshot::Backup;
 use crate::cli::console::{Failure, Result};
-use crate::cli::host::restore::Stage;
+use crate::cli::host::restore::{self, Stage};
 use crate::config::Config;
 use crate::server::Member;
 
@@ -35,7 +35,8 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
         Some(request) if request.stage(&args.data) != Stage::Complete => {
             Some(request.open(&Config::load(None, |_| None, &[], None)?.settings)?)
         }
-        Some(_) | None => None,
+        Some(_) => None,
+        None => check_not_restoring(&args.data).map(|()| None)?,
     };
     let names = (1..=u64::from(n)).map(|id| (id, format!("n{id}")));
     let (members, reserved, note) = if let Some(path) = &args.members_from {
@@ -65,6 +66,20 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
         (on_ports(names, base), reserved, (base != BASE_PORT_DEFAULT).then_some(moved))
     };
     Ok(NewCluster { members, reserved, note, backup })
+}
+
+/// Refuses to create a cluster over an interrupted restore, whose remaining nodes would be empty.
+fn check_not_restoring(data: &Path) -> Result {
+    let Some((source, point)) = restore::interrupted(data) else { return Ok(()) };
+    let given = std::env::args_os().skip(1).map(PathBuf::from);
+    let words = given.chain(["--restore".into(), source]);
+    let words: Vec<_> = words.map(|word| super::show::shell_word(&word)).collect();
+    Err(Failure::refused(format!(
+        "the restore into {} was interrupted; nothing was changed. To complete it, run `quicraft \
+         {}{point}`. To start an empty cluster instead, use another --data directory",
+        data.display(),
+        words.join(" ")
+    )))
 }
 
 /// Builds members from IDs and names, with consecutive client ports starting at `base`.
