@@ -9,6 +9,7 @@ use super::manifest::{Backup, MANIFEST_BYTES_MAX};
 use super::names::{BackupName, MANIFEST_SUFFIX, SNAPSHOT_SUFFIX, Timeline, nonce};
 use super::options::Phase;
 use super::target::{Object, Target};
+use crate::raft::Index;
 use crate::store::snapshot::{self, Header};
 
 /// The backups of a timeline.
@@ -73,6 +74,25 @@ impl Target {
     /// If the target cannot be read.
     pub fn backups(&self, timeline: &Timeline) -> Result<Listing, Error> {
         self.listing(timeline, &self.backup_objects(timeline)?)
+    }
+
+    /// Whether the timeline has the backup with this index and time, or a later one. Only lists
+    /// the backups, so it does not detect corruption.
+    ///
+    /// # Errors
+    /// If the target cannot be listed.
+    pub fn has_backup(
+        &self,
+        timeline: &Timeline,
+        index: Index,
+        time_ms: u64,
+    ) -> Result<bool, Error> {
+        let objects = self.backup_objects(timeline)?;
+        Ok(manifest_names(&objects).iter().any(|name| {
+            let snapshot = format!("{name}{SNAPSHOT_SUFFIX}");
+            (name.index, name.time_ms) >= (index, time_ms)
+                && objects.iter().any(|object| object.name == snapshot)
+        }))
     }
 
     /// The location of a backup's snapshot.

@@ -232,3 +232,50 @@ async fn backups_to_s3_survive_errors_and_credentials_appear_nowhere() {
     assert!(texts.iter().any(|text| text.contains("s3://")));
     assert!(!texts.iter().any(|text| text.contains(&*secret)), "the secret key was written");
 }
+
+#[tokio::test]
+async fn an_idle_cluster_replaces_backups_that_were_deleted_from_a_directory() {
+    let cluster = Cluster::start(1).await;
+    cluster.client().await.put("key", "value").await.unwrap();
+    let target = cluster.enable_backups(&["--every", "1s"]).await;
+    let has_backup =
+        async || cluster.backup(&["list"]).await["timelines"][0]["backups"][0].as_object().cloned();
+    for path in files(&target) {
+        // The node may have removed a temporary file in the meantime.
+        let _ = fs::remove_file(path);
+    }
+    until("a new backup", has_backup).await;
+
+    // Without the cluster's subdirectory, the target looks like an empty mount point.
+    fs::rename(&target, cluster.path("deleted")).unwrap();
+    fs::create_dir(&target).unwrap();
+    let has_advice = |it: &Json| it["errors"].to_string().contains("enable backups again");
+    cluster.until_backups("an error", has_advice).await;
+    assert!(files(&target).is_empty());
+    cluster.backup(&["enable", &target]).await;
+    until("a backup after enabling again", has_backup).await;
+    assert_eq!(
+        value(&Cluster::restored(&target, &[]).await.unwrap(), "key").await.unwrap(),
+        b"value"
+    );
+}
+
+#[tokio::test]
+async fn an_idle_cluster_refills_an_emptied_bucket() {
+    let s3 = FakeS3::start();
+    let mut cluster = Cluster::prepare(1, "");
+    let log = fs::File::create(cluster.path("n1.log")).unwrap();
+    let node = cluster.node_command(0).envs(s3.env()).stderr(log).spawn().unwrap();
+    cluster.adopt(0, node);
+    cluster.backup(&["enable", &s3.url("prod"), "--every", "1s"]).await;
+    let first = cluster.until_backups("a backup", |it| it["last_backup"].is_object()).await;
+    s3.keys().iter().for_each(|key| s3.delete(key));
+    let is_new =
+        |it: &Json| it["last_backup"].is_object() && it["last_backup"] != first["last_backup"];
+    cluster.until_backups("a new backup", is_new).await;
+    until("the marker and the backup", async || {
+        let has = |suffix: &str| s3.keys().iter().any(|key| key.ends_with(suffix));
+        [".marker", ".snap", ".json"].into_iter().all(has).then_some(())
+    })
+    .await;
+}

@@ -94,6 +94,21 @@ impl Target {
         Ok(())
     }
 
+    /// Writes the marker again if it was deleted. Only for a machine that has passed
+    /// [`Target::check`], and so is known to see the right target.
+    ///
+    /// # Errors
+    /// [`Error::NotMounted`] if the timeline's directory is missing too, and access errors.
+    pub fn restore_marker(&self, timeline: &Timeline, marker: u64) -> Result<(), Error> {
+        let key = marker_key(timeline, marker);
+        match self.backend.get(&key, MARKER_CONTENT.len() as u64) {
+            Err(Error::Missing { .. }) => {
+                self.put_verified(&key, &Bytes::from_static(MARKER_CONTENT))
+            }
+            found => found.map(drop),
+        }
+    }
+
     /// The timelines in the target, in name order. A timeline may have no backups.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 //!
 //! Entries that change nothing that a restore keeps, such as clock entries, wait until a write
 //! follows them, so an idle cluster uploads nothing. A node that is not the uploader checks that it
-//! could take over.
+//! could take over. The uploader also checks that the newest full backup still exists.
 
 use std::time::Duration;
 
@@ -21,12 +21,18 @@ use crate::wal::Batch;
 pub(super) async fn run(job: &Job) {
     let mut next_round = Instant::now();
     let mut next_check = Some(Instant::now());
+    let mut next_listing = Instant::now();
     loop {
         let now = Instant::now();
         let (is_uploader, is_current) = job.update(|it| (it.known.is_uploader, it.is_current));
         if is_uploader && now >= next_round {
             next_round = now + INTERVAL;
-            let archived = archive(job, next_check.is_some()).await;
+            let mut archived = archive(job, next_check.is_some()).await;
+            if archived.is_ok() && now >= next_listing {
+                next_listing =
+                    now + LISTING_INTERVAL.min(Duration::from_secs(job.schedule.interval_s));
+                archived = check_newest(job).await;
+            }
             next_check = record(job, archived);
         } else if !is_uploader && next_check.is_some_and(|due| now >= due) {
             next_check = record(job, check(job).await);
@@ -53,6 +59,23 @@ fn record(job: &Job, result: Result<(), String>) -> Option<Instant> {
 async fn check(job: &Job) -> Result<(), String> {
     let nonce = job.schedule.destination.nonce;
     timed(job, job.with_target(move |target, timeline| target.check(timeline, nonce))).await
+}
+
+/// Makes a full backup due if the newest one has been deleted from the target.
+async fn check_newest(job: &Job) -> Result<(), String> {
+    let Some(newest) = job.update(|state| state.known.newest) else { return Ok(()) };
+    let nonce = job.schedule.destination.nonce;
+    let exists = job.with_target(move |target, timeline| {
+        target.restore_marker(timeline, nonce)?;
+        target.has_backup(timeline, Index(newest.index), newest.taken_ms)
+    });
+    let missing = (!timed(job, exists).await?).then_some(newest);
+    let before = job.update(|state| std::mem::replace(&mut state.missing, missing));
+    if missing.is_some() && missing != before {
+        let target = &job.schedule.destination.target;
+        tracing::warn!("the newest backup is missing from {target}; taking a full backup");
+    }
+    Ok(())
 }
 
 /// Runs a request to the target, so that the node's report shows if it stalls.
@@ -215,6 +238,8 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
 /// How often a node that is not the uploader retries a target that it could not use.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the uploader checks that the newest backup exists, unless backups are more frequent.
+const LISTING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a node may take to catch up with the leader before another member takes over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const SEGMENT_BYTES_MIN: usize = 128 << 10;

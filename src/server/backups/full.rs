@@ -34,7 +34,8 @@ pub(super) async fn run(job: &Job) {
         sleep(POLL).await;
         let (is_turn, requested, is_requested) = job.update(|state| {
             let known = &state.known;
-            let is_due = is_due(known, wall_clock_ms());
+            let is_missing = state.missing.is_some() && state.missing == known.newest;
+            let is_due = is_missing || is_due(known, wall_clock_ms());
             state.due_since_ms = is_due.then(|| state.due_since_ms.unwrap_or_else(clock_ms));
             let is_free = !state.is_running_elsewhere && known.target_error.is_none();
             let is_turn = is_due && is_free && known.is_uploader && Instant::now() >= retry_at;

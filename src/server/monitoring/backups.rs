@@ -6,7 +6,7 @@
 use std::sync::MutexGuard;
 
 use crate::lock::Mutex;
-use crate::proto::backup::{BackupReport, Schedule};
+use crate::proto::backup::{BackupReport, Schedule, VerifiedBackup};
 use crate::server::activity::clock_ms;
 
 /// The progress of the scheduled backups.
@@ -24,6 +24,8 @@ pub(crate) struct BackupState {
     pub(crate) complete_ms: Option<u64>,
     /// When the next full backup became due.
     pub(crate) due_since_ms: Option<u64>,
+    /// The backup that was the newest when this node found it missing from the target.
+    pub(crate) missing: Option<VerifiedBackup>,
     /// Whether the node was up to date with the leader when it last checked.
     pub(crate) is_current: bool,
     /// When the archiver's pending request to the target was started.
