@@ -17,7 +17,8 @@ pub enum Error {
     Environment { url: String, reason: String },
     #[error(
         "the backup directory {} is missing or not shared on this machine: mount the same file \
-         system at the same path on every node, or enable backups again if it was deleted", .0.display()
+         system at the same path on every node, or enable backups again if it was deleted",
+        .0.display()
     )]
     NotMounted(PathBuf),
     #[error("the backup directory {} does not exist: create or mount it first", .0.display())]

@@ -131,6 +131,11 @@ impl FakeS3 {
         self.shared.lock().objects.remove(key).unwrap();
     }
 
+    /// Deletes all objects.
+    pub fn clear(&self) {
+        self.shared.lock().objects.clear();
+    }
+
     pub fn unfinished_uploads(&self) -> usize {
         self.shared.lock().uploads.len()
     }

@@ -269,7 +269,7 @@ async fn an_idle_cluster_refills_an_emptied_bucket() {
     cluster.adopt(0, node);
     cluster.backup(&["enable", &s3.url("prod"), "--every", "1s"]).await;
     let first = cluster.until_backups("a backup", |it| it["last_backup"].is_object()).await;
-    s3.keys().iter().for_each(|key| s3.delete(key));
+    s3.clear();
     let is_new =
         |it: &Json| it["last_backup"].is_object() && it["last_backup"] != first["last_backup"];
     cluster.until_backups("a new backup", is_new).await;

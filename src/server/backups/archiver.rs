@@ -58,7 +58,17 @@ fn record(job: &Job, result: Result<(), String>) -> Option<Instant> {
 /// Checks that the target is the one that the cluster has prepared.
 async fn check(job: &Job) -> Result<(), String> {
     let nonce = job.schedule.destination.nonce;
-    timed(job, job.with_target(move |target, timeline| target.check(timeline, nonce))).await
+    let has_seen_marker = job.update(|state| state.has_seen_marker);
+    let checked = job.with_target(move |target, timeline| {
+        // Emptying the target during an upload fails that upload, and also deletes the marker.
+        if has_seen_marker {
+            target.restore_marker(timeline, nonce)?;
+        }
+        target.check(timeline, nonce)
+    });
+    timed(job, checked).await?;
+    job.update(|state| state.has_seen_marker = true);
+    Ok(())
 }
 
 /// Makes a full backup due if the newest one has been deleted from the target.

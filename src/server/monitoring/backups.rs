@@ -24,6 +24,8 @@ pub(crate) struct BackupState {
     pub(crate) complete_ms: Option<u64>,
     /// When the next full backup became due.
     pub(crate) due_since_ms: Option<u64>,
+    /// Whether this node has found the target's marker, and so is known to see the right target.
+    pub(crate) has_seen_marker: bool,
     /// The backup that was the newest when this node found it missing from the target.
     pub(crate) missing: Option<VerifiedBackup>,
     /// Whether the node was up to date with the leader when it last checked.
