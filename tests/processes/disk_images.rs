@@ -145,7 +145,11 @@ fn the_first_node_repairs_its_wal_from_nodes_that_joined_and_salvage_keeps_them(
         corrupt(&site.dir(1), record);
         let (succeeded, refusal) = run(&site.dir(1), "quicraft log salvage data --yes");
         assert!(!succeeded && refusal.contains("(n1, n2, n3)"), "{refusal}");
-        let (_, exported) = run(&site.dir(1), refusal.split('`').nth(1).unwrap());
+        let advice: Vec<_> = refusal.split('`').skip(1).step_by(2).collect();
+        let [force, export] = advice[..] else { panic!("expected two commands: {refusal}") };
+        let (succeeded, forced) = run(&site.dir(1), force);
+        assert!(!succeeded && forced.contains("is reachable"), "{forced}");
+        let (_, exported) = run(&site.dir(1), export);
         assert!(site.dir(1).join("keys.json").exists(), "{exported}");
         site.sh(1, "rm keys.json");
         site.start(1, "quicraft node");
