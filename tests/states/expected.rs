@@ -48,7 +48,7 @@ impl Deployment {
         let endpoints = known.join(",");
         let start = Instant::now();
         let mut agreed = None;
-        let mut rounds = 0;
+        let (mut rounds, mut failed_rounds) = (0, 0);
         let findings = loop {
             let reachable = self.reachable();
             let (findings, mismatches) = self.compare(&endpoints, &reachable, &state);
@@ -60,7 +60,8 @@ impl Deployment {
                 }
             } else {
                 (agreed, rounds) = (None, 0);
-                if start.elapsed() > AGREEMENT_TIMEOUT {
+                failed_rounds += 1;
+                if start.elapsed() > AGREEMENT_TIMEOUT && failed_rounds >= FAILED_ROUNDS_MIN {
                     self.record_mismatch(&state, &mismatches.join("\n  "));
                     break findings;
                 }
@@ -275,6 +276,8 @@ fn is_informational(name: &str) -> bool {
 
 /// The time within which all sources must report a state, even on a busy machine.
 const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(40);
+/// On a busy machine a round takes many seconds, so the timeout alone would allow too few rounds.
+const FAILED_ROUNDS_MIN: usize = 15;
 /// How long the reports must then stay unchanged. A flapping finding changes every 1 to 2 s.
 const STABLE: Duration = Duration::from_millis(2500);
 const ROUNDS: usize = 3;
