@@ -91,6 +91,7 @@ impl Certificate {
 
     /// The enrollment time that an automatic renewal of this certificate inherits, in Unix
     /// milliseconds. `None` for a client, whose renewals the cluster authorizes.
+    #[cfg(feature = "server")]
     pub(super) fn enrolled_ms(&self) -> Option<u64> {
         self.owner().filter(|owner| owner.is_node)?;
         Some(self.inherited_ms().unwrap_or_else(|| self.earliest_issue_ms()))
