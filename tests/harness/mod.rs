@@ -305,7 +305,14 @@ impl Cluster {
 
     /// Connects a client with the given initial endpoints and request timeout.
     pub async fn client_for(&self, endpoints: Vec<String>, timeout: Duration) -> Client {
-        self.builder(endpoints, timeout).connect().await.unwrap()
+        // The timeout also applies to connecting, for which a short one may not be enough.
+        let started = Instant::now();
+        loop {
+            match self.builder(endpoints.clone(), timeout).connect().await {
+                Err(_) if started.elapsed() < WAIT_TIMEOUT => tokio::time::sleep(POLL).await,
+                connected => return connected.unwrap(),
+            }
+        }
     }
 
     fn builder(&self, endpoints: Vec<String>, timeout: Duration) -> Builder {
