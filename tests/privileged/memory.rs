@@ -290,7 +290,7 @@ impl Torture {
         let head = format!("content-length: {}\r\nconnection: close\r\n", body.len());
         let request = format!("POST /v3/kv/range HTTP/1.1\r\nhost: h\r\n{head}\r\n{body}");
         let response = web::send(etcd, &request).unwrap();
-        assert!(response.body.contains("the response is too large"), "{}", response.head);
+        assert!(response.body.contains("request fewer keys"), "{}", response.body);
         assert!(self.wait_for(&mut scan), "the scan failed");
         self.settle("read everything").await;
     }
