@@ -278,9 +278,11 @@ async fn a_node_certificate_without_a_member_identity_changes_nothing() {
     let members = String::from_utf8(members.stdout).unwrap();
     assert!(!members.contains("203.0.113.1") && members.lines().count() <= 4, "{members}");
     for i in 0..3 {
-        let log = cluster.log(i);
+        // A node delays the warning, because an unknown peer may be about to join.
+        let warned = async || Some(cluster.log(i)).filter(|log| log.contains("rejected node"));
+        let log = until("a logged rejection", warned).await;
         let rejections = log.lines().filter(|line| line.contains("rejected node")).count();
-        assert!((1..=12).contains(&rejections), "rejections should be logged once a minute: {log}");
+        assert!(rejections <= 12, "rejections should be logged once a minute: {log}");
         assert!(!log.contains("203.0.113.1"), "the impostor's address was dialed: {log}");
     }
 }
