@@ -8,7 +8,7 @@
 //! to renew their certificates. Every step is idempotent.
 
 use std::path::Path;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -160,6 +160,12 @@ impl Rotation<'_> {
     }
 
     async fn add(&self) -> Result<String> {
+        // The later steps order the CAs by their creation time, which nodes report in seconds.
+        let trusted = self.members.iter().flat_map(|(_, state)| &state.trusted);
+        let newest = trusted.map(|ca| UNIX_EPOCH + Duration::from_secs(ca.made_s)).max();
+        if let Some(age) = newest.and_then(|created| created.elapsed().ok()) {
+            tokio::time::sleep(Duration::from_secs(1).saturating_sub(age)).await;
+        }
         let certs = self.certs;
         let (id, certificate) = pki::next_authority(certs)?;
         let step = AuthorityStep::Trust { certificate: certificate.clone() };
