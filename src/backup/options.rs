@@ -16,7 +16,7 @@ pub struct Options {
     pub on_progress: Arc<dyn Fn(Progress) + Send + Sync>,
     /// How long an S3 request may go without a response, in addition to the time to send its body.
     pub timeout: Duration,
-    /// The `AWS_*` environment variables; by default those of this process.
+    /// The `AWS_*` environment variables; by default, read from this process.
     pub env: Vec<(String, String)>,
 }
 

@@ -36,7 +36,7 @@ pub struct Destination {
     pub nonce: u64,
 }
 
-/// Identifies one cluster's history among those of all clusters with the same name.
+/// Identifies one cluster's history among all clusters with the same name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lineage {
     /// The ID of the cluster's timeline.

@@ -171,7 +171,7 @@ fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) ->
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (mut configured, mut seeds) = (configured(settings), seeds(joined));
     if settings.etcd_member.is_some() {
-        // As in etcd, the URLs in the log take precedence over those of the first start.
+        // As in etcd, the URLs in the log take precedence over the initial URLs.
         seeds.append(&mut configured);
     }
     node::Settings {

@@ -21,7 +21,7 @@ pub struct TlsPolicy {
 }
 
 impl Default for TlsPolicy {
-    /// TLS 1.2 is enabled because clients of etcd 3.5 and earlier offer nothing newer.
+    /// TLS 1.2 is enabled because etcd 3.5 and earlier clients offer nothing newer.
     fn default() -> TlsPolicy {
         TlsPolicy { min: TlsVersion::V1_2, max: TlsVersion::V1_3, ciphers: Vec::new() }
     }

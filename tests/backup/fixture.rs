@@ -172,7 +172,7 @@ pub(crate) fn assert_contains(text: impl ToString, part: &str) {
     assert!(text.contains(part), "{part:?} is not in: {text}");
 }
 
-/// Opens a target with the given environment instead of that of the process.
+/// Opens a target with the given environment instead of the process environment.
 pub(crate) fn open(location: &str, env: Vec<(String, String)>) -> Target {
     Target::open(&location.parse().unwrap(), Options { env, ..Options::default() }).unwrap()
 }

@@ -124,7 +124,7 @@ impl Member {
         self.entry(new).await.unwrap()
     }
 
-    /// Waits until the node's Raft role is that of a voter.
+    /// Waits until the node is a voter.
     async fn becomes_voter(&self) {
         until("the promotion", async || {
             let is_listed = self.entry(self).await.is_some();

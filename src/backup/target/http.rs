@@ -191,7 +191,7 @@ const AGENT: &str = concat!("quicraft/", env!("CARGO_PKG_VERSION"));
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A transfer that is slower than this times out.
 const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
-/// The size limit of a response, which is above that of any object that is read in one request.
+/// The size limit of a response, which exceeds any object that is read in one request.
 const BODY_BYTES_MAX: u64 = 96 << 20;
 const NO_ROOTS: &str =
     "no CA certificates found: install ca-certificates, or set AWS_CA_BUNDLE to a PEM file";

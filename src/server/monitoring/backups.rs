@@ -13,7 +13,7 @@ use crate::server::activity::clock_ms;
 #[derive(Default)]
 pub(crate) struct BackupProgress(Mutex<BackupState>);
 
-/// The progress under one schedule. Times are those of [`clock_ms`].
+/// The progress under one schedule. Times come from [`clock_ms`].
 #[derive(Default)]
 pub(crate) struct BackupState {
     /// The node's report, without the fields that [`BackupState::report`] computes.
