@@ -8,6 +8,7 @@ mod harness;
 
 mod bad_input;
 mod commands;
+mod counts;
 mod failover;
 mod readme;
 mod restart;

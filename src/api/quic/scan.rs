@@ -9,6 +9,8 @@ use tokio::time::timeout;
 use super::gets::reply;
 use super::rows;
 use super::streams::Stream;
+use super::txn::LONG_READS;
+use crate::api::blocking::spawn_blocking_with;
 use crate::auth::{Access, Verb};
 use crate::metrics::Op;
 use crate::proto;
@@ -16,6 +18,7 @@ use crate::proto::client::{Refusal, Reply, Row, Scan, ScanMode};
 use crate::proto::command::Revision;
 use crate::proto::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS_MAX};
 use crate::proto::range::KeyRange;
+use crate::proto::txn::Filter;
 use crate::server::Service;
 use crate::store::{Range, Reader};
 
@@ -47,6 +50,11 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
         Ok(ready) => ready,
         Err(refusal) => return Some(Reply::Refused(refusal)),
     };
+    if is_long_count(scan, &reader) {
+        let start = Reply::ScanStart { revision: at.0 };
+        stream.push(|buffer| reply(buffer, request_id, &start)).ok()?;
+        return count(scan, service, reader, at).await;
+    }
     let mut cursor = Cursor { after: None, rows: 0, is_finished: false, more: false };
     let mut reader = Some(reader);
     let mut has_started = false;
@@ -80,6 +88,38 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
         reader = Some(ready);
     }
     Some(Reply::ScanEnd { rows: cursor.rows, revision: at.0, more: cursor.more })
+}
+
+/// Whether the scan only counts keys, and would need several pages for them.
+fn is_long_count(scan: &Scan<'_>, reader: &Reader) -> bool {
+    scan.mode == ScanMode::Count
+        && scan.filter == Filter::ANY
+        && scan.limit > PAGE_STEPS_MAX as u64
+        && reader.has_many([keys(scan)], PAGE_STEPS_MAX)
+}
+
+/// Counts the keys with the store's count index, and returns the final reply, or `None` if the node
+/// is shutting down. Runs on a blocking thread, because the first count of a range walks its keys.
+async fn count(
+    scan: &Scan<'_>,
+    service: &Service,
+    reader: Reader,
+    at: Revision,
+) -> Option<Reply<'static>> {
+    let (permit, reader) = if let Ok(permit) = timeout(READER_TIMEOUT, LONG_READS.acquire()).await {
+        (permit.ok()?, reader)
+    } else {
+        drop(reader);
+        let permit = LONG_READS.acquire().await.ok()?;
+        match reopen_reader(service, at) {
+            Ok(reader) => (permit, reader),
+            Err(refusal) => return Some(Reply::Refused(refusal)),
+        }
+    };
+    let (from, to) = (scan.from.to_vec(), scan.to.map(|to| to.to_vec()));
+    let count = move || reader.range(KeyRange::between(&from, to.as_deref()), at).count();
+    let count = spawn_blocking_with(permit, count).await.ok()?;
+    Some(Reply::ScanEnd { rows: count.min(scan.limit), revision: at.0, more: count > scan.limit })
 }
 
 /// Returns a new reader for revision `at`, unless that revision has been compacted.
@@ -164,7 +204,6 @@ mod tests {
     use super::*;
     use crate::proto::client::Consistency;
     use crate::proto::command::{Command, Op, Outcome, Principal};
-    use crate::proto::txn::Filter;
     use crate::raft::Index;
     use crate::store::{Options, Store};
 

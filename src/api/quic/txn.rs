@@ -266,6 +266,6 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most keys to read inline without delaying heartbeats. More are read on a blocking thread.
 const STEPS_MAX: usize = 4096;
 /// Limits concurrent reads of large results, each of which may occupy a CPU.
-static LONG_READS: Semaphore = Semaphore::const_new(2);
+pub(super) static LONG_READS: Semaphore = Semaphore::const_new(2);
 /// The approximate encoded size of a row's revisions and length prefixes.
 const ROW_OVERHEAD_BYTES: usize = 24;

@@ -258,10 +258,9 @@ impl SnapshotRepair {
     fn merge_received(&mut self) -> Option<()> {
         let ranges = std::mem::take(&mut self.received);
         let oldest = ranges.iter().map(|range| range.want.oldest).max()?;
-        let shards = ranges.iter().map(|range| Shard {
-            from: range.want.from[..].into(),
-            arena: Arc::clone(range.tree.arena()),
-        });
+        let shards = ranges
+            .iter()
+            .map(|range| Shard::new(range.want.from[..].into(), Arc::clone(range.tree.arena())));
         let shards = Shards::new(shards.collect(), Revision(oldest));
         shards.publish(self.revision);
         let export = Reader::new(Arc::new(shards)).export(&self.wanted()?.keys)?;

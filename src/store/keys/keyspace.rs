@@ -218,7 +218,7 @@ fn split(shards: Vec<NewShard>) -> (Vec<Tree>, Vec<Shard>) {
     shards
         .into_iter()
         .map(|(from, tree)| {
-            let shard = Shard { from, arena: arena(&tree) };
+            let shard = Shard::new(from, arena(&tree));
             (tree, shard)
         })
         .unzip()

@@ -6,8 +6,9 @@
 //! table; `change_log` records the order of changes; and `tree` writes to one shard.
 //!
 //! Above these, `shards` and `changes` present all shards as one, `reader` and `count` read them,
-//! and `keyspace` writes them. `prefetch` speeds up scans, `frozen` reads a point-in-time image
-//! during concurrent writes, and `baseline` tracks what has changed since the last snapshot.
+//! and `keyspace` writes them. `prefetch` speeds up scans and `count_index` counts, `frozen` reads
+//! a point-in-time image during concurrent writes, and `baseline` tracks what has changed since the
+//! last snapshot.
 
 #[cfg(not(model_check))]
 pub(super) mod arena;
@@ -19,6 +20,7 @@ mod bucket;
 pub(super) mod change_log;
 pub(super) mod changes;
 pub(super) mod count;
+pub(super) mod count_index;
 pub(super) mod extents;
 pub(super) mod frozen;
 pub(super) mod hash;

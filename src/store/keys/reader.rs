@@ -7,7 +7,8 @@
 //! [`Reader::latest`] means the latest revision. Reads before [`Reader::oldest`] see only the
 //! versions that are still in memory.
 //!
-//! A scan has no shortcut past deleted keys: it visits each of them.
+//! A scan has no shortcut past deleted keys: it visits each of them. Only the count of a long range
+//! takes a lock, which it shares with other such counts (`count_index`).
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -166,14 +167,26 @@ impl Reader {
         mut keys: usize,
     ) -> bool {
         ranges.into_iter().filter(|range| range.to != End::One).any(|range| {
-            let mut next = self.first_node(&range);
-            while let Some(first) = next.filter(|first| keys > 0 && range.contains(first.key())) {
-                keys = keys.saturating_sub(count::estimate(first, |key| range.contains(key), keys));
-                next = self.shards.first_after_shard(first);
-            }
+            let first = self.first_node(&range);
+            keys -= estimate(&self.shards, first, |key| range.contains(key), keys);
             keys == 0
         })
     }
+}
+
+/// Like [`count::estimate`], but continues across shards, and returns at most `max`.
+fn estimate<'a>(
+    shards: &'a Shards,
+    mut next: Option<Node<'a>>,
+    inside: impl Fn(&[u8]) -> bool,
+    max: usize,
+) -> usize {
+    let mut left = max;
+    while let Some(first) = next.filter(|first| left > 0 && inside(first.key())) {
+        left = left.saturating_sub(count::estimate(first, &inside, left));
+        next = shards.first_after_shard(first);
+    }
+    max - left
 }
 
 impl<'a> Range<'a> {
@@ -304,11 +317,18 @@ impl<'a> Iterator for Scan<'a, '_> {
         } else {
             (Some(next).filter(|next| range.is_below_to(next.key())), range.end(shards))
         };
+        let inside = |key: &[u8]| end.is_none_or(|end| key < end.key());
+        let is_indexed = at >= shards.oldest()
+            && estimate(shards, first, inside, INDEXED_NODES_MIN) == INDEXED_NODES_MIN;
         let mut count = 0;
         let mut first = first;
         while let Some(from) = first {
             let end = end.filter(|end| std::ptr::eq(end.arena, from.arena));
-            count += count::live(from, end, at);
+            count += if is_indexed {
+                shards.shard_of(from).count_index.count(from, end, at)
+            } else {
+                count::live(from, end, at)
+            };
             first = if end.is_some() { None } else { shards.first_after_shard(from) };
         }
         count
@@ -351,3 +371,7 @@ impl<'a> Versioned<'a> {
         }
     }
 }
+
+/// The estimated number of nodes from which a count uses the count index. Frontends treat such a
+/// range as a long read, so it may wait for the index's lock.
+const INDEXED_NODES_MIN: usize = 4096;

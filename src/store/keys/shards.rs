@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use loom::sync::atomic::{AtomicU64, Ordering};
 
 use super::arena::Arena;
+use super::count_index::CountIndex;
 use super::records::Node;
 use super::skiplist;
 use crate::proto::command::Revision;
@@ -27,6 +28,13 @@ pub(crate) struct Shard {
     /// The inclusive lower bound of the shard's key range.
     pub(crate) from: Box<[u8]>,
     pub(crate) arena: Arc<Arena>,
+    pub(crate) count_index: Arc<CountIndex>,
+}
+
+impl Shard {
+    pub(crate) fn new(from: Box<[u8]>, arena: Arc<Arena>) -> Shard {
+        Shard { from, arena, count_index: Arc::default() }
+    }
 }
 
 /// All shards, and the range of revisions that is readable in them.
@@ -150,6 +158,11 @@ impl Shards {
     /// The first node in the shards after the one that contains `node`.
     pub(crate) fn first_after_shard(&self, node: Node<'_>) -> Option<Node<'_>> {
         self.first_from(self.number_of(node) + 1)
+    }
+
+    /// The shard that contains `node`.
+    pub(crate) fn shard_of(&self, node: Node<'_>) -> &Shard {
+        &self.shards[self.number_of(node)]
     }
 
     fn number_of(&self, node: Node<'_>) -> usize {

@@ -108,7 +108,7 @@ impl<'a> Rows<'a> {
             }
             if is_ordered && chosen.rows.len() >= limit {
                 chosen.more = true;
-                continue;
+                break;
             }
             chosen.rows.push(row);
             if !is_ordered && chosen.rows.len() >= limit.saturating_mul(2).max(SORTED_MIN) {

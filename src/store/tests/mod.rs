@@ -2,6 +2,7 @@
 
 mod changes;
 mod chunks;
+mod counts;
 mod crash;
 mod frozen;
 mod golden;
