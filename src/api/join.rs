@@ -19,7 +19,8 @@ use crate::enrollment::{
     channel_binding, receive, send,
 };
 use crate::pki::{has_signer, verify_signature};
-use crate::server::{Service, Settings, TcpLimiter};
+use crate::proto::audit::{AuditPort, AuditResult};
+use crate::server::{Attempt, Remote, Service, Settings, TcpLimiter};
 use crate::tls::{ClientAuth, RejectionLog};
 
 /// Binds the listener if this node can issue certificates. A failure is logged but not fatal.
@@ -56,36 +57,47 @@ async fn serve(
     service: &Service,
     refusals: &RejectionLog,
 ) -> io::Result<()> {
+    let remote = Remote { port: AuditPort::Enrollment, address: stream.peer_addr().ok() };
     let mut stream = acceptors.accept(stream, service.credentials()).await?;
     let secret = channel_binding(stream.get_ref().1)?;
     let has_key =
         |request: &Request| verify_signature(&request.public_key, &secret, &request.proof);
-    let accepted = |EnrollResponse { files, .. }: &EnrollResponse| {
+    let accepted = |mut attempt: Attempt, EnrollResponse { files, .. }: &EnrollResponse| {
         tracing::info!("accepted a join token: issued a certificate to {}", files.name);
+        attempt.identify(&files.name, None, false);
+        attempt.finish(AuditResult::Ok, "");
     };
-    let rejected = |reason: &str| refusals.warn(reason, format!("rejected a join token: {reason}"));
+    let rejected = |mut attempt: Attempt, reason: &str| {
+        refusals.warn(reason, format!("rejected a join token: {reason}"));
+        // The advice after the colon is meant for the joining machine.
+        attempt.finish(AuditResult::Denied, reason.split(": ").next().unwrap_or(reason));
+    };
     if stream.get_ref().1.alpn_protocol() == Some(NODE_ALPN) {
         let node: NodeRequest = receive(&mut stream).await?;
+        let mut attempt = service.enrollment_attempt(remote, &node.request);
         let response = if has_key(&node.request) {
             service.enroll_node(&node).await
         } else {
             NodeResponse::Refused(NO_PROOF.to_owned())
         };
         match &response {
-            NodeResponse::Enrolled(enrolled) => accepted(enrolled),
+            NodeResponse::Enrolled(enrolled) => accepted(attempt, enrolled),
             // A node that restarts with its original command presents a used token.
-            NodeResponse::Refused(_) if node.step == Step::Query => {}
-            NodeResponse::Refused(reason) | NodeResponse::Removed(reason) => rejected(reason),
-            NodeResponse::Plan(_) => {}
+            NodeResponse::Refused(_) if node.step == Step::Query => attempt.discard(),
+            NodeResponse::Refused(reason) | NodeResponse::Removed(reason) => {
+                rejected(attempt, reason)
+            }
+            NodeResponse::Plan(_) => attempt.discard(),
         }
         send(&mut stream, &response).await?;
     } else {
         let request: Request = receive(&mut stream).await?;
+        let attempt = service.enrollment_attempt(remote, &request);
         let response: Response =
             if has_key(&request) { service.enroll(&request).await } else { Err(NO_PROOF.into()) };
         match &response {
-            Ok(enrolled) => accepted(enrolled),
-            Err(reason) => rejected(reason),
+            Ok(enrolled) => accepted(attempt, enrolled),
+            Err(reason) => rejected(attempt, reason),
         }
         send(&mut stream, &response).await?;
     }

@@ -82,6 +82,7 @@ pub fn of_inspect(request: &Inspect) -> Access<'static> {
         ) => Verb::Status,
         Inspect::LogLevel { .. }
         | Inspect::Report
+        | Inspect::Audit(_)
         | Inspect::Invite { .. }
         | Inspect::Backup(_)
         | Inspect::Certificates(_) => Verb::Manage,

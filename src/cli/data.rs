@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStringExt;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
-use super::admin::{health, log_level, member, probe, status, token, ui};
+use super::admin::{audit, health, log_level, member, probe, status, token, ui};
 use super::console::{Failure, Format, Output, Result, eprint_line, read_value, terminal_text};
 use super::keys::{delete, jsonl, lease, local, put, scan, txn, undelete, watch};
 use crate::client::{Client, Error, Row};
@@ -139,6 +139,11 @@ pub(super) enum DataCommand {
     /// admin role and a cluster bootstrapped with `quicraft node --new`.
     #[command(subcommand, alias = "tokens")]
     Token(token::TokenCommand),
+    /// List administrative actions and denied requests
+    ///
+    /// Prints who requested each action, from where, and the result, oldest first. With `-o json`,
+    /// prints one object per line. Requires the admin role.
+    Audit(audit::AuditArgs),
     /// Transfer leadership to another node
     ///
     /// Run this before a planned shutdown of the leader, so that writes are not blocked by an
@@ -211,6 +216,7 @@ impl DataCommand {
             | Watch(_)
             | Status(_)
             | Export(_)
+            | DataCommand::Audit(_)
             | Member(member::MemberCommand::List) => true,
             Health { .. } | Ui { .. } => return self.execute(client, output).await,
             DataCommand::Lease(command) => command.reads(),
@@ -243,6 +249,7 @@ impl DataCommand {
                 DataCommand::Watch(args) => watch::run(args, client, output).await,
                 DataCommand::Member(command) => member::run(&command, client, output).await,
                 DataCommand::Token(command) => token::run(&command, client, output).await,
+                DataCommand::Audit(args) => audit::run(args, client, output).await,
                 DataCommand::Transfer { name } => member::transfer(&name, client, output).await,
                 DataCommand::LogLevel(args) => log_level::run(&args, client, output).await,
                 DataCommand::Export(args) => jsonl::export(args, client, output).await,

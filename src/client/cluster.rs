@@ -26,6 +26,7 @@ use crate::task::Boxed;
 
 #[cfg(feature = "server")]
 use crate::proto::{
+    audit::{AuditPage, AuditQuery},
     backup::BackupRequest,
     certificates::{CertificateRequest, TokenInfo},
     client::ClusterFingerprint,
@@ -431,6 +432,16 @@ impl Client {
     pub(crate) async fn join_tokens(&self) -> Result<Vec<TokenInfo>, Error> {
         let request = Inspect::Certificates(CertificateRequest::ListTokens);
         self.request(FrameKind::Inspect, Target::Leader, &request, "a token list", json_file).await
+    }
+
+    /// Reads a page of the audit log.
+    ///
+    /// # Errors
+    /// As [`Client::manage`].
+    pub(crate) async fn audit(&self, query: AuditQuery) -> Result<AuditPage, Error> {
+        let request = Inspect::Audit(query);
+        self.request(FrameKind::Inspect, Target::Leader, &request, "an audit query", json_file)
+            .await
     }
 
     /// Revokes an unused join token.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::{Registry, reload};
 
-use super::Diagnostics;
+use super::{AUDIT_TARGET, Diagnostics};
 use crate::lock::Mutex;
 
 /// The reloadable log filter and its configured level.
@@ -27,13 +27,14 @@ pub(super) struct Level {
 impl Level {
     /// Returns the filter layer for the subscriber, and the handle that controls it.
     pub(super) fn new(configured: LevelFilter) -> (reload::Layer<Targets, Registry>, Level) {
-        let (layer, filter) = reload::Layer::new(Targets::new().with_default(configured));
+        let (layer, filter) =
+            reload::Layer::new(with_audit(Targets::new().with_default(configured), configured));
         (layer, Level { configured, filter, changes: Mutex::new(0), changed: Condvar::new() })
     }
 
     fn apply(&self, targets: Targets) {
         // Reloading fails only if the tracing subscriber is gone, and then nothing is logged.
-        let _ = self.filter.reload(targets);
+        let _ = self.filter.reload(with_audit(targets, self.configured));
     }
 
     /// Applies a log filter, cancels any pending reset, and returns the change's sequence number.
@@ -56,6 +57,15 @@ impl Level {
             self.apply(Targets::new().with_default(self.configured));
         }
         is_due
+    }
+}
+
+/// Enables audit records at every level, unless the configuration turns all logging off.
+fn with_audit(targets: Targets, configured: LevelFilter) -> Targets {
+    if configured == LevelFilter::OFF {
+        targets
+    } else {
+        targets.with_target(AUDIT_TARGET, LevelFilter::INFO)
     }
 }
 

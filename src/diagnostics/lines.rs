@@ -24,6 +24,9 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::text;
 
+/// The field whose value is an audit record as JSON.
+const AUDIT_FIELD: &str = "audit";
+
 /// The configured log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
@@ -148,7 +151,9 @@ impl Visit for Fields {
     }
 
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        self.add(field, text::sanitize_line(&format!("{value:?}")));
+        let value = text::sanitize_line(&format!("{value:?}"));
+        let object = (field.name() == AUDIT_FIELD).then(|| serde_json::from_str::<Value>(&value));
+        self.add(field, object.and_then(Result::ok).unwrap_or_else(|| value.into()));
     }
 }
 
@@ -157,10 +162,10 @@ pub fn fields() -> impl for<'writer> FormatFields<'writer> + 'static {
     debug_fn(write_field).delimited(" ")
 }
 
-/// The field formatter for diagnostics, which redacts client keys from slow-request lines.
+/// The field formatter for diagnostics, which redacts the fields that may contain client keys.
 pub(super) fn fields_without_keys() -> impl for<'writer> FormatFields<'writer> + 'static {
     let field = debug_fn(|writer, field, value| match field.name() {
-        "key" => writer.write_str("key=…"),
+        name @ ("key" | AUDIT_FIELD) => write!(writer, "{name}=…"),
         _ => write_field(writer, field, value),
     });
     field.delimited(" ")

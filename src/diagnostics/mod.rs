@@ -40,6 +40,9 @@ pub use self::lines::{LogFormat, fields, is_journal, is_journal_stream};
 pub use self::report::BundleFile;
 pub use self::warnings::Warning;
 
+/// The log target of audit records.
+pub const AUDIT_TARGET: &str = "quicraft::audit";
+
 /// The process-wide logging and diagnostics state.
 pub struct Diagnostics {
     level: Level,

@@ -109,6 +109,7 @@ impl Restriction {
             | UsersOp::SetAlarm { .. }
             | UsersOp::AddToken { .. }
             | UsersOp::SetUrl { .. }
+            | UsersOp::Audit(_)
             | UsersOp::SetBackupSchedule(_)
             | UsersOp::Invite { .. }
             | UsersOp::InviteBy { .. }

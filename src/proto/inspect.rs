@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::audit::AuditQuery;
 use super::backup::BackupRequest;
 use super::certificates::CertificateRequest;
 
@@ -60,6 +61,8 @@ pub enum Inspect {
     Migration,
     /// A request that manages scheduled backups.
     Backup(BackupRequest),
+    /// Requests a page of the audit log (admin only).
+    Audit(AuditQuery),
 }
 
 /// The name of the check that a joining node is reachable at its peer address.

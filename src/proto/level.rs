@@ -35,6 +35,8 @@ pub const MUTUAL_REPAIR: Level = Level(8);
 pub const LABELS: Level = Level(8);
 /// The first level with a replicated backup schedule.
 pub const BACKUPS: Level = Level(8);
+/// The first level with a replicated audit log.
+pub const AUDIT: Level = Level(9);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +80,7 @@ pub fn needed(command: &Command<'_>) -> Level {
             ) => Level(3),
             Op::Users(UsersOp::InviteBy { .. } | UsersOp::RevokeInvitation { .. }) => AUTHORIZATION,
             Op::Users(UsersOp::SetBackupSchedule(_)) => BACKUPS,
+            Op::Users(UsersOp::Audit(_)) => AUDIT,
             Op::Users(_) => Level(1),
             Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),

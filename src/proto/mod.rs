@@ -9,7 +9,7 @@
 //! - [`client`]: requests and replies between clients and nodes; [`status`]: the status reply;
 //!   [`inspect`]: requests to one specific node.
 //! - [`peer`]: messages between nodes; [`report`]: data for their status pages.
-//! - [`backup`]: the backup schedule and its progress.
+//! - [`backup`]: the backup schedule and its progress; [`audit`]: audit records.
 //! - [`level`]: feature levels, which gate new commands until all members support them.
 //! - [`address`]: `HOST:PORT` validation.
 //! - [`closing`]: connection close codes.
@@ -24,6 +24,7 @@
 #![warn(missing_docs)]
 
 pub mod address;
+pub mod audit;
 pub mod backup;
 pub mod certificates;
 pub mod client;

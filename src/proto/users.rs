@@ -9,6 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::audit::AuditRecord;
 use super::backup::Schedule;
 use super::range::{End, KeyRange};
 
@@ -140,6 +141,8 @@ pub enum UsersOp {
     },
     /// Replaces the backup schedule.
     SetBackupSchedule(Box<Schedule>),
+    /// Appends records to the audit log.
+    Audit(Vec<AuditRecord>),
 }
 
 /// The replicated state of a join token.
@@ -178,6 +181,7 @@ impl UsersOp {
                 | UsersOp::SetUrl { .. }
                 | UsersOp::SetBackupSchedule(_)
                 | UsersOp::AddToken { .. }
+                | UsersOp::Audit(_)
                 | UsersOp::RevokeCertificates { .. }
                 | UsersOp::Invite { .. }
                 | UsersOp::Admit { .. }

@@ -12,8 +12,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::setup::{load_credentials, renew};
-use super::{Error, Settings};
+use super::{Action, Auditor, Error, Settings};
 use crate::pki::{Certificate, Credentials, Stamp, has_signer};
+use crate::proto::audit::AuditQuota;
 use crate::proto::client::CertificateStatus;
 use crate::proto::users::Revocations;
 use crate::quic::{self, Keyring, PortKind};
@@ -26,12 +27,14 @@ pub(super) fn watch(
     seen: Stamp,
     endpoints: Vec<(PortKind, Endpoint)>,
     revocations: watch::Receiver<Arc<Revocations>>,
+    auditor: Arc<Auditor>,
 ) -> Boxed<'static, ()> {
     let mut watcher = CertificateWatcher {
         settings: Arc::new(settings.clone()),
         keyring,
         endpoints,
         revocations,
+        auditor,
         seen,
         changing: None,
         last_error: None,
@@ -47,6 +50,7 @@ struct CertificateWatcher {
     keyring: Keyring,
     endpoints: Vec<(PortKind, Endpoint)>,
     revocations: watch::Receiver<Arc<Revocations>>,
+    auditor: Arc<Auditor>,
     /// State of the certificate files when they were last read, whether or not they were usable.
     seen: Stamp,
     /// State of the files if the last poll saw a change. A write may still be in progress.
@@ -100,6 +104,9 @@ impl CertificateWatcher {
         match task::spawn_blocking(move || renew(&settings)).await {
             Ok(Ok(path)) => {
                 tracing::info!("renewed {}", path.display());
+                let own = format!("node {}", self.settings.name);
+                self.auditor
+                    .record_own(&Action::new(AuditQuota::Credential, "cert.renew", own), None);
                 // If the clock was wrong, the new certificate needs renewal once it is corrected.
                 self.next_renewal = self.next_renewal.min(Instant::now() + RENEWAL_PAUSE);
             }

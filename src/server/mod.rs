@@ -9,8 +9,8 @@
 //!
 //! `lifecycle` runs the node, `clients` handles client requests, `peers` manages peer connections,
 //! and `members` handles joining. `limits` bounds resource use, `monitoring` collects statistics,
-//! and `health` evaluates them. `backups` runs scheduled backups. A follower redirects clients to
-//! the leader.
+//! and `health` evaluates them. `backups` runs scheduled backups, and `audit` records
+//! administrative actions. A follower redirects clients to the leader.
 //!
 //! # Invariants
 //!
@@ -20,6 +20,7 @@
 //! - Permissions are decided only in [`crate::auth`].
 
 mod activity;
+mod audit;
 mod backups;
 mod certificate_hosts;
 mod certificates;
@@ -43,6 +44,10 @@ mod tests;
 mod tokens;
 
 pub use activity::{Activity, Phase, RecoveryProgress};
+pub use audit::Auditor;
+pub use audit::actions::Action;
+pub use audit::attempt::{Attempt, Remote};
+pub use audit::format::{describe_range, record_json};
 pub use backups::chunk_reader::ChunkReader;
 pub use clients::caller::{Caller, Encoder, RequestBatch};
 pub use clients::certificates::StreamGrant;

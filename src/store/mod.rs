@@ -45,6 +45,7 @@ pub use self::keys::changes::{Change, Changes};
 use self::keys::keyspace::Keyspace;
 pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
 use self::keys::tree::Tree;
+pub use self::state::audit::{AuditLog, Recovery};
 use self::state::history::History;
 pub use self::state::import::{Import, ImportError};
 use self::state::leases::Leases;
@@ -351,10 +352,15 @@ impl Store {
         self.leases.take_changed()
     }
 
-    /// An upper bound on the memory outside the arenas: sessions, cached outcomes and leases.
+    /// An upper bound on the memory outside the arenas: sessions, cached outcomes, leases and the
+    /// audit log.
     pub fn metadata_bytes(&self) -> u64 {
         let staged = self.users.migration.as_ref().map_or(0, Migration::staged_bytes);
-        self.sessions.bytes() + self.once.bytes() + self.leases.bytes() + staged
+        self.sessions.bytes()
+            + self.once.bytes()
+            + self.leases.bytes()
+            + staged
+            + self.users.audit.bytes()
     }
 
     /// The number and size of the sessions after a round trip through the snapshot encoding.

@@ -124,8 +124,13 @@ fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
         };
         let all_nodes = CertificateOwner { is_node: true, name: ALL_NODES.to_owned() };
         let revocations = [(all_nodes, Revocation { before_ms: 9, until_ms: u64::MAX })].into();
-        let rebase =
-            Rebase { revision: Revision(1 << 51), now_ms: Some(77_000), keeps_ca, revocations };
+        let rebase = Rebase {
+            revision: Revision(1 << 51),
+            now_ms: Some(77_000),
+            keeps_ca,
+            revocations,
+            recovery: None,
+        };
         let new = NewCluster { members: bootstrap(1).members, origin: [3; 16], rebase };
         let options = options(&MemDisk::new());
         assert_eq!(node::restore_state(&options, &mut state, &new).unwrap(), Revision(1 << 51));

@@ -109,6 +109,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "member_file.rs",
             "membership.rs",
             "activity.rs",
+            "audit",
             "tokens.rs",
             "setup.rs",
             "certificate_hosts.rs",

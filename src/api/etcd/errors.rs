@@ -3,11 +3,12 @@
 use tonic::{Code, Status};
 
 use crate::metrics::CODES;
+use crate::proto::audit::AuditResult;
 use crate::proto::client::Refusal;
 use crate::proto::command::Outcome;
 use crate::proto::txn::TxnError;
 use crate::proto::users::UsersRefusal;
-use crate::server::ExceedsPool;
+use crate::server::{Attempt, ExceedsPool};
 
 /// The result of a call, with a gRPC status as its default error.
 pub(super) type Result<T, E = Status> = std::result::Result<T, E>;
@@ -120,6 +121,24 @@ pub(super) fn as_text(status: &Status) -> String {
 /// Replaces the status code with `Unknown`, as etcd's lock and election services do.
 pub(super) fn as_unknown(status: &Status) -> Status {
     Status::new(Code::Unknown, status.message())
+}
+
+/// Records the result of a call: success, unless there is an error.
+pub(super) fn audit(attempt: &mut Attempt, error: Option<&Status>) {
+    let Some(error) = error else { return attempt.finish(AuditResult::Ok, "") };
+    let text = error.message().trim_start_matches("etcdserver: ");
+    let result = match error.code() {
+        Code::PermissionDenied => return attempt.finish(AuditResult::Denied, ""),
+        Code::Unauthenticated => AuditResult::Denied,
+        Code::Unavailable | Code::DeadlineExceeded => AuditResult::Unknown,
+        // etcd has no status code for a failed login or for a slow leadership transfer.
+        _ if text.trim_start_matches("auth: ").starts_with("authentication failed") => {
+            AuditResult::Denied
+        }
+        _ if text.starts_with("request timed out") => AuditResult::Unknown,
+        _ => AuditResult::Failed,
+    };
+    attempt.finish(result, text);
 }
 
 /// Converts the rejection of a read to an etcd error.

@@ -16,7 +16,8 @@ use super::query::Query;
 use super::response::{Body, text};
 use super::site::Site;
 use crate::pki::Token;
-use crate::server::{Caller, Service};
+use crate::proto::audit::AuditResult;
+use crate::server::{Action, Caller, Remote, Service};
 use crate::tls;
 
 /// The port on which an HTTP request arrived, and the certificate that its client presented.
@@ -52,6 +53,10 @@ pub(super) fn authenticate<'a, B>(
     let Some((caller, until)) = admitted else {
         return Err(unauthorized("not authenticated: run `quicraft ui` to get a new link\n"));
     };
+    let caller = match request.extensions().get::<Remote>() {
+        Some(remote) => caller.audited(&service, *remote),
+        None => caller,
+    };
     Ok(ApiRequest { service, caller, until, query: Query::of(request), headers: request.headers() })
 }
 
@@ -67,6 +72,16 @@ pub(super) fn has_metrics_token<B>(site: &Site, request: &Request<B>) -> bool {
     let token = token(request.headers());
     let matches = |expected: &Token| token.is_some_and(|token| expected.matches(token));
     site.metrics_token.as_ref().is_none_or(matches)
+}
+
+/// Audits a request that was rejected for its credentials. Its query may contain keys or a token.
+pub(super) fn record_unauthenticated<B>(site: &Site, request: &Request<B>) {
+    if let Some((service, remote)) =
+        site.overview.service().zip(request.extensions().get::<Remote>())
+    {
+        let action = Action::denial("request", request.uri().path());
+        service.auditor.attempt(*remote, action).finish(AuditResult::Denied, "not authenticated");
+    }
 }
 
 /// Builds a 401 response that asks for a bearer token.

@@ -8,6 +8,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::Request;
+use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -20,7 +22,8 @@ use super::response::BusyBody;
 use super::routes;
 use super::site::Site;
 use crate::api::tls::{Acceptors, reject_plaintext};
-use crate::server::TcpPermit;
+use crate::proto::audit::AuditPort;
+use crate::server::{Remote, TcpPermit};
 
 /// What the connections of a port share.
 pub(super) struct Listener {
@@ -42,6 +45,7 @@ pub(super) async fn serve(
         if *is_etcd_metrics { Requester::MetricsListener } else { Requester::HttpPort(chain) }
     };
     stream.set_nodelay(true)?;
+    let remote = Remote { port: AuditPort::Http, address: stream.peer_addr().ok() };
     if is_tls && reject_plaintext(&mut stream).await? {
         return Ok(());
     }
@@ -49,13 +53,13 @@ pub(super) async fn serve(
     stream.set_write_timeout(Some(WRITE_TIMEOUT));
     let stream = Box::pin(stream);
     if !is_tls {
-        return serve_http(stream, site, &permit, requester(Vec::new())).await;
+        return serve_http(stream, site, &permit, requester(Vec::new()), remote).await;
     }
     let credentials = site.credentials().ok_or(io::ErrorKind::NotFound)?;
     let stream = acceptors.accept(stream, credentials).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let chain = chain.iter().map(|it| it.clone().into_owned()).collect();
-    serve_http(stream, site, &permit, requester(chain)).await
+    serve_http(stream, site, &permit, requester(chain), remote).await
 }
 
 async fn serve_http<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
@@ -63,9 +67,11 @@ async fn serve_http<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     site: &Site,
     permit: &TcpPermit,
     requester: Requester,
+    remote: Remote,
 ) -> io::Result<()> {
     let requester = &requester;
-    let service = service_fn(|request| async move {
+    let service = service_fn(|mut request: Request<Incoming>| async move {
+        request.extensions_mut().insert(remote);
         let busy = permit.start_request();
         let response = routes::respond(site, requester, &request).await;
         Ok::<_, Infallible>(response.map(|body| BusyBody { body, _busy: busy }))

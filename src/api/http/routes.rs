@@ -5,7 +5,9 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::access::{Requester, authenticate, has_metrics_token, unauthorized};
+use super::access::{
+    Requester, authenticate, has_metrics_token, record_unauthenticated, unauthorized,
+};
 use super::page::{self, Endpoint, File};
 use super::query::Query;
 use super::response::{Body, add_security_headers, json, text};
@@ -74,6 +76,9 @@ pub(crate) async fn respond<B>(
         Err(text(StatusCode::MISDIRECTED_REQUEST, UNKNOWN_HOST))
     };
     let (Ok(mut response) | Err(mut response)) = found;
+    if response.status() == StatusCode::UNAUTHORIZED {
+        record_unauthenticated(site, request);
+    }
     add_security_headers(&mut response);
     response
 }

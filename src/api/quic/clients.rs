@@ -6,11 +6,12 @@ use quinn::{Connection, Endpoint, SendStream};
 
 use super::requests;
 use super::streams::{Stream, StreamLimits, Streams, send_replies};
+use crate::proto::audit::AuditPort;
 use crate::proto::closing::Closing;
 use crate::proto::handshake::VERSIONS;
 use crate::proto::limits::FRAME_OVERHEAD_BYTES_MAX;
 use crate::quic::{self, FrameReader, FrameWriter, Keyring, PartialFrames};
-use crate::server::{Caller, ConnectionGuard, WindowReservation};
+use crate::server::{Caller, ConnectionGuard, Remote, WindowReservation};
 use crate::task;
 
 /// Accepts clients until the endpoint is closed.
@@ -33,7 +34,8 @@ async fn serve(streams: &Arc<Streams>, connection: Connection) {
     // The handshake has verified the certificate and its identity.
     let Ok(certificate) = quic::certificate_of(&connection) else { return };
     let Ok(caller) = service.certified_caller(certificate) else { return };
-    let caller = Arc::new(caller);
+    let remote = Remote { port: AuditPort::Native, address: Some(connection.remote_address()) };
+    let caller = Arc::new(caller.audited(service, remote));
     let _connected = ConnectionGuard::new(&caller.account);
     let limits = StreamLimits::new(connection.clone());
     let partial_frames = PartialFrames::new(Arc::clone(&caller.account.partial_frames));

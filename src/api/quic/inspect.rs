@@ -10,13 +10,14 @@ use crate::api::metrics;
 use crate::auth::accesses;
 use crate::diagnostics::{self, BundleFile, Diagnostics};
 use crate::node::ReadView;
-use crate::proto::certificates::{AuthorityStep, CertificateRequest};
+use crate::pki::{JoinToken, token_digest};
+use crate::proto::certificates::{AuthorityStep, CertificateRequest, token_id};
 use crate::proto::client::{Consistency, Refusal, Reply};
 use crate::proto::inspect::{Finding, Inspect, ReportFile};
 use crate::proto::limits::WAIT_MAX;
 use crate::proto::migration::MigrationStatus;
 use crate::proto::report::Question;
-use crate::server::{Check, CheckInputs, check_joining};
+use crate::server::{Action, Attempt, Check, CheckInputs, check_joining};
 use crate::task;
 
 /// Handles an `Inspect` request. The reply may be sent later by a spawned task.
@@ -26,19 +27,22 @@ use crate::task;
 pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Result<(), Refusal> {
     let caller = Arc::clone(&stream.caller);
     let service = Arc::clone(&stream.service);
-    caller.authorize(&[accesses::of_inspect(&request)])?;
+    let mut attempt = caller.attempt(Action::of_inspect(&request));
+    let checked = caller.authorize(&[accesses::of_inspect(&request)]);
+    checked.inspect_err(|refusal| attempt.finish_with(Some(refusal)))?;
+    let pending = PendingReply { number, stream: Arc::clone(stream), attempt };
     match request {
-        Inspect::Health => reply_later(number, stream, async move {
-            Ok(Reply::Health(findings(&service.facts().await)))
-        }),
-        Inspect::Pass => reply_later(number, stream, async move {
+        Inspect::Health => {
+            reply_later(pending, async move { Ok(Reply::Health(findings(&service.facts().await))) })
+        }
+        Inspect::Pass => reply_later(pending, async move {
             service.confirm_access_if_possible(&caller).await?;
             service.issue_ui_token(&caller).map(Reply::Pass)
         }),
-        Inspect::Invite { name, role } => reply_later(number, stream, async move {
+        Inspect::Invite { name, role } => reply_later(pending, async move {
             service.invite(Some(&caller), name, role.as_deref()).await.map(Reply::Pass)
         }),
-        Inspect::LogLevel { target, level, for_ms } => reply_later(number, stream, async move {
+        Inspect::LogLevel { target, level, for_ms } => reply_later(pending, async move {
             service.confirm_access_if_possible(&caller).await?;
             let time = Duration::from_millis(for_ms).min(WAIT_MAX);
             let level = level.to_string().parse().expect("tracing must parse every log level");
@@ -51,7 +55,7 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
             let who = &caller.identity.who;
             let checked = check_joining(&name, [&peer, &client], who);
             checked.map_err(|reason| Refusal::Invalid { reason })?;
-            reply_later(number, stream, async move {
+            reply_later(pending, async move {
                 let credentials = service.credentials();
                 let dials = &service.enrollment.dial_back;
                 let found = dials.verify(&credentials, &name, peer, client, nonce).await;
@@ -62,25 +66,28 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
             let page = move || metrics::native(&service.activity, Some(&service)).render(None);
             let file =
                 |text: String| BundleFile { name: "metrics.txt", content: text.into_bytes() };
-            send_later(number, stream, blocking(move || Ok(vec![file(page().text)])));
+            send_later(pending, blocking(move || Ok(vec![file(page().text)])));
         }
         Inspect::Facts => {
             let report = move || service.report(Question::default());
-            send_later(number, stream, blocking(move || Ok(vec![json("facts.json", &report())])));
+            send_later(pending, blocking(move || Ok(vec![json("facts.json", &report())])));
         }
-        Inspect::Migration => send_later(number, stream, async move {
+        Inspect::Migration => send_later(pending, async move {
             let view = service.read(&caller, &[], Consistency::Linearizable).await?;
             Ok(vec![json("migration.json", &migration_status(&view))])
         }),
+        Inspect::Audit(query) => send_later(pending, async move {
+            Ok(vec![json("audit.json", &service.read_audit(&caller, &query).await?)])
+        }),
         Inspect::Report => {
-            let diagnostics = own_diagnostics()?;
-            send_later(number, stream, async move {
+            send_later(pending, async move {
+                let diagnostics = own_diagnostics()?;
                 service.confirm_access_if_possible(&caller).await?;
                 blocking(move || diagnostics.report().ok_or(Refusal::BUSY)).await
             });
         }
-        Inspect::Certificates(request) => respond_to_certificates(number, request, stream),
-        Inspect::Backup(request) => send_later(number, stream, async move {
+        Inspect::Certificates(request) => respond_to_certificates(pending, request),
+        Inspect::Backup(request) => send_later(pending, async move {
             Ok(vec![json("backup.json", &service.manage_backups(&caller, request).await?)])
         }),
     }
@@ -100,66 +107,86 @@ fn migration_status(view: &ReadView) -> Option<MigrationStatus> {
 }
 
 /// Handles a certificate request whose caller has the required role.
-fn respond_to_certificates(number: u64, request: CertificateRequest, stream: &Arc<Stream>) {
-    let caller = Arc::clone(&stream.caller);
-    let service = Arc::clone(&stream.service);
+fn respond_to_certificates(pending: PendingReply, request: CertificateRequest) {
+    let caller = Arc::clone(&pending.stream.caller);
+    let service = Arc::clone(&pending.stream.service);
     let done = Reply::Managed { id: service.node_id() };
     match request {
-        CertificateRequest::Renew { public_key } => send_later(number, stream, async move {
+        CertificateRequest::Renew { public_key } => send_later(pending, async move {
             let [authorities, certificate] = service.renew(&caller, public_key).await?;
             let authorities = BundleFile { name: "ca.crt", content: authorities.into_bytes() };
             let content = certificate.into_bytes();
             Ok(vec![authorities, BundleFile { name: "client.crt", content }])
         }),
-        CertificateRequest::Authority(step) => send_later(number, stream, async move {
+        CertificateRequest::Authority(step) => send_later(pending, async move {
             if step != AuthorityStep::Status {
                 service.confirm_access(&caller).await?;
             }
             let state = blocking(move || service.change_authority(&step)).await?;
             Ok(vec![json("authorities.json", &state)])
         }),
-        CertificateRequest::Revoke { owner } => reply_later(number, stream, async move {
-            service.revoke(&caller, owner).await.map(|()| done)
-        }),
-        CertificateRequest::ListTokens => send_later(number, stream, async move {
+        CertificateRequest::Revoke { owner } => {
+            reply_later(pending, async move { service.revoke(&caller, owner).await.map(|()| done) })
+        }
+        CertificateRequest::ListTokens => send_later(pending, async move {
             Ok(vec![json("tokens.json", &service.list_tokens(&caller).await?)])
         }),
-        CertificateRequest::RevokeToken { id } => reply_later(number, stream, async move {
-            service.revoke_token(&caller, &id).await.map(|()| done)
-        }),
-        CertificateRequest::ListOwners => send_later(number, stream, async move {
+        CertificateRequest::RevokeToken { id } => {
+            reply_later(
+                pending,
+                async move { service.revoke_token(&caller, &id).await.map(|()| done) },
+            )
+        }
+        CertificateRequest::ListOwners => send_later(pending, async move {
             service.confirm_access(&caller).await?;
             Ok(vec![json("owners.json", &service.known_owners())])
         }),
     }
 }
 
+/// A request that has been authorized, and whose reply is audited.
+struct PendingReply {
+    number: u64,
+    stream: Arc<Stream>,
+    attempt: Attempt,
+}
+
+impl PendingReply {
+    fn send(mut self, reply: &Reply<'_>) {
+        if let Reply::Pass(pass) = reply
+            && let Ok(token) = pass.token.parse::<JoinToken>()
+        {
+            let id = token_id(&token_digest(token.secret()));
+            self.attempt.extend_target(&format!(", token {id}"));
+        }
+        let refusal = if let Reply::Refused(refusal) = reply { Some(refusal) } else { None };
+        self.attempt.finish_with(refusal);
+        self.stream.reply_directly(self.number, reply);
+    }
+}
+
 /// Spawns a task that awaits the reply and sends it.
 fn reply_later(
-    number: u64,
-    stream: &Arc<Stream>,
+    pending: PendingReply,
     reply: impl Future<Output = Result<Reply<'static>, Refusal>> + Send + 'static,
 ) {
-    let stream = Arc::clone(stream);
     task::spawn(async move {
-        stream.reply_directly(number, &reply.await.unwrap_or_else(Reply::Refused));
+        pending.send(&reply.await.unwrap_or_else(Reply::Refused));
     });
 }
 
 /// Spawns a task that awaits diagnostics files and sends them to the client in one reply.
 fn send_later(
-    number: u64,
-    stream: &Arc<Stream>,
+    pending: PendingReply,
     files: impl Future<Output = Result<Vec<BundleFile>, Refusal>> + Send + 'static,
 ) {
-    let stream = Arc::clone(stream);
     task::spawn(async move {
         let files = files.await;
         let reply = match &files {
             Ok(files) => Reply::Report(files.iter().map(file).collect()),
             Err(refusal) => Reply::Refused(refusal.clone()),
         };
-        stream.reply_directly(number, &reply);
+        pending.send(&reply);
     });
 }
 

@@ -177,10 +177,12 @@ impl Dispatcher {
                 let manage: Manage = decode(&frame, "cluster management request")?;
                 check_manage(&manage, &caller.identity.who).map_err(|reason| invalid(&reason))?;
                 let is_join = matches!(manage, Manage::Add { .. });
-                let access = Access::all(if is_join { Verb::Join } else { Verb::Manage });
+                let verb = if is_join { Verb::Join } else { Verb::Manage };
                 let responder = stream.mailbox.responder(number);
-                let body = RequestBody::Manage { manage, client: Some(caller.client()) };
-                self.requests.add(caller, &[access], Request { responder, body });
+                let (service, caller) = (Arc::clone(service), Arc::clone(caller));
+                task::spawn(async move {
+                    responder.respond(service.manage_audited(&caller, manage, verb).await);
+                });
             }
             _ => return Err(invalid("not a request")),
         }

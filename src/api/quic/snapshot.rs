@@ -10,18 +10,28 @@ use tokio::time::interval;
 use super::streams::Stream;
 use crate::metrics::Op;
 use crate::proto::client::{Refusal, Reply};
-use crate::server::{SnapshotReader, SourceError};
+use crate::server::{Action, Attempt, SnapshotReader, SourceError};
 
 /// Sends a snapshot as soon as the node has a recent enough one, and then closes the stream.
 pub(super) async fn run(request_id: u64, stream: Arc<Stream>) {
-    let sent = send(request_id, &stream).await;
-    stream.finish(request_id, Op::Snapshot, sent.err().map(Reply::Refused));
+    let mut attempt = stream.caller.attempt(Action::snapshot());
+    match send(request_id, &stream, &mut attempt).await {
+        Ok(()) => {
+            // The client has disconnected before the transfer, unless the attempt is recorded.
+            attempt.discard();
+            stream.finish(request_id, Op::Snapshot, None);
+        }
+        Err(refusal) => {
+            attempt.finish_unless_retried(Some(&refusal));
+            stream.finish(request_id, Op::Snapshot, Some(Reply::Refused(refusal)));
+        }
+    }
     stream.end();
 }
 
 /// Sends the snapshot file. Stops early if the client disconnects or the file becomes unreadable;
 /// in the latter case, the client detects that its copy is truncated.
-async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
+async fn send(request_id: u64, stream: &Stream, attempt: &mut Attempt) -> Result<(), Refusal> {
     let snapshots = &stream.service.snapshots;
     // Returns whether the client is still connected.
     let push = |reply: &Reply<'_>| stream.reply(request_id, reply).is_ok();
@@ -44,6 +54,7 @@ async fn send(request_id: u64, stream: &Stream) -> Result<(), Refusal> {
         // Reply `Busy`, so that the client retries and gets a different snapshot.
         Refusal::Busy { retry_after_ms: RETRY_MS }
     })?;
+    attempt.finish_with(None);
     let mut throttle = snapshots.throttle();
     let mut is_open = push(&Reply::SnapshotStart { index: file.index().0, bytes: file.bytes() });
     while is_open && stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_ok() {

@@ -450,7 +450,14 @@ fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
                     requests.count(Op::Get, code_label(&refusal), gets.remaining());
                     stream.reject(gets, &refusal);
                 }
-                None => stream.finish(number, Op::Write, Some(Reply::Refused(refusal))),
+                None => {
+                    // A denial by the caller's own permissions has been recorded already.
+                    if matches!(&refusal, Refusal::Denied { role } if role == Refusal::ROLE_REVOKED)
+                    {
+                        stream.caller.record_leader_denial(Refusal::ROLE_REVOKED);
+                    }
+                    stream.finish(number, Op::Write, Some(Reply::Refused(refusal)));
+                }
             },
         }
     }

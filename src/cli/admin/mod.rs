@@ -1,5 +1,6 @@
 //! Commands that administer a running cluster: status, membership, certificates and backups.
 
+pub(super) mod audit;
 pub(super) mod backup;
 pub(super) mod bench;
 pub(super) mod ca;

@@ -85,6 +85,8 @@ const EXAMPLES: &[&str] = &[
     "quicraft ca add",
     "quicraft ca use",
     "quicraft ca drop",
+    "quicraft audit --since 1h",
+    "quicraft audit --client billing -o json",
     "quicraft log-level n1 debug --for 5m",
     "quicraft log-level n1 server=trace",
     "quicraft debug n1 --file n1.tar.gz",

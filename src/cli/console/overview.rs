@@ -13,7 +13,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Coordination", &["lease", "lock", "elect"]),
     ("Cluster", &["cluster", "node", "etcd", "member", "transfer"]),
-    ("Security", &["token", "login", "cert", "ca"]),
+    ("Security", &["token", "login", "cert", "ca", "audit"]),
     ("Backup", &["backup", "snapshot", "export", "import", "migrate"]),
     ("Diagnostics", &["status", "health", "ui", "log-level", "debug", "log", "bench"]),
     ("Other", &["completion"]),

@@ -85,7 +85,9 @@ impl Takeover {
         let (store, found) = loaded.map_err(|error| refusal(dir, &error.to_string()))?;
         let (revision, keys) = (store.revision(), store.keys());
         let members = settings.members.iter().map(|it| (NodeId(it.id), it.name.clone())).collect();
-        let new = node::NewCluster { members, origin, rebase: Rebase::to(revision) };
+        let recovery = Some(crate::store::Recovery::new("migration.takeover", revision.0));
+        let rebase = Rebase { recovery, ..Rebase::to(revision) };
+        let new = node::NewCluster { members, origin, rebase };
         let mut state = node::State::Store { store: Box::new(store), cluster: [0; 16] };
         match server::restore_state(settings, &mut state, &new) {
             Ok(_) => {}

@@ -310,6 +310,7 @@ pub(super) fn into_nodes(
     let old_nodes = if has_old_ca { OldNodes::Revoke } else { OldNodes::KeepCertificates };
     let latest = Preview { revision: highest_revision, ..about.clone() };
     let mut new = server::plan_successor(nodes, &latest, old_nodes)?;
+    new.rebase.recovery = Some(crate::store::Recovery::restore(about.revision.0));
     if new.rebase.keeps_ca {
         let of_clients = later_revocations.into_iter().filter(|(owner, _)| !owner.is_node);
         new.rebase.revocations.extend(of_clients);

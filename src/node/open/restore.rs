@@ -12,7 +12,7 @@ use crate::node::Error;
 use crate::proto::command::Revision;
 use crate::raft::{Bootstrap, HardState, INDEX_MAX, Membership, NodeId, Term};
 use crate::store::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
-use crate::store::{self, Pace, Rebase, Store};
+use crate::store::{self, Pace, Rebase, Recovery, Store};
 use crate::wal;
 
 /// The replicated state from which a new cluster starts.
@@ -127,7 +127,9 @@ pub fn restore(
     if found.cluster == options.identity.cluster {
         return Err(Error::SameCluster);
     }
-    let rebase = Rebase::to(Revision(found.revision.0.saturating_add(skipped)));
+    let recovery = Some(Recovery::restore(found.revision.0));
+    let rebase =
+        Rebase { recovery, ..Rebase::to(Revision(found.revision.0.saturating_add(skipped))) };
     let origin = origin(from.digest(file)?, skipped);
     restore_state(options, &mut state, &NewCluster { members, origin, rebase })
 }

@@ -11,8 +11,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::job::Job;
 use crate::backup::{self, Segment};
 use crate::node::{CommittedEntries, RequestBody, Response};
+use crate::proto::audit::AuditQuota;
 use crate::proto::backup::{ArchivedRange, VerifiedBackup};
-use crate::proto::command::{Command, decode_entry};
+use crate::proto::command::{Command, Op, decode_entry};
+use crate::proto::users::UsersOp;
 use crate::raft::{EntryKind, Index};
 use crate::server::activity::{clock_ms, wall_clock_ms};
 use crate::wal::Batch;
@@ -231,6 +233,10 @@ fn has_changes(batches: &[Batch]) -> bool {
 
 fn is_change(command: &Command<'_>) -> bool {
     match command {
+        // Otherwise the record of each backup would make the next backup due.
+        Command::WriteOnce { op: Op::Users(UsersOp::Audit(records)), .. } => {
+            records.iter().any(|record| record.quota == AuditQuota::Change)
+        }
         Command::Write { .. } | Command::WriteOnce { .. } | Command::ExpireLeases { .. } => true,
         Command::Clock { .. }
         | Command::OpenSession

@@ -17,9 +17,11 @@ use super::job::{Job, blocking, open};
 use crate::backup::{self, Backup, Options, Phase, Progress};
 use crate::lock::Mutex;
 use crate::node::{RequestBody, Response};
+use crate::proto::audit::AuditQuota;
 use crate::proto::backup::{ArchivedRange, BackupReport, Retention, RunningBackup};
 use crate::proto::client::Refusal;
 use crate::raft::Index;
+use crate::server::Action;
 use crate::server::activity::{clock_ms, wall_clock_ms};
 use crate::server::clients::retry::retry_until;
 use crate::server::clients::snapshot_source::{Error as SourceError, SnapshotReader};
@@ -47,6 +49,7 @@ pub(super) async fn run(job: &Job) {
         }
         job.update(|state| state.known.running = Some(RunningBackup::default()));
         let taken = take(job).await;
+        audit(job, &taken);
         match &taken {
             Ok(_) => pause = RETRY_MIN,
             Err(error) => {
@@ -66,6 +69,13 @@ pub(super) async fn run(job: &Job) {
             job.update(|state| state.known.prune_error = error);
         }
     }
+}
+
+fn audit(job: &Job, taken: &Result<Backup, String>) {
+    let revision = taken.as_ref().map(|backup| format!("revision {} to ", backup.revision));
+    let target = revision.unwrap_or_default() + &job.schedule.destination.target;
+    let action = Action::new(AuditQuota::Backup, "backup.take", target);
+    job.service.auditor.record_own(&action, taken.as_ref().err().map(String::as_str));
 }
 
 /// Whether the archive has no backup to start from, or has changes and the interval has passed.

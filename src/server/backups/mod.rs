@@ -10,7 +10,7 @@
 //!
 //! - Only applied entries are archived, and objects are never overwritten, so any number of nodes
 //!   may act as the uploader at the same time.
-//! - Backups add nothing to the Raft log except changes to the schedule.
+//! - Backups add nothing to the Raft log except changes to the schedule, and audit records.
 //! - The target is accessed only on blocking threads, never on the event loop's thread.
 
 mod archiver;

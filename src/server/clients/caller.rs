@@ -14,7 +14,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Op, Principal};
 use crate::proto::lease::LeaseRequest;
 use crate::proto::users::Login;
-use crate::server::{Account, Accounts};
+use crate::server::{Account, Accounts, Auditor, Remote};
 
 /// An authenticated client or node.
 pub struct Caller {
@@ -25,6 +25,8 @@ pub struct Caller {
     pub certificate_user: Option<Arc<str>>,
     /// The account that tracks the caller's resource usage.
     pub account: Arc<Account>,
+    /// Where the requests come from; `None` for internal and forwarded ones, which are not audited.
+    pub(super) source: Option<(Arc<Auditor>, Remote)>,
     /// What the leader needs to authorize the caller's requests.
     client: Arc<ClientIdentity>,
     principal: auth::Principal,
@@ -63,7 +65,15 @@ impl Caller {
             login,
             origin,
         });
-        Caller { identity, certificate: None, certificate_user: None, account, client, principal }
+        Caller {
+            identity,
+            certificate: None,
+            certificate_user: None,
+            source: None,
+            account,
+            client,
+            principal,
+        }
     }
 
     /// The principal that owns the caller's sessions.
@@ -81,7 +91,14 @@ impl Caller {
     /// [`Refusal::Denied`] if a permission is missing.
     pub fn authorize(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
         let denied = |auth::Denied { role }| Refusal::Denied { role: role.to_owned() };
-        authorize(&self.principal, accesses).map_err(denied)
+        authorize(&self.principal, accesses)
+            .map_err(denied)
+            .inspect_err(|_| self.record_denied_access(accesses))
+    }
+
+    /// Like [`Caller::authorize`], but a denial is not audited.
+    pub fn allows(&self, accesses: &[Access<'_>]) -> bool {
+        authorize(&self.principal, accesses).is_ok()
     }
 
     /// Returns this caller as an etcd client. With `user`, it is restricted to the permissions that
@@ -92,6 +109,7 @@ impl Caller {
             certificate: None,
             certificate_user: self.certificate_user.clone(),
             account: Arc::clone(&self.account),
+            source: self.source.clone(),
             client: Arc::new(ClientIdentity { login, ..(*self.client).clone() }),
             principal: auth::Principal { user, ..self.principal.clone() },
         }
@@ -134,12 +152,12 @@ impl RequestBatch {
     pub fn add_write(
         &mut self,
         caller: &Caller,
-        responder: Responder,
+        mut responder: Responder,
         command: Bytes,
         encoder: Encoder,
         anywhere: bool,
     ) {
-        let authorized = authorize_command(caller, &command, encoder);
+        let authorized = authorize_command(caller, &command, encoder, &mut responder);
         let client = caller.client();
         let bytes = command.len();
         let body = if anywhere {
@@ -169,7 +187,12 @@ impl RequestBatch {
     }
 }
 
-fn authorize_command(caller: &Caller, command: &[u8], encoder: Encoder) -> Result<(), Refusal> {
+fn authorize_command(
+    caller: &Caller,
+    command: &[u8],
+    encoder: Encoder,
+    responder: &mut Responder,
+) -> Result<(), Refusal> {
     let decoded: Command<'_> = crate::proto::decode(command, "command")
         .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
     match decoded {
@@ -180,9 +203,15 @@ fn authorize_command(caller: &Caller, command: &[u8], encoder: Encoder) -> Resul
         Command::Write { op: Op::Users(_), .. } | Command::WriteOnce { op: Op::Users(_), .. }
             if encoder == Encoder::Client =>
         {
+            caller.audit_command(&decoded, responder);
             Err(invalid("users, tokens and revocations cannot be written directly"))
         }
-        _ => caller.authorize(&accesses::of_command(&decoded)),
+        _ => {
+            if encoder == Encoder::Client {
+                caller.audit_command(&decoded, responder);
+            }
+            caller.authorize(&accesses::of_command(&decoded))
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 //! has them. `node_joins` checks a node before its token is used up. `retry` retries a request
 //! while the cluster has no leader.
 
+pub(super) mod audit;
 pub(super) mod caller;
 pub(super) mod certificates;
 pub(super) mod inbox;

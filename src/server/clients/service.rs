@@ -45,7 +45,7 @@ use crate::server::limits::Limits;
 use crate::server::limits::budget::WatchPermit;
 use crate::server::limits::pace::Permit;
 use crate::server::monitoring::Monitoring;
-use crate::server::{Activity, DialBack, HttpPort, Membership, Tokens, certificates};
+use crate::server::{Activity, Auditor, DialBack, HttpPort, Membership, Tokens, certificates};
 use crate::store::Users;
 use crate::wal::Batch;
 use crate::watch::{Notifier, WatchSpec, Watcher};
@@ -74,6 +74,7 @@ pub struct Service {
 
     /// The node's lifecycle phase and liveness.
     pub activity: Arc<Activity>,
+    pub auditor: Arc<Auditor>,
     pub metrics: Arc<Metrics>,
     pub monitoring: Monitoring,
     pub limits: Limits,
@@ -147,7 +148,7 @@ impl Service {
         accesses: &[Access<'_>],
         body: RequestBody,
     ) -> Response {
-        self.request_with(|batch, responder| {
+        self.request_with(caller, |batch, responder| {
             batch.add(caller, accesses, Request { responder, body })
         })
         .await
@@ -155,10 +156,15 @@ impl Service {
 
     /// Submits the request that `add` builds, and waits for the response. Concurrent calls share
     /// one event-loop iteration, because an iteration costs more than a request.
-    async fn request_with(&self, add: impl FnOnce(&mut RequestBatch, Responder)) -> Response {
+    async fn request_with(
+        &self,
+        caller: &Caller,
+        add: impl FnOnce(&mut RequestBatch, Responder),
+    ) -> Response {
         let mut batch = RequestBatch::default();
         let (responder, response) = Responder::oneshot();
         add(&mut batch, responder);
+        let is_authorized = !batch.requests.is_empty();
         if self.inbox.gather(&mut batch.requests, batch.bytes) {
             let guard = FlushGuard(&self.inbox);
             for _ in 0..YIELDS {
@@ -166,13 +172,19 @@ impl Service {
             }
             drop(guard);
         }
-        response.await.unwrap_or(Response::Refused(Refusal::Unknown))
+        let response = response.await.unwrap_or(Response::Refused(Refusal::Unknown));
+        if let Response::Refused(Refusal::Denied { role }) = &response
+            && is_authorized
+        {
+            caller.record_leader_denial(role);
+        }
+        response
     }
 
     /// Submits a write that the client has encoded, and waits for its outcome. If `anywhere` is
     /// set, a follower forwards it.
     pub async fn write(&self, caller: &Caller, command: Bytes, anywhere: bool) -> Response {
-        self.request_with(|batch, responder| {
+        self.request_with(caller, |batch, responder| {
             batch.add_write(caller, responder, command, Encoder::Client, anywhere)
         })
         .await
@@ -360,7 +372,7 @@ impl Service {
         let mut may_be_applied = false;
         let mut backoff = Backoff::default();
         loop {
-            let write = self.request_with(|batch, responder| {
+            let write = self.request_with(caller, |batch, responder| {
                 batch.add_write(caller, responder, command.clone(), Encoder::Node, true);
             });
             let response = timeout_at(until, write).await;
@@ -498,7 +510,7 @@ impl Service {
     /// The refusal, if the request is rejected.
     pub async fn lease(&self, caller: &Caller, request: LeaseRequest) -> Result<Response, Refusal> {
         let add = |batch: &mut RequestBatch, to| batch.add_lease(caller, to, request);
-        match self.request_with(add).await {
+        match self.request_with(caller, add).await {
             Response::Refused(refusal) => Err(refusal),
             response => Ok(response),
         }

@@ -15,9 +15,9 @@ use crate::server::limits::Limits;
 use crate::server::limits::working::WorkingMemory;
 use crate::server::monitoring::Monitoring;
 use crate::server::{
-    Accounts, DialBack, Findings, Gates, Inbox, Membership, Overview, ProbeCache, Published,
-    Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs, SnapshotSource, Traffic,
-    TransferFailures, Trends, Watches,
+    Accounts, Auditor, DialBack, Findings, Gates, Inbox, Membership, Overview, ProbeCache,
+    Published, Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs, SnapshotSource,
+    Traffic, TransferFailures, Trends, Watches,
 };
 use crate::store::snapshot;
 
@@ -84,6 +84,7 @@ impl Service {
             auth_is_current: false.into(),
             has_caught_up: false.into(),
             activity: Arc::clone(overview.activity()),
+            auditor: Arc::new(Auditor::new(&settings.name)),
             metrics,
             monitoring,
             limits,

@@ -19,7 +19,7 @@ use crate::node::{Admission, Node, Opened, Opening, Promise};
 use crate::quic::Keyring;
 use crate::raft::DataId;
 use crate::server::backups;
-use crate::server::clients::urls;
+use crate::server::clients::{audit, urls};
 use crate::server::health::evaluation;
 use crate::server::limits::ports::Ports;
 use crate::server::members::joining;
@@ -87,8 +87,9 @@ pub async fn run(
     let peer = Some(ports.peer.clone());
     let service = Arc::new(Service::new(settings, overview, keyring.clone(), gates, peer, state));
     overview.set_service(Some(Arc::clone(&service)));
-    let revocations = service.membership.revocations();
-    let watch = certificates::watch(settings, keyring.clone(), seen, ports.by_kind(), revocations);
+    let (revocations, auditor) = (service.membership.revocations(), Arc::clone(&service.auditor));
+    let watch =
+        certificates::watch(settings, keyring.clone(), seen, ports.by_kind(), revocations, auditor);
     let links = Links::new(LinkContext {
         endpoint: ports.peer.clone(),
         etcd_peers: ports.etcd_peers.clone(),
@@ -108,7 +109,7 @@ pub async fn run(
             background.spawn(Box::pin(shorten_promise(promise)));
             let driver =
                 driver(node, writer, settings, Arc::clone(&service), links, cluster, started)?;
-            let ended = driver.run(shutdown).await;
+            let ended = driver.run(audit::close_after(&service, shutdown)).await;
             maybe_mark_outdated(&ended, settings, data);
             after_run(ended, has_others || service.members().len() > 1)
         }
@@ -152,8 +153,9 @@ fn spawn_background(
     certificates: Boxed<'static, ()>,
     own: &Member,
 ) -> JoinSet<()> {
-    let work: [Boxed<'static, ()>; 6] = [
+    let work: [Boxed<'static, ()>; _] = [
         certificates,
+        Box::pin(audit::run(Arc::clone(service))),
         Box::pin(addresses::watch_own(Arc::clone(service), own.clone())),
         Box::pin(housekeeping(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),

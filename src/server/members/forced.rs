@@ -19,6 +19,7 @@ use crate::server::joined;
 use crate::server::member_file::STAGING;
 use crate::server::setup::{load_credentials, open_options};
 use crate::server::{Error, Settings};
+use crate::store::Recovery;
 use crate::store::snapshot::Preview;
 use crate::wal;
 
@@ -126,7 +127,8 @@ pub fn force_new_cluster(
     }
     let _lock = OsDisk.lock(&data.join("wal/LOCK")).map_err(disk_error)?;
     let old = store.preview(options.identity.cluster);
-    let new = plan_successor(std::slice::from_ref(settings), &old, old_nodes)?;
+    let mut new = plan_successor(std::slice::from_ref(settings), &old, old_nodes)?;
+    new.rebase.recovery = Some(Recovery::new("cluster.force", old.revision.0));
     ignore_missing(OsDisk.remove_dir(&staged.data)).map_err(disk_error)?;
     let mut state = State::Store { store: Box::new(store), cluster: old.cluster };
     let revision = restore_state(&staged, &mut state, &new)?;

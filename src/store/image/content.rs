@@ -25,7 +25,7 @@ use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
 use crate::store::state::once::DedupTable;
 use crate::store::state::session::Sessions;
-use crate::store::{Error, Users};
+use crate::store::{AuditLog, Error, Users};
 
 /// Everything that is written to a snapshot.
 pub(super) struct Image {
@@ -202,6 +202,9 @@ pub(crate) fn state(
         state.push((Tag::TOKEN_CREATORS, encode(&users.enrollment.creators)));
     }
     state.extend(users.backup.as_ref().map(|schedule| (Tag::BACKUP_SCHEDULE, encode(schedule))));
+    if *users.audit != AuditLog::default() {
+        state.push((Tag::AUDIT, encode(&users.audit)));
+    }
     state.push((Tag::HISTORY, encode(history)));
     state
 }

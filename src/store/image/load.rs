@@ -302,6 +302,9 @@ impl LoadedSnapshot {
         if let Some(migration) = self.section(Tag::MIGRATION) {
             users.migration = Some(crate::proto::decode(migration, "migration").ok()?);
         }
+        if let Some(audit) = self.section(Tag::AUDIT) {
+            users.audit = crate::proto::decode(audit, "audit log").ok()?;
+        }
         let level = self.section(Tag::LEVEL).map_or(Some(Level::FIRST), format::decode_level)?;
         let history = self.section(Tag::HISTORY)?;
         let history = History::decode(history, header.revision, header.oldest)?;

@@ -16,7 +16,7 @@ use super::shared::file::{FileSource, in_parallel};
 use super::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::Revision;
 use crate::proto::users::{ALL_NODES, Revocations};
-use crate::store::{Error, Store, Users};
+use crate::store::{Error, Recovery, Store, Users};
 
 /// How the initial state of a new cluster differs from the state that it is restored from. Join
 /// tokens are always dropped.
@@ -31,12 +31,20 @@ pub struct Rebase {
     pub keeps_ca: bool,
     /// Revocations to add or replace. One for all nodes supersedes those of individual nodes.
     pub revocations: Revocations,
+    /// What the new cluster reports in its audit log.
+    pub recovery: Option<Recovery>,
 }
 
 impl Rebase {
     /// The changes for a cluster with a new CA that starts at `revision`.
     pub fn to(revision: Revision) -> Rebase {
-        Rebase { revision, now_ms: None, keeps_ca: false, revocations: Revocations::new() }
+        Rebase {
+            revision,
+            now_ms: None,
+            keeps_ca: false,
+            revocations: Revocations::new(),
+            recovery: None,
+        }
     }
 
     fn change_users(&self, users: &mut Users) {
@@ -52,6 +60,7 @@ impl Rebase {
         users.enrollment.revocations = Arc::new(revocations);
         users.enrollment.invitations.clear();
         users.enrollment.creators.clear();
+        Arc::make_mut(&mut users.audit).unreported.clone_from(&self.recovery);
     }
 }
 

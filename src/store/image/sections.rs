@@ -22,6 +22,7 @@
 //! | `NEWC` | certificate revocations and join tokens, in postcard; omitted if empty |
 //! | `TOKC` | the creators of the join tokens, in postcard; omitted if empty, as before feature level 8 |
 //! | `BKUP` | the backup schedule, in postcard; omitted if there is none, as before feature level 8 |
+//! | `AUDT` | the audit log, in postcard; omitted if empty; readers may skip it |
 //! | `HIST` | the marks that map times to revisions, in postcard |
 //! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
 //! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](super::shared::FileList) |
@@ -64,6 +65,7 @@ impl Tag {
     pub(crate) const ENROLLMENT: Tag = Tag(*b"NEWC");
     pub(crate) const TOKEN_CREATORS: Tag = Tag(*b"TOKC");
     pub(crate) const BACKUP_SCHEDULE: Tag = Tag(*b"BKUP");
+    pub(crate) const AUDIT: Tag = Tag(*b"AUDT");
     pub(crate) const HISTORY: Tag = Tag(*b"HIST");
     pub(crate) const DEAD: Tag = Tag(*b"DEAD");
     pub(crate) const EXTENTS: Tag = Tag(*b"EXTE");
@@ -87,6 +89,7 @@ impl Tag {
             Tag::USERS,
             Tag::HISTORY,
             Tag::MIGRATION,
+            Tag::AUDIT,
             Tag::BACKUP_SCHEDULE,
         ];
         let others =
@@ -99,8 +102,8 @@ impl Tag {
 impl Section {
     /// The table entry for a new section of this length.
     pub(crate) fn of(tag: Tag, bytes: u64) -> Section {
-        // `DEAD` is the only section that older releases may skip.
-        Section { tag, is_required: tag != Tag::DEAD, version: 0, bytes }
+        // Older releases may skip `AUDT`, which a restore writes at any feature level.
+        Section { tag, is_required: ![Tag::DEAD, Tag::AUDIT].contains(&tag), version: 0, bytes }
     }
 
     /// Whether this build supports the section's tag and version.

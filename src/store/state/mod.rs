@@ -6,6 +6,7 @@
 //! `import` builds a store from the history of another database, and `migrate` copies that
 //! history through the log.
 
+pub(super) mod audit;
 pub(super) mod enrollment;
 pub(super) mod history;
 pub(super) mod import;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::audit::AuditLog;
 use super::enrollment::Enrollment;
 use super::migration::Migration;
 use crate::proto::backup::{Schedule, TARGET_BYTES_MAX};
@@ -51,6 +52,9 @@ pub struct Users {
     /// The backup schedule, which snapshots store in a separate section.
     #[serde(skip)]
     pub backup: Option<Schedule>,
+    /// The audit log, which snapshots store in a separate section. Copies of `Users` share it.
+    #[serde(skip)]
+    pub audit: Arc<AuditLog>,
 }
 
 /// Maps an auth token's digest to its user and its creation sequence number.
@@ -86,6 +90,7 @@ impl Default for Users {
             migration: None,
             enrollment: Enrollment::default(),
             backup: None,
+            audit: Arc::default(),
         }
     }
 }
@@ -215,6 +220,7 @@ impl Users {
             UsersOp::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on)?,
             UsersOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
             UsersOp::SetBackupSchedule(schedule) => self.set_backup(schedule)?,
+            UsersOp::Audit(records) => Arc::make_mut(&mut self.audit).append(records)?,
             UsersOp::AddToken { user, digest } => self.add_token(user, *digest)?,
             UsersOp::RevokeCertificates { .. }
             | UsersOp::Invite { .. }

@@ -41,8 +41,9 @@ use crate::api::http::BusyBody;
 use crate::api::http2::{self, LongLived, Quota};
 use crate::api::tls::reject_plaintext;
 use crate::pki::{Identity, Role};
+use crate::proto::audit::AuditPort;
 use crate::proto::users::Login;
-use crate::server::{Caller, ConnectionGuard, Phase, Service, TcpPermit};
+use crate::server::{Caller, ConnectionGuard, Phase, Remote, Service, TcpPermit};
 
 /// Serves a connection until it is closed.
 pub(crate) async fn serve(
@@ -53,8 +54,10 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let service = &shared.service;
+    let remote = Remote { port: AuditPort::Etcd, address: stream.peer_addr().ok() };
+    let anonymous = || anonymous(service).audited(service, remote);
     if !is_tls {
-        return serve_http(stream, false, &permit, anonymous(service), &shared).await;
+        return serve_http(stream, false, &permit, anonymous(), &shared).await;
     }
     if reject_plaintext(&mut stream).await? {
         return Ok(());
@@ -64,9 +67,10 @@ pub(crate) async fn serve(
     let chose_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let chain = stream.get_ref().1.peer_certificates().map(<[CertificateDer<'_>]>::to_vec);
     let Some(chain) = chain else {
-        return serve_http(stream, chose_http2, &permit, anonymous(service), &shared).await;
+        return serve_http(stream, chose_http2, &permit, anonymous(), &shared).await;
     };
     let caller = shared.certificates.caller(service, &chain).map_err(io::Error::other)?;
+    let caller = caller.audited(service, remote);
     if !permit.assign_to(&caller.account) {
         let text =
             format!("refused on the etcd port: {} has too many connections", caller.identity);

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::audit::{self, Audited};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
 use crate::api::etcd::wire::framing::{Messages, Requests};
@@ -82,7 +83,7 @@ pub(crate) fn unary<Q, A, F>(
     handler: impl Fn(Call, Q) -> F + Send + Sync + 'static,
 ) -> Method
 where
-    Q: Message + Default + 'static,
+    Q: Message + Default + Audited + 'static,
     A: Message + 'static,
     F: Future<Output = Result<A>> + Send + 'static,
 {
@@ -100,15 +101,21 @@ pub(crate) fn encoded<Q, F>(
     handler: impl Fn(Call, Q) -> F + Send + Sync + 'static,
 ) -> Method
 where
-    Q: Message + Default + 'static,
+    Q: Message + Default + Audited + 'static,
     F: Future<Output = Result<UnaryResponse>> + Send + 'static,
 {
     let is_txn = name == "Txn";
     let handler = move |call: Call, message: Bytes| -> ResponseFuture {
         let checked = framing::check_items(&message, is_txn, call.shared.request_items_max());
-        match checked.and_then(|()| framing::decode(message)) {
-            Ok(request) => Box::pin(handler(call, request)),
-            Err(status) => Box::pin(async { Err(status) }),
+        let request: Q = match checked.and_then(|()| framing::decode(message)) {
+            Ok(request) => request,
+            Err(status) => return Box::pin(async { Err(status) }),
+        };
+        let attempt = request.action(&call).map(|action| call.caller.attempt(action));
+        let response: ResponseFuture = Box::pin(handler(call, request));
+        match attempt {
+            Some(attempt) => audit::observe(attempt, response),
+            None => response,
         }
     };
     Method { service, name, rpc_type: UNARY, json, handler: Handler::Unary(Box::new(handler)) }

@@ -20,7 +20,10 @@ use crate::api::metrics;
 /// Handles a request that is neither gRPC nor for the JSON gateway.
 pub(crate) async fn respond(call: Call, request: Request<Body>) -> Response<Body> {
     // These paths take no body.
-    let request = request.map(drop);
+    let mut request = request.map(drop);
+    if let Some(remote) = call.caller.remote() {
+        request.extensions_mut().insert(remote);
+    }
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     match request.uri().path() {
         "/metrics" if is_read && plain::may_scrape(&call.shared.site, &request) => {

@@ -1,8 +1,10 @@
 //! Routes each request on the etcd port from its connection to its handler.
 //!
 //! `connection` authenticates the client, and chooses between `grpc`, `json` and plain `http`.
-//! `routes` is the method table. `fuzz` has the entry points for fuzzers.
+//! `routes` is the method table, and `audit` describes the administrative methods. `fuzz` has the
+//! entry points for fuzzers.
 
+mod audit;
 pub(super) mod connection;
 pub mod fuzz;
 mod grpc;

@@ -7,6 +7,7 @@ use http::Response;
 use tonic::Status;
 use tonic::body::Body;
 
+use super::audit::record_unauthenticated;
 use super::grpc::{CallRecorder, CallRequest, Method, encoded, stream, unary};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
@@ -64,7 +65,8 @@ pub(crate) async fn respond(mut inbound: Box<CallRequest>, index: usize) -> Resp
     let version = request.headers().get("client-api-version").and_then(|it| it.to_str().ok());
     call.shared.calls.versions.count(version, method.is_stream());
     login::authenticate(call, request.headers()).await;
-    let mut admitted = check_user(call, method);
+    let mut admitted = check_user(call, method)
+        .inspect_err(|status| record_unauthenticated(call, method.name, status));
     if admitted.is_ok() && !call.service().has_caught_up() && reports_revision(method) {
         admitted = Box::pin(call.initial_catch_up()).await;
     }

@@ -24,7 +24,7 @@ use crate::node::ReadView;
 use crate::proto::client::{Manage, MemberKind, Refusal};
 use crate::proto::command::Revision;
 use crate::proto::users::{Alarm, AlarmKind, UsersOp};
-use crate::server::{Reservation, retry_until};
+use crate::server::{Action, Attempt, Reservation, retry_until};
 use crate::store::Range;
 
 /// Returns the status of this node.
@@ -235,6 +235,17 @@ pub(crate) async fn snapshot(
     responses: Responses<pb::SnapshotResponse>,
 ) -> Result<()> {
     requests.only().await?;
+    let mut attempt = call.caller.attempt(Action::snapshot());
+    let sent = send_snapshot(call, responses, &mut attempt).await;
+    errors::audit(&mut attempt, sent.as_ref().err());
+    sent
+}
+
+async fn send_snapshot(
+    call: Call,
+    responses: Responses<pb::SnapshotResponse>,
+    attempt: &mut Attempt,
+) -> Result<()> {
     call.authorize_snapshot()?;
     let permit = TRANSFERS.try_acquire().map_err(|_| errors::TOO_MANY_REQUESTS)?;
     let status = call.service().status();
@@ -249,6 +260,7 @@ pub(crate) async fn snapshot(
     let label = Some(call.service().backup_label());
     let read = move || Snapshot::with_label(view.reader, view.at, leases, users, label);
     let snapshot = long_reads::full_scan(read).await?;
+    errors::audit(attempt, None);
     let runtime = Handle::current();
     let (sending, mut chunks) = mpsc::channel(1);
     let service = Arc::clone(&call.shared.service);

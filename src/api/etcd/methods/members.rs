@@ -141,6 +141,7 @@ async fn find(call: &Call, id: u64) -> Result<MemberInfo> {
 async fn manage(call: &Call, manage: Manage) -> Result<u64> {
     call.confirm_auth().await?;
     let service = call.service();
+    service.audit_own_removal(&call.caller, &manage).await;
     let managed = retry_until(call.deadline, || service.manage(&call.caller, manage.clone())).await;
     let managed = managed.map_err(|refusal| match refusal {
         Refusal::Invalid { .. } if matches!(manage, Manage::Promote { .. }) => {

@@ -1,0 +1,217 @@
+//! Describes each native request as an audited action. The matches are exhaustive, so a new type of
+//! request does not compile until it is classified here.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use super::format::describe_range;
+use crate::auth::{Access, Verb};
+use crate::backup::Location;
+use crate::proto::audit::AuditQuota;
+use crate::proto::backup::BackupRequest;
+use crate::proto::certificates::{AuthorityStep, CertificateRequest};
+use crate::proto::client::{Manage, MemberInfo};
+use crate::proto::command::Op;
+use crate::proto::inspect::Inspect;
+use crate::proto::migration::MigrationOp;
+
+/// What a request does, without any secret or value.
+#[derive(Clone, Debug)]
+pub struct Action {
+    pub(super) name: Cow<'static, str>,
+    pub(super) target: String,
+    /// The quota for a successful request; `None` if only a denial is recorded.
+    pub(super) quota: Option<AuditQuota>,
+}
+
+impl Action {
+    /// An action that is recorded whatever its result.
+    pub fn new(
+        quota: AuditQuota,
+        name: impl Into<Cow<'static, str>>,
+        target: impl Into<String>,
+    ) -> Action {
+        Action { name: name.into(), target: target.into(), quota: Some(quota) }
+    }
+
+    /// A change that only an administrator can make.
+    pub fn change(name: &'static str, target: impl Into<String>) -> Action {
+        Action::new(AuditQuota::Change, name, target)
+    }
+
+    /// A request that is recorded only if it is denied.
+    pub fn query(name: &'static str) -> Action {
+        Action::denial(name, "")
+    }
+
+    /// Like [`Action::query`], with a target.
+    pub fn denial(name: &'static str, target: impl Into<String>) -> Action {
+        Action { name: name.into(), target: target.into(), quota: None }
+    }
+
+    /// A history compaction.
+    pub fn compaction(revision: impl std::fmt::Display) -> Action {
+        Action::new(AuditQuota::Compaction, "compact", format!("revision {revision}"))
+    }
+
+    /// The download of a snapshot.
+    pub fn snapshot() -> Action {
+        Action::new(AuditQuota::Download, "snapshot.download", "")
+    }
+
+    /// A denied access to data. `None` for the accesses of requests that have their own action.
+    pub(crate) fn of_access(access: &Access<'_>) -> Option<Action> {
+        match access.verb {
+            Verb::Read => Some(Action::denial("read", describe_range(&access.range))),
+            Verb::Write => Some(Action::denial("write", describe_range(&access.range))),
+            Verb::Session => Some(Action::denial("write", "a session or lease")),
+            Verb::Status | Verb::Compact | Verb::Join | Verb::Manage => None,
+        }
+    }
+
+    /// The action of a write that a native client has encoded; `None` for a write to keys or leases.
+    pub(crate) fn of_op(op: &Op<'_>) -> Option<Action> {
+        match op {
+            Op::Compact { revision } => Some(Action::compaction(revision)),
+            Op::Migrate { op: MigrationOp::Begin { source }, .. } => {
+                Some(Action::change("migration.start", format!("etcd cluster {source:x}")))
+            }
+            Op::Migrate { op: MigrationOp::Finish { revision }, .. } => {
+                Some(Action::change("migration.finish", format!("revision {revision}")))
+            }
+            Op::Migrate { op: MigrationOp::Stage { .. } | MigrationOp::Apply { .. }, .. } => {
+                Some(Action::query("migration.copy"))
+            }
+            // Always rejected: only nodes encode these operations.
+            Op::Users(_) => Some(Action::change("users.write", "")),
+            Op::Put { .. }
+            | Op::Delete { .. }
+            | Op::Append { .. }
+            | Op::Transact(_)
+            | Op::GrantLease { .. }
+            | Op::RevokeLease { .. }
+            | Op::RevokeUnused { .. } => None,
+        }
+    }
+
+    /// The action of a membership change or leadership transfer.
+    pub fn of_manage(manage: &Manage, members: &[MemberInfo]) -> Action {
+        let name = |id: &u64| match members.iter().find(|member| member.id == *id) {
+            Some(member) => member.name.clone(),
+            None => format!("member {id}"),
+        };
+        match manage {
+            Manage::Add { name, peer_address, rejoins, .. } => {
+                let action = if *rejoins { "member.rejoin" } else { "member.add" };
+                Action::change(action, format!("{name} at {peer_address}"))
+            }
+            Manage::Promote { id } => Action::change("member.promote", name(id)),
+            Manage::Remove { id } => Action::change("member.remove", name(id)),
+            Manage::Transfer { to } => Action::change("leader.transfer", name(to)),
+            Manage::SetPeerUrls { id, urls } => {
+                Action::change("member.update", format!("{} at {urls}", name(id)))
+            }
+        }
+    }
+
+    /// The action of a request to one node.
+    pub fn of_inspect(request: &Inspect) -> Action {
+        match request {
+            Inspect::Health | Inspect::Metrics | Inspect::Facts | Inspect::Migration => {
+                Action::query("status")
+            }
+            Inspect::DialBack { .. } => Action::query("member.check"),
+            Inspect::Audit(_) => Action::query("audit.read"),
+            Inspect::Pass => Action::new(AuditQuota::Credential, "ui-token.create", ""),
+            Inspect::Report => Action::new(AuditQuota::Download, "diagnostics.download", ""),
+            Inspect::LogLevel { target, level, for_ms } => {
+                let of = target.as_ref().map(|target| format!("{target}=")).unwrap_or_default();
+                let time = humantime::format_duration(Duration::from_millis(*for_ms));
+                Action::change("log-level.set", format!("{of}{level} for {time}"))
+            }
+            Inspect::Invite { name, role } => {
+                Action::change("token.create", grantee(name.as_deref(), role.as_deref()))
+            }
+            Inspect::Certificates(request) => of_certificates(request),
+            Inspect::Backup(request) => of_backup(request),
+        }
+    }
+}
+
+/// Describes the client or node that a join token is for.
+pub(crate) fn grantee(name: Option<&str>, role: Option<&str>) -> String {
+    match (name, role) {
+        (name, Some(role)) => format!("client {} ({role})", name.unwrap_or("client")),
+        (Some(name), None) => format!("node {name}"),
+        (None, None) => "any node".to_owned(),
+    }
+}
+
+fn of_certificates(request: &CertificateRequest) -> Action {
+    match request {
+        CertificateRequest::Renew { .. } => Action::new(AuditQuota::Credential, "cert.renew", ""),
+        CertificateRequest::Revoke { owner } => {
+            let kind = if owner.is_node { "node" } else { "client" };
+            Action::change("cert.revoke", format!("{kind} {}", owner.name))
+        }
+        CertificateRequest::Authority(AuthorityStep::Status) => Action::query("status"),
+        CertificateRequest::Authority(AuthorityStep::Trust { .. }) => Action::change("ca.add", ""),
+        CertificateRequest::Authority(AuthorityStep::Sign { .. }) => Action::change("ca.use", ""),
+        CertificateRequest::Authority(AuthorityStep::Drop { id }) => {
+            Action::change("ca.drop", format!("CA {id}"))
+        }
+        CertificateRequest::ListTokens => Action::query("token.list"),
+        CertificateRequest::ListOwners => Action::query("client.list"),
+        CertificateRequest::RevokeToken { id } => {
+            // Anything else may be the token itself.
+            let is_id = id.len() == 16 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+            Action::change(
+                "token.revoke",
+                if is_id { format!("token {id}") } else { String::new() },
+            )
+        }
+    }
+}
+
+fn of_backup(request: &BackupRequest) -> Action {
+    // Only a target that parses is sure to have no credentials.
+    let location = |target: &str| Location::parse(target).map(|it| it.to_string());
+    let location = |target: &str| location(target).unwrap_or_default();
+    match request {
+        BackupRequest::Identity => Action::query("status"),
+        BackupRequest::Prepare(target) => Action::change("backup.prepare", location(target)),
+        BackupRequest::Check(_) => Action::query("backup.check"),
+        BackupRequest::Enable { destination, interval_s, retention } => {
+            let target = format!(
+                "{} every {}, keeping {} hourly, {} daily, {} monthly",
+                location(&destination.target),
+                humantime::format_duration(Duration::from_secs(*interval_s)),
+                retention.hourly,
+                retention.daily,
+                retention.monthly
+            );
+            Action::change("backup.enable", target)
+        }
+        BackupRequest::Disable => Action::change("backup.disable", ""),
+        BackupRequest::Now => Action::new(AuditQuota::Backup, "backup.request", ""),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_in_invalid_arguments_are_omitted() {
+        let backup = |target: &str| Inspect::Backup(BackupRequest::Prepare(target.to_owned()));
+        for request in [
+            backup("s3://key:SECRET@bucket/prod"),
+            backup("s3://bucket/prod?secret_key=SECRET"),
+            backup("s3://bucket/prod?endpoint=https://key:SECRET@host"),
+            Inspect::Certificates(CertificateRequest::RevokeToken { id: "qcc_SECRET".to_owned() }),
+        ] {
+            assert_eq!(Action::of_inspect(&request).target, "", "{request:?}");
+        }
+        assert_eq!(Action::of_inspect(&backup("s3://bucket/prod")).target, "s3://bucket/prod");
+    }
+}

@@ -1,0 +1,244 @@
+//! Connects auditing to the service: attributes requests to their callers, replicates the node's
+//! records, and reads the replicated audit log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aws_lc_rs::rand;
+use bytes::Bytes;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::caller::{Caller, Encoder, RequestBatch};
+use super::service::Service;
+use crate::auth::{Access, Verb};
+use crate::enrollment::Request;
+use crate::node::{RequestBody, Responder, Response};
+use crate::pki::{Identity, Role, token_digest};
+use crate::proto::audit::{AuditPage, AuditQuery, AuditQuota, AuditRecord, AuditResult};
+use crate::proto::certificates::token_id;
+use crate::proto::client::{Consistency, Manage, Refusal};
+use crate::proto::command::{Command, Op, Outcome};
+use crate::proto::users::{Login, UsersOp};
+use crate::proto::{self, level};
+use crate::server::audit::actions::grantee;
+use crate::server::{Action, Attempt, Remote};
+use crate::store::Recovery;
+
+impl Caller {
+    /// Returns this caller with its requests audited as coming from `remote`.
+    #[must_use]
+    pub fn audited(mut self, service: &Service, remote: Remote) -> Caller {
+        self.source = Some((Arc::clone(&service.auditor), remote));
+        self
+    }
+
+    /// The connection of an audited caller.
+    pub fn remote(&self) -> Option<Remote> {
+        self.source.as_ref().map(|(_, remote)| *remote)
+    }
+
+    /// Starts to audit a request of this caller.
+    pub fn attempt(&self, action: Action) -> Attempt {
+        let Some((auditor, remote)) = &self.source else { return Attempt::unaudited(action) };
+        let client = self.client();
+        let user = match &client.login {
+            Login::User { name, .. } => Some(name.as_str()),
+            Login::Exempt | Login::Anonymous => None,
+        };
+        let mut attempt = auditor.attempt(*remote, action);
+        attempt.identify(self.identity.name(), user, self.allows(&[Access::all(Verb::Join)]));
+        attempt
+    }
+
+    /// Records a denied request.
+    #[cold]
+    pub fn record_denial(&self, action: Action, reason: &str) {
+        self.attempt(action).finish(AuditResult::Denied, reason);
+    }
+
+    /// Records the first of these accesses that is denied.
+    #[cold]
+    pub(super) fn record_denied_access(&self, accesses: &[Access<'_>]) {
+        let denied = accesses.iter().find(|access| !self.allows(&[**access]));
+        if let Some(action) = denied.and_then(Action::of_access) {
+            self.record_denial(action, "");
+        }
+    }
+
+    /// Records a request that this node has allowed, but the leader has denied.
+    pub fn record_leader_denial(&self, role: &str) {
+        self.record_denial(Action::query("request"), &format!("denied by the leader: role {role}"));
+    }
+
+    /// Audits a command that the client has encoded, if it is administrative.
+    pub(super) fn audit_command(&self, command: &Command<'_>, responder: &mut Responder) {
+        if let Command::Write { op, .. } | Command::WriteOnce { op, .. } = command
+            && let Some(action) = Action::of_op(op)
+        {
+            self.attempt(action).intercept(responder);
+        }
+    }
+}
+
+impl Service {
+    /// Reads a page of the audit log. The caller must already be authorized.
+    ///
+    /// # Errors
+    /// If the caller is revoked, there is no quorum, or the feature level is too low.
+    pub async fn read_audit(
+        &self,
+        caller: &Caller,
+        query: &AuditQuery,
+    ) -> Result<AuditPage, Refusal> {
+        self.confirm_access(caller).await?;
+        self.report_recovery(caller).await;
+        self.flush_audit().await;
+        let view = self.read(caller, &[], Consistency::Linearizable).await?;
+        match self.status().level {
+            level if level < level::AUDIT => {
+                Err(Refusal::LevelTooLow { needed: level::AUDIT, level })
+            }
+            _ => Ok(view.users.audit.page(query)),
+        }
+    }
+
+    /// Handles and audits a native client's membership change or leadership transfer.
+    pub async fn manage_audited(&self, caller: &Caller, manage: Manage, verb: Verb) -> Response {
+        let mut attempt = caller.attempt(Action::of_manage(&manage, &self.members()));
+        if self.position().leader == Some(self.node_id()) {
+            self.audit_own_removal(caller, &manage).await;
+        }
+        let body = RequestBody::Manage { manage, client: Some(caller.client()) };
+        let response = self.request(caller, &[Access::all(verb)], body).await;
+        attempt.finish_by(&response);
+        response
+    }
+
+    /// If `manage` removes this node, replicates a record of the request while that is possible.
+    pub async fn audit_own_removal(&self, caller: &Caller, manage: &Manage) {
+        if *manage == (Manage::Remove { id: self.node_id() })
+            && caller.allows(&[Access::all(Verb::Manage)])
+            && self.auditor.is_new_removal()
+        {
+            let action = Action::of_manage(manage, &self.members());
+            caller.attempt(action).finish(AuditResult::Started, "");
+            self.flush_audit().await;
+        }
+    }
+
+    /// Starts to audit the use of a join token.
+    pub fn enrollment_attempt(&self, remote: Remote, request: &Request) -> Attempt {
+        let digest = token_digest(request.secret);
+        let users = self.users();
+        let known = users.as_ref().and_then(|users| users.enrollment.invitations.get(&digest));
+        let mut target = format!("token {}", token_id(&digest));
+        if let Some(known) = known {
+            target += &format!(" for {}", grantee(known.name.as_deref(), known.role.as_deref()));
+        }
+        // A machine may repeat its request any number of times, to get the certificate again.
+        let is_repeated = known.is_some_and(|known| known.joiner.is_some());
+        let quota = if is_repeated { AuditQuota::Credential } else { AuditQuota::Change };
+        self.auditor.attempt(remote, Action::new(quota, "cert.issue", target))
+    }
+
+    /// Waits briefly until this node's records are replicated, if they can be.
+    async fn flush_audit(&self) {
+        if self.can_replicate_audit() {
+            self.auditor.flush().await;
+        }
+    }
+
+    fn can_replicate_audit(&self) -> bool {
+        let status = &self.published().status;
+        status.leader.is_some() && status.level >= level::AUDIT
+    }
+
+    fn unreported_recovery(&self) -> Option<Recovery> {
+        self.users()?.audit.unreported.clone()
+    }
+
+    /// Has a leader record how its cluster was created, unless the audit log already says so.
+    async fn report_recovery(&self, caller: &Caller) {
+        if self.unreported_recovery().is_some()
+            && self.position().leader == Some(self.node_id())
+            && self.catch_up(caller, Instant::now() + TIMEOUT).await.is_ok()
+            && let Some(Recovery { action, target }) = self.unreported_recovery()
+            && self.auditor.is_new_recovery()
+        {
+            self.auditor.record_own(&Action::new(AuditQuota::Recovery, action, target), None);
+        }
+    }
+
+    /// Writes the records to the Raft log, retrying until they are applied.
+    async fn replicate_audit(&self, caller: &Caller, records: Vec<AuditRecord>) {
+        let op = Op::Users(UsersOp::Audit(records));
+        let mut command = self.encode_once(&op);
+        loop {
+            let mut batch = RequestBatch::default();
+            let (responder, response) = Responder::oneshot();
+            batch.add_write(caller, responder, command.clone(), Encoder::Node, true);
+            self.submit(&mut batch);
+            match timeout(TIMEOUT, response).await {
+                // An earlier attempt may have been applied, but a duplicate is better than a loss.
+                Ok(Ok(Response::Applied(Outcome::SessionUnknown))) => {
+                    command = self.encode_once(&op)
+                }
+                Ok(Ok(Response::Applied(outcome))) if outcome != Outcome::SessionFull => return,
+                _ => {}
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    /// Encodes a write that is applied once, however often it is sent.
+    fn encode_once(&self, op: &Op<'_>) -> Bytes {
+        let mut id = [0; 8];
+        rand::fill(&mut id).expect("the system's random number generator works");
+        let since_index = self.published().status.applied_index;
+        let command =
+            Command::WriteOnce { id: u64::from_le_bytes(id), since_index, op: op.clone() };
+        let mut bytes = Vec::new();
+        proto::encode(&command, &mut bytes);
+        bytes.into()
+    }
+}
+
+/// Replicates this node's audit records. Runs until dropped.
+pub(crate) async fn run(service: Arc<Service>) {
+    let caller = service.caller(Identity::client(&service.status().cluster, WRITER, Role::Admin));
+    let recovery = async {
+        while service.unreported_recovery().is_some() {
+            service.report_recovery(&caller).await;
+            sleep(RETRY_INTERVAL).await;
+        }
+    };
+    let replication = async {
+        loop {
+            service.auditor.until_queued().await;
+            while !service.can_replicate_audit() {
+                sleep(RETRY_INTERVAL).await;
+            }
+            let records = service.auditor.take_batch();
+            let count = records.len();
+            service.replicate_audit(&caller, records).await;
+            service.auditor.finish_batch(count).await;
+        }
+    };
+    tokio::select! {
+        () = async { tokio::join!(recovery, service.auditor.report_suppressed()).1 } => {}
+        () = replication => {}
+    }
+}
+
+/// Waits for `shutdown`, and then briefly until this node's last records are replicated.
+pub(crate) async fn close_after(service: &Service, shutdown: impl Future<Output = ()>) {
+    shutdown.await;
+    service.auditor.end_window();
+    service.flush_audit().await;
+}
+
+/// The client name under which nodes write their records.
+const WRITER: &str = "audit-log";
+/// The timeout for one request to the leader.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
