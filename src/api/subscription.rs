@@ -6,6 +6,7 @@ use tokio::task::yield_now;
 
 use crate::proto::client::{Refusal, Watch};
 use crate::server::{ActiveWatch, Caller, Service};
+use crate::store::Reader;
 use crate::watch::{ChangeBatch, Notifier};
 
 /// A watch together with the notifier that wakes its task.
@@ -32,20 +33,21 @@ impl Subscription {
         Ok(Subscription { watching, notifier, has_more: false })
     }
 
-    /// Reads the next batch of changes, which may be empty, and passes it to the callback.
+    /// Reads the next batch of changes, which may be empty, and passes it to the callback with its
+    /// reader.
     ///
     /// # Errors
     /// If this node has no leader, or the changes have been compacted.
     pub(super) fn read<T>(
         &mut self,
         service: &Service,
-        on_changes: impl FnOnce(&ChangeBatch<'_>) -> T,
+        on_changes: impl FnOnce(&ChangeBatch<'_>, &Reader) -> T,
     ) -> Result<T, Refusal> {
         let view = service.read_changes()?;
         let news = self.watching.watcher.read(&view.reader, view.at);
         let news = news.map_err(|compacted| Refusal::Compacted { oldest: compacted.oldest.0 })?;
         self.has_more = news.more;
-        Ok(on_changes(&news))
+        Ok(on_changes(&news, &view.reader))
     }
 
     /// Waits until there may be changes to read. Yields to other tasks even if some are pending.

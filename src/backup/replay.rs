@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 use super::error::Error;
 use super::names::format_time;
 use super::segment::Segment;
-use crate::proto::command::{Command, Revision, decode_entry};
+use crate::proto::command::{Command, Revision, decode_stamped_entry};
 use crate::proto::level::Levels;
 use crate::raft::{EntryKind, Term};
 use crate::store::snapshot::SnapshotMeta;
@@ -133,9 +133,9 @@ impl Replay {
         marked_ms: u64,
     ) -> Result<ControlFlow<()>, Error> {
         assert_eq!(entry.index, self.store.applied_index().next(), "replay skips no entry");
-        let decoded = (entry.kind == EntryKind::Command).then(|| decode_entry(body));
+        let decoded = (entry.kind == EntryKind::Command).then(|| decode_stamped_entry(body));
         let log_ms = match decoded {
-            Some(Ok((_, Command::Clock { now_ms }))) => Some(now_ms),
+            Some(Ok((_, Command::Clock { now_ms }, _))) => Some(now_ms),
             _ => None,
         };
         let time_ms = self.entry_time(entry.term, log_ms, marked_ms);
@@ -143,9 +143,9 @@ impl Replay {
             return Ok(ControlFlow::Break(()));
         }
         match decoded {
-            Some(Ok((owner, mut command))) if Levels::OWN.supports(&command) => {
+            Some(Ok((owner, mut command, stamp))) if Levels::OWN.supports(&command) => {
                 self.limit_expiry(&mut command);
-                self.store.apply(entry.index, owner, &command);
+                self.store.apply_stamped(entry.index, owner, &command, stamp);
             }
             Some(_) => return Err(Error::Version { url: self.url.clone() }),
             None => self.store.advance(entry.index),

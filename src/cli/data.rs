@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::admin::{audit, health, log_level, member, probe, status, token, ui};
 use super::console::{Failure, Format, Output, Result, eprint_line, read_value, terminal_text};
-use super::keys::{delete, jsonl, lease, local, put, scan, txn, undelete, watch};
+use super::keys::{delete, history, jsonl, lease, local, put, scan, txn, undelete, watch};
 use crate::client::{Client, Error, Row};
 use crate::config::REVISION;
 use crate::task::LocalBoxed;
@@ -86,6 +86,12 @@ pub(super) enum DataCommand {
         #[arg(value_name = "REVISION", value_parser = REVISION)]
         revision: u64,
     },
+    /// Show who changed a key, and when
+    ///
+    /// Prints one tab-separated line per change, newest first: revision, time, client, `put` or
+    /// `del`, key and value. Changes are listed until the history is compacted (see history_age
+    /// and history_revisions).
+    History(history::HistoryArgs),
     /// Restore deleted keys from an earlier revision
     ///
     /// Existing keys are never overwritten. Asks for confirmation unless --yes is given. Keys are
@@ -214,6 +220,7 @@ impl DataCommand {
             Get(_)
             | Scan(_)
             | Watch(_)
+            | DataCommand::History(_)
             | Status(_)
             | Export(_)
             | DataCommand::Audit(_)
@@ -244,6 +251,7 @@ impl DataCommand {
                 DataCommand::Txn(args) => txn::run(args, client, output).await,
                 DataCommand::Lease(command) => lease::run(command, client, output).await,
                 DataCommand::Compact { revision } => compact(revision, client, output).await,
+                DataCommand::History(args) => history::run(args, client, output).await,
                 DataCommand::Undelete(args) => undelete::run(args, client, output).await,
                 DataCommand::Scan(scan) => scan::run(scan, client, output).await,
                 DataCommand::Watch(args) => watch::run(args, client, output).await,

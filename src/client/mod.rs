@@ -84,6 +84,8 @@ pub use self::data::keys::{Key, Keys, from_key, key, prefix, prefix_end, range};
 pub use self::data::rows::{Change, Row, Value};
 pub use self::data::steps::{Action, Condition, Delete, Put, Read, StepResult, Transacted, Txn};
 pub use self::options::{Builder, Options, TIMEOUT_MAX};
+#[cfg(feature = "server")]
+pub(crate) use self::requests::history::HistoryPage;
 pub use self::requests::leases::Leases;
 pub use self::requests::scan::{ScanRequest, ScanStream};
 pub use self::requests::snapshot::SnapshotStream;

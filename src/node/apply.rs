@@ -6,15 +6,16 @@
 //! fsync: the index is written with other records or as an unsynced hint, at most once per tick.
 
 use super::{Node, Output, Response};
-use crate::proto::command::{Command, Level, Outcome, Principal, decode_entry};
+use crate::proto::author::EntryStamp;
+use crate::proto::command::{Command, Level, Outcome, Principal, decode_stamped_entry};
 use crate::proto::level::Levels;
 use crate::proto::peer::StateHash;
 use crate::raft::{EntryKind, Event, Index, RoleKind};
 use crate::wal::{Batch, EntryMeta, Ordinal, Record};
 
 pub(super) enum DecodedEntry<'a> {
-    /// A command, with the principal that submitted it.
-    Command(Principal, Command<'a>),
+    /// A command, with the principal that submitted it and its stamp.
+    Command(Principal, Command<'a>, Option<EntryStamp<'a>>),
     /// A no-op or membership entry, which does not affect the store.
     Nothing,
     /// Raises the cluster to a feature level that this binary does not support.
@@ -26,7 +27,7 @@ pub(super) enum DecodedEntry<'a> {
 impl<'a> DecodedEntry<'a> {
     fn command(&self) -> Option<&Command<'a>> {
         match self {
-            DecodedEntry::Command(_, command) => Some(command),
+            DecodedEntry::Command(_, command, _) => Some(command),
             DecodedEntry::Nothing | DecodedEntry::Raised(_) | DecodedEntry::Unknown => None,
         }
     }
@@ -86,8 +87,8 @@ impl Node {
                         output.level = Some(to);
                         return;
                     }
-                    DecodedEntry::Command(owner, command @ Command::Clock { .. }) => {
-                        let outcome = self.store.apply(index, owner, &command);
+                    DecodedEntry::Command(owner, command @ Command::Clock { .. }, stamp) => {
+                        let outcome = self.store.apply_stamped(index, owner, &command, stamp);
                         self.on_clock(index);
                         let own = StateHash { index, hash: self.store.state_hash() };
                         let members = self.raft.membership();
@@ -96,8 +97,8 @@ impl Node {
                         output.state_hash = Some(own);
                         outcome
                     }
-                    DecodedEntry::Command(owner, command) => {
-                        self.store.apply(index, owner, &command)
+                    DecodedEntry::Command(owner, command, stamp) => {
+                        self.store.apply_stamped(index, owner, &command, stamp)
                     }
                     DecodedEntry::Nothing => {
                         self.store.advance(index);
@@ -168,11 +169,11 @@ pub(super) fn decode_for_store<'a>(
     levels: &Levels,
 ) -> (Index, DecodedEntry<'a>) {
     let decoded = match entry.kind {
-        EntryKind::Command => match decode_entry(body) {
-            Ok((owner, command)) if levels.supports(&command) => {
-                DecodedEntry::Command(owner, command)
+        EntryKind::Command => match decode_stamped_entry(body) {
+            Ok((owner, command, stamp)) if levels.supports(&command) => {
+                DecodedEntry::Command(owner, command, stamp)
             }
-            Ok((_, Command::RaiseLevel { to })) => DecodedEntry::Raised(to),
+            Ok((_, Command::RaiseLevel { to }, _)) => DecodedEntry::Raised(to),
             Ok(_) | Err(_) => DecodedEntry::Unknown,
         },
         EntryKind::Noop | EntryKind::Membership => DecodedEntry::Nothing,

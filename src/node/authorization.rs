@@ -17,7 +17,7 @@ use std::sync::Arc;
 use super::Node;
 use crate::auth::{self, Access, Permissions};
 use crate::proto::client::Refusal;
-use crate::proto::command::{Command, Op, Principal, decode_entry};
+use crate::proto::command::{Command, Level, Op, Principal, decode_entry};
 use crate::proto::level;
 use crate::proto::users::{CertificateOwner, Login, UsersOp, revocation_of};
 use crate::raft::{EntryKind, Index, NodeId, RoleKind, Term};
@@ -143,9 +143,16 @@ pub(super) struct Restrictions {
     inherited: Index,
     /// An index at or after the last restriction in the log, applied or not.
     last: Index,
+    /// The highest feature level to which a searched entry raises the cluster.
+    level: Level,
 }
 
 impl Restrictions {
+    /// The highest feature level found in the unapplied entries that the leader of `term` inherited.
+    pub(super) fn inherited_level(&self, term: Term) -> Level {
+        if self.term == term { self.level } else { Level::FIRST }
+    }
+
     /// Records a command that is about to be proposed.
     pub(super) fn record(&mut self, command: &Command<'_>) {
         self.pending.extend(Restriction::of(command).map(|restriction| (None, restriction)));
@@ -186,6 +193,9 @@ impl Node {
                 && let Ok((_, command)) = decode_entry(body)
             {
                 known.pending.extend(Restriction::of(&command).map(|it| (Some(entry.index), it)));
+                if let Command::RaiseLevel { to } = command {
+                    known.level = known.level.max(to);
+                }
             }
             known.searched = entry.index;
         }

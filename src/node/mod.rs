@@ -36,6 +36,7 @@ mod requests;
 mod response;
 pub mod run;
 mod settings;
+mod stamps;
 mod status;
 mod transfer;
 mod wire;

@@ -4,6 +4,8 @@
 //! Applying a committed entry cannot fail, so the store must have capacity for the worst case of
 //! all pending proposals together.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::reads::{ReadKind, WaitingRead};
@@ -24,7 +26,7 @@ use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::raft::{EntryKind, Event, Index, NodeId, Refused, RoleKind};
 use crate::store::{DELETION_BYTES, Range};
-use crate::wal::{BatchBuilder, DiskSpace, ENTRY_HEADER_BYTES};
+use crate::wal::{Batch, BatchBuilder, DiskSpace, ENTRY_HEADER_BYTES};
 
 /// A client's write that is in the log and not yet applied.
 #[derive(Debug)]
@@ -39,7 +41,8 @@ pub(super) struct Proposal {
 /// A validated write that has not been proposed yet.
 struct PendingWrite {
     responder: Responder,
-    owner: Principal,
+    /// `None` for a write of the cluster itself.
+    client: Option<Arc<ClientIdentity>>,
     command: Bytes,
     growth: Growth,
     grants: Vec<LeaseId>,
@@ -139,8 +142,14 @@ impl Node {
                     match self.check_command(&client, &command) {
                         Ok((growth, grants)) => {
                             self.growth.add(growth);
-                            let owner = client.principal;
-                            writes.push(PendingWrite { responder, owner, command, growth, grants });
+                            let client = Some(client);
+                            writes.push(PendingWrite {
+                                responder,
+                                client,
+                                command,
+                                growth,
+                                grants,
+                            });
                         }
                         Err(refusal) => {
                             self.outcomes.refused += 1;
@@ -233,9 +242,8 @@ impl Node {
         let writes = renewals.map(|(responder, id)| {
             let mut command = Vec::new();
             proto::encode(&Command::RenewLease { id }, &mut command);
-            let owner = Principal::CLUSTER;
-            let growth = Growth::default();
-            PendingWrite { responder, owner, command: command.into(), growth, grants: vec![id] }
+            let (command, growth) = (command.into(), Growth::default());
+            PendingWrite { responder, client: None, command, growth, grants: vec![id] }
         });
         writes.collect()
     }
@@ -267,25 +275,8 @@ impl Node {
         if own.is_empty() && writes.is_empty() {
             return;
         }
-        let entry_bytes =
-            |write: &PendingWrite| ENTRY_HEADER_BYTES + Principal::BYTES + write.command.len();
-        let bytes = writes.iter().map(entry_bytes).sum();
-        let mut builder =
-            BatchBuilder::with_capacity(self.raft.last_index().next(), writes.len(), bytes);
-        let mut sizes = Vec::with_capacity(writes.len() + own.len());
-        let mut push = |owner: Principal, command: &[u8]| {
-            let body = [&owner.to_bytes()[..], command];
-            builder.push_parts(term, EntryKind::Command, &body);
-            let bytes = Principal::BYTES + command.len();
-            sizes.push(u32::try_from(bytes).expect("a command is shorter than 4 GiB"));
-        };
-        for command in &own {
-            let mut encoded = Vec::new();
-            proto::encode(command, &mut encoded);
-            push(Principal::CLUSTER, &encoded);
-        }
-        writes.iter().for_each(|write| push(write.owner, &write.command));
-        let effects = self.step(Event::Propose(sizes), Some(builder.finish()), output);
+        let (sizes, batch) = self.encode_entries(&own, &writes, wall_ms);
+        let effects = self.step(Event::Propose(sizes), Some(batch), output);
         match effects.proposal.expect("a Propose event yields a result immediately") {
             Ok(first) => {
                 for command in &own {
@@ -314,6 +305,44 @@ impl Node {
                 self.refuse_writes(writes, &refusal);
             }
         }
+    }
+
+    /// Encodes the leader's own commands and the writes as entries. Also returns their sizes.
+    fn encode_entries(
+        &self,
+        own: &[Command<'_>],
+        writes: &[PendingWrite],
+        wall_ms: u64,
+    ) -> (Vec<u32>, Batch) {
+        let term = self.term();
+        let overhead = ENTRY_HEADER_BYTES + Principal::BYTES + STAMP_BYTES_ESTIMATE;
+        let bytes = writes.iter().map(|write| overhead + write.command.len()).sum();
+        let mut builder =
+            BatchBuilder::with_capacity(self.raft.last_index().next(), writes.len(), bytes);
+        let mut sizes = Vec::with_capacity(writes.len() + own.len());
+        let mut push = |owner: Principal, command: &[u8], stamp: &[u8]| {
+            let body = [&owner.to_bytes()[..], command, stamp];
+            builder.push_parts(term, EntryKind::Command, &body);
+            let bytes = Principal::BYTES + command.len() + stamp.len();
+            sizes.push(u32::try_from(bytes).expect("a command is shorter than 4 GiB"));
+        };
+        let mut stamper = self.stamper(own, wall_ms);
+        for command in own {
+            let mut encoded = Vec::new();
+            proto::encode(command, &mut encoded);
+            // An expiry follows any `RaiseLevel` in the batch, as the stamper requires.
+            let is_expiry = matches!(command, Command::ExpireLeases { .. });
+            push(Principal::CLUSTER, &encoded, if is_expiry { stamper.stamp(None) } else { &[] });
+        }
+        for PendingWrite { client, command, .. } in writes {
+            match client {
+                Some(client) => {
+                    push(client.principal, command, stamper.stamp(Some(client.author())))
+                }
+                None => push(Principal::CLUSTER, command, &[]),
+            }
+        }
+        (sizes, builder.finish())
     }
 
     fn refuse_writes(&mut self, writes: Vec<PendingWrite>, refusal: &Refusal) {
@@ -539,6 +568,8 @@ fn invalid(reason: &str) -> Refusal {
     Refusal::Invalid { reason: reason.to_owned() }
 }
 
+/// The space to reserve in a batch for the stamp of each entry.
+const STAMP_BYTES_ESTIMATE: usize = 32;
 /// How many times, on average, a transaction's comparisons and deletes may scan each key in the
 /// store. Without a limit, many overlapping ranges could stall every node.
 const VISITS_MAX: u64 = 4;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::author::Stamp;
 use super::command::{Level, Outcome};
 use super::handshake::TailWith;
 use super::inspect::{Finding, Pass, ReportFile};
@@ -89,6 +90,24 @@ pub struct Watch<'a> {
     pub previous: bool,
     /// The kinds of changes to report.
     pub kinds: ChangeKinds,
+}
+
+/// An option that may follow a [`Watch`] in its frame. A node that does not support feature level 9
+/// rejects such a frame as invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WatchOption {
+    /// Requests [`Reply::StampedChanges`] instead of [`Reply::Changes`].
+    Stamps,
+}
+
+/// Lists the changes to a key range that have not been compacted, newest revision first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History<'a> {
+    /// The keys whose changes to list.
+    #[serde(borrow)]
+    pub keys: KeyRange<'a>,
+    /// The maximum number of changes; `u64::MAX` for no limit.
+    pub limit: u64,
 }
 
 /// The kinds of changes that a watch reports.
@@ -399,6 +418,33 @@ pub enum Reply<'a> {
     /// The reply to [`Inspect::Report`](super::inspect::Inspect::Report) and
     /// [`Inspect::Metrics`](super::inspect::Inspect::Metrics).
     Report(Vec<ReportFile<'a>>),
+    /// Like [`Reply::Changes`], for a watch with [`WatchOption::Stamps`].
+    StampedChanges {
+        /// As in [`Reply::Changes`].
+        until: u64,
+        /// As in [`Reply::Changes`].
+        fragment: bool,
+        /// The changed keys and their values.
+        #[serde(borrow)]
+        changes: Vec<Change<'a>>,
+        /// The revisions of the changes whose stamp is known, ascending.
+        stamps: Vec<(u64, Stamp)>,
+    },
+    /// The next page of a [`History`], which may be empty. More frames follow.
+    History {
+        /// The changed keys and their values.
+        #[serde(borrow)]
+        changes: Vec<Change<'a>>,
+        /// The revisions of the changes whose stamp is known, ascending.
+        stamps: Vec<(u64, Stamp)>,
+    },
+    /// The last frame of a [`History`].
+    HistoryEnd {
+        /// The oldest revision that has not been compacted.
+        oldest: u64,
+        /// Whether the limit has cut off older changes.
+        more: bool,
+    },
 }
 
 /// Why a request was rejected. The variant determines how the client should react.

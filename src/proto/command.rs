@@ -4,14 +4,16 @@
 //! |---|---|---|
 //! | 0 | 8 | owner ([`Principal`]), little-endian |
 //! | 8 | | command, in postcard: exactly the bytes of the client's `Write` frame |
+//! | | | optional since feature level 9: an [`EntryStamp`], in postcard |
 //!
-//! The leader sets the owner from the client's certificate, or from the client identity in a
-//! forwarded write. It is never taken from the command.
+//! The leader sets the owner and the stamp from the client's certificate, or from the client
+//! identity in a forwarded write. They are never taken from the command.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::author::{AUTHOR_BYTES_MAX, EntryStamp};
 use super::lease::LeaseId;
 use super::migration::{MigrationOp, MigrationRefusal, Runner};
 use super::txn::Txn;
@@ -35,20 +37,37 @@ impl Principal {
     }
 }
 
-/// Decodes the owner and command of an entry's body. Every reader of the log uses this function.
+/// Decodes the owner and command of an entry's body.
+///
+/// # Errors
+/// As [`decode_stamped_entry`].
+pub fn decode_entry(body: &[u8]) -> Result<(Principal, Command<'_>), Malformed> {
+    decode_stamped_entry(body).map(|(owner, command, _)| (owner, command))
+}
+
+/// Decodes the owner, command and stamp of an entry's body. Every reader of the log uses this
+/// function.
 ///
 /// # Errors
 /// [`Malformed`] if the body cannot be decoded, or if an internal command is not owned by the
 /// cluster.
-pub fn decode_entry(body: &[u8]) -> Result<(Principal, Command<'_>), Malformed> {
+pub fn decode_stamped_entry(
+    body: &[u8],
+) -> Result<(Principal, Command<'_>, Option<EntryStamp<'_>>), Malformed> {
     let (owner, command) =
         body.split_first_chunk::<{ Principal::BYTES }>().ok_or(Malformed("owner"))?;
     let owner = Principal(u64::from_le_bytes(*owner));
-    let command: Command<'_> = decode(command, "command")?;
+    let (command, rest) =
+        postcard::take_from_bytes::<Command<'_>>(command).map_err(|_| Malformed("command"))?;
     if command.is_internal() && owner != Principal::CLUSTER {
         return Err(Malformed("command owner"));
     }
-    Ok((owner, command))
+    let stamp: Option<EntryStamp<'_>> =
+        if rest.is_empty() { None } else { Some(decode(rest, "entry stamp")?) };
+    if stamp.and_then(|stamp| stamp.author).is_some_and(|author| author.len() > AUTHOR_BYTES_MAX) {
+        return Err(Malformed("entry stamp"));
+    }
+    Ok((owner, command, stamp))
 }
 
 /// A cluster's feature level, which determines the commands allowed in its log and the sections in

@@ -114,6 +114,8 @@ pub enum FrameKind {
     StartRequest = 40,
     /// [`super::peer::StartResponse`].
     StartResponse = 41,
+    /// [`super::client::History`], on its own stream. Many [`FrameKind::Reply`] frames follow.
+    History = 42,
 }
 
 impl FrameKind {

@@ -37,6 +37,8 @@ pub const LABELS: Level = Level(8);
 pub const BACKUPS: Level = Level(8);
 /// The first level with a replicated audit log.
 pub const AUDIT: Level = Level(9);
+/// The first level at which log entries and snapshots record the author and time of each revision.
+pub const AUTHORS: Level = Level(9);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 //! - [`frame`]: `u32 len | u8 kind | u8 flags | u64 request_id | body`, little-endian, on every
 //!   stream.
 //! - [`command`]: replicated commands. A log entry is an owner followed by the exact bytes of a
-//!   client's `Write` frame.
+//!   client's `Write` frame, and by its time and [`author`].
 //! - [`txn`]: transactions; [`lease`]: leases; [`range`]: key ranges; [`select`]: range reads;
 //!   [`users`]: users and roles; [`queue`]: the key layout of locks and elections.
 //! - [`client`]: requests and replies between clients and nodes; [`status`]: the status reply;
@@ -25,6 +25,7 @@
 
 pub mod address;
 pub mod audit;
+pub mod author;
 pub mod backup;
 pub mod certificates;
 pub mod client;

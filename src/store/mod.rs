@@ -42,10 +42,13 @@ pub use self::image::repair::SnapshotRepair;
 pub use self::image::snapshot;
 use self::keys::arena::Arena;
 pub use self::keys::changes::{Change, Changes};
+pub use self::keys::key_history::HistoryCursor;
 use self::keys::keyspace::Keyspace;
 pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
+use self::keys::stamps::RawStamp;
 use self::keys::tree::Tree;
 pub use self::state::audit::{AuditLog, Recovery};
+use self::state::authors::{FrozenStamps, LastStamp};
 use self::state::history::History;
 pub use self::state::import::{Import, ImportError};
 use self::state::leases::Leases;
@@ -58,6 +61,7 @@ use self::state::session::{Sessions, WriteId};
 pub use self::state::txn::{StepResult, StepView, TxnOutcome, TxnPath};
 pub use self::state::users::{User, Users};
 use self::state::write::WriteContext;
+use crate::proto::author::EntryStamp;
 use crate::proto::command::{Command, Level, Outcome, Principal, Revision};
 use crate::proto::lease::LeaseId;
 use crate::proto::level;
@@ -98,6 +102,7 @@ pub struct Store {
     leases: Leases,
     users: Arc<Users>,
     history: History,
+    last_stamp: LastStamp,
     level: Level,
     /// The index of the last log entry that was applied or skipped.
     applied: Index,
@@ -125,6 +130,7 @@ impl Store {
             leases: Leases::default(),
             users: Arc::default(),
             history,
+            last_stamp: LastStamp::default(),
             level: Level::FIRST,
             applied: Index(0),
             revision,
@@ -136,12 +142,23 @@ impl Store {
         })
     }
 
+    /// Like [`Store::apply_stamped`], for an entry without a stamp.
+    pub fn apply(&mut self, index: Index, owner: Principal, command: &Command<'_>) -> Outcome {
+        self.apply_stamped(index, owner, command, None)
+    }
+
     /// Applies the log entry at `index`, whose command was submitted by `owner`.
     ///
     /// # Panics
     /// If `index` is not above [`Store::applied_index`], or the arena is exhausted (see
     /// [`Store::capacity`]).
-    pub fn apply(&mut self, index: Index, owner: Principal, command: &Command<'_>) -> Outcome {
+    pub fn apply_stamped(
+        &mut self,
+        index: Index,
+        owner: Principal,
+        command: &Command<'_>,
+        stamp: Option<EntryStamp<'_>>,
+    ) -> Outcome {
         assert!(index > self.applied, "entry {index} is not after applied index {}", self.applied);
         let mut writing = WriteContext {
             space: &mut self.space,
@@ -149,6 +166,7 @@ impl Store {
             users: &mut self.users,
             history: &mut self.history,
             revision: &mut self.revision,
+            stamp: self.last_stamp.resolve(stamp),
         };
         let outcome = match *command {
             Command::Clock { now_ms } => {
@@ -168,7 +186,7 @@ impl Store {
                 Outcome::Done
             }
             Command::ExpireLeases { ref ids } => {
-                ids.iter().for_each(|&id| _ = writing.remove_lease(id));
+                ids.iter().for_each(|&id| writing.expire_lease(id));
                 Outcome::Done
             }
             Command::CheckpointLeases { ref left_ms } => {
@@ -199,6 +217,7 @@ impl Store {
             }
         };
         self.state_hash = state::state_hash::next(self.state_hash, index, owner, command, outcome);
+        self.state_hash = stamp.into_iter().fold(self.state_hash, state::state_hash::with_stamp);
         self.applied = index;
         outcome
     }
@@ -232,6 +251,9 @@ impl Store {
 
     /// Raises the current revision to `to` without changing any key.
     pub fn skip_revisions(&mut self, to: Revision) {
+        if to > self.revision {
+            self.space.stamps.record(self.revision.next(), RawStamp::default());
+        }
         self.revision = self.revision.max(to);
         self.space.publish(self.revision);
     }
@@ -352,8 +374,8 @@ impl Store {
         self.leases.take_changed()
     }
 
-    /// An upper bound on the memory outside the arenas: sessions, cached outcomes, leases and the
-    /// audit log.
+    /// An upper bound on the memory outside the arenas: sessions, cached outcomes, leases, the
+    /// audit log, and the stamps of the revisions.
     pub fn metadata_bytes(&self) -> u64 {
         let staged = self.users.migration.as_ref().map_or(0, Migration::staged_bytes);
         self.sessions.bytes()
@@ -361,6 +383,11 @@ impl Store {
             + self.leases.bytes()
             + staged
             + self.users.audit.bytes()
+            + self.space.stamps.bytes()
+    }
+
+    fn freeze_stamps(&self) -> FrozenStamps {
+        FrozenStamps::new(&self.last_stamp, &self.space.stamps)
     }
 
     /// The number and size of the sessions after a round trip through the snapshot encoding.
@@ -380,8 +407,9 @@ impl Store {
     /// The size that counts against `store_max`: the memory in use, plus the memory set aside so
     /// that deleting every key always fits, even during a checkpoint.
     pub fn counted_bytes(&self) -> u64 {
-        // A checkpoint encodes the leases, and a write copies a lease that a checkpoint shares.
-        let reserved = self.keys() * DELETION_BYTES + self.leases.bytes();
+        // A checkpoint encodes the leases and stamps, and a write copies a lease that it shares.
+        let reserved =
+            self.keys() * DELETION_BYTES + self.leases.bytes() + self.space.stamps.bytes();
         self.bytes() + self.metadata_bytes() + reserved
     }
 

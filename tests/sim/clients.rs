@@ -400,7 +400,7 @@ pub(crate) fn encoded(number: usize, command: &Command<'_>) -> RequestBody {
 }
 
 pub(crate) fn identity(number: usize) -> std::sync::Arc<quicraft::node::ClientIdentity> {
-    quicraft::node::ClientIdentity::unrestricted(Principal(number as u64 + 1))
+    crate::authors::identity(Principal(number as u64 + 1))
 }
 
 /// The number of attempts after which a client may give up.

@@ -36,7 +36,7 @@ impl World {
                 self.oracle.check_content(host.id, &process.node)?;
             }
         }
-        Ok(())
+        (0..self.hosts.len()).try_for_each(|at| self.check_all_stamps(at))
     }
 
     /// Runs until the cluster has settled and all leases with a TTL of at most `ttl_s` have

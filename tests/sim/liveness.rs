@@ -9,10 +9,10 @@
 //! - No node holds more data than its store limit allows, plus one value.
 //! - A running leader keeps its term, unless its disk is full or another node's disk is faster.
 
-use quicraft::node::{ClientIdentity, Node, RequestBody, Response};
+use quicraft::node::{Node, RequestBody, Response};
 use quicraft::proto;
 use quicraft::proto::client::Refusal;
-use quicraft::proto::command::{Command, Op, Principal};
+use quicraft::proto::command::{Command, Op};
 use quicraft::raft::{NodeId, Term};
 
 use crate::host::Host;
@@ -258,10 +258,8 @@ impl World {
             &Command::WriteOnce { id, since_index: self.oracle.committed(), op },
             &mut bytes,
         );
-        let body = RequestBody::Write {
-            client: ClientIdentity::unrestricted(Principal(1)),
-            command: bytes.into(),
-        };
+        let body =
+            RequestBody::Write { client: crate::clients::identity(0), command: bytes.into() };
         self.hosts[leader].process.as_mut().expect("the leader runs").submit(PROBE, id, body);
         self.wake(leader, 0);
         false

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId};
 use quicraft::proto::limits::ONCE_RETENTION_MS;
 
+use crate::authors::Cause;
 use crate::coverage::Coverage;
 use crate::state::{Committed, State};
 use crate::steps::StepOutput;
@@ -25,6 +26,8 @@ pub(crate) struct Written {
 #[derive(Default)]
 pub(crate) struct Model {
     pub(crate) state: State,
+    /// The log index and cause of each revision, starting with revision 2.
+    pub(crate) causes: Vec<(u64, Cause)>,
     sessions: BTreeMap<u64, BTreeMap<u64, Written>>,
     floors: BTreeMap<u64, u64>,
     owners: BTreeMap<u64, Principal>,
@@ -54,6 +57,7 @@ impl Model {
             Command::ExpireLeases { ids } => {
                 for id in ids {
                     self.state.end_lease(by, *id);
+                    self.attribute(index, Cause::Expiry(*id));
                 }
             }
             Command::RaiseLevel { .. }
@@ -72,6 +76,7 @@ impl Model {
                 assert!(is_new, "the write {id:016x} is applied twice, now at {index}");
                 self.once.insert(*id, (index, self.time_ms));
                 self.write(by, (*id, 0), op, coverage);
+                self.attribute(index, Cause::Client(owner));
             }
             Command::CloseSession(session) if is_foreign(session) => {
                 coverage.count("session: non-owner's close ignored");
@@ -98,6 +103,7 @@ impl Model {
                     return;
                 }
                 self.write(by, (session.0, *seq), op, coverage);
+                self.attribute(index, Cause::Client(owner));
             }
         }
     }
@@ -118,6 +124,11 @@ impl Model {
         let Committed { index, moment } = by;
         let written = Written { index, revision, moment, outcome, results };
         self.sessions.entry(session).or_default().insert(seq, written);
+    }
+
+    /// Records the cause of the newest revision, if the entry at `index` has just created it.
+    fn attribute(&mut self, index: u64, cause: Cause) {
+        self.causes.resize(self.state.newest() as usize - 1, (index, cause));
     }
 
     fn pass_time(&mut self, now_ms: u64) {

@@ -10,6 +10,7 @@ use quicraft::proto::command::{Command, decode_entry};
 use quicraft::proto::range::KeyRange;
 use quicraft::raft::{EntryKind, Index, Membership, NodeId, RoleKind, Term};
 
+use crate::authors::ProposalTimes;
 use crate::clients::Now;
 use crate::clock::{LogClock, NodeClockState};
 use crate::coverage::Coverage;
@@ -38,6 +39,7 @@ pub(crate) struct Oracle {
     states: HashMap<u64, u64>,
     pub(crate) model: Model,
     pub(crate) clock: LogClock,
+    pub(crate) proposal_times: ProposalTimes,
     pub(crate) lifetimes: Lifetimes,
     pub(crate) level: LogLevel,
     pub(crate) revocations: crate::revocation::RevocationLog,
@@ -50,6 +52,8 @@ pub(crate) struct Oracle {
 pub(crate) struct NodeProgress {
     commit: u64,
     applied: u64,
+    /// The revision up to which the stamps have been checked.
+    stamped: u64,
     role: Option<(Term, RoleKind)>,
     /// The limit on the node's uncommitted bytes after the current turn.
     pub(crate) uncommitted_max: u64,
@@ -65,6 +69,11 @@ impl Oracle {
     /// The number of committed entries.
     pub(crate) fn committed(&self) -> u64 {
         self.terms.len() as u64
+    }
+
+    /// The term of a committed entry.
+    pub(crate) fn term_at(&self, index: u64) -> Term {
+        self.terms[index as usize - 1]
     }
 
     /// The latest committed membership.
@@ -142,6 +151,7 @@ impl Oracle {
                 None => {}
             }
         }
+        self.check_new_stamps(node, seen, coverage).map_err(|it| format!("n{}: {it}", at + 1))?;
         let role = (hard.term, core.role());
         if seen.role != Some(role) {
             seen.role = Some(role);
@@ -150,6 +160,22 @@ impl Oracle {
             }
         }
         Ok(())
+    }
+
+    /// Checks all retained stamps after a restart, and then those of every few new revisions.
+    fn check_new_stamps(
+        &self,
+        node: &Node,
+        seen: &mut NodeProgress,
+        coverage: &mut Coverage,
+    ) -> Result<(), Violation> {
+        let reader = node.reader();
+        let newest = reader.latest().0;
+        if seen.stamped > 0 && newest < seen.stamped + 4 {
+            return Ok(());
+        }
+        let first = std::mem::replace(&mut seen.stamped, newest) + 1;
+        self.check_stamps(&reader, first..=newest, coverage)
     }
 
     /// Checks election safety and leader completeness (Raft 5.4.3).

@@ -112,5 +112,5 @@ fn owner() -> CertificateOwner {
 }
 
 /// The principal of certificate 0. All other clients have lower ones.
-const FIRST_CERTIFICATE: u64 = 1 << 32;
+pub(crate) const FIRST_CERTIFICATE: u64 = 1 << 32;
 const ADMINISTRATOR: Principal = Principal(FIRST_CERTIFICATE - 1);

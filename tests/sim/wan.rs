@@ -8,7 +8,7 @@
 
 use quicraft::node::{RequestBody, Response};
 use quicraft::proto;
-use quicraft::proto::command::{Command, Op, Outcome, Principal, SessionId};
+use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 
 use crate::options::{Disk, Net, Options, Protocol, Tuning};
 use crate::oracle::Violation;
@@ -231,10 +231,7 @@ fn burst(world: &mut World, node: usize, session: SessionId) -> Result<u64, Viol
 fn write(command: &Command<'_>) -> RequestBody {
     let mut bytes = Vec::new();
     proto::encode(command, &mut bytes);
-    RequestBody::Write {
-        client: quicraft::node::ClientIdentity::unrestricted(Principal(1)),
-        command: bytes.into(),
-    }
+    RequestBody::Write { client: crate::clients::identity(0), command: bytes.into() }
 }
 
 fn put(session: SessionId, seq: u64) -> RequestBody {

@@ -239,7 +239,9 @@ impl World {
         process.start_turn(wall_ms, now_ms, self.options.protocol.uncommitted_bytes_max);
         let mut output = Output::default();
         let has_ticked = process.input.ticks > 0;
+        let last_index = process.node.core().last_index();
         process.node.step_in(&mut process.input, &mut output);
+        self.oracle.proposal_times.record(&process.node, last_index, wall_ms);
         process.work.append(&mut output.log_work);
         let messages = std::mem::take(&mut output.messages);
         let send_snapshots = std::mem::take(&mut output.send_snapshots);

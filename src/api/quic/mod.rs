@@ -11,6 +11,7 @@
 
 mod clients;
 mod gets;
+mod history;
 mod inspect;
 mod requests;
 mod rows;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::gets::Gets;
 use super::streams::{Stream, code_label, op_label};
-use super::{inspect, scan, snapshot, txn, watch};
+use super::{history, inspect, scan, snapshot, txn, watch};
 use crate::auth::{Access, Verb};
 use crate::metrics::{Op, RequestResult};
 use crate::node::{Request, RequestBody};
@@ -170,7 +170,7 @@ impl Dispatcher {
                 let request = decode(&frame, "inspect request")?;
                 inspect::respond(number, request, stream)?;
             }
-            FrameKind::Scan | FrameKind::Watch | FrameKind::GetSnapshot => {
+            FrameKind::Scan | FrameKind::History | FrameKind::Watch | FrameKind::GetSnapshot => {
                 start_streaming(frame, stream)?;
             }
             FrameKind::Manage => {
@@ -224,6 +224,7 @@ fn start_streaming(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
     match frame.kind {
         // Copy the body, so that the scan does not keep a network buffer alive.
         FrameKind::Scan => task::spawn(scan::run(number, frame.body.to_vec(), stream)),
+        FrameKind::History => task::spawn(history::run(number, frame.body.to_vec(), stream)),
         FrameKind::Watch => task::spawn(watch::run(frame, stream)),
         _ => task::spawn(snapshot::run(number, stream)),
     };

@@ -467,7 +467,7 @@ fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
 pub(super) fn op_label(kind: FrameKind) -> Op {
     match kind {
         FrameKind::Get => Op::Get,
-        FrameKind::Scan => Op::Scan,
+        FrameKind::Scan | FrameKind::History => Op::Scan,
         FrameKind::Transact | FrameKind::TransactAnywhere | FrameKind::Query => Op::Transaction,
         FrameKind::Watch => Op::Watch,
         FrameKind::GetSnapshot => Op::Snapshot,

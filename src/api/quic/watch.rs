@@ -9,17 +9,16 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::gets::reply;
 use super::rows;
 use super::streams::Stream;
 use crate::api::subscription::Subscription;
 use crate::metrics::Op;
 use crate::proto;
-use crate::proto::client::{Change, Refusal, Reply, Row, Watch};
+use crate::proto::client::{Change, Refusal, Reply, Row, Watch, WatchOption};
 use crate::proto::command::Revision;
 use crate::proto::frame::Frame;
 use crate::proto::limits::VALUE_BYTES_CEILING;
-use crate::store;
+use crate::store::{self, Reader};
 use crate::watch::ChangeBatch;
 
 /// Reports changes until the client or the node cancels the watch.
@@ -37,10 +36,9 @@ pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
 async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
     let number = frame.request_id;
     let service = &stream.service;
-    let (mut subscription, previous) = {
-        let watch: Watch<'_> = proto::decode(&frame.body, "watch")
-            .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
-        (Subscription::start(service, &stream.caller, &watch).await?, watch.previous)
+    let (mut subscription, previous, has_stamps) = {
+        let (watch, has_stamps) = decode(&frame.body)?;
+        (Subscription::start(service, &stream.caller, &watch).await?, watch.previous, has_stamps)
     };
     drop(frame);
     let _permit = stream.limits.take();
@@ -53,7 +51,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
             break;
         }
         let permit = service.watch_permit().await;
-        subscription.read(service, |batch| {
+        subscription.read(service, |batch, reader| {
             let is_time = !batch.more && last.elapsed() >= PROGRESS_INTERVAL;
             let has_changes = !batch.changes.is_empty() || batch.ends_fragments;
             if is_time || has_changes {
@@ -61,8 +59,8 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
             }
             if has_changes || is_time && batch.until > reported {
                 reported = batch.until;
-                is_open =
-                    stream.push(|buffer| encode_changes(buffer, number, batch, previous)).is_ok();
+                let changes = changes_reply(batch, previous, has_stamps.then_some(reader));
+                is_open = stream.reply(number, &changes).is_ok();
             }
         })?;
         permit.end().await;
@@ -79,15 +77,28 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Appends a reply with these changes.
-fn encode_changes(buffer: &mut Vec<u8>, number: u64, batch: &ChangeBatch<'_>, previous: bool) {
-    let changes = batch.changes.iter().map(|found| change(found, previous)).collect();
-    let until = batch.until.0;
-    let is_partial = batch.is_fragment;
-    reply(buffer, number, &Reply::Changes { until, fragment: is_partial, changes });
+/// Decodes a watch request, and whether it asks for stamps.
+fn decode(body: &[u8]) -> Result<(Watch<'_>, bool), Refusal> {
+    let stamped = proto::decode(body, "watch").map(|(watch, WatchOption::Stamps)| (watch, true));
+    let decoded = stamped.or_else(|_| proto::decode(body, "watch").map(|watch| (watch, false)));
+    decoded.map_err(|error| Refusal::Invalid { reason: error.to_string() })
 }
 
-fn change<'a>(change: &store::Change<'a>, previous: bool) -> Change<'a> {
+/// The reply with these changes. It includes their stamps if there is a reader for them.
+fn changes_reply<'a>(
+    batch: &ChangeBatch<'a>,
+    previous: bool,
+    stamps: Option<&Reader>,
+) -> Reply<'a> {
+    let changes = batch.changes.iter().map(|found| change(found, previous)).collect();
+    let (until, fragment) = (batch.until.0, batch.is_fragment);
+    let Some(reader) = stamps else { return Reply::Changes { until, fragment, changes } };
+    let stamps = reader.stamps(batch.changes.iter().map(store::Change::revision));
+    Reply::StampedChanges { until, fragment, changes, stamps }
+}
+
+/// Converts a change to its wire type, with the previous value if `previous` is set.
+pub(super) fn change<'a>(change: &store::Change<'a>, previous: bool) -> Change<'a> {
     let key = change.key();
     let row =
         |found: store::Versioned<'a>| Row { key, value: found.value, meta: rows::meta(&found) };

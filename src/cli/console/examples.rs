@@ -63,6 +63,8 @@ const EXAMPLES: &[&str] = &[
     "quicraft migrate status",
     "quicraft migrate detach --yes  # only if etcd is lost",
     "quicraft compact 1000",
+    "quicraft history user/1  # who changed or deleted the key, and when",
+    "quicraft history --prefix user/ --limit 20 -o json",
     "quicraft undelete --prefix user/ --at 10m  # as of 10 minutes ago; asks first",
     "quicraft undelete --prefix user/ --at 2026-01-31T12:00:00Z --yes",
     "quicraft status",

@@ -9,7 +9,10 @@ use clap::builder::StyledStr;
 const GROUPS: &[(&str, &[&str])] = &[
     (
         "Keys",
-        &["put", "get", "del", "append", "scan", "txn", "watch", "undelete", "compact", "shell"],
+        &[
+            "put", "get", "del", "append", "scan", "txn", "watch", "history", "undelete",
+            "compact", "shell",
+        ],
     ),
     ("Coordination", &["lease", "lock", "elect"]),
     ("Cluster", &["cluster", "node", "etcd", "member", "transfer"]),

@@ -27,12 +27,14 @@ use tokio::net::unix::pipe::Sender;
 use tokio::time::sleep;
 
 use super::scan::{json_row, named_keys, push_value};
+use crate::backup::format_time;
 use crate::cli::console::{
     ChildCommand, Failure, Output, Result, Signals, Writer, eprint_line, json_bytes, json_value,
     push_field,
 };
 use crate::client::{Change, Client, Error, Value, Watch, WatchStream};
 use crate::config::REVISION;
+use crate::proto::author::Author;
 
 /// Arguments of `quicraft watch`.
 #[derive(Clone, Debug, Args)]
@@ -71,6 +73,8 @@ pub(crate) async fn run(args: WatchArgs, client: &Client, output: &Output) -> Re
     let watch = client.watch(keys).fill_gaps();
     let watch = if args.present { watch.with_current() } else { watch };
     let watch = if args.prev { watch.previous() } else { watch };
+    let has_stamps = output.is_json() && args.command.is_empty();
+    let watch = if has_stamps { watch.stamps() } else { watch };
     let watch = args.rev.into_iter().fold(watch, Watch::since);
     let mut changes = tokio::select! {
         started = watch.start() => started?,
@@ -170,12 +174,22 @@ fn write_change(line: &mut Vec<u8>, change: &Change, prev: bool, output: &Output
     line.push(b'\n');
 }
 
-fn json_change(change: &Change, prev: bool) -> Json {
+/// A change as JSON. The fields for its author and time are null if they are unknown.
+pub(super) fn json_change(change: &Change, prev: bool) -> Json {
     let mut json = match &change.now {
         Some(row) => json_row(row),
         None => json!({"key": json_bytes(&change.key), "revision": change.revision}),
     };
     json["kind"] = kind(change).into();
+    let stamp = change.stamp.as_deref();
+    let author = stamp.map(|stamp| &stamp.author);
+    json["time"] = stamp.and_then(|stamp| stamp.time_ms).map(format_time).into();
+    json["author"] = author.map(ToString::to_string).into();
+    json["client"] = author.and_then(Author::client).into();
+    json["user"] = author.and_then(Author::user).into();
+    if let Some(Author::LeaseExpiry(id)) = author {
+        json["expired_lease"] = id.to_string().into();
+    }
     if prev {
         let before = change.before.clone().map(Value::from);
         json["previous"] = before.as_ref().map(json_value).into();
@@ -183,7 +197,7 @@ fn json_change(change: &Change, prev: bool) -> Json {
     json
 }
 
-fn kind(change: &Change) -> &'static str {
+pub(super) fn kind(change: &Change) -> &'static str {
     if change.now.is_some() { "put" } else { "del" }
 }
 
@@ -289,7 +303,13 @@ mod tests {
             version: 2,
             lease: LeaseId::NONE,
         };
-        Change { key: "a\n".into(), revision: 7, now: now.map(row), before: before.map(row) }
+        Change {
+            key: "a\n".into(),
+            revision: 7,
+            now: now.map(row),
+            before: before.map(row),
+            stamp: None,
+        }
     }
 
     #[test]
@@ -311,7 +331,8 @@ mod tests {
         assert_eq!((&json["kind"], &json["value"]), (&"put".into(), &"x\t".into()));
         assert_eq!(json["previous"], json!({"value": "y", "revision": 7}));
         let json: Json = serde_json::from_str(&written(&change(None, None), Format::Json)).unwrap();
-        let gone = json!({"key": "a\n", "kind": "del", "revision": 7, "previous": null});
+        let gone = json!({"key": "a\n", "kind": "del", "revision": 7, "previous": null,
+            "time": null, "author": null, "client": null, "user": null});
         assert_eq!(json, gone);
     }
 

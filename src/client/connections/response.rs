@@ -76,6 +76,15 @@ pub(in crate::client) enum Response {
         has_more: bool,
         changes: Vec<Change>,
     },
+    /// One page of a history request.
+    #[cfg(feature = "server")]
+    History(Vec<Change>),
+    /// The last reply to a history request; see [`Reply::HistoryEnd`].
+    #[cfg(feature = "server")]
+    HistoryEnd {
+        oldest: u64,
+        more: bool,
+    },
     /// The results of a node's health checks.
     Health(Vec<Finding>),
     /// A join token, or a token for the node's HTTP port.
@@ -143,6 +152,18 @@ impl Response {
                     changes.iter().map(|change| Change::from_wire(body, change)).collect();
                 Response::Changes { until, has_more, changes }
             }
+            Reply::StampedChanges { until, fragment: has_more, changes, stamps } => {
+                let changes = Change::with_stamps(body, &changes, stamps);
+                Response::Changes { until, has_more, changes }
+            }
+            #[cfg(feature = "server")]
+            Reply::History { changes, stamps } => {
+                Response::History(Change::with_stamps(body, &changes, stamps))
+            }
+            #[cfg(feature = "server")]
+            Reply::HistoryEnd { oldest, more } => Response::HistoryEnd { oldest, more },
+            #[cfg(not(feature = "server"))]
+            Reply::History { .. } | Reply::HistoryEnd { .. } => return Err(Malformed("reply")),
             Reply::Health(checks) => Response::Health(checks),
             Reply::Pass(pass) => Response::Pass(pass),
             Reply::Report(files) => {

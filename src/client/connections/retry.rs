@@ -151,7 +151,10 @@ async fn send(
 ) -> Result<NodeResponse, Failure> {
     let is_sent = &mut attempts.in_flight;
     let node_id = link.node_id();
-    let is_long = matches!(kind, FrameKind::Scan | FrameKind::GetSnapshot | FrameKind::Watch);
+    let is_long = matches!(
+        kind,
+        FrameKind::Scan | FrameKind::History | FrameKind::GetSnapshot | FrameKind::Watch
+    );
     let mut is_found = false;
     if !is_long && request.bytes <= LARGE_BYTES {
         let frame = link.call(kind, request.encode, is_sent).await?;

@@ -2,9 +2,13 @@
 //!
 //! Keys and values are not copied: they share the buffer of the frame in which they arrived.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::client::{LeaseId, Revision};
+use crate::proto::author::Stamp;
 use crate::proto::client::{Change as WireChange, Meta, Row as WireRow};
 
 /// A value that was read.
@@ -75,6 +79,8 @@ pub struct Change {
     pub now: Option<Row>,
     /// The previous value, if the watch requested it, it existed, and it has not been compacted.
     pub before: Option<Row>,
+    /// The author and time of the revision, if they were requested and are known.
+    pub(crate) stamp: Option<Arc<Stamp>>,
 }
 
 impl Change {
@@ -83,7 +89,28 @@ impl Change {
         let own = |row: &Option<WireRow<'_>>| row.as_ref().map(|row| owned_row(body, row));
         let now = own(&change.now);
         let before = own(&change.before);
-        Change { key: body.slice_ref(change.key), revision: change.revision, now, before }
+        Change {
+            key: body.slice_ref(change.key),
+            revision: change.revision,
+            now,
+            before,
+            stamp: None,
+        }
+    }
+
+    /// Converts changes from their wire format, and attaches the stamps of their revisions.
+    pub(in crate::client) fn with_stamps(
+        body: &Bytes,
+        changes: &[WireChange<'_>],
+        stamps: Vec<(u64, Stamp)>,
+    ) -> Vec<Change> {
+        let stamps: BTreeMap<_, _> =
+            stamps.into_iter().map(|(revision, stamp)| (revision, Arc::new(stamp))).collect();
+        let own = |change: &WireChange<'_>| Change {
+            stamp: stamps.get(&change.revision).cloned(),
+            ..Change::from_wire(body, change)
+        };
+        changes.iter().map(own).collect()
     }
 }
 

@@ -1,5 +1,7 @@
 //! Reads, writes and watches, with one module per kind of request.
 
+#[cfg(feature = "server")]
+pub(super) mod history;
 pub(super) mod leases;
 pub(super) mod pending_read;
 pub(super) mod scan;

@@ -54,6 +54,8 @@ pub struct Watch {
     /// Whether the watch first reports the current values.
     sends_initial: bool,
     fills_gaps: bool,
+    /// Whether to request the author and time of each change.
+    has_stamps: bool,
 }
 
 impl Client {
@@ -68,6 +70,7 @@ impl Client {
             to: Target::Leader,
             sends_initial: false,
             fills_gaps: false,
+            has_stamps: false,
         }
     }
 }
@@ -110,6 +113,13 @@ impl Watch {
     /// Includes the previous value in each change.
     pub fn previous(mut self) -> Watch {
         self.previous = true;
+        self
+    }
+
+    /// Includes the author and time in each change, if the node's version supports that.
+    #[cfg(feature = "server")]
+    pub(crate) fn stamps(mut self) -> Watch {
+        self.has_stamps = true;
         self
     }
 

@@ -71,7 +71,7 @@ fn read(
         let (index, decoded) = decode_for_store(meta, body, &settings.levels);
         match decoded {
             _ if index > last => break,
-            DecodedEntry::Command(owner, command) => each(Some((owner, &command))),
+            DecodedEntry::Command(owner, command, _) => each(Some((owner, &command))),
             DecodedEntry::Nothing => each(None),
             DecodedEntry::Raised(_) | DecodedEntry::Unknown => return None,
         }

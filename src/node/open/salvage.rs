@@ -125,8 +125,10 @@ fn replay(
         }
         let (index, decoded) = decode_for_store(meta, body, &Levels::OWN);
         match decoded {
-            DecodedEntry::Command(_, command) if !is_known(&command) => return Ok(()),
-            DecodedEntry::Command(owner, command) => _ = store.apply(index, owner, &command),
+            DecodedEntry::Command(_, command, _) if !is_known(&command) => return Ok(()),
+            DecodedEntry::Command(owner, command, stamp) => {
+                store.apply_stamped(index, owner, &command, stamp);
+            }
             DecodedEntry::Nothing => store.advance(index),
             DecodedEntry::Raised(needed) => {
                 let path = dir.to_owned();

@@ -75,7 +75,10 @@ fn golden(kind: FrameKind) -> String {
         | FrameKind::TransactAnywhere => frames::<Command<'_>>(kind),
         FrameKind::Query => frames::<Query<'_>>(kind),
         FrameKind::Lease => frames::<LeaseRequest>(kind),
-        FrameKind::Watch => frames::<Watch<'_>>(kind),
+        FrameKind::Watch => {
+            frames::<Watch<'_>>(kind) + &frames::<(Watch<'_>, super::client::WatchOption)>(kind)
+        }
+        FrameKind::History => frames::<super::client::History<'_>>(kind),
         FrameKind::Get => frames::<Get<'_>>(kind),
         FrameKind::Scan => frames::<Scan<'_>>(kind),
         FrameKind::Status | FrameKind::GetSnapshot | FrameKind::GetMembers => {

@@ -18,6 +18,7 @@ use crate::proto::command::{Level, Revision};
 use crate::raft::Index;
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::frozen::FrozenKeys;
+use crate::store::state::authors::FrozenStamps;
 use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
 use crate::store::state::once::DedupTable;
@@ -32,6 +33,7 @@ pub struct Checkpoint {
     leases: Leases,
     users: Arc<Users>,
     history: History,
+    stamps: FrozenStamps,
     level: Level,
     applied: Index,
     revision: Revision,
@@ -57,6 +59,7 @@ impl Store {
             leases: self.leases.clone(),
             users: Arc::clone(&self.users),
             history: self.history.clone(),
+            stamps: self.freeze_stamps(),
             level: self.level,
             applied: self.applied,
             revision: self.revision,
@@ -99,6 +102,7 @@ impl Checkpoint {
         assert_eq!(meta.index, self.applied, "the metadata matches the checkpoint's index");
         let Checkpoint { sessions, once, leases, users, history, level, .. } = &self;
         let mut small = content::state(*level, sessions, once, leases, users, history);
+        small.extend(self.stamps.encode().map(|section| (Tag::STAMPS, section)));
         if self.retained_from > history.oldest() {
             small.push((Tag::RETAINED, content::encode(&self.retained_from.0)));
         }
@@ -111,7 +115,9 @@ impl Checkpoint {
             sections: Vec::new(),
             has_files: false,
         };
-        let Checkpoint { frozen, level, chunk_bytes, verify_all, .. } = self;
+        let Checkpoint { frozen, level, chunk_bytes, verify_all, stamps, .. } = self;
+        // Let a history compaction free the chunks while the snapshot is written.
+        drop(stamps);
         Image { header, small, frozen, level, chunk_bytes, verify_all }.write(
             dir,
             pace,

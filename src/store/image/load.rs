@@ -20,6 +20,7 @@ use crate::store::keys::extents::{Extent, Extents};
 use crate::store::keys::keyspace::{Keyspace, NewShard};
 use crate::store::keys::skiplist;
 use crate::store::keys::tree::Tree;
+use crate::store::state::authors::{self, LastStamp};
 use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
 use crate::store::state::once::DedupTable;
@@ -309,6 +310,10 @@ impl LoadedSnapshot {
         let history = self.section(Tag::HISTORY)?;
         let history = History::decode(history, header.revision, header.oldest)?;
         let mut space = Keyspace::of(shards, self.retained_from);
+        let last_stamp = match self.section(Tag::STAMPS) {
+            Some(section) => authors::restore(section, header.revision, &mut space.stamps)?,
+            None => LastStamp::default(),
+        };
         space.use_extents(level >= level::EXTENTS);
         space.publish(header.revision);
         Some(Store {
@@ -318,6 +323,7 @@ impl LoadedSnapshot {
             leases,
             users: Arc::new(users),
             history,
+            last_stamp,
             level,
             applied: header.meta.index,
             revision: header.revision,

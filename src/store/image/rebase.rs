@@ -172,7 +172,8 @@ fn read_rebased(
     let (mut store, mut header, input) = LoadedSnapshot::read_state(from, path)?;
     store.rebase(rebase);
     let Store { level, sessions, once, leases, users, history, .. } = &store;
-    let state = content::state(*level, sessions, once, leases, users, history);
+    let mut state = content::state(*level, sessions, once, leases, users, history);
+    state.extend(store.freeze_stamps().encode().map(|section| (Tag::STAMPS, section)));
     let new = state.iter().map(|(tag, bytes)| Section::of(*tag, bytes.len() as u64));
     let rest = header.sections.iter().copied().skip_while(|section| !section.tag.is_for_keys());
     header.sections = new.chain(rest).collect();

@@ -24,6 +24,7 @@
 //! | `BKUP` | the backup schedule, in postcard; omitted if there is none, as before feature level 8 |
 //! | `AUDT` | the audit log, in postcard; omitted if empty; readers may skip it |
 //! | `HIST` | the marks that map times to revisions, in postcard |
+//! | `STMP` | the last stamp in the log and the chunks with the stamps of the revisions, in postcard (format: `stamps` in `keys`); omitted if there are none, as before feature level 9 |
 //! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
 //! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](super::shared::FileList) |
 //! | `PART` | the statistics of each shard, in postcard ([`ShardStats`](super::content::ShardStats)); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
@@ -67,6 +68,7 @@ impl Tag {
     pub(crate) const BACKUP_SCHEDULE: Tag = Tag(*b"BKUP");
     pub(crate) const AUDIT: Tag = Tag(*b"AUDT");
     pub(crate) const HISTORY: Tag = Tag(*b"HIST");
+    pub(crate) const STAMPS: Tag = Tag(*b"STMP");
     pub(crate) const DEAD: Tag = Tag(*b"DEAD");
     pub(crate) const EXTENTS: Tag = Tag(*b"EXTE");
     pub(crate) const SHARDS: Tag = Tag(*b"PART");
@@ -88,6 +90,7 @@ impl Tag {
             Tag::ONCE,
             Tag::USERS,
             Tag::HISTORY,
+            Tag::STAMPS,
             Tag::MIGRATION,
             Tag::AUDIT,
             Tag::BACKUP_SCHEDULE,

@@ -13,6 +13,7 @@ use super::count::SizeCounts;
 use super::frozen::FrozenKeys;
 use super::reader::Reader;
 use super::shards::{Shard, Shards};
+use super::stamps::StampWriter;
 use super::tree::Tree;
 use super::versions::VersionHeader;
 use crate::proto::command::Revision;
@@ -25,6 +26,8 @@ pub(crate) struct Keyspace {
     /// The write handle of each shard, in the same order as `shards`.
     trees: Vec<Tree>,
     shards: Arc<Shards>,
+    /// The author and time of each revision, which must be recorded before it is published.
+    pub(crate) stamps: StampWriter,
     /// The ID of the last change.
     last: ChangeId,
     /// The memory used by all shards, in bytes.
@@ -48,9 +51,17 @@ impl Keyspace {
     /// Creates a key space from shards in key order that hold all revisions since `retained_from`.
     pub(crate) fn of(shards: Vec<NewShard>, retained_from: Revision) -> Keyspace {
         let (trees, shards) = split(shards);
-        let shards = Arc::new(Shards::new(shards.into(), retained_from));
-        let mut all =
-            Keyspace { trees, shards, last: ChangeId::default(), bytes: 0, keys: 0, free_bytes: 0 };
+        let stamps = StampWriter::new();
+        let shards = Arc::new(Shards::new(shards.into(), retained_from).with_stamps(stamps.log()));
+        let mut all = Keyspace {
+            trees,
+            shards,
+            stamps,
+            last: ChangeId::default(),
+            bytes: 0,
+            keys: 0,
+            free_bytes: 0,
+        };
         all.measure();
         all
     }
@@ -103,6 +114,7 @@ impl Keyspace {
     /// Sets the oldest revision that readers may request.
     pub(crate) fn set_oldest(&mut self, revision: Revision) {
         self.shards.set_oldest(revision);
+        self.stamps.compact(revision);
     }
 
     /// Sets whether new long values are stored in extents.
@@ -194,7 +206,8 @@ impl Keyspace {
         shards.splice(range.clone(), new);
         self.trees.splice(range.clone(), trees);
         let retained_from = retained_from.max(Revision(old.retained_from()));
-        self.shards = Arc::new(Shards::new(shards.into(), retained_from));
+        let shards = Shards::new(shards.into(), retained_from);
+        self.shards = Arc::new(shards.with_stamps(self.stamps.log()));
         self.shards.set_oldest(Revision(old.oldest()));
         self.shards.publish(Revision(old.published()));
         self.measure();

@@ -9,6 +9,7 @@
 //! and `keyspace` writes them. `prefetch` speeds up scans and `count_index` counts, `frozen` reads
 //! a point-in-time image during concurrent writes, and `baseline` tracks what has changed since the
 //! last snapshot.
+//! `stamps` holds the author and time of each revision, and `key_history` lists past changes.
 
 #[cfg(not(model_check))]
 pub(super) mod arena;
@@ -25,6 +26,7 @@ pub(super) mod extents;
 pub(super) mod frozen;
 pub(super) mod hash;
 mod index;
+pub(super) mod key_history;
 pub(super) mod keyspace;
 mod offset;
 mod overwritten;
@@ -33,5 +35,6 @@ pub(super) mod reader;
 pub(super) mod records;
 pub(super) mod shards;
 pub(super) mod skiplist;
+pub(super) mod stamps;
 pub(super) mod tree;
 pub(super) mod versions;

@@ -19,6 +19,7 @@ use super::prefetch::Prefetch;
 use super::records::{Key, Node};
 use super::shards::Shards;
 use super::versions::Version;
+use crate::proto::author::Stamp;
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};
 
@@ -110,6 +111,17 @@ impl Reader {
     /// results can be computed from this revision on, even if the history has been compacted since.
     pub(crate) fn retained_from(&self) -> Revision {
         Revision(self.shards.retained_from())
+    }
+
+    /// The author and time of these revisions, by ascending revision. Omits the revisions that are
+    /// compacted, in the future, or without a recorded author.
+    pub fn stamps(&self, revisions: impl IntoIterator<Item = Revision>) -> Vec<(u64, Stamp)> {
+        let readable = self.shards.oldest()..=self.shards.published();
+        let revisions = revisions.into_iter().map(|revision| revision.0);
+        let mut revisions: Vec<u64> = revisions.filter(|it| readable.contains(it)).collect();
+        revisions.sort_unstable();
+        revisions.dedup();
+        self.shards.stamps.as_ref().map_or_else(Vec::new, |log| log.stamps(&revisions))
     }
 
     pub fn get(&self, key: &[u8], at: Revision) -> Option<Versioned<'_>> {

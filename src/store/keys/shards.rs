@@ -20,6 +20,7 @@ use super::arena::Arena;
 use super::count_index::CountIndex;
 use super::records::Node;
 use super::skiplist;
+use super::stamps::StampLog;
 use crate::proto::command::Revision;
 
 /// A contiguous key range and the arena that stores it.
@@ -47,6 +48,8 @@ pub(crate) struct Shards {
     oldest: AtomicU64,
     /// The oldest revision whose data is still completely in memory.
     retained_from: u64,
+    /// The stamps of the revisions; `None` in a view of only some shards.
+    pub(crate) stamps: Option<Arc<StampLog>>,
 }
 
 impl Shards {
@@ -54,7 +57,11 @@ impl Shards {
         assert!(!shards.is_empty(), "a store has at least one shard");
         let published = AtomicU64::new(0);
         let oldest = AtomicU64::new(retained_from.0);
-        Shards { shards, published, oldest, retained_from: retained_from.0 }
+        Shards { shards, published, oldest, retained_from: retained_from.0, stamps: None }
+    }
+
+    pub(crate) fn with_stamps(self, stamps: Arc<StampLog>) -> Shards {
+        Shards { stamps: Some(stamps), ..self }
     }
 
     /// The newest revision that readers may see. The acquire load makes all changes up to that

@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use super::authors::LastStamp;
 use super::history::History;
 use super::leases::Leases;
 use super::once::DedupTable;
@@ -165,6 +166,7 @@ impl Import {
             once: DedupTable::default(),
             leases,
             history,
+            last_stamp: LastStamp::default(),
             level: Level::FIRST,
             // Treat each imported revision as one log entry.
             applied: Index(revision.0),

@@ -12,15 +12,18 @@ use std::sync::Arc;
 
 use serde_bytes::ByteBuf;
 
+use super::authors;
 use super::migration::Migration;
 use super::users::Users;
 use super::write::WriteContext;
+use crate::proto::author::Author;
 use crate::proto::command::{Outcome, Revision};
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{LEASES_MAX, MIGRATION_BATCH_BYTES_MAX, VALUE_BYTES_CEILING};
 use crate::proto::limits::{ROLES_MAX, USERS_MAX, key_is_valid};
 use crate::proto::migration::{MigrationOp, MigrationRefusal, Phase, Record, Runner};
 use crate::raft::INDEX_MAX;
+use crate::store::keys::stamps::RawStamp;
 use crate::store::keys::versions::VersionHeader;
 
 type Result<T = ()> = std::result::Result<T, MigrationRefusal>;
@@ -151,7 +154,16 @@ impl WriteContext<'_> {
     /// Applies a record that changes no key.
     fn apply_other(&mut self, record: &Record<'_>) {
         match *record {
-            Record::Revision(revision) => *self.revision = Revision(revision),
+            Record::Revision(revision) => {
+                *self.revision = Revision(revision);
+                // etcd has recorded neither the author nor the time.
+                let author = if self.is_stamped() {
+                    authors::encoded(Author::Migration)
+                } else {
+                    Vec::new()
+                };
+                self.space.stamps.record(*self.revision, RawStamp { time_ms: 0, author: &author });
+            }
             Record::Compact(below) => {
                 self.history.compact(*self.revision, Revision(below));
                 self.space.set_oldest(self.history.oldest());

@@ -4,9 +4,10 @@
 //! Besides the keys, the replicated state consists of `users`, `leases`, the revision `history`,
 //! and the tables that deduplicate retried writes (`session`, and `once` for sessionless writes).
 //! `import` builds a store from the history of another database, and `migrate` copies that
-//! history through the log.
+//! history through the log. `authors` determines who created a revision.
 
 pub(super) mod audit;
+pub(super) mod authors;
 pub(super) mod enrollment;
 pub(super) mod history;
 pub(super) mod import;

@@ -1,6 +1,7 @@
 //! The running state hash, which covers every applied command and its outcome.
 
 use crate::proto;
+use crate::proto::author::EntryStamp;
 use crate::proto::command::{Command, Op, Outcome, Principal};
 use crate::raft::Index;
 use crate::store::keys::hash;
@@ -22,6 +23,13 @@ fn encoded_hash(it: &impl serde::Serialize) -> u64 {
     let mut bytes = Vec::new();
     proto::encode(it, &mut bytes);
     hash::hash64(0, &bytes)
+}
+
+/// Mixes the stamp of an entry into the state hash.
+#[inline]
+pub(crate) fn with_stamp(state: u64, stamp: EntryStamp<'_>) -> u64 {
+    let state = hash::mix(state, stamp.time_ms.unwrap_or(0));
+    stamp.author.map_or(state, |author| hash::mix(state, hash::hash64(0, author)))
 }
 
 /// Returns the state hash after applying one more command.

@@ -6,10 +6,12 @@
 
 use std::sync::Arc;
 
+use super::authors;
 use super::history::History;
 use super::leases::Leases;
 use super::txn::TxnPath;
 use super::users::Users;
+use crate::proto::author::Author;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING, key_is_valid};
@@ -18,6 +20,7 @@ use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::store::keys::keyspace::Keyspace;
 use crate::store::keys::reader::{Range, Reader};
+use crate::store::keys::stamps::RawStamp;
 
 /// Mutable references to the state that a write can change.
 pub(crate) struct WriteContext<'s> {
@@ -26,6 +29,8 @@ pub(crate) struct WriteContext<'s> {
     pub(crate) users: &'s mut Arc<Users>,
     pub(crate) history: &'s mut History,
     pub(crate) revision: &'s mut Revision,
+    /// The author and time of the entry.
+    pub(crate) stamp: RawStamp<'s>,
 }
 
 impl WriteContext<'_> {
@@ -68,8 +73,30 @@ impl WriteContext<'_> {
         }
     }
 
+    /// Removes an expired lease, which is the author of the revision that deletes its keys.
+    pub(crate) fn expire_lease(&mut self, id: LeaseId) {
+        let RawStamp { time_ms, .. } = self.stamp;
+        let is_stamped = self.is_stamped();
+        let author =
+            if is_stamped { authors::encoded(Author::LeaseExpiry(id)) } else { Vec::new() };
+        let mut expiry = WriteContext {
+            space: self.space,
+            leases: self.leases,
+            users: self.users,
+            history: self.history,
+            revision: self.revision,
+            stamp: RawStamp { time_ms, author: &author },
+        };
+        expiry.remove_lease(id);
+    }
+
+    /// Whether the entry has a stamp, which implies that the feature level allows recording one.
+    pub(super) fn is_stamped(&self) -> bool {
+        self.stamp != RawStamp::default()
+    }
+
     /// Removes a lease and deletes its keys. Returns false if the lease does not exist.
-    pub(crate) fn remove_lease(&mut self, id: LeaseId) -> bool {
+    fn remove_lease(&mut self, id: LeaseId) -> bool {
         let Some(keys) = self.leases.remove(id) else { return false };
         for key in keys.iter() {
             self.delete(key);
@@ -135,6 +162,7 @@ impl WriteContext<'_> {
         self.leases.remove_abandoned();
         if has_changed {
             *self.revision = self.revision.next();
+            self.space.stamps.record(*self.revision, self.stamp);
             self.space.publish(*self.revision);
         }
     }

@@ -1,5 +1,6 @@
 //! Tests of the store through its public interface.
 
+mod authors;
 mod changes;
 mod chunks;
 mod counts;

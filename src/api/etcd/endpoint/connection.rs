@@ -42,6 +42,7 @@ use crate::api::http2::{self, LongLived, Quota};
 use crate::api::tls::reject_plaintext;
 use crate::pki::{Identity, Role};
 use crate::proto::audit::AuditPort;
+use crate::proto::author::ANONYMOUS;
 use crate::proto::users::Login;
 use crate::server::{Caller, ConnectionGuard, Phase, Remote, Service, TcpPermit};
 
@@ -267,8 +268,6 @@ fn is_grpc(request: &Request<Body>) -> bool {
         && rest.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';')))
 }
 
-/// The client name of connections without a certificate.
-const ANONYMOUS: &str = "anybody";
 /// How long a client may take to send enough bytes to distinguish HTTP/1 from HTTP/2.
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a node that is shutting down keeps an idle HTTP/1 connection open.

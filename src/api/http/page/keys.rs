@@ -74,6 +74,16 @@ struct KeyVersion {
     revision: u64,
     /// The length of the value at this revision; `None` if the revision deleted the key.
     bytes: Option<usize>,
+    /// The time of the revision in Unix milliseconds, and its author, if they are known.
+    time_ms: Option<u64>,
+    author: Option<String>,
+}
+
+impl KeyVersion {
+    fn new(revision: Revision, found: Option<Versioned<'_>>) -> KeyVersion {
+        let bytes = found.map(|found| found.value.len());
+        KeyVersion { revision: revision.0, bytes, time_ms: None, author: None }
+    }
 }
 
 /// Returns one page of keys and folders.
@@ -123,11 +133,8 @@ pub(super) fn show(reader: &Reader, newest: Revision, at: Revision, key: &[u8]) 
     let row = reader.get(key, at).map(|found| value(key, &found, VALUE_BYTES));
     let oldest = reader.oldest();
     let found = reader.revisions_of(&KeyRange::key(key), oldest, newest, VERSIONS_STEPS_MAX);
-    let old = |&revision: &Revision| KeyVersion {
-        revision: revision.0,
-        bytes: reader.get(key, revision).map(|found| found.value.len()),
-    };
-    let (versions, more) = match found {
+    let old = |&revision: &Revision| KeyVersion::new(revision, reader.get(key, revision));
+    let (mut versions, more) = match found {
         Some(all) => {
             let newest: Vec<KeyVersion> = all.iter().rev().take(VERSIONS_MAX).map(old).collect();
             (newest, all.len() > VERSIONS_MAX)
@@ -139,13 +146,15 @@ pub(super) fn show(reader: &Reader, newest: Revision, at: Revision, key: &[u8]) 
                 reader.get(key, before).filter(|it| it.revision >= oldest)
             });
             let versions = versions.take(VERSIONS_MAX);
-            let old = |it: Versioned<'_>| KeyVersion {
-                revision: it.revision.0,
-                bytes: Some(it.value.len()),
-            };
+            let old = |it: Versioned<'_>| KeyVersion::new(it.revision, Some(it));
             (versions.map(old).collect(), true)
         }
     };
+    for (revision, stamp) in reader.stamps(versions.iter().map(|it| Revision(it.revision))) {
+        if let Some(version) = versions.iter_mut().find(|it| it.revision == revision) {
+            (version.time_ms, version.author) = (stamp.time_ms, Some(stamp.author.to_string()));
+        }
+    }
     KeyDetails { revision: at.0, row, versions, more }
 }
 

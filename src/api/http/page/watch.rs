@@ -77,7 +77,7 @@ async fn send_changes(
 ) -> Result<(), Disconnected> {
     // The watch ends if the node restarts its `Service` to repair corrupt data.
     while let Some(service) = node.upgrade().filter(|service| grant.is_valid(service)) {
-        let read = subscription.read(&service, |batch| {
+        let read = subscription.read(&service, |batch, _| {
             let changes: Vec<Change> = batch.changes.iter().map(change).collect();
             let until = (!batch.is_fragment).then_some(batch.until.0);
             let should_send = !changes.is_empty() || batch.ends_fragments;

@@ -45,11 +45,12 @@ impl Gap {
         while let Some(row) = rows.next().await? {
             let key = row.key.clone();
             let revision = row.revision;
-            changes.push(Change { key, revision, now: Some(row), before: None });
+            changes.push(Change { key, revision, now: Some(row), before: None, stamp: None });
         }
         let at = rows.finish().await?.revision;
         let left = ScanRequest { revision: Some(at), mode: ScanMode::Keys, ..range };
         changes.extend(known_keys.missing(watch, left).await?.into_iter().map(|key| Change {
+            stamp: None,
             key: key.into(),
             revision: at,
             now: None,

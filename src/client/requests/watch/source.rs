@@ -13,7 +13,7 @@ use crate::client::connections::response::{Failure, Replies, Response};
 use crate::client::connections::retry::Backoff;
 use crate::client::data::rows::Change;
 use crate::client::{Error, Revision, unexpected};
-use crate::proto::client::Watch as WireWatch;
+use crate::proto::client::{Watch as WireWatch, WatchOption};
 use crate::proto::frame::FrameKind;
 use crate::task::Boxed;
 
@@ -182,7 +182,17 @@ impl Source {
             previous: *previous,
             kinds: *kinds,
         };
-        let response = match client.send(FrameKind::Watch, *to, &wire).await {
+        let mut response = None;
+        if self.watch.has_stamps {
+            let stamped = client.send(FrameKind::Watch, *to, &(&wire, WatchOption::Stamps)).await;
+            // An older node rejects the option.
+            response = Some(stamped).filter(|it| !matches!(it, Err(Error::Invalid { .. })));
+        }
+        let response = match response {
+            Some(response) => response,
+            None => client.send(FrameKind::Watch, *to, &wire).await,
+        };
+        let response = match response {
             Err(Error::Compacted { oldest }) => return Err(self.skip_to(oldest)),
             response => response?,
         };

@@ -161,6 +161,9 @@ async function refresh() {
   isReading = false;
 }
 
+const authorOf = ({ author }) => (author ? plain(author) : "(unknown)");
+const timeOf = ({ time_ms }) => (time_ms ? new Date(time_ms).toLocaleString("sv-SE") : "(unknown)");
+
 function showValue(key, { revision: at, row: found, versions, more: hasMore }) {
   const data = decode(found?.value ?? "");
   const isTruncated = data.length < (found?.bytes ?? 0);
@@ -173,6 +176,8 @@ function showValue(key, { revision: at, row: found, versions, more: hasMore }) {
       }
     : { Deleted: `does not exist at revision ${integer(at)}` };
   if (found?.lease) facts.Lease = found.lease;
+  const current = versions.find((version) => version.revision <= at);
+  if (current) [facts.Author, facts.Time] = [authorOf(current), timeOf(current)];
   const content = create("pre", { tabindex: 0 });
   const formats = create("div", { role: "group", "aria-label": "Format" });
   const choose = (name) => {
@@ -185,7 +190,9 @@ function showValue(key, { revision: at, row: found, versions, more: hasMore }) {
   formats.append(...Object.keys(FORMATS).map((name) => button(name, () => choose(name))));
   choose(format);
   const old = versions.map((version) => {
-    const text = `${integer(version.revision)} · ${version.bytes === null ? "deleted" : size(version.bytes)}`;
+    const what = version.bytes === null ? "deleted" : size(version.bytes);
+    const stamp = version.author ? [timeOf(version), authorOf(version)] : [];
+    const text = [integer(version.revision), what, ...stamp].join(" · ");
     const isShown = version.revision === (found?.revision ?? at);
     return create(
       "li",

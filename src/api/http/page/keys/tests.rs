@@ -94,7 +94,7 @@ fn a_key_comes_with_its_versions_and_its_deletions() {
     let row = shown.row.unwrap();
     assert_eq!((row.bytes, row.version, row.revision), (VALUE_BYTES + 1, 1, 4));
     assert_eq!(from_base64url(&row.value).unwrap().len(), VALUE_BYTES);
-    let old = |revision, bytes| KeyVersion { revision, bytes };
+    let old = |revision, bytes| KeyVersion { revision, bytes, time_ms: None, author: None };
     assert_eq!(shown.versions, [old(4, Some(VALUE_BYTES + 1)), old(3, None), old(2, Some(3))]);
     assert!(!shown.more && show(Revision(3)).row.is_none());
     assert_eq!(from_base64url(&show(Revision(2)).row.unwrap().value).unwrap(), b"one");
