@@ -37,13 +37,15 @@ impl Subscription {
     /// reader.
     ///
     /// # Errors
-    /// If this node has no leader, or the changes have been compacted.
+    /// If this node has no leader, the caller has lost access, or the changes have been compacted.
     pub(super) fn read<T>(
         &mut self,
         service: &Service,
+        caller: &Caller,
         on_changes: impl FnOnce(&ChangeBatch<'_>, &Reader) -> T,
     ) -> Result<T, Refusal> {
         let view = service.read_changes()?;
+        self.watching.authorize(caller, &view)?;
         let news = self.watching.watcher.read(&view.reader, view.at);
         let news = news.map_err(|compacted| Refusal::Compacted { oldest: compacted.oldest.0 })?;
         self.has_more = news.more;

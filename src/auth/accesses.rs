@@ -15,7 +15,12 @@ pub fn of_command<'a>(command: &Command<'a>) -> Vec<Access<'a>> {
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => of_op(op),
         Command::OpenSession | Command::CloseSession(_) => vec![Access::all(Verb::Session)],
         // Internal commands are rejected later, regardless of the sender's permissions.
-        _ => vec![Access::all(Verb::Write)],
+        Command::Clock { .. }
+        | Command::Compact { .. }
+        | Command::RaiseLevel { .. }
+        | Command::ExpireLeases { .. }
+        | Command::CheckpointLeases { .. }
+        | Command::RenewLease { .. } => vec![Access::all(Verb::Write)],
     }
 }
 
@@ -57,14 +62,14 @@ pub fn of_txn<'a>(txn: &Txn<'a>) -> Vec<Access<'a>> {
     accesses
 }
 
-/// Returns the access that a lease request requires.
+/// Returns the access that a lease request requires. The leader also authorizes the lease's keys.
 pub fn of_lease(request: &LeaseRequest) -> Access<'static> {
     Access::all(match request {
         LeaseRequest::KeepAlive { .. } => Verb::Session,
         LeaseRequest::Show { .. } | LeaseRequest::RevisionAt { .. } | LeaseRequest::Ago { .. } => {
             Verb::Status
         }
-        LeaseRequest::Keys { .. } | LeaseRequest::List { .. } => Verb::Read,
+        LeaseRequest::Keys { .. } | LeaseRequest::List { .. } => Verb::List,
     })
 }
 
@@ -73,13 +78,11 @@ pub fn of_inspect(request: &Inspect) -> Access<'static> {
     Access::all(match request {
         Inspect::Health
         | Inspect::Pass
-        | Inspect::Metrics
-        | Inspect::Facts
-        | Inspect::Migration
         | Inspect::Backup(BackupRequest::Identity)
         | Inspect::Certificates(
             CertificateRequest::Renew { .. } | CertificateRequest::Authority(AuthorityStep::Status),
         ) => Verb::Status,
+        Inspect::Metrics | Inspect::Facts | Inspect::Migration => Verb::Monitor,
         Inspect::LogLevel { .. }
         | Inspect::Report
         | Inspect::Audit(_)

@@ -2,7 +2,8 @@
 //! bypasses it.
 //!
 //! A frontend converts a request to a list of [`Access`]es. [`authorize`] checks them against the
-//! role of the [`Principal`], and against the [`Permissions`] of its etcd user if it has one.
+//! role of the [`Principal`], against the [`Permissions`] to which its certificate is confined, and
+//! against those of the etcd user that it has logged in as.
 //!
 //! Anything that is not explicitly allowed is denied. A role grants a type of access to all keys;
 //! only etcd users have permissions for key ranges.
@@ -15,13 +16,20 @@ mod permissions;
 use std::sync::Arc;
 
 pub use self::permissions::Permissions;
+use crate::proto::client::Refusal;
 use crate::proto::range::KeyRange;
 
 /// The kinds of access to keys or to the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verb {
-    /// Read the status of the cluster.
+    /// Read the members and their health.
     Status,
+    /// Read metrics, statistics and settings, which describe all keys and clients.
+    Monitor,
+    /// Start a query whose results are limited to the keys that the client may read.
+    List,
+    /// Read or hash the whole store, including its users.
+    Snapshot,
     /// Read keys.
     Read,
     /// Write keys.
@@ -54,13 +62,15 @@ pub struct Principal {
     pub verbs: &'static [Verb],
     /// The etcd user's permissions, if any. Both the role and the user must allow an access.
     pub user: Option<Arc<Permissions>>,
+    /// The permissions to which the certificate is confined, whichever user has logged in.
+    pub confinement: Option<Arc<Permissions>>,
 }
 
 /// An access that is not allowed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("permission denied for role {role}")]
 pub struct Denied {
-    /// The role of the principal.
+    /// The role of the principal, or [`Refusal::ROLE_CONFINED`].
     pub role: &'static str,
 }
 
@@ -73,7 +83,15 @@ pub fn authorize(principal: &Principal, accesses: &[Access<'_>]) -> Result<(), D
         principal.verbs.contains(&access.verb)
             && principal.user.as_ref().is_none_or(|permissions| permissions.allow(access))
     };
-    if accesses.iter().all(is_allowed) { Ok(()) } else { Err(Denied { role: principal.role }) }
+    if !accesses.iter().all(is_allowed) {
+        return Err(Denied { role: principal.role });
+    }
+    match &principal.confinement {
+        Some(ranges) if !accesses.iter().all(|access| ranges.allow(access)) => {
+            Err(Denied { role: Refusal::ROLE_CONFINED })
+        }
+        _ => Ok(()),
+    }
 }
 
 impl<'a> Access<'a> {
@@ -93,32 +111,30 @@ impl<'a> Access<'a> {
 
 impl Principal {
     /// The role that may read and write all keys and manage the cluster.
-    pub const ADMIN: Principal = Principal {
-        role: "admin",
-        verbs: &[
-            Verb::Write,
-            Verb::Read,
-            Verb::Session,
-            Verb::Status,
-            Verb::Compact,
-            Verb::Join,
-            Verb::Manage,
-        ],
-        user: None,
+    pub const ADMIN: Principal = {
+        use Verb::*;
+        let verbs = &[Write, Read, Session, Status, Monitor, List, Snapshot, Compact, Join, Manage];
+        Principal::of_role("admin", verbs)
     };
     /// The role that may read and write all keys.
-    pub const READ_WRITE: Principal = Principal {
-        role: "readwrite",
-        verbs: &[Verb::Write, Verb::Read, Verb::Session, Verb::Status, Verb::Compact],
-        user: None,
+    pub const READ_WRITE: Principal = {
+        use Verb::*;
+        let verbs = &[Write, Read, Session, Status, Monitor, List, Snapshot, Compact];
+        Principal::of_role("readwrite", verbs)
     };
     /// The role that may read all keys.
-    pub const READ_ONLY: Principal =
-        Principal { role: "readonly", verbs: &[Verb::Read, Verb::Status], user: None };
+    pub const READ_ONLY: Principal = {
+        use Verb::*;
+        Principal::of_role("readonly", &[Read, Status, Monitor, List, Snapshot])
+    };
     /// The role of a node certificate on the native port: it may join and read the cluster status.
     /// Forwarded writes use the peer port instead.
     pub const NODE: Principal =
-        Principal { role: "node", verbs: &[Verb::Status, Verb::Join], user: None };
+        Principal::of_role("node", &[Verb::Status, Verb::Monitor, Verb::Join]);
+
+    const fn of_role(role: &'static str, verbs: &'static [Verb]) -> Principal {
+        Principal { role, verbs, user: None, confinement: None }
+    }
 }
 
 #[cfg(test)]
@@ -139,6 +155,6 @@ mod tests {
         assert_eq!(allowed(&Principal::NODE), [yes, no, no, no, no, yes, no]);
         let both = [Access::key(Read, b"k"), Access::key(Write, b"k")];
         assert_eq!(authorize(&Principal::READ_ONLY, &both), Err(Denied { role: "readonly" }));
-        assert_eq!(authorize(&Principal { role: "none", verbs: &[], user: None }, &[]), Ok(()));
+        assert_eq!(authorize(&Principal::of_role("none", &[]), &[]), Ok(()));
     }
 }

@@ -1,7 +1,7 @@
 //! The effective permissions of an etcd user: the union of the permissions of all its roles.
 //!
 //! Access to a range is allowed only if the permissions together cover all of it. Only `root` may
-//! change the membership or the users, or compact the history.
+//! change the membership or the users, compact the history, or read what describes all keys.
 
 use super::{Access, Verb};
 use crate::proto::range::{End, KeyRange};
@@ -37,10 +37,10 @@ impl Permissions {
     pub(super) fn allow(&self, access: &Access<'_>) -> bool {
         match access.verb {
             _ if self.is_root => true,
-            Verb::Status | Verb::Session => true,
+            Verb::Status | Verb::Session | Verb::List => true,
             Verb::Read => self.reads.cover(&access.range),
             Verb::Write => self.writes.cover(&access.range),
-            Verb::Compact | Verb::Join | Verb::Manage => false,
+            Verb::Monitor | Verb::Snapshot | Verb::Compact | Verb::Join | Verb::Manage => false,
         }
     }
 }
@@ -145,7 +145,7 @@ mod tests {
     #[test]
     fn only_root_changes_more_than_keys() {
         let all = [permission("rw", KeyRange::ALL)];
-        for verb in [Verb::Compact, Verb::Join, Verb::Manage] {
+        for verb in [Verb::Monitor, Verb::Snapshot, Verb::Compact, Verb::Join, Verb::Manage] {
             assert!(!Permissions::of(all.iter()).allow(&Access::all(verb)), "{verb:?}");
             assert!(Permissions::root().allow(&Access::all(verb)), "{verb:?}");
         }

@@ -11,6 +11,7 @@ use std::os::unix::ffi::OsStringExt;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::admin::client::{self as clients, ClientCommand};
 use super::admin::{audit, health, log_level, member, probe, status, token, ui};
 use super::console::{Failure, Format, Output, Result, eprint_line, read_value, terminal_text};
 use super::keys::{delete, history, jsonl, lease, local, put, scan, txn, undelete, watch};
@@ -150,6 +151,11 @@ pub(super) enum DataCommand {
     /// Prints who requested each action, from where, and the result, oldest first. With `-o json`,
     /// prints one object per line. Requires the admin role.
     Audit(audit::AuditArgs),
+    /// List clients, and confine them to key prefixes
+    ///
+    /// Requires the admin role.
+    #[command(subcommand, alias = "clients")]
+    Client(ClientCommand),
     /// Transfer leadership to another node
     ///
     /// Run this before a planned shutdown of the leader, so that writes are not blocked by an
@@ -258,6 +264,7 @@ impl DataCommand {
                 DataCommand::Member(command) => member::run(&command, client, output).await,
                 DataCommand::Token(command) => token::run(&command, client, output).await,
                 DataCommand::Audit(args) => audit::run(args, client, output).await,
+                DataCommand::Client(command) => clients::run(&command, client, output).await,
                 DataCommand::Transfer { name } => member::transfer(&name, client, output).await,
                 DataCommand::LogLevel(args) => log_level::run(&args, client, output).await,
                 DataCommand::Export(args) => jsonl::export(args, client, output).await,

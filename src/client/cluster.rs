@@ -30,7 +30,7 @@ use crate::proto::{
     backup::BackupRequest,
     certificates::{CertificateRequest, TokenInfo},
     client::ClusterFingerprint,
-    users::CertificateOwner,
+    users::{CertificateOwner, Permission},
 };
 #[cfg(feature = "etcd")]
 use crate::proto::{
@@ -452,6 +452,19 @@ impl Client {
         let done = |response| matches!(response, Response::Managed(_)).then_some(());
         let request = Inspect::Certificates(CertificateRequest::RevokeToken { id });
         self.request(FrameKind::Inspect, Target::Leader, &request, "a revocation", done).await
+    }
+
+    /// Sends a [`CertificateRequest::Access`] to the leader, and returns the client's ranges.
+    ///
+    /// # Errors
+    /// As [`Client::manage`].
+    pub(crate) async fn change_access(
+        &self,
+        request: CertificateRequest,
+    ) -> Result<Option<Vec<Permission>>, Error> {
+        let request = Inspect::Certificates(request);
+        let what = "a permission change";
+        self.request(FrameKind::Inspect, Target::Leader, &request, what, json_file).await
     }
 
     /// Sends a request whose reply is a JSON file to all `members` concurrently, and waits at most

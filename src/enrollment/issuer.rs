@@ -65,10 +65,11 @@ impl Issuer {
         request: &Request,
         who: IdentityKind,
         issued_at: SystemTime,
+        confined_at: Option<u64>,
     ) -> Result<Enrolled, String> {
         let is_node = matches!(who, IdentityKind::Node { .. });
         let hosts = if is_node { &request.hosts[..] } else { &[] };
-        let mut files = self.certify(who, hosts, &request.public_key, issued_at)?;
+        let mut files = self.certify(who, hosts, &request.public_key, issued_at, confined_at)?;
         if is_node {
             files.signer = Some((self.text("signer.ca.crt")?, self.text("signer.ca.key")?));
         }
@@ -76,7 +77,8 @@ impl Issuer {
     }
 
     /// Issues a certificate with the given issue time, and returns it with the currently trusted
-    /// CAs. The requester must already be authenticated as this node or client.
+    /// CAs. The requester must already be authenticated as this node or client. `confined_at` is
+    /// the auth revision at which a client is confined to key ranges.
     ///
     /// # Errors
     /// A message for the operator.
@@ -86,11 +88,12 @@ impl Issuer {
         hosts: &[String],
         public_key: &[u8],
         issued_at: SystemTime,
+        confined_at: Option<u64>,
     ) -> Result<Enrolled, String> {
         let bad = |error: crate::pki::Error| error.to_string();
         let signer = Authority::load_signer(&self.certs).map_err(bad)?;
         let identity = Identity { cluster: signer.cluster().to_owned(), who };
-        let terms = IssueParams { issued_at, ..IssueParams::now(self.lifetime, true) };
+        let terms = IssueParams { issued_at, confined_at, ..IssueParams::now(self.lifetime, true) };
         let certificate = signer.certify(&identity, hosts, public_key, terms).map_err(bad)?;
         let authorities = self.text("ca.crt")?;
         Ok(Enrolled { name: identity.name().to_owned(), authorities, certificate, signer: None })
@@ -260,7 +263,7 @@ mod tests {
         let (_certs, issuer) = issuer();
         let (dir, key, request) = request(&issuer, None);
         let node = IdentityKind::Node { name: "n2".to_owned() };
-        let files = issuer.issue_files(&request, node.clone(), SystemTime::now()).unwrap();
+        let files = issuer.issue_files(&request, node.clone(), SystemTime::now(), None).unwrap();
         assert!(files.signer.is_some());
         files.write(dir.path(), &key).unwrap();
         let credentials = Credentials::load(dir.path(), "n2").unwrap();
@@ -268,7 +271,7 @@ mod tests {
         assert!(credentials.certificate().hosts.contains(&"10.0.0.2".to_owned()));
 
         let app = IdentityKind::Client { name: "app".to_owned(), role: Role::ReadOnly };
-        let files = issuer.issue_files(&request, app.clone(), SystemTime::now()).unwrap();
+        let files = issuer.issue_files(&request, app.clone(), SystemTime::now(), None).unwrap();
         assert!(files.signer.is_none());
         files.write(dir.path(), &key).unwrap();
         let credentials = Credentials::load(dir.path(), "app").unwrap();

@@ -2,7 +2,7 @@
 //!
 //! The node that receives a request checks it against its local state, which may be stale. The
 //! leader therefore checks again everything that the log can withdraw: the client's certificate,
-//! and the permissions of its etcd user. Applying an entry never authorizes.
+//! its key ranges, and the permissions of its etcd user. Applying an entry never authorizes.
 //!
 //! # Invariants
 //!
@@ -12,12 +12,16 @@
 //!   be discarded or fail.
 //! - A new leader first reads the entries that it has not applied, to find their restrictions.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Node;
+use super::lease_access::attachments;
 use crate::auth::{self, Access, Permissions};
+use crate::proto::access::Scope;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Level, Op, Principal, decode_entry};
+use crate::proto::lease::LeaseId;
 use crate::proto::level;
 use crate::proto::users::{CertificateOwner, Login, UsersOp, revocation_of};
 use crate::raft::{EntryKind, Index, NodeId, RoleKind, Term};
@@ -64,6 +68,18 @@ impl ClientIdentity {
         })
     }
 
+    /// Which confinements apply to the client's requests.
+    pub fn scope(&self) -> Scope {
+        match self.login {
+            _ if self.owner.is_node => Scope::Exempt,
+            // An older follower does not say on which port the request arrived.
+            _ if matches!(self.origin, Origin::Legacy(_)) => Scope::Granted,
+            Login::Exempt if self.issued_ms.is_none() => Scope::Exempt,
+            Login::Exempt if !self.uri.ends_with("?role=admin") => Scope::Any,
+            Login::Exempt | Login::Anonymous | Login::User { .. } => Scope::Granted,
+        }
+    }
+
     fn is_revoked_by(&self, before_ms: u64) -> bool {
         self.issued_ms.is_some_and(|issued_ms| issued_ms < before_ms)
     }
@@ -80,6 +96,8 @@ enum Restriction {
     Authentication,
     /// An etcd user may lose a permission or its auth tokens.
     Permissions,
+    /// The clients with these names may become confined, or lose a range.
+    Confinement(Vec<String>),
 }
 
 impl Restriction {
@@ -102,9 +120,13 @@ impl Restriction {
             | UsersOp::DeleteRole { .. }
             | UsersOp::GrantPermission { .. }
             | UsersOp::RevokePermission { .. } => Some(Restriction::Permissions),
+            UsersOp::ChangeClient(change) => {
+                Some(Restriction::Confinement(change.names().cloned().collect()))
+            }
+            // A user's first range confines the certificate with its name.
+            UsersOp::GrantRole { user, .. } => Some(Restriction::Confinement(vec![user.clone()])),
             UsersOp::Disable
             | UsersOp::AddUser { .. }
-            | UsersOp::GrantRole { .. }
             | UsersOp::AddRole { .. }
             | UsersOp::SetAlarm { .. }
             | UsersOp::AddToken { .. }
@@ -118,14 +140,24 @@ impl Restriction {
         }
     }
 
-    fn affects(&self, client: &ClientIdentity) -> bool {
+    fn affects(&self, client: &ClientIdentity, users: &Users) -> bool {
+        let name = &client.owner.name;
+        let has_user = || client.scope() == Scope::Any && users.users.contains_key(name);
         match self {
             Restriction::Certificates { owner, before_ms } => {
                 let is_legacy = matches!(client.origin, Origin::Legacy(_));
                 *owner == client.owner && (is_legacy || client.is_revoked_by(*before_ms))
             }
-            Restriction::Authentication => client.login != Login::Exempt,
-            Restriction::Permissions => matches!(client.login, Login::User { .. }),
+            Restriction::Authentication => client.login != Login::Exempt || has_user(),
+            Restriction::Permissions => {
+                matches!(client.login, Login::User { .. })
+                    || (users.is_enabled && has_user())
+                    || (client.scope() != Scope::Exempt && users.confinements.contains(name))
+            }
+            Restriction::Confinement(names) => {
+                (client.scope() != Scope::Exempt && names.contains(name))
+                    || matches!(&client.login, Login::User { name, .. } if names.contains(name))
+            }
         }
     }
 }
@@ -145,6 +177,54 @@ pub(super) struct Restrictions {
     last: Index,
     /// The highest feature level to which a searched entry raises the cluster.
     level: Level,
+    /// The keys that the unapplied entries may attach to leases, with indexes as in `pending`.
+    attachments: Vec<(Option<Index>, LeaseId, Vec<u8>)>,
+    cache: PermissionCache,
+}
+
+/// Effective permissions, computed once per version of the users.
+#[derive(Debug, Default)]
+struct PermissionCache {
+    version: u64,
+    by_user: BTreeMap<String, Arc<Permissions>>,
+    /// The confinement of the previous request's client. A client's requests arrive in batches.
+    previous: Option<(Principal, Scope, Option<Arc<Permissions>>)>,
+}
+
+impl PermissionCache {
+    fn refresh(&mut self, users: &Users) {
+        if self.version != users.version() || self.by_user.len() >= CACHED_USERS_MAX {
+            *self = PermissionCache { version: users.version(), ..PermissionCache::default() };
+        }
+    }
+
+    fn of_user(&mut self, users: &Users, name: &str) -> Arc<Permissions> {
+        self.refresh(users);
+        if let Some(known) = self.by_user.get(name) {
+            return Arc::clone(known);
+        }
+        let permissions = Arc::new(permissions_of(users, name));
+        self.by_user.insert(name.to_owned(), Arc::clone(&permissions));
+        permissions
+    }
+
+    /// The permissions to which the client's certificate is confined.
+    fn confinement(&mut self, users: &Users, client: &ClientIdentity) -> Option<Arc<Permissions>> {
+        if !users.has_restrictions() {
+            return None;
+        }
+        self.refresh(users);
+        let scope = client.scope();
+        if let Some((principal, known_scope, known)) = &self.previous
+            && (*principal, *known_scope) == (client.principal, scope)
+        {
+            return known.clone();
+        }
+        let user = users.confining_user(&client.owner.name, scope);
+        let found = user.map(|user| self.of_user(users, user));
+        self.previous = Some((client.principal, scope, found.clone()));
+        found
+    }
 }
 
 impl Restrictions {
@@ -154,8 +234,23 @@ impl Restrictions {
     }
 
     /// Records a command that is about to be proposed.
-    pub(super) fn record(&mut self, command: &Command<'_>) {
+    pub(super) fn record(&mut self, command: &Command<'_>, users: &Users) {
+        // Otherwise, the command is applied before any client can be restricted.
+        if users.has_restrictions() || !self.pending.is_empty() {
+            self.record_attachments(None, command);
+        }
         self.pending.extend(Restriction::of(command).map(|restriction| (None, restriction)));
+    }
+
+    fn record_attachments(&mut self, index: Option<Index>, command: &Command<'_>) {
+        if let Command::Write { op, .. } | Command::WriteOnce { op, .. } = command {
+            self.attachments.extend(attachments(op).map(|(id, key)| (index, id, key.to_vec())));
+        }
+    }
+
+    /// The keys that the unapplied entries may attach to leases.
+    pub(super) fn attachments(&self) -> impl Iterator<Item = (LeaseId, &[u8])> {
+        self.attachments.iter().map(|(_, id, key)| (*id, &key[..]))
     }
 
     /// Notes that the recorded commands were rejected, or appended at or before `last_index`.
@@ -163,6 +258,9 @@ impl Restrictions {
         for (index, _) in self.pending.iter_mut().filter(|(index, _)| index.is_none()) {
             *index = Some(last_index);
             self.last = last_index;
+        }
+        for (index, ..) in self.attachments.iter_mut().rev().take_while(|it| it.0.is_none()) {
+            *index = Some(last_index);
         }
     }
 }
@@ -175,6 +273,7 @@ impl Node {
         let applied = self.store.applied_index();
         let known = &mut self.restrictions;
         known.pending.retain(|(index, _)| *index > Some(applied));
+        known.attachments.retain(|(index, ..)| *index > Some(applied));
         if self.raft.role() != RoleKind::Leader {
             return;
         }
@@ -196,20 +295,21 @@ impl Node {
                 if let Command::RaiseLevel { to } = command {
                     known.level = known.level.max(to);
                 }
+                known.record_attachments(Some(entry.index), &command);
             }
             known.searched = entry.index;
         }
     }
 
-    /// Checks that the client still has access. `accesses` is called only if its etcd user must be
-    /// authorized again. A node that is not the leader considers only the applied revocations.
+    /// Checks that the client still has access. `accesses` is called only for a client with key
+    /// ranges. A node that is not the leader considers only the applied revocations.
     ///
     /// # Errors
     /// [`Refusal::Denied`] if the client's access was withdrawn, and `Busy` if it may have been.
     pub(super) fn authorize<'a>(
-        &self,
+        &mut self,
         client: &ClientIdentity,
-        accesses: impl FnOnce() -> Vec<Access<'a>>,
+        accesses: impl Fn() -> Vec<Access<'a>>,
     ) -> Result<(), Refusal> {
         let users = self.store.users();
         let revocation = revocation_of(&users.enrollment.revocations, &client.owner);
@@ -221,8 +321,13 @@ impl Node {
         }
         let known = &self.restrictions;
         let is_complete = known.term == self.term() && known.searched >= known.inherited;
-        if !is_complete || known.pending.iter().any(|(_, it)| it.affects(client)) {
+        if !is_complete || known.pending.iter().any(|(_, it)| it.affects(client, users)) {
             return Err(Refusal::BUSY);
+        }
+        let last_restriction = known.last;
+        if let confinement @ Some(_) = self.restrictions.cache.confinement(users, client) {
+            let principal = auth::Principal { confinement, ..auth::Principal::ADMIN };
+            auth::authorize(&principal, &accesses()).map_err(|it| denied(it.role))?;
         }
         if let Origin::Legacy(follower) = client.origin
             && (revocation.is_some() || users.is_enabled)
@@ -230,10 +335,34 @@ impl Node {
             // Only the follower can decide, so it must at least have received all restrictions.
             let followers = self.raft.followers();
             let has_all =
-                followers.iter().any(|it| it.id == follower && it.match_index >= known.last);
+                followers.iter().any(|it| it.id == follower && it.match_index >= last_restriction);
             return if has_all { Ok(()) } else { Err(Refusal::BUSY) };
         }
         if users.is_enabled { authorize_login(users, &client.login, accesses) } else { Ok(()) }
+    }
+
+    /// The key ranges of the client and of its etcd user, or `None` if neither is restricted. The
+    /// role in the certificate has been checked already.
+    pub(super) fn restricted_principal(
+        &mut self,
+        client: &ClientIdentity,
+    ) -> Option<auth::Principal> {
+        let users = self.store.users();
+        if !users.has_restrictions() || self.raft.role() != RoleKind::Leader {
+            return None;
+        }
+        let cache = &mut self.restrictions.cache;
+        let confinement = cache.confinement(users, client);
+        let user = match &client.login {
+            Login::User { name, .. } if users.is_enabled => Some(cache.of_user(users, name)),
+            Login::User { .. } | Login::Anonymous | Login::Exempt => None,
+        };
+        let user = user.filter(|permissions| !permissions.is_root());
+        (user.is_some() || confinement.is_some()).then(|| auth::Principal {
+            user,
+            confinement,
+            ..auth::Principal::ADMIN
+        })
     }
 
     /// Whether the leader accepts `ForwardRequest` frames. The level that it advertised is used
@@ -278,9 +407,11 @@ pub fn permissions_of(users: &Users, name: &str) -> Permissions {
     }
 }
 
-fn denied(role: &str) -> Refusal {
+pub(super) fn denied(role: &str) -> Refusal {
     Refusal::Denied { role: role.to_owned() }
 }
 
 /// Approximate maximum number of bytes that a new leader searches per event-loop iteration.
 const SEARCH_BYTES_MAX: usize = 8 << 20;
+/// The number of users at which the leader clears its cache of their permissions.
+const CACHED_USERS_MAX: usize = 4096;

@@ -14,10 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_bytes::ByteBuf;
 
+use super::lease_access::{authorize_keys, readable_keys};
 use super::{Node, Responder, Response};
+use crate::auth::{Principal, Verb};
 use crate::proto::command::{Command, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::{LEASE_PAGE_MAX, SCAN_PAGE_BYTES};
+use crate::raft::RoleKind;
 use crate::store::{Lease, Store};
 
 /// The expiry timers of all leases.
@@ -237,10 +240,27 @@ impl Timer {
 }
 
 impl Node {
-    /// Handles a lease request, after leadership was confirmed following its arrival.
-    pub(super) fn handle_lease_request(&mut self, responder: Responder, request: LeaseRequest) {
-        if !self.lessor.is_leader {
+    /// Handles a lease request, after leadership was confirmed following its arrival. `principal`
+    /// has the client's key ranges, if it is restricted to any.
+    pub(super) fn handle_lease_request(
+        &mut self,
+        responder: Responder,
+        request: LeaseRequest,
+        principal: Option<&Principal>,
+    ) {
+        if !self.lessor.is_leader || self.raft.role() != RoleKind::Leader {
             return responder.refuse(self.not_leader());
+        }
+        let authorize = |verb, lease: Option<&Lease>| {
+            principal.zip(lease).map_or(Ok(()), |(who, lease)| authorize_keys(who, verb, lease))
+        };
+        let authorized = match request {
+            LeaseRequest::KeepAlive { id } => authorize(Verb::Write, self.store.lease(id)),
+            LeaseRequest::Keys { id, .. } => authorize(Verb::Read, self.store.lease(id)),
+            _ => Ok(()),
+        };
+        if let Err(refusal) = authorized {
+            return responder.refuse(refusal);
         }
         let reply = match request {
             LeaseRequest::KeepAlive { id } => {
@@ -254,7 +274,10 @@ impl Node {
             }
             LeaseRequest::Show { id } => {
                 let lease = self.store.lease(id);
-                let shown = lease.and_then(|lease| self.lease_info(id, lease));
+                let mut shown = lease.and_then(|lease| self.lease_info(id, lease));
+                if let (Some(info), Some(who), Some(lease)) = (&mut shown, principal, lease) {
+                    info.keys = readable_keys(who, lease);
+                }
                 shown.map_or(LeaseReply::Unknown, LeaseReply::Lease)
             }
             LeaseRequest::Keys { id, after } => match self.store.lease(id) {
@@ -263,6 +286,7 @@ impl Node {
             },
             LeaseRequest::List { after } => {
                 let leases = self.store.leases_after(after);
+                let leases = leases.filter(|(_, it)| authorize(Verb::Read, Some(*it)).is_ok());
                 let mut leases = leases.filter_map(|(id, lease)| self.lease_info(id, lease));
                 let page = leases.by_ref().take(LEASE_PAGE_MAX).collect();
                 LeaseReply::Leases { leases: page, more: leases.next().is_some() }

@@ -25,6 +25,7 @@ mod divergence;
 mod error;
 mod io;
 mod layout;
+mod lease_access;
 mod lessor;
 mod log_time;
 mod members;

@@ -29,7 +29,7 @@ pub(super) enum ReadKind {
     Probe,
     Snapshot,
     /// A lease query or keep-alive, which the leader handles once its leadership is confirmed.
-    Lease(LeaseRequest),
+    Lease(LeaseRequest, Option<Arc<ClientIdentity>>),
     /// A check that the client has not been revoked.
     Authorize(Arc<ClientIdentity>),
 }
@@ -127,7 +127,10 @@ impl Node {
                 }
                 ReadKind::Probe => responder.respond(Response::ReadView(view.clone())),
                 ReadKind::Snapshot => self.snapshots.request(responder, applied),
-                ReadKind::Lease(request) => self.handle_lease_request(responder, request),
+                ReadKind::Lease(request, client) => {
+                    let principal = client.and_then(|client| self.restricted_principal(&client));
+                    self.handle_lease_request(responder, request, principal.as_ref());
+                }
                 ReadKind::Authorize(client) => match self.authorize(&client, Vec::new) {
                     Ok(()) => responder.respond(Response::Applied(Outcome::Done)),
                     Err(refusal) => responder.refuse(refusal),

@@ -177,7 +177,9 @@ impl Node {
                 RequestBody::Lease { .. } if self.remote_leader().is_some() => {
                     responder.refuse(self.not_leader());
                 }
-                RequestBody::Lease { request, .. } => read(responder, ReadKind::Lease(request)),
+                RequestBody::Lease { request, client } => {
+                    read(responder, ReadKind::Lease(request, client));
+                }
                 RequestBody::Authorize(client) => read(responder, ReadKind::Authorize(client)),
                 RequestBody::Read => read(responder, ReadKind::ReadView),
                 RequestBody::Probe => read(responder, ReadKind::Probe),
@@ -223,7 +225,7 @@ impl Node {
     }
 
     /// Authorizes a request other than a write that can make the leader append an entry.
-    fn authorize_request(&self, body: &RequestBody) -> Result<(), Refusal> {
+    fn authorize_request(&mut self, body: &RequestBody) -> Result<(), Refusal> {
         match body {
             RequestBody::Manage { client: Some(client), .. }
             | RequestBody::ManageAnywhere { client, .. } => {
@@ -382,6 +384,7 @@ impl Node {
         let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = &command else {
             return Ok(Default::default());
         };
+        self.authorize_leases(client, op)?;
         // Another node may not have applied the end of the migration yet.
         if self.store.users().is_migrating()
             && op.conflicts_with_migration()
@@ -402,7 +405,7 @@ impl Node {
         if need.adds {
             self.check_memory(growth.store_bytes - need.deleted_keys * DELETION_BYTES)?;
         }
-        self.restrictions.record(&command);
+        self.restrictions.record(&command, self.store.users());
         Ok((growth, grants))
     }
 

@@ -87,12 +87,15 @@ pub(crate) struct IssueParams {
     pub(crate) renews: bool,
     /// When the node was enrolled (Unix milliseconds), if it is renewing its own certificate.
     pub(crate) enrolled_ms: Option<u64>,
+    /// The auth revision at which a client is confined to key ranges, if it is.
+    pub(crate) confined_at: Option<u64>,
 }
 
 impl IssueParams {
     /// Parameters for a certificate that is issued now.
     pub(crate) fn now(lifetime: Duration, renews: bool) -> IssueParams {
-        IssueParams { issued_at: SystemTime::now(), lifetime, renews, enrolled_ms: None }
+        let issued_at = SystemTime::now();
+        IssueParams { issued_at, lifetime, renews, enrolled_ms: None, confined_at: None }
     }
 }
 
@@ -264,8 +267,8 @@ impl Authority {
         let names = own.iter().cloned().chain(others).collect();
         let mut params = params(names, &identity.to_string(), identity.name())?;
         set_validity(&mut params, (terms.issued_at + terms.lifetime).min(self.parsed.not_after));
-        params.serial_number =
-            Some(serial_number(terms.issued_at, terms.renews, terms.enrolled_ms)?);
+        let second = terms.enrolled_ms.or(terms.confined_at);
+        params.serial_number = Some(serial_number(terms.issued_at, terms.renews, second)?);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = if identity.is_node() {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
@@ -454,12 +457,12 @@ pub(super) fn generate_root(cluster: &str) -> Result<(String, String), Error> {
 fn serial_number(
     issued_at: SystemTime,
     renews: bool,
-    enrolled_ms: Option<u64>,
+    second: Option<u64>,
 ) -> Result<SerialNumber, Error> {
     let time = issued_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let issued_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let (bytes, times) = match (renews, enrolled_ms) {
-        (true, Some(enrolled_ms)) => (SERIAL_BYTES_RENEWED, vec![issued_ms, enrolled_ms]),
+    let (bytes, times) = match (renews, second) {
+        (true, Some(second)) => (SERIAL_BYTES_RENEWED, vec![issued_ms, second]),
         (true, None) => (SERIAL_BYTES_RENEWING, vec![issued_ms]),
         (false, _) => (SERIAL_BYTES, vec![issued_ms]),
     };

@@ -98,6 +98,16 @@ impl Certificate {
     }
 
     fn inherited_ms(&self) -> Option<u64> {
+        self.second_serial_field().filter(|_| self.owner().is_some_and(|owner| owner.is_node))
+    }
+
+    /// The auth revision at which the certificate was issued, if its client was confined then.
+    #[cfg(feature = "server")]
+    pub(crate) fn confined_at(&self) -> Option<u64> {
+        self.second_serial_field().filter(|_| self.owner().is_some_and(|owner| !owner.is_node))
+    }
+
+    fn second_serial_field(&self) -> Option<u64> {
         let is_renewed = self.serial.len() / 2 == SERIAL_BYTES_RENEWED && self.is_auto_renewed();
         let digits = self.serial.get(2 * SERIAL_TIME_BYTES..4 * SERIAL_TIME_BYTES);
         u64::from_str_radix(digits.filter(|_| is_renewed)?, 16).ok()
@@ -234,7 +244,8 @@ pub(super) const SERIAL_BYTES: usize = SERIAL_TIME_BYTES + 8;
 /// The serial number length that marks a certificate as automatically renewed.
 pub(super) const SERIAL_BYTES_RENEWING: usize = SERIAL_BYTES + 1;
 /// The serial number length of a certificate that a node has renewed itself. A second timestamp,
-/// the time of the node's enrollment, follows the first.
+/// the time of the node's enrollment, follows the first. A confined client's certificate has an
+/// auth revision in that field.
 pub(super) const SERIAL_BYTES_RENEWED: usize = 2 * SERIAL_TIME_BYTES + 7;
 /// The maximum tolerated clock skew between a node and a joining machine.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(600);

@@ -79,6 +79,12 @@ impl Identity {
     /// for nodes of all versions, but the cluster issues no certificate for it.
     #[cfg(feature = "etcd")]
     pub(crate) fn external(cluster: &str, common_name: &str, role: Role) -> Identity {
+        Identity::client(cluster, &Identity::external_name(common_name), role)
+    }
+
+    /// The name in the identity that [`Identity::external`] returns.
+    #[cfg(feature = "etcd")]
+    pub(crate) fn external_name(common_name: &str) -> String {
         const PREFIX_CHARS_MAX: usize = 18;
         let allowed =
             |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' };
@@ -87,7 +93,7 @@ impl Identity {
         let hash = digest(&SHA256, common_name.as_bytes());
         let hash = hash.as_ref().iter().take(EXTERNAL_HASH_DIGITS / 2);
         let hash: String = hash.map(|byte| format!("{byte:02x}")).collect();
-        Identity::client(cluster, &format!("{prefix}--{hash}"), role)
+        format!("{prefix}--{hash}")
     }
 
     /// The name of the node or client.

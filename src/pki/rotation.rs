@@ -146,7 +146,7 @@ pub(crate) fn use_signer(
     let issued_at = SystemTime::now().max(old.certificate().issued_at());
     let (renews, enrolled_ms) =
         (old.certificate().is_auto_renewed(), old.certificate().enrolled_ms());
-    let terms = IssueParams { issued_at, lifetime, renews, enrolled_ms };
+    let terms = IssueParams { issued_at, lifetime, renews, enrolled_ms, confined_at: None };
     let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
     let authorities = read(&dir.join(AUTHORITIES), HINT)?;
     let key = read(&dir.join(format!("{name}.key")), HINT)?;

@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::access::AccessChange;
 use super::users::CertificateOwner;
 
 /// A certificate management request.
@@ -35,6 +36,14 @@ pub enum CertificateRequest {
     /// Lists the clients and nodes that the node knows from connections and join tokens (admin
     /// only). The reply is a report of one file, which contains [`KnownOwners`] as JSON.
     ListOwners,
+    /// Changes or queries a client's key ranges (admin only). The reply is a report of one file,
+    /// which contains the client's permissions as JSON, or `null` if it is not confined.
+    Access {
+        /// The name of the client.
+        name: String,
+        /// The change; `None` waits until the node has applied all earlier changes.
+        change: Option<AccessChange>,
+    },
 }
 
 /// A join token, without its secret.

@@ -500,6 +500,8 @@ impl Refusal {
     pub const BUSY: Refusal = Refusal::Busy { retry_after_ms: 20 };
     /// The role in [`Refusal::Denied`] if the client's certificate has been revoked.
     pub const ROLE_REVOKED: &str = "revoked";
+    /// The role in [`Refusal::Denied`] if the request is outside the client's key ranges.
+    pub const ROLE_CONFINED: &str = "confined";
     /// The role in [`Refusal::Denied`] if an etcd client must authenticate again.
     pub const ROLE_UNAUTHENTICATED: &str = "unauthenticated";
 }

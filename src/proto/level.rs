@@ -35,6 +35,8 @@ pub const MUTUAL_REPAIR: Level = Level(8);
 pub const LABELS: Level = Level(8);
 /// The first level with a replicated backup schedule.
 pub const BACKUPS: Level = Level(8);
+/// The first level at which a client can be confined to key ranges on every port.
+pub const CONFINEMENT: Level = Level(9);
 /// The first level with a replicated audit log.
 pub const AUDIT: Level = Level(9);
 /// The first level at which log entries and snapshots record the author and time of each revision.
@@ -83,6 +85,7 @@ pub fn needed(command: &Command<'_>) -> Level {
             Op::Users(UsersOp::InviteBy { .. } | UsersOp::RevokeInvitation { .. }) => AUTHORIZATION,
             Op::Users(UsersOp::SetBackupSchedule(_)) => BACKUPS,
             Op::Users(UsersOp::Audit(_)) => AUDIT,
+            Op::Users(UsersOp::ChangeClient(_)) => CONFINEMENT,
             Op::Users(_) => Level(1),
             Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),

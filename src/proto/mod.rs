@@ -23,6 +23,7 @@
 
 #![warn(missing_docs)]
 
+pub mod access;
 pub mod address;
 pub mod audit;
 pub mod author;

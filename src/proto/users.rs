@@ -9,6 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::access::ClientChange;
 use super::audit::AuditRecord;
 use super::backup::Schedule;
 use super::range::{End, KeyRange};
@@ -143,6 +144,8 @@ pub enum UsersOp {
     SetBackupSchedule(Box<Schedule>),
     /// Appends records to the audit log.
     Audit(Vec<AuditRecord>),
+    /// Changes the key ranges to which a client is confined.
+    ChangeClient(Box<ClientChange>),
 }
 
 /// The replicated state of a join token.

@@ -167,6 +167,7 @@ impl Store {
             history: &mut self.history,
             revision: &mut self.revision,
             stamp: self.last_stamp.resolve(stamp),
+            level: self.level,
         };
         let outcome = match *command {
             Command::Clock { now_ms } => {
@@ -382,6 +383,7 @@ impl Store {
             + self.once.bytes()
             + self.leases.bytes()
             + staged
+            + self.users.confinements.bytes()
             + self.users.audit.bytes()
             + self.space.stamps.bytes()
     }

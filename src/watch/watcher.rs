@@ -79,6 +79,11 @@ impl Watcher {
         Watcher { hub: Arc::clone(hub), id, keys, kinds, previous, cursor, is_mid_revision: false }
     }
 
+    /// The watched keys.
+    pub fn keys(&self) -> KeyRange<'_> {
+        self.keys.range()
+    }
+
     /// Reads the next batch of changes, up to revision `at`.
     ///
     /// # Errors

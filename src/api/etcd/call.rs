@@ -314,14 +314,6 @@ impl Call {
         Err(error.into())
     }
 
-    /// Checks that the caller may read the entire store. Among etcd users, only root may.
-    pub(super) fn authorize_snapshot(&self) -> Result<()> {
-        if self.caller.user().is_some_and(|permissions| !permissions.is_root()) {
-            return Err(errors::DENIED.into());
-        }
-        self.authorize(Verb::Read)
-    }
-
     /// Checks that the caller may perform this action on all keys.
     pub(super) fn authorize(&self, verb: Verb) -> Result<()> {
         self.caller.authorize(&[Access::all(verb)]).map_err(errors::of_read)

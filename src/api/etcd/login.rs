@@ -25,6 +25,10 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
     // The two rarely awaited futures are boxed, so that they do not enlarge every request.
     let is_started = call.service().activity.phase().is_started();
     let has_started = is_started || Box::pin(has_started(call)).await;
+    if call.caller.has_unknown_ranges() {
+        // The client has just enrolled. If this node cannot catch up, it can access no key.
+        Box::pin(call.try_catch_up()).await;
+    }
     let users = match call.service().users().filter(|_| has_started) {
         Some(users) if !users.is_enabled => return,
         Some(users) => Ok(users),

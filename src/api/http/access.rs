@@ -106,7 +106,7 @@ fn by_certificate(service: &Service, chain: &[CertificateDer<'_>]) -> Option<(Ca
         return None;
     }
     let left = tls::time_left(&certificate).min(RECHECK_INTERVAL);
-    Some((service.caller(identity), Instant::now() + left))
+    Some((service.certified_caller(certificate).ok()?, Instant::now() + left))
 }
 
 /// The interval after which a client certificate is validated again.

@@ -1,13 +1,14 @@
 //! Batches the gets that arrive together, so that they share one read view.
 
 use super::rows;
+use crate::auth::{Access, Verb};
 use crate::node::ReadView;
 use crate::proto;
 use crate::proto::client::{Get, Refusal, Reply};
 use crate::proto::frame::{FrameKind, encode_frame};
 use crate::proto::limits::LARGE_BYTES;
 use crate::quic::MeterGuard;
-use crate::server::Account;
+use crate::server::{Account, Caller};
 
 /// A batch of gets that share a read view.
 #[derive(Default)]
@@ -64,18 +65,23 @@ impl Gets {
     pub(super) fn read(
         &mut self,
         view: &ReadView,
+        caller: &Caller,
         is_shared: bool,
         capacity: usize,
         buffer: &mut Vec<u8>,
     ) {
         let full = buffer.len() + capacity;
         let mut start = self.key_start(self.replied);
+        let is_confined = caller.is_confined_at(view);
         while buffer.len() < full
             && let Some(request) = self.requests.get(self.replied)
         {
-            let found = view
-                .at(request.revision)
-                .map(|at| view.reader.get(&self.keys[start..request.key_end], at));
+            let key = &self.keys[start..request.key_end];
+            let authorized = is_confined.then(|| caller.authorize(&[Access::key(Verb::Read, key)]));
+            let found = match authorized {
+                Some(Err(refusal)) => Err(refusal),
+                _ => view.at(request.revision).map(|at| view.reader.get(key, at)),
+            };
             let response = match found {
                 Ok(Some(found)) if is_shared && found.value.len() > LARGE_BYTES => Reply::Large,
                 Ok(Some(found)) => Reply::Value { meta: rows::meta(&found), value: found.value },

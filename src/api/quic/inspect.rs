@@ -137,6 +137,9 @@ fn respond_to_certificates(pending: PendingReply, request: CertificateRequest) {
                 async move { service.revoke_token(&caller, &id).await.map(|()| done) },
             )
         }
+        CertificateRequest::Access { name, change } => send_later(number, stream, async move {
+            Ok(vec![json("access.json", &service.change_access(&caller, name, change).await?)])
+        }),
         CertificateRequest::ListOwners => send_later(pending, async move {
             service.confirm_access(&caller).await?;
             Ok(vec![json("owners.json", &service.known_owners())])

@@ -164,7 +164,7 @@ impl Dispatcher {
             }
             FrameKind::Status => {
                 caller.authorize(&[Access::all(Verb::Status)])?;
-                stream.reply_directly(number, &Reply::Status(Box::new(service.status())));
+                stream.reply_directly(number, &Reply::Status(Box::new(service.status_for(caller))));
             }
             FrameKind::Inspect => {
                 let request = decode(&frame, "inspect request")?;

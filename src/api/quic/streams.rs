@@ -255,7 +255,9 @@ impl Stream {
                 return self.state.lock().deferred.push_back(gets);
             }
             let before = gets.remaining();
-            let read = |buffer: &mut Vec<u8>| gets.read(view, self.is_shared, capacity, buffer);
+            let read = |buffer: &mut Vec<u8>| {
+                gets.read(view, &self.caller, self.is_shared, capacity, buffer)
+            };
             if self.push(read).is_err() {
                 return self.complete(before);
             }

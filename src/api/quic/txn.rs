@@ -156,7 +156,7 @@ impl Applied {
     /// Reads the results, and sends them.
     fn send(&self, request_id: u64, txn: &Txn<'_>, stream: &Stream) {
         let Applied { view, done, succeeded } = self;
-        let succeeded = succeeded.map_or_else(|| check_revisions(txn, view), Ok);
+        let succeeded = succeeded.map_or_else(|| check_at(txn, view, &stream.caller), Ok);
         let reply = match succeeded {
             Ok(succeeded) => {
                 let budget = rows_bytes_max(&stream.service);
@@ -170,9 +170,12 @@ impl Applied {
     }
 }
 
-/// Checks that every revision that the transaction's chosen branch reads is available. Returns
-/// whether the transaction's top-level comparisons succeeded.
-fn check_revisions(txn: &Txn<'_>, view: &ReadView) -> Result<bool, Refusal> {
+/// Checks that a read-only transaction is still authorized, and that every revision that its chosen
+/// branch reads is available. Returns whether its top-level comparisons succeeded.
+fn check_at(txn: &Txn<'_>, view: &ReadView, caller: &Caller) -> Result<bool, Refusal> {
+    if caller.is_confined_at(view) {
+        caller.authorize(&accesses::of_txn(txn))?;
+    }
     let chosen = view.reader.txn_path(txn, view.at);
     for &at in &chosen.steps {
         if let Step::Select(Select { revision, .. }) = &txn.steps[at] {

@@ -51,7 +51,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
             break;
         }
         let permit = service.watch_permit().await;
-        subscription.read(service, |batch, reader| {
+        subscription.read(service, &stream.caller, |batch, reader| {
             let is_time = !batch.more && last.elapsed() >= PROGRESS_INTERVAL;
             let has_changes = !batch.changes.is_empty() || batch.ends_fragments;
             if is_time || has_changes {

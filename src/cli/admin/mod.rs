@@ -5,6 +5,7 @@ pub(super) mod backup;
 pub(super) mod bench;
 pub(super) mod ca;
 pub(super) mod cert;
+pub(super) mod client;
 pub(super) mod debug;
 pub(super) mod health;
 pub(super) mod log_level;

@@ -7,11 +7,13 @@ use clap::Subcommand;
 use serde_json::json;
 
 use super::cert::role_parser;
+use super::client::{Prefixes, change, describe};
 use crate::cli::console::{
     Column, Failure, Output, Result, eprint_line, print_line, table, terminal_text, terminal_width,
 };
 use crate::client::Client;
 use crate::pki::{JoinToken, Role, token_digest};
+use crate::proto::access::AccessChange;
 use crate::proto::certificates::{TokenInfo, token_id};
 use crate::proto::inspect::{Inspect, Pass};
 
@@ -24,6 +26,8 @@ pub(crate) enum TokenCommand {
         name: Option<String>,
     },
     /// Create a join token for a client, and print the command to run on its machine
+    ///
+    /// With --prefix or --read-prefix, first confines the client like `quicraft client grant`.
     Client {
         /// Name of the client and of its certificate
         #[arg(default_value = "client")]
@@ -31,6 +35,8 @@ pub(crate) enum TokenCommand {
         /// Role that determines the client's permissions
         #[arg(long, default_value = "readwrite", value_parser = role_parser())]
         role: Role,
+        #[command(flatten)]
+        prefixes: Prefixes,
     },
     /// List the join tokens that have not expired, without their secrets
     #[command(alias = "ls")]
@@ -44,16 +50,33 @@ pub(crate) enum TokenCommand {
 }
 
 pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output) -> Result {
-    let (name, role) = match command {
-        TokenCommand::Node { name } => (name.clone(), None),
-        TokenCommand::Client { name, role } => (Some(name.clone()), Some(role.to_string())),
+    let (name, role, granted) = match command {
+        TokenCommand::Node { name } => (name.clone(), None, None),
+        TokenCommand::Client { name, role, prefixes } => {
+            (Some(name.clone()), Some(role.to_string()), Some(prefixes.permissions()))
+        }
         TokenCommand::List => return list(client, output).await,
         TokenCommand::Revoke { token } => return revoke(token, client, output).await,
     };
     let is_node = role.is_none();
     // A named node may replace a member, or have data from before it was removed.
     let rejoins = name.is_some();
+    let granted = name.clone().zip(granted).filter(|(_, granted)| !granted.is_empty());
+    if granted.is_some() && role == Some(Role::Admin.to_string()) {
+        return Err(Failure::usage("an administrator cannot be confined: omit --role admin"));
+    }
     let pass = client.invite(&Inspect::Invite { name, role }).await?;
+    // The token stays secret until the client is confined.
+    if let Some((name, granted)) = granted {
+        let ranges = change(client, &name, AccessChange::Grant(granted)).await;
+        if ranges.is_err()
+            && let Ok(token) = pass.token.parse::<JoinToken>()
+        {
+            // If this fails too, the token expires without anybody having seen it.
+            let _ = client.revoke_token(token_id(&token_digest(token.secret()))).await;
+        }
+        eprint_line(format_args!("{name} is confined to: {}", describe(ranges?.as_deref())));
+    }
     let line = if is_node { node_line(&pass, rejoins) } else { client_line(&pass) };
     let minutes = pass.ttl_s / 60;
     output.line(

@@ -364,6 +364,10 @@ fn client_text(error: &Error) -> String {
         Error::Denied { role } if role == crate::proto::client::Refusal::ROLE_REVOKED => {
             format!("{error}: ask an administrator to run `quicraft token client NAME`")
         }
+        Error::Denied { role } if role == crate::proto::client::Refusal::ROLE_CONFINED => format!(
+            "{error}: stay within its prefixes, or ask an administrator to run `quicraft client \
+             grant NAME --prefix PREFIX`"
+        ),
         Error::Denied { role } => {
             let more = if role == "readonly" { "readwrite" } else { "admin" };
             format!(

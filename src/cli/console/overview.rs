@@ -16,7 +16,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ),
     ("Coordination", &["lease", "lock", "elect"]),
     ("Cluster", &["cluster", "node", "etcd", "member", "transfer"]),
-    ("Security", &["token", "login", "cert", "ca", "audit"]),
+    ("Security", &["token", "login", "client", "cert", "ca", "audit"]),
     ("Backup", &["backup", "snapshot", "export", "import", "migrate"]),
     ("Diagnostics", &["status", "health", "ui", "log-level", "debug", "log", "bench"]),
     ("Other", &["completion"]),

@@ -77,7 +77,8 @@ pub enum Error {
     /// The certificate's role does not allow the request.
     #[error("{}", denial_text(role))]
     Denied {
-        /// The role of the certificate, or `revoked` if the certificate has been revoked.
+        /// The role of the certificate, `revoked` if the certificate has been revoked, or
+        /// `confined` if the request is outside the client's key ranges.
         role: String,
     },
     /// The request was rejected as invalid.
@@ -270,6 +271,9 @@ impl Error {
 fn denial_text(role: &str) -> String {
     match role {
         Refusal::ROLE_REVOKED => "permission denied: the certificate was revoked".to_owned(),
+        Refusal::ROLE_CONFINED => {
+            "permission denied: this client is confined to other keys".to_owned()
+        }
         role => format!("permission denied for a certificate with role {role:?}"),
     }
 }

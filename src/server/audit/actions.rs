@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::format::describe_range;
 use crate::auth::{Access, Verb};
 use crate::backup::Location;
+use crate::proto::access::AccessChange;
 use crate::proto::audit::AuditQuota;
 use crate::proto::backup::BackupRequest;
 use crate::proto::certificates::{AuthorityStep, CertificateRequest};
@@ -65,7 +66,13 @@ impl Action {
             Verb::Read => Some(Action::denial("read", describe_range(&access.range))),
             Verb::Write => Some(Action::denial("write", describe_range(&access.range))),
             Verb::Session => Some(Action::denial("write", "a session or lease")),
-            Verb::Status | Verb::Compact | Verb::Join | Verb::Manage => None,
+            Verb::List => Some(Action::denial("read", "a list of leases or keys")),
+            Verb::Status
+            | Verb::Monitor
+            | Verb::Snapshot
+            | Verb::Compact
+            | Verb::Join
+            | Verb::Manage => None,
         }
     }
 
@@ -160,6 +167,7 @@ fn of_certificates(request: &CertificateRequest) -> Action {
         CertificateRequest::Authority(AuthorityStep::Drop { id }) => {
             Action::change("ca.drop", format!("CA {id}"))
         }
+        CertificateRequest::Access { name, change } => of_access_change(name, change.as_ref()),
         CertificateRequest::ListTokens => Action::query("token.list"),
         CertificateRequest::ListOwners => Action::query("client.list"),
         CertificateRequest::RevokeToken { id } => {
@@ -171,6 +179,20 @@ fn of_certificates(request: &CertificateRequest) -> Action {
             )
         }
     }
+}
+
+fn of_access_change(name: &str, change: Option<&AccessChange>) -> Action {
+    let (action, permissions) = match change {
+        None => return Action::query("client.show"),
+        Some(AccessChange::Reset) => {
+            return Action::change("client.reset", format!("client {name}"));
+        }
+        Some(AccessChange::Grant(permissions)) => ("client.grant", permissions),
+        Some(AccessChange::Deny(permissions)) => ("client.deny", permissions),
+    };
+    let each =
+        permissions.iter().map(|it| format!("{} {}", it.kind(), describe_range(&it.keys.range())));
+    Action::change(action, format!("client {name}: {}", each.collect::<Vec<_>>().join(", ")))
 }
 
 fn of_backup(request: &BackupRequest) -> Action {

@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::confinement::{AccessRules, Confinement, Ranges};
 use crate::auth::{self, Access, Permissions, Verb, accesses, authorize};
-use crate::node::{ClientIdentity, Origin, Request, RequestBody, Responder};
+use crate::node::{ClientIdentity, Origin, ReadView, Request, RequestBody, Responder};
 use crate::pki::{Certificate, Identity, IdentityKind, Role};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Op, Principal};
@@ -30,6 +31,7 @@ pub struct Caller {
     /// What the leader needs to authorize the caller's requests.
     client: Arc<ClientIdentity>,
     principal: auth::Principal,
+    confinement: Arc<Confinement>,
 }
 
 /// How a [`Caller`] was authenticated.
@@ -38,16 +40,27 @@ pub(crate) struct Authentication {
     pub(crate) issued_ms: Option<u64>,
     pub(crate) login: Login,
     pub(crate) origin: Origin,
+    /// The auth revision in the certificate, if it was issued to a confined client.
+    pub(crate) confined_at: Option<u64>,
 }
 
 impl Authentication {
     /// A caller without a certificate, which cannot be revoked.
-    pub(crate) const NONE: Authentication =
-        Authentication { issued_ms: None, login: Login::Exempt, origin: Origin::Direct };
+    pub(crate) const NONE: Authentication = Authentication {
+        issued_ms: None,
+        login: Login::Exempt,
+        origin: Origin::Direct,
+        confined_at: None,
+    };
 }
 
 impl Caller {
-    pub(crate) fn new(identity: Identity, how: Authentication, accounts: &Accounts) -> Caller {
+    pub(crate) fn new(
+        identity: Identity,
+        how: Authentication,
+        accounts: &Accounts,
+        rules: &Arc<AccessRules>,
+    ) -> Caller {
         let principal = match &identity.who {
             IdentityKind::Node { .. } => auth::Principal::NODE,
             IdentityKind::Client { role: Role::Admin, .. } => auth::Principal::ADMIN,
@@ -56,7 +69,7 @@ impl Caller {
         };
         let uri: Arc<str> = identity.to_string().into();
         let account = accounts.of(&uri);
-        let Authentication { issued_ms, login, origin } = how;
+        let Authentication { issued_ms, login, origin, confined_at } = how;
         let client = Arc::new(ClientIdentity {
             principal: identity.principal(),
             uri,
@@ -66,6 +79,7 @@ impl Caller {
             origin,
         });
         Caller {
+            confinement: Confinement::new(rules, identity.name(), client.scope(), confined_at),
             identity,
             certificate: None,
             certificate_user: None,
@@ -74,6 +88,11 @@ impl Caller {
             client,
             principal,
         }
+    }
+
+    /// Limits the caller to the accesses of the `readonly` role.
+    pub(super) fn read_only(self) -> Caller {
+        Caller { principal: auth::Principal::READ_ONLY, ..self }
     }
 
     /// The principal that owns the caller's sessions.
@@ -88,29 +107,75 @@ impl Caller {
     /// Checks that the caller is authorized for all of these accesses.
     ///
     /// # Errors
-    /// [`Refusal::Denied`] if a permission is missing.
+    /// [`Refusal::Denied`] if a permission is missing, and `NotLeader` if this node does not know
+    /// the caller's key ranges yet.
     pub fn authorize(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
-        let denied = |auth::Denied { role }| Refusal::Denied { role: role.to_owned() };
-        authorize(&self.principal, accesses)
-            .map_err(denied)
-            .inspect_err(|_| self.record_denied_access(accesses))
+        let checked = self.check(accesses);
+        if let Err(Refusal::Denied { .. }) = checked {
+            self.record_denied_access(accesses);
+        }
+        checked
     }
 
     /// Like [`Caller::authorize`], but a denial is not audited.
     pub fn allows(&self, accesses: &[Access<'_>]) -> bool {
-        authorize(&self.principal, accesses).is_ok()
+        self.check(accesses).is_ok()
+    }
+
+    #[inline]
+    fn check(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
+        let denied = |auth::Denied { role }| Refusal::Denied { role: role.to_owned() };
+        let within =
+            |ranges| auth::Principal { confinement: Some(ranges), ..self.principal.clone() };
+        match self.confinement.ranges() {
+            Ranges::All => authorize(&self.principal, accesses).map_err(denied),
+            Ranges::Only(ranges) => authorize(&within(ranges), accesses).map_err(denied),
+            Ranges::Unknown => match authorize(&within(Arc::default()), accesses) {
+                Err(_) if self.confinement.rules.may_be_stale() => {
+                    Err(Refusal::NotLeader { leader: None })
+                }
+                authorized => authorized.map_err(denied),
+            },
+        }
+    }
+
+    /// Whether the caller's certificate is confined to key ranges.
+    pub fn is_confined(&self) -> bool {
+        !matches!(self.confinement.ranges(), Ranges::All)
+    }
+
+    /// Whether the certificate was issued to a confined client whose ranges this node lacks.
+    pub fn has_unknown_ranges(&self) -> bool {
+        matches!(self.confinement.ranges(), Ranges::Unknown)
+    }
+
+    /// Whether the caller is confined, as of `view` or later. If so, a read from that view must be
+    /// authorized again, because the ranges may have changed since the request arrived.
+    pub fn is_confined_at(&self, view: &ReadView) -> bool {
+        self.confinement.rules.update(&view.users);
+        self.is_confined()
+    }
+
+    /// Authorizes accesses again, before they are served from `view`.
+    ///
+    /// # Errors
+    /// As [`Caller::authorize`].
+    pub fn authorize_at(&self, view: &ReadView, accesses: &[Access<'_>]) -> Result<(), Refusal> {
+        if self.is_confined_at(view) { self.authorize(accesses) } else { Ok(()) }
     }
 
     /// Returns this caller as an etcd client. With `user`, it is restricted to the permissions that
     /// both it and that etcd user have.
     pub fn on_behalf_of(&self, login: Login, user: Option<Arc<Permissions>>) -> Caller {
+        let client = Arc::new(ClientIdentity { login, ..(*self.client).clone() });
         Caller {
+            confinement: self.confinement.in_scope(client.scope()),
             identity: self.identity.clone(),
             certificate: None,
             certificate_user: self.certificate_user.clone(),
             account: Arc::clone(&self.account),
             source: self.source.clone(),
-            client: Arc::new(ClientIdentity { login, ..(*self.client).clone() }),
+            client,
             principal: auth::Principal { user, ..self.principal.clone() },
         }
     }

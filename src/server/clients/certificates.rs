@@ -6,12 +6,12 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
-use super::caller::{Caller, invalid};
+use super::caller::{Authentication, Caller, invalid};
 use super::retry::retry_until;
 use super::service::Service;
 use crate::auth::{Access, Verb};
 use crate::node::{RequestBody, Response};
-use crate::pki::{Identity, IdentityKind, Role, check_name};
+use crate::pki::{IdentityKind, check_name};
 use crate::proto::certificates::{Authorities, AuthorityStep, KnownOwners, Revoked};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
@@ -89,11 +89,12 @@ impl Service {
         })?;
         // Take the issue time first, so that a concurrent revocation covers the new certificate.
         let issued_at = SystemTime::now().max(presented.issued_at());
+        let confined_at = presented.confined_at();
         self.confirm_access(caller).await?;
         let service = Arc::clone(self);
         let who = caller.identity.who.clone();
         let new = task::spawn_blocking(move || {
-            service.enrollment.issuer.certify(who, &[], &public_key, issued_at)
+            service.enrollment.issuer.certify(who, &[], &public_key, issued_at, confined_at)
         });
         let new = new.await.map_err(|_| Refusal::Unknown)?.map_err(invalid)?;
         Ok([new.authorities, new.certificate])
@@ -179,13 +180,10 @@ impl Service {
     /// # Errors
     /// If the caller is not a client with read permission, or the HTTP port is disabled.
     pub fn issue_ui_token(&self, caller: &Caller) -> Result<Pass, Refusal> {
-        caller.authorize(&[Access::all(Verb::Read)])?;
+        caller.authorize(&[Access::all(Verb::List)])?;
         let no_port = "the HTTP port of this node is disabled: set http_listen in its node.toml";
         let address = self.ui.http.listen.ok_or_else(|| invalid(no_port))?;
-        let IdentityKind::Client { name, .. } = &caller.identity.who else {
-            return Err(invalid("UI tokens are issued only to clients"));
-        };
-        let identity = Identity::client(&caller.identity.cluster, name, Role::ReadOnly);
+        let identity = caller.identity.clone();
         let revoked = self.revoked_before(&identity.who);
         let token = self.ui.tokens.issue(identity, revoked, Instant::now())?;
         let is_tls = self.ui.http.is_tls;
@@ -200,7 +198,9 @@ impl Service {
             // Revoking a client's certificates also invalidates its earlier UI tokens.
             return None;
         }
-        Some((self.caller(identity), until))
+        // The token has just been checked against the revocations.
+        let how = Authentication { issued_ms: Some(u64::MAX), ..Authentication::NONE };
+        Some((self.new_caller(identity, how).read_only(), until))
     }
 }
 

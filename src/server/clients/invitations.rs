@@ -165,7 +165,11 @@ impl Service {
         // Date the certificate after any earlier revocation, regardless of clock skew.
         let issued_at = revoked.map_or(started, |before| started.max(before + CLOCK_SKEW_MAX));
         let is_node = matches!(who, IdentityKind::Node { .. });
-        let files = self.enrollment.issuer.issue_files(request, who, issued_at)?;
+        let users = self.users().ok_or(LEADERLESS)?;
+        let is_confined =
+            matches!(&who, IdentityKind::Client { name, .. } if users.confinements.contains(name));
+        let confined_at = is_confined.then_some(users.revision);
+        let files = self.enrollment.issuer.issue_files(request, who, issued_at, confined_at)?;
         self.enrollment.seen.record(CertificateOwner { is_node, name: files.name.clone() }, 0);
         let members = self.members();
         let endpoints = members.into_iter().map(|member| member.client_address).collect();

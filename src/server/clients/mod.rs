@@ -5,11 +5,14 @@
 //! turn. `session_pool` serves clients whose protocol has no sessions, and `watches` has the state
 //! that watches share. `certificates` and `invitations` issue credentials, and `seen` records who
 //! has them. `node_joins` checks a node before its token is used up. `retry` retries a request
-//! while the cluster has no leader.
+//! while the cluster has no leader. `grants` changes a client's key ranges, and `confinement`
+//! caches them for each connection.
 
 pub(super) mod audit;
 pub(super) mod caller;
 pub(super) mod certificates;
+pub(super) mod confinement;
+mod grants;
 pub(super) mod inbox;
 mod invitations;
 pub(super) mod node_joins;

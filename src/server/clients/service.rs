@@ -16,6 +16,7 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
 use super::caller::{Authentication, Caller, Encoder, RequestBatch, invalid};
+use super::confinement::AccessRules;
 use super::inbox::Inbox;
 use super::retry::{Backoff, is_transient, retry_until};
 use super::seen::SeenCertificates;
@@ -57,6 +58,7 @@ pub struct Service {
     /// The current members, leader and revoked certificates.
     pub membership: Membership,
     pub(crate) keyring: Keyring,
+    pub(crate) access_rules: Arc<AccessRules>,
     /// Shared sessions for clients whose protocol has none.
     pub(crate) session_pool: SessionPool,
     pub(crate) watches: Watches,
@@ -119,7 +121,11 @@ impl Drop for FlushGuard<'_> {
 impl Service {
     /// Creates the [`Caller`] for an identity without a certificate, which cannot be revoked.
     pub fn caller(&self, identity: Identity) -> Caller {
-        Caller::new(identity, Authentication::NONE, &self.limits.accounts)
+        self.new_caller(identity, Authentication::NONE)
+    }
+
+    pub(crate) fn new_caller(&self, identity: Identity, how: Authentication) -> Caller {
+        Caller::new(identity, how, &self.limits.accounts, &self.access_rules)
     }
 
     /// Creates the [`Caller`] for a connection with this verified certificate.
@@ -130,8 +136,10 @@ impl Service {
         let identity = certificate.identity()?.clone();
         let issued_ms = certificate.earliest_issue_ms();
         self.enrollment.seen.record(identity.owner(), issued_ms);
-        let how = Authentication { issued_ms: Some(issued_ms), ..Authentication::NONE };
-        let mut caller = Caller::new(identity, how, &self.limits.accounts);
+        let confined_at = certificate.confined_at();
+        let how =
+            Authentication { issued_ms: Some(issued_ms), confined_at, ..Authentication::NONE };
+        let mut caller = self.new_caller(identity, how);
         caller.certificate = Some(certificate);
         Ok(caller)
     }
@@ -205,7 +213,7 @@ impl Service {
             return self.read_now();
         }
         match self.request(caller, accesses, RequestBody::Read).await {
-            Response::ReadView(view) => Ok(view),
+            Response::ReadView(view) => caller.authorize_at(&view, accesses).map(|()| view),
             Response::Refused(refusal) => Err(refusal),
             _ => Err(Refusal::Unknown),
         }
@@ -272,7 +280,9 @@ impl Service {
     /// # Errors
     /// The refusal, if the request is rejected.
     pub async fn snapshot(&self, caller: &Caller) -> Result<Index, Refusal> {
-        let accesses = [Access::all(Verb::Read)];
+        let accesses = [Access::all(Verb::Snapshot)];
+        // This node may not have applied a confinement of the caller yet.
+        self.read(caller, &accesses, Consistency::Linearizable).await?;
         match self.request(caller, &accesses, RequestBody::Snapshot).await {
             Response::Snapshot(index) => Ok(index),
             Response::Refused(refusal) => Err(refusal),
@@ -325,6 +335,23 @@ impl Service {
         let certificates = certificates::status(&self.keyring.current());
         let watches = self.watches.hub.watchers() as u64;
         Status { doors: self.listener_stats(), certificates, watches, ..status }
+    }
+
+    /// The status without the numbers that count other clients' keys, if the caller is confined.
+    pub fn status_for(&self, caller: &Caller) -> Status {
+        let status = self.status();
+        if !caller.is_confined() {
+            return status;
+        }
+        Status {
+            keys: 0,
+            store_bytes: 0,
+            log_bytes: 0,
+            leases: 0,
+            watches: 0,
+            state_hash: 0,
+            ..status
+        }
     }
 
     /// Locks the state that the event loop publishes. A panic cannot leave it partially updated.

@@ -6,6 +6,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::caller::Caller;
+use crate::auth::{Access, Verb};
+use crate::node::ReadView;
+use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
 use crate::server::limits::budget::WatchPermit;
 use crate::server::limits::pace::Pacer;
@@ -25,6 +29,16 @@ pub struct ActiveWatch {
     /// The first revision that the watch reports.
     pub from: Revision,
     pub(super) _permit: WatchPermit,
+}
+
+impl ActiveWatch {
+    /// Checks that the caller may still read the watched keys. This precedes every read.
+    ///
+    /// # Errors
+    /// As [`Caller::authorize`].
+    pub fn authorize(&self, caller: &Caller, view: &ReadView) -> Result<(), Refusal> {
+        caller.authorize_at(view, &[Access::range(Verb::Read, self.watcher.keys())])
+    }
 }
 
 impl Watches {

@@ -245,6 +245,8 @@ impl Driver {
         let mut newest = Some(view.clone());
         let mut users = Some(Arc::clone(self.node.users()));
         self.service.membership.set_revocations(&self.node.users().enrollment.revocations);
+        self.service.access_rules.update(self.node.users());
+        self.service.access_rules.set_leader(self.status.leader == Some(self.status.node_id));
         {
             // Frontends and probes contend for this lock, so new values are built before taking it
             // and old values are dropped after releasing it.
@@ -255,6 +257,10 @@ impl Driver {
             published.stats = numbers;
             published.lost_followers.clear();
             published.lost_followers.extend(self.node.core().lost_followers());
+        }
+        if users.as_ref().is_some_and(|old| old.version() != view.users.version()) {
+            // An idle watch must also notice that it has lost its permission.
+            self.service.watches.hub.wake_all();
         }
         drop((newest, users));
         self.service.watches.hub.advance(&view.reader, view.at);

@@ -9,6 +9,7 @@ use crate::enrollment::Issuer;
 use crate::lock::Mutex;
 use crate::node::Admission;
 use crate::quic::Keyring;
+use crate::server::clients::confinement::AccessRules;
 use crate::server::clients::service::{EnrollmentServices, UiAccess};
 use crate::server::clients::{node_joins, urls};
 use crate::server::limits::Limits;
@@ -40,7 +41,9 @@ impl Service {
     ) -> Service {
         let metrics = Arc::default();
         let membership = Membership::new(state.admission);
+        let access_rules = Arc::<AccessRules>::default();
         if let Some(users) = &state.published.users {
+            access_rules.update(users);
             membership.set_revocations(&users.enrollment.revocations);
         }
         let limits = Limits {
@@ -76,6 +79,7 @@ impl Service {
             published: Mutex::new(state.published),
             membership,
             keyring,
+            access_rules,
             session_pool: SessionPool::default(),
             watches: Watches::new(state.hash_seed),
             snapshots: SnapshotSource { dir: state.snapshot_dir, rate: settings.transfer_rate },

@@ -175,7 +175,11 @@ impl Inbound<'_> {
         let (uri, how, rest) = if frame.kind == FrameKind::ForwardRequest {
             let (ForwardedClient { uri, issued_ms, login }, rest) =
                 take(body).map_err(malformed)?;
-            (uri, Authentication { issued_ms, login, origin: Origin::Forwarded }, rest)
+            (
+                uri,
+                Authentication { issued_ms, login, origin: Origin::Forwarded, confined_at: None },
+                rest,
+            )
         } else {
             let (uri, rest) = split_forward(body).map_err(malformed)?;
             let origin = Origin::Legacy(self.follower);
@@ -203,7 +207,7 @@ impl Inbound<'_> {
             if self.callers.len() >= CALLERS_MAX {
                 self.callers.clear();
             }
-            let caller = Caller::new(identity, how, &self.service.limits.accounts);
+            let caller = self.service.new_caller(identity, how);
             self.callers.insert(client.to_owned(), caller);
         }
         Ok((client, request))

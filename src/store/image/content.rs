@@ -195,6 +195,9 @@ pub(crate) fn state(
         state.push((Tag::USERS, encode(users)));
     }
     state.extend(users.migration.as_ref().map(|migration| (Tag::MIGRATION, encode(migration))));
+    if users.confinements.bytes() > 0 {
+        state.push((Tag::CONFINEMENTS, encode(&*users.confinements)));
+    }
     if users.enrollment != Enrollment::default() {
         state.push((Tag::ENROLLMENT, encode(&users.enrollment)));
     }

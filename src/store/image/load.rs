@@ -300,6 +300,9 @@ impl LoadedSnapshot {
             self.section(Tag::TOKEN_CREATORS),
             self.section(Tag::BACKUP_SCHEDULE),
         )?;
+        if let Some(records) = self.section(Tag::CONFINEMENTS) {
+            users.confinements = crate::proto::decode(records, "confinements").ok()?;
+        }
         if let Some(migration) = self.section(Tag::MIGRATION) {
             users.migration = Some(crate::proto::decode(migration, "migration").ok()?);
         }

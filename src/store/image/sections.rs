@@ -23,6 +23,7 @@
 //! | `TOKC` | the creators of the join tokens, in postcard; omitted if empty, as before feature level 8 |
 //! | `BKUP` | the backup schedule, in postcard; omitted if there is none, as before feature level 8 |
 //! | `AUDT` | the audit log, in postcard; omitted if empty; readers may skip it |
+//! | `CONF` | the clients that are confined to key ranges, in postcard; omitted if empty, as before feature level 9 |
 //! | `HIST` | the marks that map times to revisions, in postcard |
 //! | `STMP` | the last stamp in the log and the chunks with the stamps of the revisions, in postcard (format: `stamps` in `keys`); omitted if there are none, as before feature level 9 |
 //! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
@@ -63,6 +64,7 @@ impl Tag {
     pub(crate) const IMPLICIT_LEASES: Tag = Tag(*b"OWNL");
     pub(crate) const USERS: Tag = Tag(*b"USER");
     pub(crate) const MIGRATION: Tag = Tag(*b"MIGR");
+    pub(crate) const CONFINEMENTS: Tag = Tag(*b"CONF");
     pub(crate) const ENROLLMENT: Tag = Tag(*b"NEWC");
     pub(crate) const TOKEN_CREATORS: Tag = Tag(*b"TOKC");
     pub(crate) const BACKUP_SCHEDULE: Tag = Tag(*b"BKUP");
@@ -89,6 +91,7 @@ impl Tag {
             Tag::SESSIONS,
             Tag::ONCE,
             Tag::USERS,
+            Tag::CONFINEMENTS,
             Tag::HISTORY,
             Tag::STAMPS,
             Tag::MIGRATION,

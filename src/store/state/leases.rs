@@ -279,6 +279,15 @@ impl Keys {
         self.after(&[])
     }
 
+    /// The smallest and the greatest key.
+    pub fn first_and_last(&self) -> Option<(&[u8], &[u8])> {
+        match &self.0 {
+            Repr::None => None,
+            Repr::One(one) => Some((&one[..], &one[..])),
+            Repr::Many(keys) => Some((&keys.first()?[..], &keys.last()?[..])),
+        }
+    }
+
     /// Iterates over the keys greater than `key`, in ascending order.
     pub fn after<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         let (one, many) = match &self.0 {

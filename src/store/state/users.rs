@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::audit::AuditLog;
+use super::confinement::Confinements;
 use super::enrollment::Enrollment;
 use super::migration::Migration;
 use crate::proto::backup::{Schedule, TARGET_BYTES_MAX};
@@ -52,6 +53,9 @@ pub struct Users {
     /// The backup schedule, which snapshots store in a separate section.
     #[serde(skip)]
     pub backup: Option<Schedule>,
+    /// The confined clients, which snapshots store in a separate section.
+    #[serde(skip)]
+    pub confinements: Arc<Confinements>,
     /// The audit log, which snapshots store in a separate section. Copies of `Users` share it.
     #[serde(skip)]
     pub audit: Arc<AuditLog>,
@@ -90,6 +94,7 @@ impl Default for Users {
             migration: None,
             enrollment: Enrollment::default(),
             backup: None,
+            confinements: Arc::default(),
             audit: Arc::default(),
         }
     }
@@ -221,6 +226,7 @@ impl Users {
             UsersOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
             UsersOp::SetBackupSchedule(schedule) => self.set_backup(schedule)?,
             UsersOp::Audit(records) => Arc::make_mut(&mut self.audit).append(records)?,
+            UsersOp::ChangeClient(change) => self.change_client(change)?,
             UsersOp::AddToken { user, digest } => self.add_token(user, *digest)?,
             UsersOp::RevokeCertificates { .. }
             | UsersOp::Invite { .. }

@@ -12,8 +12,9 @@ use super::leases::Leases;
 use super::txn::TxnPath;
 use super::users::Users;
 use crate::proto::author::Author;
-use crate::proto::command::{Op, Outcome, Revision};
+use crate::proto::command::{Level, Op, Outcome, Revision};
 use crate::proto::lease::LeaseId;
+use crate::proto::level;
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING, key_is_valid};
 use crate::proto::migration::MigrationRefusal;
 use crate::proto::range::KeyRange;
@@ -31,6 +32,7 @@ pub(crate) struct WriteContext<'s> {
     pub(crate) revision: &'s mut Revision,
     /// The author and time of the entry.
     pub(crate) stamp: RawStamp<'s>,
+    pub(crate) level: Level,
 }
 
 impl WriteContext<'_> {
@@ -69,6 +71,9 @@ impl WriteContext<'_> {
             },
             Op::Compact { revision } => self.compact(Revision(revision)),
             Op::Migrate { runner, ref op } => self.migrate(runner, op),
+            Op::Users(ref op) if self.level >= level::CONFINEMENT => {
+                Arc::make_mut(self.users).apply_and_record(op)
+            }
             Op::Users(ref op) => Arc::make_mut(self.users).apply(op),
         }
     }

@@ -1,8 +1,8 @@
 //! The `Lease` service: grants, renews, revokes and lists leases.
 //!
 //! Revoking a lease deletes its keys, so a user needs write permission for all of them. The same
-//! applies to renewing the lease or attaching a key to it. Permissions are checked when the request
-//! arrives: a key that is attached later is not considered.
+//! applies to renewing the lease or attaching a key to it. The leader checks that for every client.
+//! The checks here are for etcd users, because a leader of an older version does not.
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use bytes::Bytes;
@@ -224,7 +224,7 @@ async fn list_keys(call: &Call, id: LeaseId, reservation: &mut Reservation) -> R
 /// If the caller lacks write permission for any key attached to the lease.
 async fn check_revoke(call: &Call, id: LeaseId) -> Result<()> {
     if call.caller.user().is_none_or(Permissions::is_root) {
-        // No per-key check: root and callers without an etcd user may write all keys or none.
+        // Only a confinement can restrict this caller, which requires a leader that checks it.
         return Ok(());
     }
     visit_keys(call, id, Verb::Write, drop).await

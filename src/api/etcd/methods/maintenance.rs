@@ -18,7 +18,7 @@ use crate::api::etcd::messages::etcdserverpb::alarm_request::AlarmAction;
 use crate::api::etcd::messages::etcdserverpb::downgrade_request::DowngradeAction;
 use crate::api::etcd::wire::chunked::{RESERVED_STALL_TIMEOUT, send_while_reading};
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
-use crate::auth::Verb;
+use crate::auth::{Access, Verb};
 use crate::migration::Snapshot;
 use crate::node::ReadView;
 use crate::proto::client::{Manage, MemberKind, Refusal};
@@ -31,7 +31,7 @@ use crate::store::Range;
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
     call.authorize(Verb::Status)?;
     call.try_catch_up().await;
-    let status = call.service().status();
+    let status = call.service().status_for(&call.caller);
     let mut errors: Vec<String> = alarms(&call).iter().map(text).collect();
     if status.leader.is_none() {
         errors.push("etcdserver: no leader".to_owned());
@@ -201,8 +201,8 @@ pub(crate) async fn hash(call: Call, _: pb::HashRequest) -> Result<pb::HashRespo
 }
 
 async fn read_view(call: &Call) -> Result<ReadView> {
-    call.authorize_snapshot()?;
     call.try_catch_up().await;
+    call.authorize(Verb::Snapshot)?;
     call.service().read_now().map_err(errors::of_read)
 }
 
@@ -246,7 +246,7 @@ async fn send_snapshot(
     responses: Responses<pb::SnapshotResponse>,
     attempt: &mut Attempt,
 ) -> Result<()> {
-    call.authorize_snapshot()?;
+    call.authorize(Verb::Snapshot)?;
     let permit = TRANSFERS.try_acquire().map_err(|_| errors::TOO_MANY_REQUESTS)?;
     let status = call.service().status();
     let bytes = Snapshot::memory_bytes(status.keys, status.leases);
@@ -254,7 +254,7 @@ async fn send_snapshot(
     // A backup is never rejected for its size.
     let bytes = bytes.min(call.service().limits.working.bytes_max());
     large_responses::reserve(&call, &mut reservation, bytes).await?;
-    let view = call.read_view(&[], false).await?;
+    let view = call.read_view(&[Access::all(Verb::Snapshot)], false).await?;
     let leases = lease::all(&call).await?;
     let users = call.users().await?;
     let label = Some(call.service().backup_label());

@@ -202,6 +202,16 @@ impl Stream {
         let view = self.call.read_changes()?;
         // Recheck permissions after taking the view, so that no event after a revocation is sent.
         self.call.recheck_auth()?;
+        if let Err(refusal) = watch.watching.authorize(&self.call.caller, &view) {
+            let latest = view.at;
+            drop(view);
+            self.watches.remove(&id);
+            let cancel_reason = errors::as_text(&errors::of_read(refusal));
+            let response = self.response(latest, id);
+            let canceled = pb::WatchResponse { canceled: true, cancel_reason, ..response };
+            self.responses.send(canceled).await;
+            return Ok(false);
+        }
         let next = watch.read(&view.reader, last.unwrap_or_else(|| view.reader.latest()));
         drop(view);
         match next {

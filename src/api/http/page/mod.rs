@@ -94,7 +94,7 @@ pub(super) async fn respond(
     overview: &Arc<Overview>,
 ) -> Result<Response<Body>, Refusal> {
     if ![Endpoint::Keys, Endpoint::Key, Endpoint::Watch].contains(&endpoint) {
-        request.caller.authorize(&[Access::all(Verb::Status)])?;
+        request.caller.authorize(&[Access::all(Verb::Monitor)])?;
     }
     match endpoint {
         Endpoint::Keys => list(&request),

@@ -18,7 +18,7 @@ use crate::api::http::response::Body;
 use crate::api::subscription::Subscription;
 use crate::proto::client::{ChangeKinds, Refusal, Watch};
 use crate::proto::range::{KeyRange, prefix_end};
-use crate::server::{Service, StreamGrant};
+use crate::server::{Caller, Service, StreamGrant};
 use crate::store;
 use crate::task;
 
@@ -63,7 +63,7 @@ pub(super) async fn respond(
     let node = Arc::downgrade(&service);
     task::spawn(async move {
         // Stops if the browser disconnects, or if this node can no longer serve the watch.
-        let _ = send_changes(subscription, &events, node, grant).await;
+        let _ = send_changes(subscription, &caller, &events, node, grant).await;
         drop((caller, permit));
     });
     Ok(response)
@@ -71,13 +71,14 @@ pub(super) async fn respond(
 
 async fn send_changes(
     mut subscription: Subscription,
+    caller: &Caller,
     events: &EventSender,
     node: Weak<Service>,
     grant: StreamGrant,
 ) -> Result<(), Disconnected> {
     // The watch ends if the node restarts its `Service` to repair corrupt data.
     while let Some(service) = node.upgrade().filter(|service| grant.is_valid(service)) {
-        let read = subscription.read(&service, |batch, _| {
+        let read = subscription.read(&service, caller, |batch, _| {
             let changes: Vec<Change> = batch.changes.iter().map(change).collect();
             let until = (!batch.is_fragment).then_some(batch.until.0);
             let should_send = !changes.is_empty() || batch.ends_fragments;

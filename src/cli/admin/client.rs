@@ -1,0 +1,154 @@
+//! `quicraft client`: confines clients to key prefixes, and changes their prefixes.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde_json::{Value as Json, json};
+
+use crate::cli::console::{Failure, Output, Result, eprint_line, json_bytes, terminal_text};
+use crate::client::{Client, Error};
+use crate::proto::access::AccessChange;
+use crate::proto::certificates::CertificateRequest;
+use crate::proto::level::CONFINEMENT;
+use crate::proto::range::{End, KeyRange, prefix_end};
+use crate::proto::users::Permission;
+
+/// Subcommands of `quicraft client`.
+#[derive(Clone, Debug, Subcommand)]
+pub(crate) enum ClientCommand {
+    /// Give a client access to key prefixes, and confine it to the prefixes that it was given
+    ///
+    /// The change applies on every port, to all certificates with this name and to their open
+    /// connections. The prefixes are stored in the etcd user and role with the client's name.
+    Grant(ChangeArgs),
+    /// Take access to key prefixes away from a confined client
+    ///
+    /// A prefix may be part of a granted one. --read-prefix takes away only read access. A client
+    /// without any prefix stays confined, and can access no key.
+    Deny(ChangeArgs),
+    /// End a client's confinement, so that its role applies to all keys again
+    Reset {
+        /// Name of the client
+        name: String,
+    },
+}
+
+/// Arguments of `quicraft client grant` and `deny`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ChangeArgs {
+    /// Name of the client
+    name: String,
+    #[command(flatten)]
+    prefixes: Prefixes,
+}
+
+/// The flags that select key prefixes. The command must have an argument `name`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct Prefixes {
+    /// Read and write access to the keys that start with PREFIX; repeatable
+    #[arg(long, value_name = "PREFIX", requires = "name")]
+    prefix: Vec<OsString>,
+    /// Read access to the keys that start with PREFIX; repeatable
+    #[arg(long, value_name = "PREFIX", requires = "name")]
+    read_prefix: Vec<OsString>,
+}
+
+impl Prefixes {
+    /// The permissions that the flags describe. `--prefix` comes last, so that it takes precedence.
+    pub(super) fn permissions(&self) -> Vec<Permission> {
+        let of = |prefix: &OsString, writes| Permission::of_prefix(prefix.as_bytes(), true, writes);
+        let reads = self.read_prefix.iter().map(|prefix| of(prefix, false));
+        reads.chain(self.prefix.iter().map(|prefix| of(prefix, true))).collect()
+    }
+
+    fn required(&self) -> Result<Vec<Permission>> {
+        let all = Some(self.permissions()).filter(|all| !all.is_empty());
+        all.ok_or_else(|| Failure::usage("specify at least one --prefix or --read-prefix"))
+    }
+}
+
+pub(crate) async fn run(command: &ClientCommand, client: &Client, output: &Output) -> Result {
+    let (name, wanted) = match command {
+        ClientCommand::Grant(args) => (&args.name, AccessChange::Grant(args.prefixes.required()?)),
+        ClientCommand::Deny(args) => (&args.name, AccessChange::Deny(args.prefixes.required()?)),
+        ClientCommand::Reset { name } => (name, AccessChange::Reset),
+    };
+    let ranges = change(client, name, wanted).await?;
+    output.line(
+        || format!("{name}: {}", describe(ranges.as_deref())),
+        || json!({"name": name, "permissions": permissions_json(ranges.as_deref())}),
+    )
+}
+
+/// Changes a client's ranges, waits until all reachable members enforce them, and returns them.
+pub(super) async fn change(
+    client: &Client,
+    name: &str,
+    change: AccessChange,
+) -> Result<Option<Vec<Permission>>> {
+    let request = |change| CertificateRequest::Access { name: name.to_owned(), change };
+    let ranges = match client.change_access(request(Some(change))).await {
+        // A leader of an older version cannot decode the request.
+        Err(error @ Error::Invalid { .. }) => match client.local_status().await {
+            Ok(status) if status.level < CONFINEMENT => {
+                Err(Error::LevelTooLow { needed: CONFINEMENT.0, level: status.level.0 })
+            }
+            _ => Err(error),
+        },
+        result => result,
+    }?;
+    let members = client.members();
+    let replies = client.query_members::<Json>(&members, &request(None), MEMBER_TIMEOUT).await;
+    for (member, _) in members.iter().zip(replies).filter(|(_, reply)| reply.is_err()) {
+        eprint_line(format_args!(
+            "warning: {} has not confirmed the change, and serves local reads and watches with \
+             the old permissions until it catches up",
+            terminal_text(member.name.as_bytes())
+        ));
+    }
+    Ok(ranges)
+}
+
+/// Formats a client's ranges for a terminal. `None` means that the client is not confined.
+pub(super) fn describe(ranges: Option<&[Permission]>) -> String {
+    let one = |permission: &Permission| {
+        let range = permission.keys.range();
+        let from = terminal_text(range.from);
+        let keys = match range.to {
+            _ if is_prefix(&range) => format!("{from}*"),
+            End::One => from,
+            End::Before(end) => format!("[{from}, {})", terminal_text(end)),
+            End::Open => format!("[{from}, end)"),
+        };
+        format!("{} {keys}", permission.kind())
+    };
+    match ranges {
+        None => "all keys".to_owned(),
+        Some([]) => "no keys".to_owned(),
+        Some(ranges) => ranges.iter().map(one).collect::<Vec<_>>().join(", "),
+    }
+}
+
+/// Formats a client's ranges as JSON: `null` if the client is not confined.
+pub(super) fn permissions_json(ranges: Option<&[Permission]>) -> Json {
+    let one = |permission: &Permission| {
+        let range = permission.keys.range();
+        let (access, from) = (permission.kind(), json_bytes(range.from));
+        match range.to {
+            _ if is_prefix(&range) => json!({"access": access, "prefix": from}),
+            End::One => json!({"access": access, "key": from}),
+            End::Before(end) => json!({"access": access, "from": from, "to": json_bytes(end)}),
+            End::Open => json!({"access": access, "from": from, "to": null}),
+        }
+    };
+    ranges.map_or(Json::Null, |ranges| ranges.iter().map(one).collect())
+}
+
+fn is_prefix(range: &KeyRange<'_>) -> bool {
+    *range == KeyRange::between(range.from, prefix_end(range.from).as_deref())
+}
+
+/// How long to wait for each member to apply a change.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);

@@ -1,0 +1,87 @@
+//! Authorizes access to keys through their leases. Only the leader knows a lease's current keys.
+//!
+//! Revoking a lease deletes its keys, and a keep-alive extends their lifetime, so both require
+//! write permission for all of them. So does attaching a key, which would otherwise prevent the
+//! lease's owner from renewing it. A lease without keys is accessible to every client.
+
+use super::authorization::denied;
+use super::{ClientIdentity, Node};
+use crate::auth::{self, Access, Verb};
+use crate::proto::client::Refusal;
+use crate::proto::command::Op;
+use crate::proto::lease::LeaseId;
+use crate::proto::range::KeyRange;
+use crate::proto::txn::{NewLease, Step};
+use crate::store::Lease;
+
+impl Node {
+    /// Checks that the client may use the existing leases that `op` revokes or attaches keys to.
+    ///
+    /// # Errors
+    /// [`Refusal::Denied`] if a lease has a key that the client may not write, and `Busy` if an
+    /// entry that is not applied yet may attach such a key.
+    pub(super) fn authorize_leases(
+        &mut self,
+        client: &ClientIdentity,
+        op: &Op<'_>,
+    ) -> Result<(), Refusal> {
+        if !self.store.users().has_restrictions() {
+            return Ok(());
+        }
+        let revoked = if let Op::RevokeLease { id } = op { Some(*id) } else { None };
+        let mut ids: Vec<LeaseId> = attachments(op).map(|(id, _)| id).chain(revoked).collect();
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let Some(principal) = self.restricted_principal(client) else { return Ok(()) };
+        ids.sort_unstable();
+        ids.dedup();
+        for lease in ids.iter().filter_map(|id| self.store.lease(*id)) {
+            authorize_keys(&principal, Verb::Write, lease)?;
+        }
+        let is_foreign =
+            |key| auth::authorize(&principal, &[Access::key(Verb::Write, key)]).is_err();
+        let mut pending = self.restrictions.attachments();
+        if pending.any(|(id, key)| ids.contains(&id) && is_foreign(key)) {
+            return Err(Refusal::BUSY);
+        }
+        Ok(())
+    }
+}
+
+/// The keys that an operation may attach to leases.
+pub(super) fn attachments<'a>(op: &'a Op<'_>) -> impl Iterator<Item = (LeaseId, &'a [u8])> {
+    let steps: &'a [Step<'a>] = if let Op::Transact(txn) = op { &txn.steps } else { &[] };
+    steps.iter().filter_map(|step| match *step {
+        Step::Put { key, lease: NewLease::Attach(id) | NewLease::Own { id, .. }, .. } => {
+            Some((id, key))
+        }
+        _ => None,
+    })
+}
+
+/// Checks that the principal has this access to all keys of a lease.
+///
+/// # Errors
+/// [`Refusal::Denied`] if it does not.
+pub(super) fn authorize_keys(
+    principal: &auth::Principal,
+    verb: Verb,
+    lease: &Lease,
+) -> Result<(), Refusal> {
+    let Some((first, last)) = lease.keys.first_and_last() else { return Ok(()) };
+    // The keys usually lie within one granted range, and need not be visited then.
+    let span = [Access::range(verb, KeyRange::between(first, Some(last))), Access::key(verb, last)];
+    if auth::authorize(principal, &span).is_ok() {
+        return Ok(());
+    }
+    let authorize = |key| auth::authorize(principal, &[Access::key(verb, key)]);
+    lease.keys.iter().try_for_each(authorize).map_err(|auth::Denied { role }| denied(role))
+}
+
+/// The number of a lease's keys that the principal may read.
+pub(super) fn readable_keys(principal: &auth::Principal, lease: &Lease) -> u64 {
+    let is_readable =
+        |key: &&[u8]| auth::authorize(principal, &[Access::key(Verb::Read, key)]).is_ok();
+    lease.keys.iter().filter(is_readable).count() as u64
+}

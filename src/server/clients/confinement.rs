@@ -1,0 +1,129 @@
+//! The key ranges to which a connection's certificate is confined, as far as this node knows.
+//!
+//! A connection outlives changes to its client's ranges, so each request compares the version of
+//! the users with the one for which the ranges were computed. For a client that is not confined,
+//! that takes two atomic loads and no lock.
+//!
+//! A certificate that was issued to a confined client says so. A node that has not applied the
+//! confinement yet therefore gives it no access to keys, instead of access to all of them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use crate::auth::Permissions;
+use crate::lock::Mutex;
+use crate::node::permissions_of;
+use crate::proto::access::Scope;
+use crate::store::Users;
+
+/// The newest users and roles that this node has applied.
+#[derive(Default)]
+pub(crate) struct AccessRules {
+    /// [`Users::version`] of `users`, or 0 before the first update.
+    version: AtomicU64,
+    users: Mutex<Arc<Users>>,
+    is_leader: AtomicBool,
+}
+
+impl AccessRules {
+    /// Adopts these users if their permissions are newer, and returns whether they were.
+    pub(crate) fn update(&self, users: &Arc<Users>) -> bool {
+        let is_newer = || users.version() > self.version.load(Ordering::Acquire);
+        if !is_newer() {
+            return false;
+        }
+        let mut known = self.users.lock();
+        if is_newer() {
+            *known = Arc::clone(users);
+            self.version.store(users.version(), Ordering::Release);
+        }
+        true
+    }
+
+    pub(crate) fn set_leader(&self, is_leader: bool) {
+        self.is_leader.store(is_leader, Ordering::Relaxed);
+    }
+
+    /// Whether a confinement that this node does not know may exist elsewhere.
+    pub(super) fn may_be_stale(&self) -> bool {
+        !self.is_leader.load(Ordering::Relaxed)
+    }
+}
+
+/// The keys that a certificate may access.
+#[derive(Clone)]
+pub(super) enum Ranges {
+    All,
+    Only(Arc<Permissions>),
+    /// The certificate says that it is confined, but this node has no record of that.
+    Unknown,
+}
+
+/// The cached [`Ranges`] of one certificate.
+pub(super) struct Confinement {
+    pub(super) rules: Arc<AccessRules>,
+    client: String,
+    scope: Scope,
+    /// The auth revision in the certificate, if it was issued to a confined client.
+    confined_at: Option<u64>,
+    /// A version of the rules at which the ranges are [`Ranges::All`].
+    unconfined_version: AtomicU64,
+    cached: Mutex<Option<(u64, Ranges)>>,
+}
+
+impl Confinement {
+    pub(super) fn new(
+        rules: &Arc<AccessRules>,
+        client: &str,
+        scope: Scope,
+        confined_at: Option<u64>,
+    ) -> Arc<Confinement> {
+        Arc::new(Confinement {
+            rules: Arc::clone(rules),
+            client: client.to_owned(),
+            scope,
+            confined_at,
+            unconfined_version: AtomicU64::new(u64::MAX),
+            cached: Mutex::default(),
+        })
+    }
+
+    /// The confinement of the same certificate in another scope.
+    pub(super) fn in_scope(self: &Arc<Self>, scope: Scope) -> Arc<Confinement> {
+        if scope == self.scope {
+            return Arc::clone(self);
+        }
+        Confinement::new(&self.rules, &self.client, scope, self.confined_at)
+    }
+
+    #[inline]
+    pub(super) fn ranges(&self) -> Ranges {
+        let version = self.rules.version.load(Ordering::Acquire);
+        if self.unconfined_version.load(Ordering::Relaxed) == version {
+            Ranges::All
+        } else {
+            self.ranges_at(version)
+        }
+    }
+
+    fn ranges_at(&self, version: u64) -> Ranges {
+        let mut cached = self.cached.lock();
+        if let Some((_, ranges)) = cached.as_ref().filter(|(known, _)| *known >= version) {
+            return ranges.clone();
+        }
+        let users = Arc::clone(&self.rules.users.lock());
+        let is_lifted = |revision| users.confinements.was_reset_since(&self.client, revision);
+        let ranges = match users.confining_user(&self.client, self.scope) {
+            Some(user) => Ranges::Only(Arc::new(permissions_of(&users, user))),
+            // The client's user has the root role.
+            None if users.confinements.contains(&self.client) => Ranges::All,
+            None if self.confined_at.is_none_or(is_lifted) => Ranges::All,
+            None => Ranges::Unknown,
+        };
+        if matches!(ranges, Ranges::All) {
+            self.unconfined_version.store(version, Ordering::Relaxed);
+        }
+        *cached = Some((version, ranges.clone()));
+        ranges
+    }
+}

@@ -1,0 +1,110 @@
+//! Handles `quicraft client grant`, `deny` and `reset`.
+//!
+//! A change edits only the role with the client's name. It is rejected if that would not have the
+//! effect that the operator expects, because the role is shared or the user has other roles.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::caller::{Caller, invalid};
+use super::service::Service;
+use crate::pki::check_name;
+use crate::proto::access::{AccessChange, ClientChange};
+use crate::proto::client::Refusal;
+use crate::proto::command::{Op, Outcome};
+use crate::proto::limits::KEY_BYTES_MAX;
+use crate::proto::range::End;
+use crate::proto::users::{Permission, ROOT, UsersOp};
+use crate::store::Users;
+
+impl Service {
+    /// Applies the change, if there is one, and returns the ranges to which the client is confined
+    /// once this node has caught up. The caller must already be authorized.
+    ///
+    /// # Errors
+    /// If the change is invalid, or cannot be committed.
+    pub async fn change_access(
+        &self,
+        caller: &Caller,
+        name: String,
+        change: Option<AccessChange>,
+    ) -> Result<Option<Vec<Permission>>, Refusal> {
+        check_name(&name).map_err(|problem| invalid(problem.to_string()))?;
+        let until = Instant::now() + TIMEOUT;
+        if let Some(change) = change {
+            self.catch_up(caller, until).await?;
+            let users = self.users().ok_or(Refusal::BUSY)?;
+            check(&users, caller.identity.name(), &name, &change).map_err(invalid)?;
+            #[cfg(feature = "etcd")]
+            let external = Some(crate::pki::Identity::external_name(&name));
+            #[cfg(not(feature = "etcd"))]
+            let external = None;
+            let change = Box::new(ClientChange { name: name.clone(), external, change });
+            let op = Op::Users(UsersOp::ChangeClient(change));
+            match self.apply(caller, &op, until).await? {
+                Outcome::Done => {}
+                Outcome::MigrationRefused(refusal) => return Err(invalid(refusal.to_string())),
+                _ => return Err(invalid("too many users, roles or permissions")),
+            }
+        }
+        self.catch_up(caller, until).await?;
+        Ok(self.users().ok_or(Refusal::BUSY)?.ranges_of_client(&name, false))
+    }
+}
+
+/// Checks that `admin` may apply `change` to the client `name`, and that it has its usual effect.
+fn check(users: &Users, admin: &str, name: &str, change: &AccessChange) -> Result<(), String> {
+    if name == ROOT {
+        return Err("the name root is reserved for etcd's root user".to_owned());
+    }
+    let (AccessChange::Grant(ranges) | AccessChange::Deny(ranges)) = change else { return Ok(()) };
+    if !ranges.iter().all(is_valid) {
+        return Err(format!("a prefix is limited to {KEY_BYTES_MAX} bytes"));
+    }
+    if name == admin {
+        return Err(format!("{name} cannot confine itself: choose another name for the client"));
+    }
+    if users.is_root(name) {
+        return Err(format!(
+            "the etcd user {name} has the root role: remove it with `etcdctl user revoke-role \
+             {name} root`"
+        ));
+    }
+    if let Some(other) = users.others_with_role(name).next() {
+        return Err(format!(
+            "the change would also affect the etcd user {other:?}, which has the role {name}: \
+             edit the role with etcdctl"
+        ));
+    }
+    if matches!(change, AccessChange::Grant(_)) {
+        return Ok(());
+    }
+    if users.ranges_of_client(name, false).is_none() {
+        return Err(format!("{name} is not confined: grant it the prefixes that it needs first"));
+    }
+    let is_denied =
+        |it: &Permission| ranges.iter().any(|denied| it.without(denied) != [it.clone()]);
+    let mut roles = users.users.get(name).into_iter().flat_map(|user| &user.roles);
+    let grants_denied = |role: &&String| {
+        *role != name && users.roles.get(*role).into_iter().flatten().any(is_denied)
+    };
+    match roles.find(grants_denied) {
+        Some(role) => Err(format!(
+            "{name} has access to these keys through the etcd role {role:?}: edit or revoke that \
+             role with etcdctl"
+        )),
+        None => Ok(()),
+    }
+}
+
+fn is_valid(permission: &Permission) -> bool {
+    let range = permission.keys.range();
+    let end_bytes = if let End::Before(end) = range.to { end.len() } else { 0 };
+    (permission.reads || permission.writes)
+        && !range.is_empty()
+        && range.from.len().max(end_bytes) <= KEY_BYTES_MAX
+}
+
+/// Timeout for committing a change and applying it on this node.
+const TIMEOUT: Duration = Duration::from_secs(8);

@@ -1,0 +1,283 @@
+//! Which client certificates are confined to the key ranges of an etcd user.
+//!
+//! The ranges themselves are the permissions of ordinary users and roles. `quicraft client grant`
+//! maintains a user and a role with the client's name, and records here that the client is
+//! confined.
+//!
+//! # Invariants
+//!
+//! - Only [`AccessChange::Reset`] removes a record. A client that loses its last range, its role or
+//!   its user therefore has access to no key, rather than to all keys.
+//! - The records are empty below feature level [`CONFINEMENT`](crate::proto::level::CONFINEMENT).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::users::Users;
+use crate::proto::access::{AccessChange, ClientChange, Scope};
+use crate::proto::command::Outcome;
+use crate::proto::limits::{PERMISSIONS_MAX, ROLES_MAX, USERS_MAX};
+use crate::proto::users::{Permission, ROOT, UsersOp, UsersRefusal};
+
+/// The records of confined clients, by the name in their certificates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Confinements {
+    /// The clients that are always confined, each with its user.
+    confined: BTreeMap<String, String>,
+    /// The users that have lost their last range while authentication was enabled.
+    emptied: BTreeSet<String>,
+    /// The auth revision at which each formerly confined client was last reset.
+    resets: BTreeMap<String, u64>,
+}
+
+impl Confinements {
+    fn len(&self) -> usize {
+        self.confined.len() + self.resets.len()
+    }
+
+    /// An upper bound on the memory that the records use.
+    pub(crate) fn bytes(&self) -> u64 {
+        ((self.len() + self.emptied.len()) * RECORD_BYTES) as u64
+    }
+
+    /// Whether the client is confined even while authentication is disabled.
+    pub fn contains(&self, client: &str) -> bool {
+        self.confined.contains_key(client)
+    }
+
+    /// Whether the client was reset after this auth revision.
+    pub fn was_reset_since(&self, client: &str, revision: u64) -> bool {
+        self.resets.get(client).is_some_and(|reset| *reset > revision)
+    }
+}
+
+impl Users {
+    /// A number that increases whenever the permissions of any client may have changed. Unlike
+    /// [`Users::revision`], which follows etcd, it also increases when authentication is enabled.
+    pub fn version(&self) -> u64 {
+        2 * self.revision + u64::from(self.is_enabled)
+    }
+
+    /// Whether any client may be restricted to key ranges.
+    pub fn has_restrictions(&self) -> bool {
+        self.is_enabled || !self.confinements.confined.is_empty()
+    }
+
+    /// The user to whose ranges the certificates of `client` are confined. The user need not exist.
+    pub fn confining_user<'a>(&'a self, client: &'a str, scope: Scope) -> Option<&'a str> {
+        let Confinements { confined, emptied, .. } = &*self.confinements;
+        let is_bound = || self.is_enabled && (self.has_ranges(client) || emptied.contains(client));
+        let user = match scope {
+            Scope::Exempt => None,
+            Scope::Granted => confined.get(client).map(String::as_str),
+            Scope::Any => {
+                confined.get(client).map(String::as_str).or_else(|| is_bound().then_some(client))
+            }
+        };
+        user.filter(|user| !self.is_root(user))
+    }
+
+    /// The ranges to which a client is confined, or `None` if its role applies to all keys.
+    pub fn ranges_of_client(&self, client: &str, is_admin: bool) -> Option<Vec<Permission>> {
+        let scope = if is_admin { Scope::Granted } else { Scope::Any };
+        Some(self.permissions_of(self.confining_user(client, scope)?).cloned().collect())
+    }
+
+    /// The users other than `name` that have the role `name`.
+    pub fn others_with_role<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
+        let holders = self.users.iter().filter(move |(_, user)| user.roles.contains(name));
+        holders.map(|(user, _)| user.as_str()).filter(move |user| *user != name)
+    }
+
+    fn has_ranges(&self, user: &str) -> bool {
+        self.permissions_of(user).next().is_some()
+    }
+
+    /// Like [`Users::apply`], but also records the users that lose their last range.
+    pub(super) fn apply_and_record(&mut self, op: &UsersOp) -> Outcome {
+        let mut affected: Vec<String> = match op {
+            _ if !self.is_enabled => Vec::new(),
+            UsersOp::DeleteUser { name: user } | UsersOp::RevokeRole { user, .. } => {
+                vec![user.clone()]
+            }
+            UsersOp::DeleteRole { name: role } | UsersOp::RevokePermission { role, .. } => {
+                let holders = self.users.iter().filter(|(_, user)| user.roles.contains(role));
+                holders.map(|(name, _)| name.clone()).collect()
+            }
+            _ => Vec::new(),
+        };
+        affected.retain(|user| user.len() <= CLIENT_NAME_BYTES_MAX && self.has_ranges(user));
+        let outcome = self.apply(op);
+        for user in affected {
+            // A full table must not prevent a revocation.
+            if !self.has_ranges(&user) && self.confinements.emptied.len() < USERS_MAX {
+                Arc::make_mut(&mut self.confinements).emptied.insert(user);
+            }
+        }
+        outcome
+    }
+
+    /// Changes a client's ranges, either completely or not at all.
+    pub(super) fn change_client(&mut self, client: &ClientChange) -> Result<(), UsersRefusal> {
+        let ClientChange { name, change, .. } = client;
+        if name == ROOT || client.names().any(|name| name.len() > CLIENT_NAME_BYTES_MAX) {
+            return Err(UsersRefusal::Invalid);
+        }
+        let mut ranges = self.roles.get(name).cloned().unwrap_or_default();
+        match change {
+            AccessChange::Reset => {
+                self.reset_client(client);
+                return Ok(());
+            }
+            AccessChange::Grant(granted) => ranges.extend(granted.iter().cloned()),
+            AccessChange::Deny(denied) => {
+                for denied in denied {
+                    ranges = ranges.iter().flat_map(|range| range.without(denied)).collect();
+                }
+            }
+        }
+        let ranges = normalize(ranges, matches!(change, AccessChange::Deny(_)));
+        if ranges.iter().any(|range| range.keys.range().is_empty()) {
+            return Err(UsersRefusal::Invalid);
+        }
+        let records = &self.confinements;
+        let is_recorded = records.contains(name) || records.resets.contains_key(name);
+        if ranges.len() > PERMISSIONS_MAX
+            || (self.users.len() >= USERS_MAX && !self.users.contains_key(name))
+            || (self.roles.len() >= ROLES_MAX && !self.roles.contains_key(name))
+            || (records.len() >= USERS_MAX && !is_recorded)
+        {
+            return Err(UsersRefusal::Full);
+        }
+        self.roles.insert(name.clone(), ranges);
+        self.users.entry(name.clone()).or_default().roles.insert(name.clone());
+        let records = Arc::make_mut(&mut self.confinements);
+        records.resets.remove(name);
+        records.confined.extend(client.names().map(|it| (it.clone(), name.clone())));
+        Ok(())
+    }
+
+    /// Removes a client's records, and the role and the user that `change_client` maintains.
+    fn reset_client(&mut self, client: &ClientChange) {
+        let name = &client.name;
+        let records = Arc::make_mut(&mut self.confinements);
+        records.emptied.remove(name);
+        if !records.contains(name) {
+            return;
+        }
+        records.confined.retain(|_, user| user != name);
+        records.resets.insert(name.clone(), self.revision + 1);
+        if self.others_with_role(name).next().is_none() {
+            self.roles.remove(name);
+        }
+        let Some(user) = self.users.get_mut(name) else { return };
+        user.roles.remove(name);
+        if user.roles.is_empty() && user.password.is_none() {
+            self.users.remove(name);
+        }
+    }
+}
+
+/// Sorts a role's permissions. Of those on the same range the last one is kept, as in etcd, unless
+/// they are to be merged.
+fn normalize(ranges: Vec<Permission>, merges: bool) -> Vec<Permission> {
+    let mut all = BTreeMap::new();
+    for Permission { reads, writes, keys } in ranges {
+        let known: &mut (bool, bool) = all.entry(keys).or_default();
+        *known = (reads || (merges && known.0), writes || (merges && known.1));
+    }
+    all.into_iter().map(|(keys, (reads, writes))| Permission { reads, writes, keys }).collect()
+}
+
+/// No certificate has a longer name.
+const CLIENT_NAME_BYTES_MAX: usize = 32;
+/// The memory of one record: two names and their share of a tree node.
+const RECORD_BYTES: usize = 192;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(change: AccessChange) -> UsersOp {
+        let external = Some("app--0123456789ab".to_owned());
+        UsersOp::ChangeClient(Box::new(ClientChange { name: "app".to_owned(), external, change }))
+    }
+
+    fn apply_all(users: &mut Users, ops: impl IntoIterator<Item = UsersOp>) {
+        for op in ops {
+            assert_eq!(users.apply_and_record(&op), Outcome::Done, "{op:?}");
+        }
+    }
+
+    fn prefix() -> Permission {
+        Permission::of_prefix(b"app/", true, true)
+    }
+
+    /// The ways in which `etcdctl` takes the only range from the user `app`.
+    fn removals() -> [UsersOp; 4] {
+        let app = || "app".to_owned();
+        [
+            UsersOp::RevokePermission { role: app(), keys: prefix().keys },
+            UsersOp::RevokeRole { user: app(), role: app() },
+            UsersOp::DeleteRole { name: app() },
+            UsersOp::DeleteUser { name: app() },
+        ]
+    }
+
+    #[test]
+    fn only_a_reset_ends_a_confinement() {
+        for removal in removals().into_iter().chain([change(AccessChange::Deny(vec![prefix()]))]) {
+            let mut users = Users::default();
+            apply_all(&mut users, [change(AccessChange::Grant(vec![prefix()]))]);
+            assert_eq!(users.ranges_of_client("app--0123456789ab", true), Some(vec![prefix()]));
+            let granted = users.revision;
+            apply_all(&mut users, [removal.clone()]);
+            assert_eq!(users.ranges_of_client("app", true), Some(Vec::new()), "{removal:?}");
+            apply_all(&mut users, [change(AccessChange::Reset)]);
+            assert!(!users.has_restrictions() && users.users.is_empty() && users.roles.is_empty());
+            assert!(users.confinements.was_reset_since("app", granted));
+            assert!(!users.confinements.was_reset_since("app", users.revision));
+        }
+    }
+
+    #[test]
+    fn an_etcd_user_binds_its_certificate_only_while_authentication_is_enabled() {
+        let (app, root) = (|| "app".to_owned(), || ROOT.to_owned());
+        for removal in removals() {
+            let mut users = Users::default();
+            let setup = [
+                UsersOp::AddUser { name: root(), password: None },
+                UsersOp::GrantRole { user: root(), role: root() },
+                UsersOp::AddUser { name: "idle".to_owned(), password: None },
+                UsersOp::AddUser { name: app(), password: None },
+                UsersOp::AddRole { name: app() },
+                UsersOp::GrantPermission { role: app(), permission: prefix() },
+                UsersOp::GrantRole { user: app(), role: app() },
+            ];
+            apply_all(&mut users, setup);
+            assert_eq!(users.ranges_of_client("app", false), None);
+            let disabled = users.version();
+            apply_all(&mut users, [UsersOp::Enable]);
+            assert!(users.version() > disabled);
+            assert_eq!(users.ranges_of_client("app", false), Some(vec![prefix()]));
+            for (name, is_admin) in [("app", true), ("idle", false), ("other", false)] {
+                assert_eq!(users.ranges_of_client(name, is_admin), None, "{name}");
+            }
+            apply_all(&mut users, [removal.clone()]);
+            assert_eq!(users.ranges_of_client("app", false), Some(Vec::new()), "{removal:?}");
+            apply_all(&mut users, [UsersOp::Disable]);
+            assert_eq!(users.ranges_of_client("app", false), None);
+        }
+    }
+
+    #[test]
+    fn a_rejected_change_leaves_nothing_behind() {
+        let mut users = Users::default();
+        let numbered = |n: usize| Permission::of_prefix(n.to_string().as_bytes(), true, true);
+        let many = change(AccessChange::Grant((0..=PERMISSIONS_MAX).map(numbered).collect()));
+        assert_eq!(users.apply(&many), Outcome::UsersRefused(UsersRefusal::Full));
+        assert_eq!(users, Users::default());
+    }
+}
