@@ -87,7 +87,12 @@ impl Node {
 
     /// Runs a command that must succeed, and returns its standard output.
     pub(crate) fn run_plain(&self, command: &str) -> String {
-        checked_stdout(command, &self.cluster.cli(&command.split(' ').collect::<Vec<_>>()))
+        let run = || self.cluster.cli(&command.split(' ').collect::<Vec<_>>());
+        // On a busy machine, a short benchmark can end before its first operation does.
+        let is_too_short =
+            |output: &Output| output.stderr.ends_with(b"no operation completed in time\n");
+        let output = (0..50).map(|_| run()).find(|output| !is_too_short(output));
+        checked_stdout(command, &output.expect("no benchmark completed an operation"))
     }
 
     /// Returns the first JSON line of a command that may run indefinitely, then kills the command.
