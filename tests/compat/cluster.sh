@@ -99,3 +99,22 @@ wait_for() {
     sleep 0.3
   done
 }
+
+# java_project NAME VERSION: prints a Maven project that depends on this etcd client.
+java_project() {
+  cat <<XML
+<project>
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>compat</groupId>
+  <artifactId>compat</artifactId>
+  <version>1</version>
+  <dependencies>
+    <dependency>
+      <groupId>io.etcd</groupId>
+      <artifactId>$1</artifactId>
+      <version>$2</version>
+    </dependency>
+  </dependencies>
+</project>
+XML
+}
