@@ -1,29 +1,45 @@
 //! Sets `QUICRAFT_VERSION` to the version and commit of the build: `0.1.0 (27ed185)`, or
-//! `0.1.0 (27ed185, changed)` with uncommitted changes, or `0.1.0` if the commit is unknown.
+//! `0.1.0 (27ed185, changed)` with uncommitted changes, or `0.1.0` if the commit is unknown. Also
+//! lists the pages of the manual for `quicraft manual`.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 fn main() {
     // Watch only the sources: a new commit alone does not change the binary, so it is not rebuilt.
-    for path in SOURCE.iter().chain(&["build.rs"]) {
-        watch(Path::new(path));
+    for path in SOURCE.iter().chain(&["build.rs"]).flat_map(|path| files(Path::new(path))) {
+        println!("cargo::rerun-if-changed={}", path.display());
     }
+    list_manual().expect("cannot write to OUT_DIR");
     let commit = packaged_commit().or_else(checkout_commit).map(|commit| format!(" ({commit})"));
     let version = env!("CARGO_PKG_VERSION");
     println!("cargo::rustc-env=QUICRAFT_VERSION={version}{}", commit.unwrap_or_default());
 }
 
-/// Makes Cargo rerun this script when a file under `path` changes, except for test files.
-fn watch(path: &Path) {
+/// The files under `path`, except for test files.
+fn files(path: &Path) -> Vec<PathBuf> {
     if path.ends_with("tests") || path.ends_with("tests.rs") {
-        return;
+        return Vec::new();
     }
     match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().for_each(|entry| watch(&entry.path())),
-        Err(_) => println!("cargo::rerun-if-changed={}", path.display()),
+        Ok(entries) => entries.flatten().flat_map(|entry| files(&entry.path())).collect(),
+        Err(_) => vec![path.to_owned()],
     }
+}
+
+/// Writes an expression with the name and text of each page in `docs`.
+fn list_manual() -> std::io::Result<()> {
+    let mut pages = files(Path::new("docs"));
+    pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
+    pages.sort();
+    let row = |path: &PathBuf| {
+        let name = path.strip_prefix("docs").unwrap_or(path);
+        format!("({name:?}, include_str!(concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/\", {path:?})))")
+    };
+    let rows: Vec<String> = pages.iter().map(row).collect();
+    let directory = PathBuf::from(std::env::var_os("OUT_DIR").unwrap_or_default());
+    fs::write(directory.join("manual.rs"), format!("&[{}]", rows.join(",\n")))
 }
 
 /// Reads the commit that `cargo package` recorded.
@@ -53,5 +69,5 @@ fn git(args: &[&str]) -> Option<String> {
 }
 
 /// The files and directories from which the binary is built.
-const SOURCE: &[&str] = &["src", "docs/metrics.md", "node.toml", "Cargo.toml", "Cargo.lock"];
+const SOURCE: &[&str] = &["src", "docs", "node.toml", "Cargo.toml", "Cargo.lock"];
 const DIGITS: usize = 7;

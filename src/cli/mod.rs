@@ -71,6 +71,8 @@ enum Command {
     /// Save, inspect and restore backup files
     #[command(subcommand)]
     Snapshot(admin::snapshot::SnapshotCommand),
+    /// Read or search the manual
+    Manual(console::manual::ManualArgs),
     /// Print a shell completion script
     Completion {
         /// Shell to generate the script for
@@ -167,6 +169,7 @@ pub fn main() -> ExitCode {
             Command::Log(command) => host::log::run(&command),
             Command::Backup(command) => admin::backup::run(command),
             Command::Snapshot(command) => admin::snapshot::run(command),
+            Command::Manual(args) => console::manual::run(&args),
             Command::Completion { shell } => completion(shell),
             Command::Man { dir } => console::man::write(self::definition(), &dir),
             Command::Version => print_line(Cli::command().render_version().trim_end()),

@@ -43,7 +43,7 @@ use serde::de::DeserializeOwned;
 const LEADER_POLL: Duration = Duration::from_millis(20);
 /// The "no leader" error text. It cites the recovery guide, because quorum may be lost for good.
 const LEADERLESS: &str = "no leader. If a majority cannot be restored, force a new cluster: \
-     docs/recover.md#permanent-loss-of-quorum";
+     see `quicraft manual recover.md#permanent-loss-of-quorum`";
 /// How long to wait for a member to respond. Allows for a heavily loaded machine.
 #[cfg(feature = "server")]
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);

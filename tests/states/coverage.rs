@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use quicraft::health::Name;
 
 use crate::files::files;
+use crate::harness::QUICRAFT;
 use crate::suggestions::{WITHOUT_COMMAND, commands_in, form};
 
 /// A state that expects a finding also runs its command, so it is enough to find such a state.
@@ -37,7 +39,10 @@ fn every_command_in_an_error_is_run_by_a_test() {
             // The subcommand may be a variable, in which case its form is unknown.
             for command in commands_in(literal).filter(|it| !it.starts_with("quicraft {")) {
                 found += 1;
-                if !tested.contains(&form(command)) {
+                if form(command) == "manual" {
+                    let output = Command::new(QUICRAFT).args(command.split(' ').skip(1)).output();
+                    assert!(output.unwrap().status.success(), "{}: {command}", path.display());
+                } else if !tested.contains(&form(command)) {
                     untested.insert(format!("{}: {}", path.display(), form(command)));
                 }
             }

@@ -112,10 +112,10 @@ fn details(finding: &Finding) -> impl Iterator<Item = String> {
     let page = &finding.page;
     let next = match (&finding.command, &finding.place) {
         (Some(command), Some(location)) => {
-            Some(format!("next: {command} ({location}; docs/{page})"))
+            Some(format!("next: {command} ({location}; quicraft manual {page})"))
         }
         _ if finding.severity == Severity::Good => None,
-        _ => Some(format!("more: docs/{page}")),
+        _ => Some(format!("more: quicraft manual {page}")),
     };
     finding.reasons.iter().cloned().chain(next)
 }

@@ -120,6 +120,8 @@ const EXAMPLES: &[&str] = &[
     "quicraft snapshot inspect cluster.snap",
     "quicraft snapshot restore cluster.snap",
     "quicraft snapshot convert cluster.snap etcd.db  # for `etcdutl snapshot restore`",
+    "quicraft manual backup.md",
+    "quicraft manual --search fsync",
     "quicraft completion bash > ~/.local/share/bash-completion/completions/quicraft",
     "quicraft man /usr/local/share/man/man1",
     "quicraft version",

@@ -55,7 +55,7 @@ fn page(command: &Command, man: &Man, parent: Option<&str>) -> io::Result<Vec<u8
         }
         None => {
             exit_codes(&mut rest);
-            rest.control("SH", ["SEE ALSO"]).text([roman(DOCS_URL)]);
+            rest.control("SH", ["SEE ALSO"]).text([bold("quicraft-manual"), roman("(1)")]);
         }
     }
     rest.to_writer(&mut page)?;
@@ -78,8 +78,6 @@ fn exit_codes(page: &mut Roff) {
         page.control("TP", []).text([bold(code.to_string())]).text([roman(meaning)]);
     }
 }
-
-const DOCS_URL: &str = concat!(env!("CARGO_PKG_REPOSITORY"), "/tree/main/docs");
 
 #[cfg(test)]
 mod tests {

@@ -10,6 +10,7 @@ pub(super) mod failure;
 pub(super) mod flags;
 mod leased;
 pub(super) mod man;
+pub(super) mod manual;
 mod node_flags;
 mod output;
 pub(super) mod overview;

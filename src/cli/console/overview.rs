@@ -19,7 +19,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Security", &["token", "login", "client", "cert", "ca", "audit"]),
     ("Backup", &["backup", "snapshot", "export", "import", "migrate"]),
     ("Diagnostics", &["status", "health", "ui", "log-level", "debug", "log", "bench"]),
-    ("Other", &["completion"]),
+    ("Other", &["manual", "completion"]),
 ];
 
 const EXAMPLE: &str = "  quicraft cluster              # run a three-node cluster on this machine

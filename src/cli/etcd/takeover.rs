@@ -133,7 +133,7 @@ fn check_complete(dir: &Path, state: &MemberState, is_forced: bool) -> Result {
             "it belongs to a cluster with other members, which may have later writes. With etcd \
              running and its clients stopped, run `etcdctl snapshot save etcd.db`, and restore \
              that file for each member with `etcdutl snapshot restore`. To migrate without \
-             downtime, see docs/migrate.md",
+             downtime, see `quicraft manual migrate.md`",
         ));
     }
     if state.has_corrupt_alarm {

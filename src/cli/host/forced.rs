@@ -22,7 +22,7 @@ pub(crate) async fn force_new_cluster(settings: &Settings, old_nodes: OldNodes) 
             "refusing to force a new cluster, because {name} is reachable at {address}; nothing \
              was changed. If a quorum of the nodes still has its data, {restart} \
              each. Otherwise stop {name}, and force only the survivor with the latest data \
-             (docs/recover.md#permanent-loss-of-quorum)"
+             (see `quicraft manual recover.md#permanent-loss-of-quorum`)"
         )));
     }
     let status = || format!("building a new cluster from {}", settings.data.display());

@@ -346,7 +346,8 @@ fn ca_note(about: &Preview, keeps_ca: bool, has_old_ca: bool) -> &'static str {
         "The cluster accepts the client certificates that its CA has issued."
     } else {
         "The cluster has another CA than the backup's cluster, so each client needs a new \
-         certificate. To keep the old certificates, see docs/restore.md#keep-the-ca-files."
+         certificate. To keep the old certificates, see \
+         `quicraft manual restore.md#keep-the-ca-files`."
     }
 }
 

@@ -270,9 +270,9 @@ fn report(repair: &Repair, outcome: &RepairStatus) {
         tracing::warn!(
             "repair in progress: {} snapshot shards must still be fetched from other nodes before \
              this node can participate. If those nodes are permanently lost, or are all under \
-             repair and this number stops decreasing, restore a backup (docs/restore.md), or use \
-             `quicraft log salvage DATA --keys FILE` on each node to export the intact keys \
-             (docs/recover.md)",
+             repair and this number stops decreasing, restore a backup (see \
+             `quicraft manual restore.md`), or use `quicraft log salvage DATA --keys FILE` on each \
+             node to export the intact keys (see `quicraft manual recover.md`)",
             repair.missing_shards()
         );
     } else if *outcome == RepairStatus::Incomplete {

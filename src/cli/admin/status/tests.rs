@@ -54,7 +54,8 @@ fn the_text_shows_lag_unreachable_nodes_and_the_next_step() {
     let next = next.join(" ");
     assert_eq!(
         next,
-        "next: quicraft node (on the machine of n2; docs/recover.md#a-majority-is-down)"
+        "next: quicraft node (on the machine of n2; \
+         quicraft manual recover.md#a-majority-is-down)"
     );
 }
 

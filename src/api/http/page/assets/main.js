@@ -26,12 +26,12 @@ function showHealth([first, ...others]) {
 
 /** Renders the suggested command and the reasons of a finding. */
 function details({ severity, command, place, page, reasons = [] }) {
-  const where = page ? `${place}; docs/${page}` : place;
+  const where = page ? `${place}; quicraft manual ${page}` : place;
   const next = () =>
     create("span", { class: "command" }, create("code", {}, command), create("small", {}, where));
   const why = reasons.map((reason) => create("small", { class: "reason" }, reason));
   if (command) return [next(), ...why];
-  return severity === "good" ? why : [...why, create("small", {}, `docs/${page}`)];
+  return severity === "good" ? why : [...why, create("small", {}, `quicraft manual ${page}`)];
 }
 
 /** Replaces the children only if they differ, to preserve the user's selection. */

@@ -1,0 +1,182 @@
+//! `quicraft manual`: prints and searches the manual, which is compiled into the binary so that the
+//! references in messages work on a machine that has nothing else.
+
+use std::cmp::Reverse;
+
+use clap::Args;
+
+use super::failure::{Failure, Result};
+use super::output::{print_line, terminal_text};
+
+/// Arguments of `quicraft manual`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct ManualArgs {
+    /// A page such as backup.md, or a section such as backup.md#after-a-restore. Without it, the
+    /// table of contents is printed
+    #[arg(value_name = "PAGE[#SECTION]")]
+    reference: Option<String>,
+    /// List the sections that mention a term, most relevant first
+    #[arg(long, value_name = "TERM", conflicts_with = "reference")]
+    search: Option<String>,
+}
+
+/// The path below `docs` and the Markdown text of each page. `build.rs` generates the list.
+const PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manual.rs"));
+const CONTENTS: &str = "SUMMARY.md";
+const RESULTS_MAX: usize = 10;
+/// A mention in a heading counts as this many mentions in the text.
+const HEADING_WEIGHT: usize = 10;
+
+/// Runs `quicraft manual`.
+pub(crate) fn run(args: &ManualArgs) -> Result {
+    if let Some(term) = &args.search {
+        let results = search(term);
+        if results.is_empty() {
+            return Err(Failure::NotFound);
+        }
+        return print_line(results.join("\n"));
+    }
+    let reference = args.reference.as_deref().unwrap_or(CONTENTS);
+    let text = look_up(reference).ok_or_else(|| {
+        Failure::usage(format!(
+            "the manual has no page or section {}: `quicraft manual` lists the pages",
+            terminal_text(reference.as_bytes())
+        ))
+    })?;
+    print_line(text.trim_end())
+}
+
+/// The text of a page, or of a section with its subsections. The reference may be written as in an
+/// alert (`docs/PAGE.md`) or a link (`../PAGE.md`), or without the extension.
+fn look_up(reference: &str) -> Option<&'static str> {
+    let (path, anchor) = reference.split_once('#').unwrap_or((reference, ""));
+    let path = path.trim_start_matches("docs/").trim_start_matches("../");
+    let stem = |path: &str| path.trim_end_matches(".md").to_lowercase();
+    let is_page = |name: &str| stem(name) == stem(path) || name == format!("alerts/{path}");
+    let &(_, page) = PAGES.iter().find(|(name, _)| is_page(name))?;
+    if anchor.is_empty() {
+        return Some(page);
+    }
+    let mut headings = headings(page).into_iter().skip_while(|it| it.anchor() != anchor);
+    let first = headings.next()?;
+    let end = headings.find(|it| it.level <= first.level).map_or(page.len(), |it| it.offset);
+    Some(&page[first.offset..end])
+}
+
+/// References to the sections that mention `term` most often.
+fn search(term: &str) -> Vec<String> {
+    let term = term.trim().to_lowercase();
+    let mut results = Vec::new();
+    for (name, page) in PAGES.iter().filter(|(name, _)| *name != CONTENTS && !term.is_empty()) {
+        let headings = headings(page);
+        let ends = headings.iter().skip(1).map(|next| next.offset).chain([page.len()]);
+        for (heading, end) in headings.iter().zip(ends) {
+            let score = mentions(&page[heading.offset..end], &term)
+                + HEADING_WEIGHT * mentions(heading.title, &term);
+            let anchor = (heading.level > 1).then(|| format!("#{}", heading.anchor()));
+            results.push((score, format!("{name}{}", anchor.unwrap_or_default())));
+        }
+    }
+    results.retain(|(score, _)| *score > 0);
+    results.sort_by_key(|(score, _)| Reverse(*score));
+    results.into_iter().take(RESULTS_MAX).map(|(_, reference)| reference).collect()
+}
+
+/// Counts the occurrences of a lowercase term as a whole word, in the singular or plural.
+fn mentions(text: &str, term: &str) -> usize {
+    let text = text.to_lowercase().replace('\n', " ");
+    let is_word = |(at, _): &(usize, &str)| {
+        let after = &text[at + term.len()..];
+        !text[..*at].ends_with(char::is_alphanumeric)
+            && !after.strip_prefix('s').unwrap_or(after).starts_with(char::is_alphanumeric)
+    };
+    text.match_indices(term).filter(is_word).count()
+}
+
+/// A Markdown heading.
+struct Heading {
+    /// Where the heading's line starts in its page.
+    offset: usize,
+    level: usize,
+    title: &'static str,
+}
+
+impl Heading {
+    /// The fragment by which links refer to the heading.
+    fn anchor(&self) -> String {
+        let title = self.title.to_lowercase().replace(' ', "-");
+        title.chars().filter(|c| c.is_alphanumeric() || ['-', '_'].contains(c)).collect()
+    }
+}
+
+/// The headings of a page. Lines in code blocks are skipped, because `#` starts a comment there.
+fn headings(page: &'static str) -> Vec<Heading> {
+    let mut headings = Vec::new();
+    let (mut offset, mut is_code) = (0, false);
+    for line in page.split_inclusive('\n') {
+        is_code ^= line.trim_start().starts_with("```");
+        let title = line.trim_start_matches('#');
+        if !is_code && title.len() < line.len() {
+            headings.push(Heading { offset, level: line.len() - title.len(), title: title.trim() });
+        }
+        offset += line.len();
+    }
+    headings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::Name;
+
+    #[test]
+    fn every_finding_refers_to_a_page_or_section() {
+        for name in Name::all() {
+            assert!(look_up(name.page()).is_some(), "{}", name.page());
+        }
+    }
+
+    #[test]
+    fn a_section_includes_its_subsections_and_ends_at_the_next_section() {
+        let section = look_up("install.md#deb-and-rpm-packages").unwrap();
+        assert!(section.starts_with("## deb and rpm packages\n"), "{section}");
+        assert!(section.contains("\n### The systemd service\n"), "{section}");
+        assert!(!section.contains("\n## "), "{section}");
+        assert_eq!(look_up("install.md#no-such-section"), None);
+    }
+
+    #[test]
+    fn a_reference_may_be_copied_from_an_alert_or_a_link() {
+        let page = look_up("alerts/NoLeader.md");
+        assert!(page.is_some());
+        for reference in ["docs/alerts/NoLeader.md", "alerts/noleader", "NoLeader.md"] {
+            assert_eq!(look_up(reference), page, "{reference}");
+        }
+        assert_eq!(look_up("../backup.md"), look_up("backup"));
+    }
+
+    #[test]
+    fn comments_in_code_blocks_are_not_headings() {
+        let headings = headings("# A\n```sh\n# comment\n```\n## B's `c`\n");
+        assert_eq!(headings.iter().map(Heading::anchor).collect::<Vec<_>>(), ["a", "bs-c"]);
+    }
+
+    #[test]
+    fn a_standard_term_leads_to_its_page() {
+        for (term, page) in [
+            ("CA", "security.md"),
+            ("WAL", "format.md"),
+            ("fsync", "guarantees.md"),
+            ("quorum", "recover.md"),
+            ("bootstrap", "machines.md"),
+            ("permission", "security.md"),
+            ("rolling upgrade", "upgrade.md"),
+            ("backup", "backup.md"),
+            ("compare-and-swap", "model.md"),
+        ] {
+            let results = search(term);
+            assert!(results.iter().take(3).any(|it| it.starts_with(page)), "{term}: {results:?}");
+        }
+        assert_eq!(mentions("CAs can be a CA", "ca"), 2);
+    }
+}
