@@ -91,6 +91,7 @@ impl WriteContext<'_> {
             history: self.history,
             revision: self.revision,
             stamp: RawStamp { time_ms, author: &author },
+            level: self.level,
         };
         expiry.remove_lease(id);
     }

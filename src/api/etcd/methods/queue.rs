@@ -199,7 +199,7 @@ pub(crate) async fn subscribe(
 /// Waits for the next changes. The result is never empty.
 pub(crate) async fn next_events(call: &Call, keys: &mut Subscription) -> Result<Vec<Event>> {
     loop {
-        let events: Vec<Event> = match keys.read(call.service(), &call.caller, |news| {
+        let events: Vec<Event> = match keys.read(call.service(), &call.caller, |news, _| {
             news.changes.iter().map(|change| event(change, false)).collect()
         }) {
             Ok(events) => events,
