@@ -21,7 +21,7 @@ use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::auth::{Access, Verb};
 use crate::migration::Snapshot;
 use crate::node::ReadView;
-use crate::proto::client::{Manage, MemberKind, Refusal};
+use crate::proto::client::{Manage, Refusal};
 use crate::proto::command::Revision;
 use crate::proto::users::{Alarm, AlarmKind, UsersOp};
 use crate::server::{Action, Attempt, Reservation, retry_until};
@@ -49,7 +49,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
         raft_applied_index: status.applied_index,
         errors,
         db_size_in_use: store_bytes,
-        is_learner: own.is_some_and(|own| own.kind == MemberKind::Learner),
+        is_learner: own.is_some_and(|own| super::members::is_learner(&call, own)),
         storage_version: CLUSTER_VERSION.to_owned(),
         db_size_quota: call.service().limits.store_bytes_max as i64,
         downgrade_info: Some(pb::DowngradeInfo::default()),

@@ -179,7 +179,7 @@ fn describe(call: &Call, member: &MemberInfo) -> pb::Member {
 }
 
 /// Whether the member is a learner that was not added as a voter.
-fn is_learner(call: &Call, member: &MemberInfo) -> bool {
+pub(super) fn is_learner(call: &Call, member: &MemberInfo) -> bool {
     let is_voter = has_urls(member) && call.service().membership.is_future_voter(member.id);
     member.kind == MemberKind::Learner && !is_voter
 }
