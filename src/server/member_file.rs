@@ -9,8 +9,8 @@ use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use serde::{Deserialize, Serialize};
 
 use super::joined::{self, Error, Joined, KnownMember};
-use crate::disk::OsDisk;
-use crate::node;
+use crate::disk::{Disk, OsDisk};
+use crate::{node, wal};
 
 /// The contents of `etcd-member.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +51,13 @@ impl MemberFile {
         let has_id = Joined::read(&OsDisk, data)?.is_some_and(|joined| joined.id.is_some());
         let holds_data = |dir: &Path| node::holds_data(&OsDisk, dir);
         Ok(has_id || holds_data(data)? || holds_data(&data.join(STAGING))?)
+    }
+
+    /// Whether the directory has neither a recorded membership nor a snapshot.
+    pub fn has_never_run(data: &Path) -> bool {
+        let snapshots = OsDisk.list(&data.join("snapshots"));
+        !wal::membership_path(&data.join("wal")).exists()
+            && snapshots.map_or_else(|error| error.is_not_found(), |names| names.is_empty())
     }
 
     /// Reads the file from the data directory, if it exists.

@@ -329,6 +329,29 @@ async fn the_compose_file_of_milvus_starts_it() {
 }
 
 #[tokio::test]
+async fn a_bootstrap_that_was_interrupted_before_its_first_entry_is_repeated() {
+    let line = "etcd --listen-peer-urls http://localhost:{2380} --data-dir ROOT/data
+        --listen-client-urls http://127.0.0.1:{2379} --advertise-client-urls http://127.0.0.1:{2379}";
+    let mut machine = Machine::new();
+    machine.start(line);
+    machine.until_ready().await;
+    machine.stop(Signal::KILL).await;
+    // Leave only the header of the first segment, as a crash right after its creation does.
+    let _ = fs::remove_file(machine.path("data/membership"));
+    let entries = fs::read_dir(machine.path("data/wal")).unwrap();
+    let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
+    files.sort();
+    let mut first = fs::read(&files[0]).unwrap();
+    first[4096..].fill(0);
+    fs::write(&files[0], first).unwrap();
+    files[1..].iter().for_each(|path| fs::remove_file(path).unwrap());
+
+    machine.start(line);
+    machine.until_ready().await;
+    machine.count_start(None, 0).await;
+}
+
+#[tokio::test]
 async fn the_service_of_debian_starts_it() {
     let line = "NOTIFY_SOCKET=ROOT/notify ETCD_NAME=DB1.example ETCD_DATA_DIR=ROOT/lib/default
         ETCD_LISTEN_PEER_URLS=http://localhost:{2380}

@@ -76,6 +76,11 @@ pub(super) async fn prepare_data(
             return force_new_cluster(settings, OldNodes::KeepCertificates).await.map(drop);
         }
         server::allow_forcing(settings);
+        if !options.is_existing && MemberFile::has_never_run(&settings.data) {
+            // A crash during the bootstrap can leave a blank WAL, which `init` reuses. It leaves
+            // any other WAL unchanged, and opening the node reports what is wrong with that one.
+            let _ = server::init(settings);
+        }
         return Ok(());
     }
     if !options.is_existing {
