@@ -99,8 +99,11 @@ groups:
           description: "A node that diverges from the majority shuts down. Keep copies of all data directories."
           runbook: docs/alerts/Corruption.md
 
+      # A certificate that the node renews itself counts only once its renewal is 5 minutes late.
       - alert: CertificateExpiry
-        expr: quicraft_certificate_expiry_timestamp_seconds - time() < 21 * 86400
+        expr: >-
+          quicraft_certificate_expiry_timestamp_seconds - time() < 21 * 86400
+          unless quicraft_certificate_renewal_timestamp_seconds > time() - 300
         labels:
           severity: warning
         annotations:
@@ -109,13 +112,26 @@ groups:
           runbook: docs/alerts/CertificateExpiry.md
 
       - alert: CertificateExpiry
-        expr: quicraft_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+        expr: >-
+          quicraft_certificate_expiry_timestamp_seconds - time() < 3 * 86400
+          unless quicraft_certificate_renewal_timestamp_seconds > time() - 300
         labels:
           severity: critical
         annotations:
           summary: "a certificate ({{ $labels.subject }}) on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: "Once the certificate expires, new connections fail and the node is isolated from the cluster."
           runbook: docs/alerts/CertificateExpiry.md
+
+      # The series exists only for a client that uses a certificate whose renewal is overdue.
+      - alert: ClientCertificateExpiry
+        expr: min by (job, client) (quicraft_client_certificate_expiry_timestamp_seconds)
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "client {{ $labels.client }} is not renewing its certificate, which is valid until {{ $value | humanizeTimestamp }}"
+          description: "Once the certificate expires, the client cannot connect."
+          runbook: docs/alerts/ClientCertificateExpiry.md
 
       - alert: SlowRequests
         expr: histogram_quantile(0.99, sum by (job, instance, op, le) (rate(quicraft_request_duration_seconds_bucket[5m]))) > 0.25

@@ -131,6 +131,48 @@ tests:
               description: Once the certificate expires, new connections fail and the node is isolated from the cluster.
               runbook: docs/alerts/CertificateExpiry.md
 
+  - name: a short-lived certificate that is renewed, and one whose renewal fails
+    interval: 1m
+    input_series:
+      # Both are valid for an hour. n1 renews its certificate after 36 minutes.
+      - series: quicraft_certificate_expiry_timestamp_seconds{job="quicraft", instance="n1", subject="node"}
+        values: "3600x36 5760x20"
+      - series: quicraft_certificate_renewal_timestamp_seconds{job="quicraft", instance="n1", subject="node"}
+        values: "2160x36 4320x20"
+      - series: quicraft_certificate_expiry_timestamp_seconds{job="quicraft", instance="n2", subject="node"}
+        values: "3600x56"
+      - series: quicraft_certificate_renewal_timestamp_seconds{job="quicraft", instance="n2", subject="node"}
+        values: "2160x56"
+    promql_expr_test:
+      - expr: ALERTS{alertname="CertificateExpiry"}
+        eval_time: 37m
+        exp_samples: []
+      - expr: count by (instance) (ALERTS{alertname="CertificateExpiry"})
+        eval_time: 45m
+        exp_samples:
+          - labels: '{instance="n2"}'
+            value: 2
+
+  - name: a client that does not renew its certificate is reported once for all nodes
+    interval: 1m
+    input_series:
+      - series: quicraft_client_certificate_expiry_timestamp_seconds{job="quicraft", instance="n1", client="billing"}
+        values: "864000x5 stale"
+      - series: quicraft_client_certificate_expiry_timestamp_seconds{job="quicraft", instance="n2", client="billing"}
+        values: "864000x5 stale"
+    alert_rule_test:
+      - alertname: ClientCertificateExpiry
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {job: quicraft, client: billing, severity: warning}
+            exp_annotations:
+              summary: client billing is not renewing its certificate, which is valid until 1970-01-11 00:00:00 +0000 UTC
+              description: Once the certificate expires, the client cannot connect.
+              runbook: docs/alerts/ClientCertificateExpiry.md
+      - alertname: ClientCertificateExpiry
+        eval_time: 7m
+        exp_alerts: []
+
   - name: a node that falls behind a busy cluster, and one that keeps up
     interval: 1m
     input_series:

@@ -30,7 +30,7 @@ use crate::proto::{
     backup::BackupRequest,
     certificates::{CertificateRequest, TokenInfo},
     client::ClusterFingerprint,
-    users::{CertificateOwner, Permission},
+    users::CertificateOwner,
 };
 #[cfg(feature = "etcd")]
 use crate::proto::{
@@ -444,6 +444,18 @@ impl Client {
             .await
     }
 
+    /// Sends a request whose reply is a JSON file to the leader.
+    ///
+    /// # Errors
+    /// As [`Client::manage`].
+    pub(crate) async fn query_leader<T: DeserializeOwned>(
+        &self,
+        request: CertificateRequest,
+    ) -> Result<T, Error> {
+        let request = Inspect::Certificates(request);
+        self.request(FrameKind::Inspect, Target::Leader, &request, INSPECT, json_file).await
+    }
+
     /// Revokes an unused join token.
     ///
     /// # Errors
@@ -452,19 +464,6 @@ impl Client {
         let done = |response| matches!(response, Response::Managed(_)).then_some(());
         let request = Inspect::Certificates(CertificateRequest::RevokeToken { id });
         self.request(FrameKind::Inspect, Target::Leader, &request, "a revocation", done).await
-    }
-
-    /// Sends a [`CertificateRequest::Access`] to the leader, and returns the client's ranges.
-    ///
-    /// # Errors
-    /// As [`Client::manage`].
-    pub(crate) async fn change_access(
-        &self,
-        request: CertificateRequest,
-    ) -> Result<Option<Vec<Permission>>, Error> {
-        let request = Inspect::Certificates(request);
-        let what = "a permission change";
-        self.request(FrameKind::Inspect, Target::Leader, &request, what, json_file).await
     }
 
     /// Sends a request whose reply is a JSON file to all `members` concurrently, and waits at most

@@ -71,6 +71,8 @@ pub enum Name {
     BackupTargetUnusable,
     /// A restored cluster does not follow the backup schedule that it inherited.
     BackupsSuspended,
+    /// A client uses a certificate although its renewal is overdue.
+    ClientCertificateExpiring,
 }
 
 impl Name {
@@ -105,6 +107,9 @@ impl Name {
             }
             Name::CertificateExpiring => {
                 ("certificate_expiring", "recover.md#certificates-have-expired")
+            }
+            Name::ClientCertificateExpiring => {
+                ("client_certificate_expiring", "alerts/ClientCertificateExpiry.md")
             }
             Name::ClockSkew => ("clock_wrong", "recover.md#nodes-cannot-reach-each-other"),
             Name::Diverged => ("data_differs", "alerts/Corruption.md"),

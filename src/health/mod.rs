@@ -25,6 +25,7 @@
 //! `server/monitoring/checks.rs`.
 
 mod backups;
+mod clients;
 mod cluster;
 mod facts;
 mod finding;
@@ -42,6 +43,7 @@ pub use facts::{ClusterState, MemberView, Unreachable};
 pub use finding::Name;
 pub use quorum::WriteAvailability;
 
+use crate::proto::certificate_use::ExpiringClient;
 use quorum::Quorum;
 
 /// The result of evaluating cluster health.
@@ -59,6 +61,8 @@ pub struct Evaluation {
     pub tolerance: usize,
     /// The findings, most urgent first.
     pub findings: Vec<Finding>,
+    /// The clients that use a certificate although its renewal is overdue.
+    pub expiring_clients: Vec<ExpiringClient>,
     /// The state of the scheduled backups; `None` if there is no schedule.
     pub backup: Option<BackupStatus>,
 }
@@ -71,6 +75,8 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
     findings.extend(links::findings(facts, &quorum, &findings));
     findings.extend(resources::findings(facts, &quorum));
     findings.extend(cluster::symptoms(facts, &quorum));
+    let expiring_clients = clients::expiring(facts);
+    findings.extend(clients::findings(facts, &expiring_clients));
     let backups = BackupReports::of(facts);
     let of_backups = backups.as_ref().map(|it| it.findings(quorum.accepts_writes()));
     let of_backups = of_backups.unwrap_or_default();
@@ -93,6 +99,7 @@ pub fn evaluate(facts: &ClusterState) -> Evaluation {
         can_elect: quorum.available(facts) >= quorum.size(),
         tolerance: quorum.tolerance(),
         findings,
+        expiring_clients,
         backup: backups.as_ref().map(BackupReports::status),
     }
 }

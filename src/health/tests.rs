@@ -1,6 +1,7 @@
 //! Tests the findings that various cluster states produce.
 
 mod backups;
+mod clients;
 mod links;
 mod states;
 

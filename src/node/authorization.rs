@@ -128,6 +128,7 @@ impl Restriction {
             UsersOp::Disable
             | UsersOp::AddUser { .. }
             | UsersOp::AddRole { .. }
+            | UsersOp::RecordCertificates { .. }
             | UsersOp::SetAlarm { .. }
             | UsersOp::AddToken { .. }
             | UsersOp::SetUrl { .. }

@@ -5,7 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::access::AccessChange;
-use super::users::CertificateOwner;
+use super::certificate_use::{CertificateRecord, CertificateState};
+use super::users::{CertificateOwner, Permission};
 
 /// A certificate management request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +45,18 @@ pub enum CertificateRequest {
         /// The change; `None` waits until the node has applied all earlier changes.
         change: Option<AccessChange>,
     },
+    /// Lists the clients whose certificates the cluster has issued or seen in use (admin only). The
+    /// reply is a report of one file, which contains a list of [`ClientInfo`] as JSON.
+    ListClients,
+}
+
+/// A client whose certificates the cluster has issued or seen in use.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientInfo {
+    /// The ranges to which the client is confined; `None` if its role applies to all keys.
+    pub permissions: Option<Vec<Permission>>,
+    /// The client's certificates, the most relevant first.
+    pub certificates: Vec<(CertificateState, CertificateRecord)>,
 }
 
 /// A join token, without its secret.

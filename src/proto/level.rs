@@ -33,6 +33,8 @@ pub const RESOURCES: Level = Level(8);
 pub const MUTUAL_REPAIR: Level = Level(8);
 /// The first level at which a backup file may end with a label.
 pub const LABELS: Level = Level(8);
+/// The first level with a replicated table of client certificates.
+pub const CERTIFICATE_USE: Level = Level(9);
 /// The first level with a replicated backup schedule.
 pub const BACKUPS: Level = Level(8);
 /// The first level at which a client can be confined to key ranges on every port.
@@ -83,6 +85,7 @@ pub fn needed(command: &Command<'_>) -> Level {
                 UsersOp::RevokeCertificates { .. } | UsersOp::Invite { .. } | UsersOp::Admit { .. },
             ) => Level(3),
             Op::Users(UsersOp::InviteBy { .. } | UsersOp::RevokeInvitation { .. }) => AUTHORIZATION,
+            Op::Users(UsersOp::RecordCertificates { .. }) => CERTIFICATE_USE,
             Op::Users(UsersOp::SetBackupSchedule(_)) => BACKUPS,
             Op::Users(UsersOp::Audit(_)) => AUDIT,
             Op::Users(UsersOp::ChangeClient(_)) => CONFINEMENT,

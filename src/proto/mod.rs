@@ -28,6 +28,7 @@ pub mod address;
 pub mod audit;
 pub mod author;
 pub mod backup;
+pub mod certificate_use;
 pub mod certificates;
 pub mod client;
 pub mod closing;

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::backup::BackupReport;
+use super::certificate_use::ExpiringClient;
 use super::status::Status;
 
 /// A request for a node's report.
@@ -64,6 +65,8 @@ pub struct Report {
     pub snapshot_failure: Option<Failure>,
     /// When the node is due to renew its certificate; `None` unless it does so automatically.
     pub certificate_renewal_ms: Option<u64>,
+    /// The clients that use a certificate although its renewal is overdue.
+    pub expiring_clients: Vec<ExpiringClient>,
     /// How long the node has been accepting peer connections.
     pub uptime_ms: Option<u64>,
     /// The node's peer address, if its machine does not have that address.
@@ -146,6 +149,9 @@ pub struct Finding {
     pub severity: Severity,
     /// The affected members; empty if the finding concerns the whole cluster.
     pub members: Vec<String>,
+    /// The affected client, if the finding concerns one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client: Option<String>,
     /// The condition and its consequences.
     pub text: String,
     /// The causes, one per member.

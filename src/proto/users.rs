@@ -12,6 +12,7 @@ use serde_bytes::ByteBuf;
 use super::access::ClientChange;
 use super::audit::AuditRecord;
 use super::backup::Schedule;
+use super::certificate_use::CertificateRecord;
 use super::range::{End, KeyRange};
 
 /// The name of the etcd root user and of the root role.
@@ -142,6 +143,13 @@ pub enum UsersOp {
     },
     /// Replaces the backup schedule.
     SetBackupSchedule(Box<Schedule>),
+    /// Merges what a node knows about client certificates into the replicated table.
+    RecordCertificates {
+        /// The certificates that the node has issued or seen in use.
+        records: Vec<CertificateRecord>,
+        /// The current time in Unix milliseconds.
+        now_ms: u64,
+    },
     /// Appends records to the audit log.
     Audit(Vec<AuditRecord>),
     /// Changes the key ranges to which a client is confined.
@@ -181,6 +189,7 @@ impl UsersOp {
         !matches!(
             self,
             UsersOp::SetAlarm { .. }
+                | UsersOp::RecordCertificates { .. }
                 | UsersOp::SetUrl { .. }
                 | UsersOp::SetBackupSchedule(_)
                 | UsersOp::AddToken { .. }

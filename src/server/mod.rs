@@ -52,6 +52,7 @@ pub use backups::chunk_reader::ChunkReader;
 pub use clients::caller::{Caller, Encoder, RequestBatch};
 pub use clients::certificates::StreamGrant;
 pub use clients::retry::retry_until;
+pub use clients::seen::{CertificateUse, SeenCertificates};
 pub use clients::service::{ClusterView, Position, Service};
 pub use clients::snapshot_source::{Error as SourceError, SnapshotReader, Throttle};
 pub use clients::watches::ActiveWatch;

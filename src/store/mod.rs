@@ -49,6 +49,7 @@ use self::keys::stamps::RawStamp;
 use self::keys::tree::Tree;
 pub use self::state::audit::{AuditLog, Recovery};
 use self::state::authors::{FrozenStamps, LastStamp};
+pub use self::state::certificates::CertificateTable;
 use self::state::history::History;
 pub use self::state::import::{Import, ImportError};
 use self::state::leases::Leases;

@@ -142,6 +142,16 @@ pub fn common_name(certificate: &[u8]) -> Option<String> {
     (!name.is_empty()).then(|| name.to_owned())
 }
 
+/// The serial number of a certificate in hex, and the start and end of its validity period in Unix
+/// milliseconds.
+#[cfg(feature = "etcd")]
+pub(crate) fn serial_and_validity(certificate: &[u8]) -> Option<(String, [u64; 2])> {
+    let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
+    let serial = parsed.raw_serial().iter().map(|byte| format!("{byte:02x}")).collect();
+    let period = [parsed.validity().not_before, parsed.validity().not_after];
+    Some((serial, period.map(|time| u64::try_from(time.timestamp()).unwrap_or(0) * 1000)))
+}
+
 /// The current content of [`ExternalFiles`].
 #[derive(Debug)]
 pub struct ExternalKeyring(Mutex<Loaded>);

@@ -37,6 +37,8 @@ use rustls::{
     NamedGroup, SignatureScheme, version::TLS13,
 };
 
+#[cfg(feature = "etcd")]
+pub(crate) use external::serial_and_validity;
 #[cfg(feature = "server")]
 pub use external::{External, ExternalError, ExternalFiles, ExternalKeyring, common_name};
 pub use keyring::{

@@ -7,6 +7,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use quicraft::pki::{Authority, Issue, Role};
 use rcgen::{
@@ -215,6 +216,44 @@ async fn the_common_name_is_the_etcd_user_on_every_node() {
         let mut unknown = connect(address, &ca.issue("n1", |_| {})).await;
         assert_eq!(call(&mut unknown, "KV/Put", PUT).await, DENIED);
     }
+}
+
+#[tokio::test]
+async fn an_expiring_certificate_is_reported_by_its_common_name_until_it_is_replaced() {
+    const NAME: &str = "app\"}\n\x1b[2J";
+    const DAY: Duration = Duration::from_secs(86_400);
+    let mut cluster = Cluster::prepare(1, FILES);
+    let ca = Ca::install(&cluster);
+    let address = start(&mut cluster).await[0];
+    let old = ca.issue(NAME, |params| {
+        params.not_before = (SystemTime::now() - 300 * DAY).into();
+        params.not_after = (SystemTime::now() + 10 * DAY).into();
+    });
+    let until_printed = async |command: &[&str], text: &str| {
+        until(text, async || {
+            let output = String::from_utf8(cluster.cli(command).stdout).unwrap();
+            assert!(!output.contains('\x1b'), "{output}");
+            output.contains(text).then_some(())
+        })
+        .await;
+    };
+    assert!(is_served(address, &old, &TLS13).await);
+    until_printed(&["status"], r#"client app"}\n\u{1b}[2J at 127.0.0.1 expires in 9 days"#).await;
+    until_printed(&["client", "list"], r#"app"}\n\x1b[2J"#).await;
+    until_printed(&["client", "list"], "expiring").await;
+    let client = cluster.client().await;
+    until("the metric", async || {
+        let metrics = client.metrics(1).await.ok()?;
+        String::from_utf8_lossy(&metrics)
+            .contains(r#"{client="app\"}\\n\\u{1b}[2J"}"#)
+            .then_some(())
+    })
+    .await;
+
+    // This certificate is valid until the year 4096.
+    assert!(is_served(address, &ca.issue(NAME, |_| {}), &TLS13).await);
+    until_printed(&["client", "list"], "4096-01-01").await;
+    assert!(!String::from_utf8_lossy(&cluster.cli(&["status"]).stdout).contains("expires"));
 }
 
 #[tokio::test]

@@ -16,6 +16,8 @@ mod ca_rotation;
 mod certificate_repair;
 mod certificates;
 mod cli_fuzz;
+#[cfg(feature = "etcd")]
+mod client_certificates;
 mod corruption;
 mod deployment;
 mod diagnostics;

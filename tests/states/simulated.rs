@@ -3,6 +3,7 @@
 
 use quicraft::health::{ClusterState, MemberView, Unreachable, evaluate};
 use quicraft::proto::backup::BackupReport;
+use quicraft::proto::certificate_use::{CertificateIssuer, ExpiringClient};
 use quicraft::proto::report::{Failure, Report};
 
 use crate::deployment::Deployment;
@@ -45,6 +46,12 @@ const CASES: &[Case] = &[
     ("certificate_expiring: the CA's certificate…", |n3| {
         report(n3).status.certificates.iter_mut().for_each(|it| it.days_left = 1);
     }),
+    ("client_certificate_expiring: … is not being renewed", |n3| {
+        expiring_client(n3).issuer = CertificateIssuer::Manual;
+    }),
+    ("client_certificate_expiring: … has not loaded the new one", |n3| {
+        expiring_client(n3).is_renewed = true;
+    }),
 ];
 
 /// Like [`CASES`], with a change to every member's view.
@@ -53,6 +60,14 @@ const CLUSTER_CASES: &[Case] =
 
 fn report(view: &mut MemberView) -> &mut Report {
     view.report.as_mut().unwrap()
+}
+
+/// Makes a member report that the administrator's certificate expires in a day.
+fn expiring_client(view: &mut MemberView) -> &mut ExpiringClient {
+    let report = report(view);
+    let (name, expires_ms) = ("client".to_owned(), report.now_ms + 86_400_000);
+    report.expiring_clients = vec![ExpiringClient { name, expires_ms, ..Default::default() }];
+    &mut report.expiring_clients[0]
 }
 
 /// Gives a member a backup schedule, and makes it the most advanced member.

@@ -24,6 +24,7 @@ use super::site::Site;
 use crate::api::tls::{Acceptors, reject_plaintext};
 use crate::proto::audit::AuditPort;
 use crate::server::{Remote, TcpPermit};
+use crate::tls;
 
 /// What the connections of a port share.
 pub(super) struct Listener {
@@ -58,6 +59,9 @@ pub(super) async fn serve(
     let credentials = site.credentials().ok_or(io::ErrorKind::NotFound)?;
     let stream = acceptors.accept(stream, credentials).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+    let from = remote.address.map(|address| address.ip());
+    let _in_use = (tls::certificate(chain).ok().zip(site.overview.service()))
+        .map(|(certificate, service)| service.enrollment.seen.connect(&certificate, from));
     let chain = chain.iter().map(|it| it.clone().into_owned()).collect();
     serve_http(stream, site, &permit, requester(chain), remote).await
 }

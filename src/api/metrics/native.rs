@@ -254,6 +254,14 @@ fn add_clients(families: &mut Families, service: &Service, status: &Status) {
             certificates.set([subject], first);
         }
     }
+    let renewal = families.add("quicraft_certificate_renewal_timestamp_seconds");
+    if let Some(renewal_ms) = service.certificate_renewal_ms() {
+        renewal.set(["node"], renewal_ms / 1000);
+    }
+    let clients = families.add("quicraft_client_certificate_expiry_timestamp_seconds");
+    for client in service.monitoring.findings.newest().expiring_clients {
+        clients.set([&client.name], client.expires_ms / 1000);
+    }
 }
 
 fn add_requests(families: &mut Families, service: &Service) {

@@ -33,6 +33,8 @@ async fn serve(streams: &Arc<Streams>, connection: Connection) {
     let service = &streams.service;
     // The handshake has verified the certificate and its identity.
     let Ok(certificate) = quic::certificate_of(&connection) else { return };
+    let from = Some(connection.remote_address().ip());
+    let in_use = service.enrollment.seen.connect(&certificate, from);
     let Ok(caller) = service.certified_caller(certificate) else { return };
     let remote = Remote { port: AuditPort::Native, address: Some(connection.remote_address()) };
     let caller = Arc::new(caller.audited(service, remote));
@@ -48,9 +50,14 @@ async fn serve(streams: &Arc<Streams>, connection: Connection) {
     // Small requests share the first stream. Large ones and scans use others, at lower priority.
     let mut is_shared = true;
     let mut fenced = std::pin::pin!(service.membership.fenced(&caller.identity.who));
+    let mut superseded = std::pin::pin!(in_use.superseded());
     loop {
         let accepted = tokio::select! {
             accepted = connection.accept_bi() => accepted,
+            () = &mut superseded => {
+                let reason = b"the client's certificate was renewed";
+                return connection.close(Closing::CertificateInvalid.into(), reason);
+            }
             () = &mut fenced => {
                 let reason = b"this node was removed from the cluster";
                 return connection.close(Closing::Removed.into(), reason);

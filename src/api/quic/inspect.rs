@@ -137,8 +137,11 @@ fn respond_to_certificates(pending: PendingReply, request: CertificateRequest) {
                 async move { service.revoke_token(&caller, &id).await.map(|()| done) },
             )
         }
-        CertificateRequest::Access { name, change } => send_later(number, stream, async move {
+        CertificateRequest::Access { name, change } => send_later(pending, async move {
             Ok(vec![json("access.json", &service.change_access(&caller, name, change).await?)])
+        }),
+        CertificateRequest::ListClients => send_later(pending, async move {
+            Ok(vec![json("clients.json", &service.list_clients(&caller).await?)])
         }),
         CertificateRequest::ListOwners => send_later(pending, async move {
             service.confirm_access(&caller).await?;

@@ -3,6 +3,8 @@
 //! [`crate::pki`] describes the files. Standard output carries results for scripts: the cluster
 //! name, the path of a new certificate, or the table of `show`. Hints go to standard error.
 
+mod reload;
+mod renew;
 mod revoke;
 
 use std::ffi::OsStr;
@@ -30,6 +32,15 @@ use crate::pki::{
 pub(crate) enum CertCommand {
     #[command(flatten)]
     OfFiles(FileCommand),
+    /// Renew a certificate, keeping its name, role, hosts and private key
+    ///
+    /// The cluster renews a client certificate that was issued for a join token, and ca.crt is
+    /// updated with it. Any other certificate is signed with the CA key in the --certs directory,
+    /// which is also used whenever it is present and NAME is given without --watch.
+    ///
+    /// With --watch, the command runs as a sidecar for a program that reads the files, such as an
+    /// etcd client. It retries during outages, and exits if the certificate is revoked or expires.
+    Renew(renew::RenewArgs),
     /// Revoke a client's certificates, for example after its key was compromised
     ///
     /// All nodes reject the certificates issued to NAME so far and close its connections, and the
@@ -37,8 +48,8 @@ pub(crate) enum CertCommand {
     /// client NAME`. Requires the admin role.
     ///
     /// If no certificate with this name is known, the command says so. It still revokes the name,
-    /// because the cluster does not know the certificates that were issued offline, but fails if
-    /// the name looks like a misspelling of a known one.
+    /// because the cluster does not know a certificate that was issued offline and never used, but
+    /// fails if the name looks like a misspelling of a known one.
     Revoke(revoke::RevokeArgs),
 }
 
@@ -80,19 +91,6 @@ pub(crate) enum FileCommand {
         role: Role,
         #[command(flatten)]
         issue: IssueArgs,
-        #[command(flatten)]
-        dir: Dir,
-    },
-    /// Renew a certificate, keeping its name, role, hosts and private key
-    Renew {
-        /// Name of the node or client
-        name: String,
-        /// Days until the new certificate expires
-        #[arg(long, default_value_t = LEAF_DAYS_DEFAULT, value_parser = count(1, AUTHORITY_DAYS))]
-        days: u32,
-        /// Also generate a new private key
-        #[arg(long)]
-        new_key: bool,
         #[command(flatten)]
         dir: Dir,
     },
@@ -169,6 +167,7 @@ struct CertOutput {
 pub(crate) fn run(command: CertCommand) -> Result {
     let command = match command {
         CertCommand::OfFiles(command) => command,
+        CertCommand::Renew(args) => return renew::run(&args),
         CertCommand::Revoke(args) => return revoke::run(&args),
     };
     let changes = !matches!(command, FileCommand::Show { .. });
@@ -221,16 +220,6 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
                 permissions(role)
             );
             (path, advice, issue.days)
-        }
-        FileCommand::Renew { name, days, new_key, dir: Dir { dir } } => {
-            let path = Authority::load(&dir)?.renew(&name, days, new_key)?;
-            let files =
-                if new_key { format!("{name}.crt and {name}.key") } else { format!("{name}.crt") };
-            let advice = format!(
-                "Copy {files} to the machine that uses the old certificate. A running node \
-                 reloads it within seconds, or immediately on SIGHUP."
-            );
-            (path, advice, days)
         }
     };
     let advice = [advice].into_iter().chain(short_validity_warning(&path, days)).collect();

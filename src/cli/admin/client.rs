@@ -1,4 +1,6 @@
-//! `quicraft client`: confines clients to key prefixes, and changes their prefixes.
+//! `quicraft client`: lists clients, confines them to key prefixes, and changes their prefixes.
+
+mod list;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
@@ -18,6 +20,12 @@ use crate::proto::users::Permission;
 /// Subcommands of `quicraft client`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum ClientCommand {
+    /// List the clients whose certificates the cluster has issued or seen in use
+    ///
+    /// The state `expiring` means that the client uses a certificate although its renewal is
+    /// overdue. The time of the last use is updated every 30 minutes. Requires the admin role.
+    #[command(alias = "ls")]
+    List,
     /// Give a client access to key prefixes, and confine it to the prefixes that it was given
     ///
     /// The change applies on every port, to all certificates with this name and to their open
@@ -71,6 +79,7 @@ impl Prefixes {
 
 pub(crate) async fn run(command: &ClientCommand, client: &Client, output: &Output) -> Result {
     let (name, wanted) = match command {
+        ClientCommand::List => return list::run(client, output).await,
         ClientCommand::Grant(args) => (&args.name, AccessChange::Grant(args.prefixes.required()?)),
         ClientCommand::Deny(args) => (&args.name, AccessChange::Deny(args.prefixes.required()?)),
         ClientCommand::Reset { name } => (name, AccessChange::Reset),
@@ -89,7 +98,7 @@ pub(super) async fn change(
     change: AccessChange,
 ) -> Result<Option<Vec<Permission>>> {
     let request = |change| CertificateRequest::Access { name: name.to_owned(), change };
-    let ranges = match client.change_access(request(Some(change))).await {
+    let ranges: Option<Vec<Permission>> = match client.query_leader(request(Some(change))).await {
         // A leader of an older version cannot decode the request.
         Err(error @ Error::Invalid { .. }) => match client.local_status().await {
             Ok(status) if status.level < CONFINEMENT => {

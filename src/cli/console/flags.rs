@@ -14,7 +14,7 @@ use super::failure::{Failure, Result};
 use super::output::{Format, Output};
 use super::stderr;
 use super::tasks::runtime;
-use crate::client::{Builder, Client, Options};
+use crate::client::{Builder, Client, Credentials, Options};
 use crate::config::TIMEOUT;
 use crate::task::LocalBoxed;
 
@@ -71,12 +71,24 @@ impl ClientFlags {
             stderr::show_warnings();
             let builder = Builder::from(self.options()?);
             let builder = if pinned { builder.pinned() } else { builder };
-            let client = builder.connect().await?;
-            if self.explicit_endpoints().next().is_none() {
-                client_file::refresh(&self.certs, &client.members());
-            }
-            Ok(client)
+            self.open(builder).await
         })
+    }
+
+    /// Connects with a certificate that the client neither reloads nor renews.
+    pub(crate) fn connect_with(&self, credentials: Credentials) -> LocalBoxed<'_, Result<Client>> {
+        Box::pin(async move {
+            let builder = Client::builder().endpoints(self.endpoints()?).timeout(self.timeout);
+            self.open(builder.credentials(credentials)).await
+        })
+    }
+
+    async fn open(&self, builder: Builder) -> Result<Client> {
+        let client = builder.connect().await?;
+        if self.explicit_endpoints().next().is_none() {
+            client_file::refresh(&self.certs, &client.members());
+        }
+        Ok(client)
     }
 
     /// Builds the client options from the flags. Fails if `client.toml` is invalid or a certificate

@@ -1,6 +1,7 @@
 //! Client credentials on a running cluster: certificate renewal, UI tokens, revocation and CA
 //! rotation.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -12,6 +13,7 @@ use super::service::Service;
 use crate::auth::{Access, Verb};
 use crate::node::{RequestBody, Response};
 use crate::pki::{IdentityKind, check_name};
+use crate::proto::certificate_use::CertificateIssuer;
 use crate::proto::certificates::{Authorities, AuthorityStep, KnownOwners, Revoked};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
@@ -57,6 +59,11 @@ impl Service {
         retry_until(until, confirm).await
     }
 
+    /// When this node is due to renew its certificate (Unix milliseconds), if it does so itself.
+    pub fn certificate_renewal_ms(&self) -> Option<u64> {
+        crate::server::certificates::renewal_ms(&self.credentials())
+    }
+
     /// The label for a backup that is taken now, with the cluster name from the certificate.
     pub fn backup_label(&self) -> Label {
         let cluster = self.credentials().identity().cluster.clone();
@@ -65,13 +72,28 @@ impl Service {
 
     /// The clients and nodes that this node knows to have a certificate or a join token.
     pub fn known_owners(&self) -> KnownOwners {
-        let mut owners = self.enrollment.seen.owners();
+        let mut owners: Vec<_> = self.known_certificates().into_keys().collect();
         let tokens = self.join_tokens();
         owners.extend(tokens.iter().filter_map(|token| {
             let name = token.used_by.clone().or_else(|| token.name.clone())?;
             Some(CertificateOwner { is_node: token.role.is_none(), name })
         }));
         KnownOwners { owners, tokens }
+    }
+
+    /// The owners of the known certificates, each with the earliest issue time of its newest one.
+    fn known_certificates(&self) -> BTreeMap<CertificateOwner, u64> {
+        let users = self.users();
+        let replicated = users.iter().flat_map(|users| users.certificates.by_client()).flatten();
+        let own = self.enrollment.seen.records(|_| true);
+        let mut known = BTreeMap::new();
+        for record in replicated.chain(&own).filter(|it| it.issuer != CertificateIssuer::External) {
+            let name = record.name.clone();
+            let owner = CertificateOwner { is_node: record.role.is_none(), name };
+            let newest: &mut u64 = known.entry(owner).or_default();
+            *newest = record.earliest_issue_ms.max(*newest);
+        }
+        known
     }
 
     /// Renews the caller's client certificate. Returns the trusted CAs and the new certificate.
@@ -97,6 +119,7 @@ impl Service {
             service.enrollment.issuer.certify(who, &[], &public_key, issued_at, confined_at)
         });
         let new = new.await.map_err(|_| Refusal::Unknown)?.map_err(invalid)?;
+        self.enrollment.seen.issued(&new.certificate, Some(presented));
         Ok([new.authorities, new.certificate])
     }
 
@@ -145,8 +168,8 @@ impl Service {
             let known = self.users().and_then(|users| {
                 users.enrollment.revocations.get(&owner).map(|known| known.before_ms + 1)
             });
-            // Also cover a certificate from a machine with a fast clock, if this node has seen it.
-            let seen = self.enrollment.seen.newest_ms(&owner).map(|issued_ms| issued_ms + 1);
+            // Also cover a certificate from a machine with a fast clock, if it has been seen in use.
+            let seen = self.known_certificates().get(&owner).map(|issued_ms| issued_ms + 1);
             let before_ms = milliseconds(SystemTime::now()).max(known.max(seen).unwrap_or(0));
             let owner = owner.clone();
             let revocation = Revocation { before_ms, until_ms };

@@ -19,7 +19,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
 use crate::proto::limits::INVITATION_MS;
-use crate::proto::users::{CertificateOwner, Invitation, Joiner, UsersOp, UsersRefusal};
+use crate::proto::users::{Invitation, Joiner, UsersOp, UsersRefusal};
 use crate::server::activity::wall_clock_ms;
 
 impl Service {
@@ -164,13 +164,13 @@ impl Service {
         let (who, revoked) = self.redeem(request, Instant::now() + TIMEOUT, false).await?;
         // Date the certificate after any earlier revocation, regardless of clock skew.
         let issued_at = revoked.map_or(started, |before| started.max(before + CLOCK_SKEW_MAX));
-        let is_node = matches!(who, IdentityKind::Node { .. });
         let users = self.users().ok_or(LEADERLESS)?;
         let is_confined =
             matches!(&who, IdentityKind::Client { name, .. } if users.confinements.contains(name));
         let confined_at = is_confined.then_some(users.revision);
         let files = self.enrollment.issuer.issue_files(request, who, issued_at, confined_at)?;
-        self.enrollment.seen.record(CertificateOwner { is_node, name: files.name.clone() }, 0);
+        self.enrollment.seen.issued(&files.certificate, None);
+        self.replicate_certificates().await;
         let members = self.members();
         let endpoints = members.into_iter().map(|member| member.client_address).collect();
         Ok(EnrollResponse { files, endpoints })
@@ -235,7 +235,7 @@ impl Service {
         }
     }
 
-    /// The internal identity that redeems join tokens, and writes this node's own.
+    /// The internal identity that redeems join tokens, and writes this node's own records.
     pub(super) fn registrar(&self) -> Caller {
         let credentials = self.credentials();
         self.caller(Identity::client(&credentials.identity().cluster, "tokens", Role::Admin))

@@ -3,21 +3,22 @@
 //!
 //! `caller` identifies the sender and authorizes its requests, and `inbox` queues them for the next
 //! turn. `session_pool` serves clients whose protocol has no sessions, and `watches` has the state
-//! that watches share. `certificates` and `invitations` issue credentials, and `seen` records who
-//! has them. `node_joins` checks a node before its token is used up. `retry` retries a request
-//! while the cluster has no leader. `grants` changes a client's key ranges, and `confinement`
-//! caches them for each connection.
+//! that watches share. `certificates` and `invitations` issue credentials, `seen` records their
+//! use, and `client_list` evaluates the records. `node_joins` checks a node before its token is
+//! used up. `retry` retries a request while the cluster has no leader. `grants` changes a
+//! client's key ranges, and `confinement` caches them for each connection.
 
 pub(super) mod audit;
 pub(super) mod caller;
 pub(super) mod certificates;
+mod client_list;
 pub(super) mod confinement;
 mod grants;
 pub(super) mod inbox;
 mod invitations;
 pub(super) mod node_joins;
 pub(super) mod retry;
-mod seen;
+pub(super) mod seen;
 pub(super) mod service;
 pub(super) mod session_pool;
 pub(super) mod snapshot_source;

@@ -90,7 +90,8 @@ pub struct EnrollmentServices {
     pub issuer: Issuer,
     /// Verifies the addresses of joining nodes.
     pub dial_back: DialBack,
-    pub(crate) seen: SeenCertificates,
+    /// Records the use of certificates.
+    pub seen: SeenCertificates,
     /// The listeners that joining nodes adopt.
     pub(crate) listeners: Listeners,
 }
@@ -135,7 +136,6 @@ impl Service {
     pub fn certified_caller(&self, certificate: Certificate) -> Result<Caller, Problem> {
         let identity = certificate.identity()?.clone();
         let issued_ms = certificate.earliest_issue_ms();
-        self.enrollment.seen.record(identity.owner(), issued_ms);
         let confined_at = certificate.confined_at();
         let how =
             Authentication { issued_ms: Some(issued_ms), confined_at, ..Authentication::NONE };
@@ -390,7 +390,7 @@ impl Service {
     }
 
     /// Resends a command until its outcome is known. Returns `None` if its session had expired.
-    async fn write_with_retry(
+    pub(super) async fn write_with_retry(
         &self,
         caller: &Caller,
         command: Bytes,
@@ -593,7 +593,7 @@ impl Published {
     }
 }
 
-fn encode(command: &Command<'_>) -> Bytes {
+pub(super) fn encode(command: &Command<'_>) -> Bytes {
     let mut bytes = Vec::new();
     proto::encode(command, &mut bytes);
     bytes.into()

@@ -50,7 +50,7 @@ pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
 #[derive(Default)]
 pub(crate) struct FindingLog(BTreeMap<Key, State>);
 
-/// Identifies a finding by its name and members, ignoring the numbers in its text.
+/// Identifies a finding by its name and subjects, ignoring the numbers in its text.
 type Key = (String, Vec<String>);
 
 struct State {
@@ -76,7 +76,7 @@ impl FindingLog {
         is_ours: impl Fn(&&Finding) -> bool,
         now: Instant,
     ) -> Vec<Line> {
-        let key = |finding: &Finding| (finding.name.clone(), finding.members.clone());
+        let key = |finding: &Finding| (finding.name.clone(), subjects(finding));
         let notable =
             all.iter().filter(is_ours).filter(|finding| finding.severity != Severity::Good);
         let current: BTreeMap<Key, &Finding> =
@@ -137,12 +137,17 @@ impl Line {
     }
 }
 
+/// The members or the client that a finding concerns.
+fn subjects(finding: &Finding) -> Vec<String> {
+    finding.members.iter().chain(&finding.client).cloned().collect()
+}
+
 /// Whether `finding` is the same problem as a logged finding, even if more voters are now down.
 fn continues(finding: &Finding, (name, members): &Key) -> bool {
     let is_down = |name: &str| ["voter_down", "majority_down"].contains(&name);
     let is_same = finding.name == *name || is_down(&finding.name) && is_down(name);
-    is_same
-        && (finding.members == *members || members.iter().any(|it| finding.members.contains(it)))
+    let current = subjects(finding);
+    is_same && (current == *members || members.iter().any(|it| current.contains(it)))
 }
 
 const INTERVAL: Duration = Duration::from_secs(2);

@@ -201,6 +201,9 @@ pub(crate) fn state(
     if users.enrollment != Enrollment::default() {
         state.push((Tag::ENROLLMENT, encode(&users.enrollment)));
     }
+    if !users.certificates.is_empty() {
+        state.push((Tag::CERTIFICATES, encode(&users.certificates)));
+    }
     if !users.enrollment.creators.is_empty() {
         state.push((Tag::TOKEN_CREATORS, encode(&users.enrollment.creators)));
     }

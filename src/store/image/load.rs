@@ -303,6 +303,9 @@ impl LoadedSnapshot {
         if let Some(records) = self.section(Tag::CONFINEMENTS) {
             users.confinements = crate::proto::decode(records, "confinements").ok()?;
         }
+        if let Some(certificates) = self.section(Tag::CERTIFICATES) {
+            users.certificates = crate::proto::decode(certificates, "certificates").ok()?;
+        }
         if let Some(migration) = self.section(Tag::MIGRATION) {
             users.migration = Some(crate::proto::decode(migration, "migration").ok()?);
         }

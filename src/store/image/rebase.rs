@@ -27,7 +27,8 @@ pub struct Rebase {
     pub revision: Revision,
     /// The wall-clock time to which the replicated clock jumps, in Unix milliseconds.
     pub now_ms: Option<u64>,
-    /// Whether the new cluster has the same CA. If not, revocations and auth tokens are dropped.
+    /// Whether the new cluster has the same CA. If not, revocations, auth tokens and the known
+    /// client certificates are dropped.
     pub keeps_ca: bool,
     /// Revocations to add or replace. One for all nodes supersedes those of individual nodes.
     pub revocations: Revocations,
@@ -52,6 +53,7 @@ impl Rebase {
         if !self.keeps_ca {
             revocations.clear();
             users.revoke_all_tokens();
+            users.certificates = Arc::default();
         }
         if self.revocations.keys().any(|owner| owner.name == ALL_NODES) {
             revocations.retain(|owner, _| !owner.is_node);

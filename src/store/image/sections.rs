@@ -20,6 +20,7 @@
 //! | `USER` | users and roles, in postcard; omitted if empty |
 //! | `MIGR` | the state of the migration from etcd, in postcard; omitted if there has been none |
 //! | `NEWC` | certificate revocations and join tokens, in postcard; omitted if empty |
+//! | `CERT` | the known client certificates, in postcard; omitted if empty, as before feature level 9 |
 //! | `TOKC` | the creators of the join tokens, in postcard; omitted if empty, as before feature level 8 |
 //! | `BKUP` | the backup schedule, in postcard; omitted if there is none, as before feature level 8 |
 //! | `AUDT` | the audit log, in postcard; omitted if empty; readers may skip it |
@@ -66,6 +67,7 @@ impl Tag {
     pub(crate) const MIGRATION: Tag = Tag(*b"MIGR");
     pub(crate) const CONFINEMENTS: Tag = Tag(*b"CONF");
     pub(crate) const ENROLLMENT: Tag = Tag(*b"NEWC");
+    pub(crate) const CERTIFICATES: Tag = Tag(*b"CERT");
     pub(crate) const TOKEN_CREATORS: Tag = Tag(*b"TOKC");
     pub(crate) const BACKUP_SCHEDULE: Tag = Tag(*b"BKUP");
     pub(crate) const AUDIT: Tag = Tag(*b"AUDT");
@@ -92,6 +94,7 @@ impl Tag {
             Tag::ONCE,
             Tag::USERS,
             Tag::CONFINEMENTS,
+            Tag::CERTIFICATES,
             Tag::HISTORY,
             Tag::STAMPS,
             Tag::MIGRATION,

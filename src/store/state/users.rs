@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::audit::AuditLog;
+use super::certificates::CertificateTable;
 use super::confinement::Confinements;
 use super::enrollment::Enrollment;
 use super::migration::Migration;
@@ -47,6 +48,9 @@ pub struct Users {
     /// The migration from etcd, if there has been one. Snapshots store it in a separate section.
     #[serde(skip)]
     pub migration: Option<Migration>,
+    /// The known client certificates, which snapshots store in a separate section.
+    #[serde(skip)]
+    pub certificates: Arc<CertificateTable>,
     /// The join tokens and revocations, which snapshots store in a separate section.
     #[serde(skip)]
     pub enrollment: Enrollment,
@@ -92,6 +96,7 @@ impl Default for Users {
             tokens: BTreeMap::new(),
             next_token: 0,
             migration: None,
+            certificates: Arc::default(),
             enrollment: Enrollment::default(),
             backup: None,
             confinements: Arc::default(),
@@ -223,6 +228,9 @@ impl Users {
                 permissions.remove(index.map_err(|_| UsersRefusal::PermissionNotGranted)?);
             }
             UsersOp::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on)?,
+            UsersOp::RecordCertificates { records, now_ms } => {
+                Arc::make_mut(&mut self.certificates).record(records, *now_ms)?;
+            }
             UsersOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
             UsersOp::SetBackupSchedule(schedule) => self.set_backup(schedule)?,
             UsersOp::Audit(records) => Arc::make_mut(&mut self.audit).append(records)?,

@@ -1,11 +1,11 @@
 //! Authenticates a connection on the etcd port and serves it as HTTP/1 or HTTP/2.
 //!
 //! A connection is closed if it does not start speaking HTTP in time, if its certificate becomes
-//! invalid, or if it reads no responses while response memory is exhausted. A node that is
-//! shutting down waits until its connections have drained.
+//! invalid, or if it reads no responses while response memory is exhausted. A connection is
+//! drained when the node shuts down, and some time after its certificate has been renewed.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
@@ -44,7 +44,7 @@ use crate::pki::{Identity, Role};
 use crate::proto::audit::AuditPort;
 use crate::proto::author::ANONYMOUS;
 use crate::proto::users::Login;
-use crate::server::{Caller, ConnectionGuard, Phase, Remote, Service, TcpPermit};
+use crate::server::{Caller, CertificateUse, ConnectionGuard, Phase, Remote, Service, TcpPermit};
 
 /// Serves a connection until it is closed.
 pub(crate) async fn serve(
@@ -57,8 +57,9 @@ pub(crate) async fn serve(
     let service = &shared.service;
     let remote = Remote { port: AuditPort::Etcd, address: stream.peer_addr().ok() };
     let anonymous = || anonymous(service).audited(service, remote);
+    let unused = CertificateUse::default();
     if !is_tls {
-        return serve_http(stream, false, &permit, anonymous(), &shared).await;
+        return serve_http(stream, false, &permit, anonymous(), &unused, &shared).await;
     }
     if reject_plaintext(&mut stream).await? {
         return Ok(());
@@ -68,7 +69,7 @@ pub(crate) async fn serve(
     let chose_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let chain = stream.get_ref().1.peer_certificates().map(<[CertificateDer<'_>]>::to_vec);
     let Some(chain) = chain else {
-        return serve_http(stream, chose_http2, &permit, anonymous(), &shared).await;
+        return serve_http(stream, chose_http2, &permit, anonymous(), &unused, &shared).await;
     };
     let caller = shared.certificates.caller(service, &chain).map_err(io::Error::other)?;
     let caller = caller.audited(service, remote);
@@ -79,8 +80,13 @@ pub(crate) async fn serve(
         permit.restrict_to_probes();
     }
     let who = caller.identity.who.clone();
+    let from = remote.address.map(|address| address.ip());
+    let in_use = match &caller.certificate {
+        Some(certificate) => service.enrollment.seen.connect(certificate, from),
+        None => service.enrollment.seen.connect_external(&who, &chain[0], from),
+    };
     tokio::select! {
-        result = serve_http(stream, chose_http2, &permit, caller, &shared) => result,
+        result = serve_http(stream, chose_http2, &permit, caller, &in_use, &shared) => result,
         reason = shared.certificates.invalidated(&chain) => {
             tracing::info!("closing an etcd client connection: {reason}");
             Ok(())
@@ -104,6 +110,7 @@ async fn serve_http(
     chose_http2: bool,
     permit: &TcpPermit,
     caller: Caller,
+    in_use: &CertificateUse,
     shared: &Arc<Shared>,
 ) -> io::Result<()> {
     let _connected = ConnectionGuard::new(&caller.account);
@@ -136,13 +143,20 @@ async fn serve_http(
             return Err(io::Error::other("invalid HTTP/2 preface"));
         }
         if !is_http2 {
-            return Box::pin(serve_http1(counted, quota, &budget, handler, &shared.service)).await;
+            let served = serve_http1(counted, quota, &budget, handler, in_use, &shared.service);
+            return Box::pin(served).await;
         }
         let handler = |request: Request<http2::Incoming>| {
             handler(request.map(|body| Body::new(PartialBody::new(body, &budget))))
         };
-        // On shutdown, calls in progress finish, and the client sends new calls to other nodes.
-        http2::serve(counted, quota, handler, stopping(&shared.service)).await
+        // Calls in progress finish, and the client sends new calls over another connection.
+        let closing = async {
+            tokio::select! {
+                () = stopping(&shared.service) => {}
+                () = in_use.superseded() => {}
+            }
+        };
+        http2::serve(counted, quota, handler, closing).await
     };
     tokio::select! {
         biased;
@@ -154,16 +168,18 @@ async fn serve_http(
     }
 }
 
-/// Serves an HTTP/1 connection. HTTP/1 has no GOAWAY, so a node that is shutting down announces
-/// the end of the connection in its next response.
+/// Serves an HTTP/1 connection. HTTP/1 has no GOAWAY, so after a shutdown has started or the
+/// client's certificate was superseded, the next response announces the end of the connection.
 async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
     stream: CountedStream,
     quota: Quota,
     budget: &Arc<ConnectionBudget>,
     handler: impl Fn(Request<Body>) -> F,
+    in_use: &CertificateUse,
     service: &Service,
 ) -> io::Result<()> {
     let is_long_lived = &AtomicBool::new(false);
+    let is_superseded = &AtomicBool::new(false);
     let quota = &quota;
     let respond = service_fn(|request: Request<Incoming>| {
         is_long_lived.store(false, Ordering::Relaxed);
@@ -180,16 +196,25 @@ async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
             drop(charge);
             is_long_lived
                 .store(response.extensions().get::<LongLived>().is_some(), Ordering::Relaxed);
-            if quota.is_for_probes || service.activity.phase() == Phase::Stopping {
+            let is_last = quota.is_for_probes || is_superseded.load(Ordering::Relaxed);
+            if is_last || service.activity.phase() == Phase::Stopping {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
             Ok::<_, Infallible>(response)
         }
     });
+    let ends_stream = async {
+        in_use.superseded().await;
+        is_superseded.store(true, Ordering::Relaxed);
+        if !is_long_lived.load(Ordering::Relaxed) {
+            pending::<()>().await;
+        }
+    };
     let mut serving = pin!(http().serve_connection(TokioIo::new(stream), respond));
     tokio::select! {
         biased;
         ended = serving.as_mut() => return ended.map_err(io::Error::other),
+        () = ends_stream => return Ok(()),
         () = after_idle_grace(service) => serving.as_mut().graceful_shutdown(),
     }
     let drained = poll_fn(|context| match serving.as_mut().poll(context) {

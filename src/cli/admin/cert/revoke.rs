@@ -1,8 +1,8 @@
 //! `quicraft cert revoke`: revokes the certificates with a name, and reports the effect.
 //!
-//! The cluster has no list of certificates, because they can be issued offline. A name is *known*
-//! if a member has seen it in a connection or a join token, or if the local certificate directory
-//! contains it. An unknown name is revoked too, but with a warning, and the command then
+//! The cluster does not know a certificate that was issued offline and never used. A name is
+//! *known* if a member has seen it in a connection or a join token, or if the local certificate
+//! directory contains it. An unknown name is revoked too, but with a warning, and the command then
 //! fails if it is probably a misspelling of a known name.
 
 use std::collections::BTreeSet;

@@ -7,7 +7,7 @@ use super::*;
 #[derive(Parser)]
 struct Cli {
     #[command(subcommand)]
-    command: FileCommand,
+    command: CertCommand,
 }
 
 /// Runs `quicraft cert` with `args`, and returns its standard output or its error message.
@@ -15,6 +15,10 @@ fn cert(dir: &Path, args: &[&str]) -> Result<String, String> {
     let dir = dir.to_str().unwrap();
     let args = [&["cert"], args, &["--dir", dir]].concat();
     let command = Cli::try_parse_from(args).map_err(|error| error.to_string())?.command;
+    let command = match command {
+        CertCommand::OfFiles(command) => command,
+        other => return run(other).map(|()| String::new()).map_err(|error| error.to_string()),
+    };
     let output = execute(command, None).map_err(|error| error.to_string())?;
     if output.errors.is_empty() { Ok(output.result) } else { Err(output.errors.join("\n")) }
 }

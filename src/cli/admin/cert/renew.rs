@@ -1,0 +1,281 @@
+//! `quicraft cert renew`: renews a certificate once, or whenever it is due.
+//!
+//! The cluster renews a client certificate that it has issued. Any other certificate is signed with
+//! the CA key in the certificate directory.
+//!
+//! # Invariants
+//!
+//! - The private key is unchanged unless `--new-key` is given, and each file is replaced
+//!   atomically, so a concurrent reader always finds a matching certificate and key.
+//! - With `--watch`, the reload command follows every change of the files, even one by another
+//!   process, and a slow or failing reload command never delays a renewal.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use serde_json::json;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::reload::ReloadCommand;
+use super::{read, short_validity_warning};
+use crate::cli::console::{ClientFlags, Failure, Output, Result, Signals, eprint_line, runtime};
+use crate::client::{self, Client};
+use crate::config::count;
+use crate::pki::{self, AUTHORITY_DAYS, Authority, Credentials, LEAF_DAYS_DEFAULT, Stamp};
+use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
+use crate::proto::client::Refusal;
+use crate::text::sanitize_line;
+
+/// Arguments of `quicraft cert renew`.
+#[derive(Clone, Debug, Args)]
+#[command(mut_arg("certs", |certs| certs.alias("dir")))]
+pub(crate) struct RenewArgs {
+    /// Name of the node or client [default: as for --name]
+    name: Option<String>,
+    /// Keep running, and renew the certificate whenever it is due
+    #[arg(long)]
+    watch: bool,
+    /// Days until the new certificate expires; needs the CA key
+    #[arg(long, default_value_t = LEAF_DAYS_DEFAULT, value_parser = count(1, AUTHORITY_DAYS))]
+    days: u32,
+    /// Also generate a new private key; needs the CA key
+    #[arg(long, conflicts_with = "watch")]
+    new_key: bool,
+    /// Command to run after each renewal, without a shell; it is retried if it fails
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<OsString>,
+    #[command(flatten)]
+    cluster: ClientFlags,
+}
+
+pub(super) fn run(args: &RenewArgs) -> Result {
+    let renewal = Renewal::new(args)?;
+    let mut reload = ReloadCommand::new(&args.command);
+    runtime()?.block_on(async {
+        let mut signals = Signals::new()?;
+        let work = async {
+            if args.watch {
+                let changed = Notify::new();
+                return tokio::select! {
+                    failure = renewal.watch(&changed) => Err(failure),
+                    never = reload.follow(&changed) => match never {},
+                };
+            }
+            renewal.renew().await?;
+            let printed = renewal.print();
+            reload.run_with_retries().await.and(printed)
+        };
+        let done = tokio::select! {
+            done = Box::pin(work) => done,
+            () = signals.next() => if args.watch { Ok(()) } else { Err(Failure::interrupted()) },
+        };
+        reload.stop().await;
+        done
+    })
+}
+
+/// The certificate to renew, and who signs it.
+struct Renewal<'a> {
+    args: &'a RenewArgs,
+    name: String,
+    is_by_cluster: bool,
+}
+
+impl Renewal<'_> {
+    fn new(args: &RenewArgs) -> Result<Renewal<'_>> {
+        let dir = &args.cluster.certs;
+        let name = args.name.clone().map_or_else(|| args.cluster.name(), Ok)?;
+        pki::check_name(&name).map_err(pki::Error::from)?;
+        let mut renewal = Renewal { args, name, is_by_cluster: false };
+        let has_ca_key = pki::has_signer(dir) || dir.join("ca.key").exists();
+        if has_ca_key && args.name.is_some() && !args.watch {
+            return Ok(renewal);
+        }
+        let name = &renewal.name;
+        let certificate = read(&renewal.path())?.swap_remove(0);
+        let is_node = certificate.owner().is_some_and(|owner| owner.is_node);
+        let is_automatic = certificate.is_auto_renewed();
+        if is_automatic && is_node {
+            return Err(Failure::usage(format!(
+                "{name} is a node, which renews its own certificate: specify the name of a client"
+            )));
+        }
+        if !is_automatic && !has_ca_key {
+            return Err(Failure::usage(format!(
+                "the certificate of {name} was issued manually, and {}/ca.key does not exist: run \
+                 `quicraft cert renew {name}` on the machine that has the CA's private key",
+                dir.display()
+            )));
+        }
+        if is_automatic && (args.new_key || args.days != LEAF_DAYS_DEFAULT) {
+            return Err(Failure::usage(format!(
+                "--days and --new-key do not apply: the cluster renews the certificate of {name} \
+                 for the same key, with the lifetime in certificate_life"
+            )));
+        }
+        renewal.is_by_cluster = is_automatic;
+        Ok(renewal)
+    }
+
+    fn path(&self) -> PathBuf {
+        self.args.cluster.certs.join(format!("{}.crt", self.name))
+    }
+
+    fn load(&self) -> Result<Credentials, pki::Error> {
+        Credentials::load(&self.args.cluster.certs, &self.name)
+    }
+
+    async fn renew(&self) -> Result {
+        if !self.is_by_cluster {
+            return self.sign();
+        }
+        let own = self.load()?;
+        let client = self.args.cluster.connect_with(own.clone()).await?;
+        let renewed = self.request(&client, &own).await;
+        client.close().await;
+        renewed
+    }
+
+    /// Renews the certificate with the CA key in the certificate directory.
+    fn sign(&self) -> Result {
+        let RenewArgs { days, new_key, cluster, .. } = self.args;
+        Authority::load(&cluster.certs)?.renew(&self.name, *days, *new_key)?;
+        Ok(())
+    }
+
+    async fn request(&self, client: &Client, own: &Credentials) -> Result {
+        let manual = || Failure::usage("the certificate was replaced by a manually issued one");
+        let public_key = own.renewable_key().ok_or_else(manual)?;
+        let [authorities, certificate] = client.new_certificate(public_key).await?;
+        Ok(pki::replace(&self.args.cluster.certs, &self.name, &authorities, &certificate)?)
+    }
+
+    /// Prints the result of a single renewal.
+    fn print(&self) -> Result {
+        let (name, path) = (&self.name, self.path());
+        let shown = path.display().to_string();
+        let output = Output::stdout(self.args.cluster.output);
+        let printed = output.line(|| shown.clone(), || json!({"path": shown}));
+        printed.map_err(Failure::after_change)?;
+        if !self.is_by_cluster {
+            let key = if self.args.new_key { format!(" and {name}.key") } else { String::new() };
+            eprint_line(format_args!(
+                "Copy {name}.crt{key} to the machine that uses the old certificate. A running node \
+                 reloads it within seconds, or immediately on SIGHUP."
+            ));
+            short_validity_warning(&path, self.args.days).into_iter().for_each(eprint_line);
+        }
+        Ok(())
+    }
+
+    /// Keeps the certificate fresh, and notifies `changed` when the files change. Returns only if
+    /// the certificate can no longer be renewed.
+    async fn watch(&self, changed: &Notify) -> Failure {
+        let stamp = || Stamp::of(&self.args.cluster.certs, &self.name);
+        let mut loaded = stamp();
+        let mut own = match self.load() {
+            Ok(own) => own,
+            Err(error) => return error.into(),
+        };
+        self.announce(&own);
+        let mut next_check = Instant::now();
+        let mut was_due = false;
+        let mut last_error = None;
+        loop {
+            let certificate = own.certificate();
+            let is_due = certificate.renewal_in().is_zero();
+            if Instant::now() >= next_check || is_due && !was_due {
+                was_due = is_due;
+                let interval = certificate.renewal_retry_delay();
+                let error = match self.check(&own).await {
+                    Err(failure) if is_permanent(&failure) => return failure,
+                    checked => checked.err().map(|failure| sanitize_line(&failure.to_string())),
+                };
+                if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                    eprint_line(format_args!("warning: {error}; retrying"));
+                }
+                next_check = Instant::now()
+                    + match error {
+                        Some(_) => interval.min(RETRY_DELAY_MAX),
+                        None => interval.max(CHECK_INTERVAL_MIN),
+                    };
+                last_error = error;
+            }
+            let current = stamp();
+            if current != loaded || is_due {
+                loaded = current;
+                match self.load() {
+                    Ok(new) if !new.same_as(&own) => {
+                        own = new;
+                        self.announce(&own);
+                        changed.notify_one();
+                    }
+                    Err(error @ pki::Error::Expired { .. }) => return error.into(),
+                    // Another process may be replacing the files. If they stay unusable, the next
+                    // renewal repairs them or reports the problem.
+                    Ok(_) | Err(_) => {}
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn announce(&self, own: &Credentials) {
+        let [until, next] = [own.not_after(), own.certificate().renewal_at()]
+            .map(humantime::format_rfc3339_seconds);
+        let path = self.path();
+        eprint_line(format_args!(
+            "{} is valid until {until}; the next renewal is at {next}",
+            path.display()
+        ));
+    }
+
+    /// Renews the certificate if it is due, or if the cluster's CAs have changed. Connecting also
+    /// detects a revocation, and keeps the endpoints in `client.toml` up to date.
+    async fn check(&self, own: &Credentials) -> Result {
+        let is_due = own.certificate().renewal_in().is_zero();
+        if !self.is_by_cluster {
+            return if is_due { self.sign() } else { Ok(()) };
+        }
+        let client = self.args.cluster.connect_with(own.clone()).await?;
+        let checked = async {
+            if is_due || self.has_other_authorities(&client, own).await? {
+                self.request(&client, own).await?;
+            }
+            Ok(())
+        };
+        let checked = checked.await;
+        client.close().await;
+        checked
+    }
+
+    async fn has_other_authorities(&self, client: &Client, own: &Credentials) -> Result<bool> {
+        let request = CertificateRequest::Authority(AuthorityStep::Status);
+        let theirs: Authorities = client.query_leader(request).await?;
+        let ours = pki::trusted(&self.args.cluster.certs, own)?;
+        Ok(ours.iter().any(|it| it.is_own && it.id != theirs.own)
+            || !ours.iter().map(|it| &it.id).eq(theirs.trusted.iter().map(|it| &it.id)))
+    }
+}
+
+/// Whether retrying is futile. Any other rejection may be the fault of a single node.
+fn is_permanent(failure: &Failure) -> bool {
+    match failure {
+        Failure::Client(client::Error::Denied { role }) => role == Refusal::ROLE_REVOKED,
+        Failure::Client(client::Error::Rejected { reason, .. }) => {
+            reason.contains("our certificate was revoked")
+        }
+        Failure::Client(client::Error::Endpoint { .. }) => true,
+        _ => false,
+    }
+}
+
+/// How often the files and the clock are checked. The machine may be suspended in between.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The cluster is contacted every 1/30 of the lifetime, at most hourly, but not more often than
+/// this unless a renewal is due.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);

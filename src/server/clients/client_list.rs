@@ -1,0 +1,201 @@
+//! Derives the list of clients, and the clients that are not renewing, from certificate records.
+//!
+//! Each certificate is evaluated separately, so one replica that keeps an old certificate is found
+//! although others with the same name renew theirs.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::caller::Caller;
+use super::service::Service;
+use crate::pki::Role;
+use crate::proto::certificate_use::{
+    CertificateRecord, CertificateState, EXPIRING_CLIENTS_MAX, ExpiringClient,
+};
+use crate::proto::certificates::ClientInfo;
+use crate::proto::client::Refusal;
+use crate::proto::level;
+use crate::proto::users::{CertificateOwner, Permission, Revocations, revocation_of};
+use crate::server::activity::wall_clock_ms;
+use crate::store::{CertificateTable, Users};
+
+impl Service {
+    /// Lists the clients in the replicated table, by name. The caller must already be authorized.
+    ///
+    /// # Errors
+    /// If the feature level is too low, the caller is revoked, or there is no quorum.
+    pub async fn list_clients(&self, caller: &Caller) -> Result<Vec<ClientInfo>, Refusal> {
+        self.confirm_access(caller).await?;
+        self.replicate_certificates().await;
+        self.catch_up(caller, Instant::now() + TIMEOUT).await?;
+        let level = self.status().level;
+        if level < level::CERTIFICATE_USE {
+            return Err(Refusal::LevelTooLow { needed: level::CERTIFICATE_USE, level });
+        }
+        let users = self.users().ok_or(Refusal::BUSY)?;
+        let now_ms = wall_clock_ms();
+        let client = |records| {
+            let certificates = states(records, &users.enrollment.revocations, now_ms);
+            let permissions = certificates.first().and_then(|(_, it)| permissions(&users, it));
+            ClientInfo { permissions, certificates }
+        };
+        Ok(users.certificates.by_client().map(client).collect())
+    }
+
+    /// The clients that use a certificate whose renewal is overdue, the first to expire first.
+    pub(crate) fn expiring_clients(&self, now_ms: u64) -> Vec<ExpiringClient> {
+        // Below this level, a node does not learn of the renewals on other nodes.
+        let is_tracked = self.published().status.level >= level::CERTIFICATE_USE;
+        let Some(users) = self.users().filter(|_| is_tracked) else { return Vec::new() };
+        let seen = &self.enrollment.seen;
+        let is_late = |it: &CertificateRecord| it.role.is_some() && is_used_late(it, now_ms);
+        let replicated = users.certificates.by_client().flatten().filter(|it| is_late(it)).cloned();
+        let names: BTreeSet<String> =
+            replicated.chain(seen.records(is_late)).map(|it| it.name).collect();
+        let mut merged = CertificateTable::default();
+        let own = seen.records(|it| it.role.is_some() && names.contains(&it.name));
+        let replicated = names.iter().flat_map(|name| users.certificates.of(name));
+        replicated.chain(&own).for_each(|record| merged.merge(record));
+        let revocations = &users.enrollment.revocations;
+        let mut found: Vec<ExpiringClient> =
+            merged.by_client().filter_map(|all| expiring(all, revocations, now_ms)).collect();
+        found.sort_by_key(|client| client.expires_ms);
+        found.truncate(EXPIRING_CLIENTS_MAX);
+        found
+    }
+}
+
+/// The ranges to which the holder of a certificate is confined.
+fn permissions(users: &Users, record: &CertificateRecord) -> Option<Vec<Permission>> {
+    let is_admin = record.role == Some(Role::Admin.to_string());
+    // With authentication, the common name of an external certificate selects an etcd user.
+    let user = record.common_name.as_deref().filter(|_| users.is_enabled);
+    users.ranges_of_client(&record.name, is_admin).or_else(|| users.ranges_of_client(user?, false))
+}
+
+/// Describes the first of a client's certificates that is in use although it is overdue.
+fn expiring(
+    all: &[CertificateRecord],
+    revocations: &Revocations,
+    now_ms: u64,
+) -> Option<ExpiringClient> {
+    let record = all.iter().find(|it| !is_revoked(it, revocations) && is_stuck(it, all, now_ms))?;
+    Some(ExpiringClient {
+        name: record.client().to_owned(),
+        role: record.role.clone()?,
+        issuer: record.issuer,
+        expires_ms: record.expires_ms,
+        address: record.address.clone(),
+        is_renewed: record.renewed_ms.is_some(),
+    })
+}
+
+/// A client's certificates with their states, the most relevant first.
+fn states(
+    all: &[CertificateRecord],
+    revocations: &Revocations,
+    now_ms: u64,
+) -> Vec<(CertificateState, CertificateRecord)> {
+    let state = |record: &CertificateRecord| match record {
+        _ if is_revoked(record, revocations) => CertificateState::Revoked,
+        _ if now_ms > record.expires_ms => CertificateState::Expired,
+        _ if is_stuck(record, all, now_ms) => CertificateState::Expiring,
+        CertificateRecord { renewed_ms: Some(_), .. } => CertificateState::Renewed,
+        CertificateRecord { renewed_ms: None, .. } => CertificateState::Valid,
+    };
+    let mut states: Vec<_> = all.iter().map(|record| (state(record), record.clone())).collect();
+    states.sort_by_key(|(state, record)| (*state, Reverse(record.expires_ms)));
+    states
+}
+
+fn is_revoked(record: &CertificateRecord, revocations: &Revocations) -> bool {
+    let owner = CertificateOwner { is_node: false, name: record.name.clone() };
+    revocation_of(revocations, &owner).is_some_and(|it| record.earliest_issue_ms < it.before_ms)
+}
+
+/// Whether a certificate was used recently, and after it became overdue.
+fn is_used_late(record: &CertificateRecord, now_ms: u64) -> bool {
+    record.last_seen_ms.is_some_and(|seen_ms| {
+        seen_ms > record.overdue_ms() && now_ms.saturating_sub(seen_ms) <= record.idle_ms()
+    })
+}
+
+/// Whether a client still depends on an overdue certificate. `all` has the client's certificates.
+fn is_stuck(record: &CertificateRecord, all: &[CertificateRecord], now_ms: u64) -> bool {
+    // A newer certificate has taken over if it was first used after this one's last use. During a
+    // rolling restart the two overlap, so it has also taken over if this one has been idle since.
+    let is_idle = now_ms.saturating_sub(record.active_ms()) > REPLACED_IDLE_MS;
+    let has_taken_over = |newer: &CertificateRecord| {
+        let is_used_later = |first_ms| first_ms >= record.active_ms() || is_idle;
+        newer.expires_ms > record.expires_ms && newer.first_seen_ms.is_some_and(is_used_later)
+    };
+    is_used_late(record, now_ms) && !all.iter().any(has_taken_over)
+}
+
+/// How long a certificate counts as in use after its last connection, if a newer one is in use too.
+const REPLACED_IDLE_MS: u64 = 3_600_000;
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::certificate_use::DAY_MS;
+    use crate::proto::users::Revocation;
+
+    /// A certificate as percentages of the lifetime: issued, first seen, last seen, and renewed.
+    type Sample = (u64, u64, u64, Option<u64>);
+
+    /// The situation, the current time, the client's certificates, and whether it is reported.
+    const CASES: &[(&str, u64, &[Sample], bool)] = &[
+        ("not due yet", 70, &[(0, 0, 70, None)], false),
+        ("in use, never renewed", 76, &[(0, 0, 76, None)], true),
+        ("just locked out", 100, &[(0, 0, 100, None)], true),
+        ("gone before it was due", 76, &[(0, 0, 74, None)], false),
+        ("gone long ago", 120, &[(0, 0, 80, None)], false),
+        ("renewed in time", 90, &[(0, 0, 76, Some(64)), (64, 65, 90, None)], false),
+        ("rarely used, renewed on its first late use", 91, &[(0, 0, 91, Some(91))], false),
+        ("renewed files that are not loaded", 80, &[(0, 0, 80, Some(60))], true),
+        ("one replica is stuck", 80, &[(0, 0, 80, None), (60, 61, 80, None)], true),
+        ("replaced by hand", 80, &[(0, 0, 80, None), (79, 80, 80, None)], false),
+    ];
+
+    fn records(samples: &[Sample], percent_ms: u64) -> Vec<CertificateRecord> {
+        let record = |&(issued, first, last, renewed): &Sample| CertificateRecord {
+            name: "app".to_owned(),
+            role: Some("readwrite".to_owned()),
+            issued_ms: issued * percent_ms,
+            expires_ms: (issued + 100) * percent_ms,
+            first_seen_ms: Some(first * percent_ms),
+            last_seen_ms: Some(last * percent_ms),
+            renewed_ms: renewed.map(|renewed| renewed * percent_ms),
+            ..CertificateRecord::default()
+        };
+        samples.iter().map(record).collect()
+    }
+
+    #[test]
+    fn only_a_client_that_uses_an_overdue_certificate_is_reported_at_any_lifetime() {
+        let owner = CertificateOwner { is_node: false, name: "app".to_owned() };
+        let revoked = Revocations::from([(owner, Revocation { before_ms: 1, until_ms: 1 })]);
+        for percent_ms in [300, 36_000, DAY_MS] {
+            for (case, now, samples, is_reported) in CASES {
+                let (all, now_ms) = (records(samples, percent_ms), now * percent_ms);
+                let found = expiring(&all, &Revocations::new(), now_ms);
+                assert_eq!(found.is_some(), *is_reported, "{case}, 1% = {percent_ms} ms");
+                assert_eq!(expiring(&all, &revoked, now_ms), None, "{case}");
+                let first = states(&all, &Revocations::new(), now_ms)[0].0;
+                assert_eq!(first == CertificateState::Expiring, *is_reported, "{case}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_certificate_that_overlapped_with_its_replacement_is_reported_for_an_hour() {
+        let all = records(&[(0, 0, 80, None), (79, 79, 80, None)], DAY_MS);
+        let is_reported = |idle_ms| is_stuck(&all[0], &all, 80 * DAY_MS + idle_ms);
+        assert!(is_reported(REPLACED_IDLE_MS) && !is_reported(REPLACED_IDLE_MS + 1));
+    }
+}

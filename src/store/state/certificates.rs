@@ -1,0 +1,144 @@
+//! The replicated table of the client certificates that the cluster has issued or seen in use.
+//!
+//! # Invariants
+//!
+//! - Recording is idempotent, so a node may repeat a write whose outcome it does not know.
+//! - The table has at most [`CERTIFICATES_MAX`] records. A full table evicts the least recently
+//!   used record of the client that has the most, so that one client cannot displace the others.
+//! - An expired certificate is dropped once it no longer counts as in use, except that a client's
+//!   last certificate stays for 30 days.
+
+use std::cmp::Reverse;
+
+use serde::{Deserialize, Serialize};
+
+use crate::proto::certificate_use::{CERTIFICATES_MAX, CertificateRecord, DAY_MS, TEXT_BYTES_MAX};
+use crate::proto::users::UsersRefusal;
+
+/// The known client certificates, sorted by [`CertificateRecord::key`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CertificateTable(Vec<CertificateRecord>);
+
+impl CertificateTable {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The records of each client, ordered by name and then by expiry time.
+    pub fn by_client(&self) -> impl Iterator<Item = &[CertificateRecord]> {
+        self.0.chunk_by(|a, b| a.name == b.name)
+    }
+
+    /// The records of one client, ordered by expiry time.
+    pub fn of(&self, name: &str) -> &[CertificateRecord] {
+        let rest = &self.0[self.0.partition_point(|it| *it.name < *name)..];
+        &rest[..rest.partition_point(|it| it.name == name)]
+    }
+
+    /// The table's record of the same certificate.
+    pub fn get(&self, record: &CertificateRecord) -> Option<&CertificateRecord> {
+        self.search(record).ok().map(|index| &self.0[index])
+    }
+
+    /// Adds a record, or merges it into the existing one, without enforcing the size limit.
+    pub fn merge(&mut self, record: &CertificateRecord) {
+        match self.search(record) {
+            Ok(index) => self.0[index].merge(record),
+            Err(index) => self.0.insert(index, record.clone()),
+        }
+    }
+
+    /// Applies [`UsersOp::RecordCertificates`](crate::proto::users::UsersOp::RecordCertificates).
+    pub(super) fn record(
+        &mut self,
+        records: &[CertificateRecord],
+        now_ms: u64,
+    ) -> Result<(), UsersRefusal> {
+        if records.len() > CERTIFICATES_MAX || !records.iter().all(is_valid) {
+            return Err(UsersRefusal::Invalid);
+        }
+        records.iter().for_each(|record| self.merge(record));
+        self.drop_expired(now_ms);
+        while self.0.len() > CERTIFICATES_MAX {
+            self.evict();
+        }
+        Ok(())
+    }
+
+    fn search(&self, record: &CertificateRecord) -> Result<usize, usize> {
+        self.0.binary_search_by(|it| it.key().cmp(&record.key()))
+    }
+
+    fn drop_expired(&mut self, now_ms: u64) {
+        let mut all = std::mem::take(&mut self.0).into_iter().peekable();
+        while let Some(record) = all.next() {
+            let is_last = all.peek().is_none_or(|next| next.name != record.name);
+            let retention_ms = if is_last { 30 * DAY_MS } else { record.idle_ms() };
+            if now_ms.saturating_sub(record.expires_ms) <= retention_ms {
+                self.0.push(record);
+            }
+        }
+    }
+
+    fn evict(&mut self) {
+        let sized = self.by_client().flat_map(|all| all.iter().map(move |it| (all.len(), it)));
+        let victim = sized.enumerate().min_by_key(|(_, (len, it))| (Reverse(*len), it.active_ms()));
+        if let Some((index, _)) = victim {
+            self.0.remove(index);
+        }
+    }
+}
+
+fn is_valid(record: &CertificateRecord) -> bool {
+    let optional = [&record.role, &record.common_name, &record.address].into_iter().flatten();
+    let mut texts = optional.chain([&record.name, &record.serial]);
+    record.role.is_some() && texts.all(|text| text.len() <= TEXT_BYTES_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn record(name: &str, expires_ms: u64, last_seen_ms: u64) -> CertificateRecord {
+        CertificateRecord {
+            name: name.to_owned(),
+            role: Some("readwrite".to_owned()),
+            expires_ms,
+            last_seen_ms: Some(last_seen_ms),
+            ..CertificateRecord::default()
+        }
+    }
+
+    #[test]
+    fn records_merge_in_any_order_and_may_be_repeated() {
+        let early = CertificateRecord { renewed_ms: Some(3), ..record("a", 100, 5) };
+        let late = CertificateRecord { renewed_ms: Some(8), ..record("a", 100, 9) };
+        for order in [[&early, &late, &early], [&late, &early, &late]] {
+            let mut table = CertificateTable::default();
+            table.record(&order.map(Clone::clone), 0).unwrap();
+            assert_eq!(table.of("a"), [CertificateRecord { renewed_ms: Some(3), ..late.clone() }]);
+        }
+    }
+
+    #[test]
+    fn only_the_last_certificate_of_a_client_is_kept_long_after_its_expiry() {
+        let mut table = CertificateTable::default();
+        table.record(&[record("a", 1, 0), record("a", 2, 0), record("b", 1, 0)], 0).unwrap();
+        for (now_ms, left) in [(10_000, [2, 1]), (DAY_MS, [1, 1]), (31 * DAY_MS, [0, 0])] {
+            table.record(&[], now_ms).unwrap();
+            assert_eq!(["a", "b"].map(|name| table.of(name).len()), left, "{now_ms}");
+        }
+    }
+
+    #[test]
+    fn a_full_table_evicts_from_the_client_with_the_most_certificates() {
+        let mut table = CertificateTable::default();
+        table.record(&[record("quiet", 100, 0)], 0).unwrap();
+        let many: Vec<_> = (1..=CERTIFICATES_MAX as u64).map(|n| record("busy", n, n)).collect();
+        table.record(&many, 0).unwrap();
+        assert_eq!(table.of("quiet").len(), 1);
+        assert_eq!(table.of("busy"), &many[1..]);
+        let long = record(&"x".repeat(TEXT_BYTES_MAX + 1), 1, 1);
+        assert_eq!(table.record(&[long], 0), Err(UsersRefusal::Invalid));
+    }
+}
