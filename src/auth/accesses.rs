@@ -90,6 +90,9 @@ pub fn of_inspect(request: &Inspect) -> Access<'static> {
         | Inspect::Backup(_)
         | Inspect::Certificates(_) => Verb::Manage,
         Inspect::DialBack { .. } => Verb::Join,
+        Inspect::Top(_) => Verb::Monitor,
+        // `Service::du` also authorizes a read of the prefix.
+        Inspect::Du(_) => Verb::Status,
     })
 }
 

@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::admin::client::{self as clients, ClientCommand};
-use super::admin::{audit, health, log_level, member, probe, status, token, ui};
+use super::admin::{audit, du, health, log_level, member, probe, status, token, top, ui};
 use super::console::{Failure, Format, Output, Result, eprint_line, read_value, terminal_text};
 use super::keys::{delete, history, jsonl, lease, local, put, scan, txn, undelete, watch};
 use crate::client::{Client, Error, Row};
@@ -116,6 +116,21 @@ pub(super) enum DataCommand {
     Watch(watch::WatchArgs),
     /// Show the health of the cluster and the state of each node
     Status(status::StatusArgs),
+    /// Show the load by client and by key prefix
+    ///
+    /// Measures requests, bytes and open watches on all nodes and ports. On a terminal, refreshes
+    /// until Ctrl-C; otherwise prints one measurement. Works without a quorum, and requires
+    /// permission to read all keys.
+    ///
+    /// A range or watch counts for its first key, and a transaction for its first operation. Under
+    /// high load, the numbers by prefix are estimated from a sample.
+    Top(top::TopArgs),
+    /// Show the keys, bytes and history by key prefix
+    ///
+    /// Lists the largest prefixes one level below PREFIX. SIZE is that of the keys and their
+    /// current values. VERSIONS and HISTORY are the number and size of the overwritten and deleted
+    /// values that have not been compacted. Works without a quorum.
+    Du(du::DuArgs),
     /// Check whether nodes are ready to serve clients
     ///
     /// Checks the nodes in --endpoints. Exits with code 0 if all are ready, 3 if one is
@@ -210,11 +225,12 @@ impl DataCommand {
         }
     }
 
-    /// Whether the command is a `--local` read, which a single node serves without a quorum.
+    /// Whether a single node serves the command without a quorum, as it does a `--local` read.
     pub(super) fn is_local(&self) -> bool {
         match self {
             DataCommand::Get(args) => args.local,
             DataCommand::Scan(args) => args.local,
+            DataCommand::Top(_) | DataCommand::Du(_) => true,
             _ => false,
         }
     }
@@ -231,7 +247,9 @@ impl DataCommand {
             | Export(_)
             | DataCommand::Audit(_)
             | Member(member::MemberCommand::List) => true,
-            Health { .. } | Ui { .. } => return self.execute(client, output).await,
+            Health { .. } | Ui { .. } | DataCommand::Top(_) | DataCommand::Du(_) => {
+                return self.execute(client, output).await;
+            }
             DataCommand::Lease(command) => command.reads(),
             _ => false,
         };
@@ -270,6 +288,8 @@ impl DataCommand {
                 DataCommand::Export(args) => jsonl::export(args, client, output).await,
                 DataCommand::Import(args) => jsonl::import(args, client, output).await,
                 DataCommand::Status(status) => status::run(&status, client, output).await,
+                DataCommand::Top(args) => top::run(args, client, output).await,
+                DataCommand::Du(args) => du::run(args, client, output).await,
                 DataCommand::Health { local } => probe::run(local, client, output).await,
                 DataCommand::Ui { open } => ui::run(open, client, output).await,
             }

@@ -30,6 +30,7 @@ use crate::proto::{
     backup::BackupRequest,
     certificates::{CertificateRequest, TokenInfo},
     client::ClusterFingerprint,
+    usage::{Du, Grouping, Top, TopRequest},
     users::CertificateOwner,
 };
 #[cfg(feature = "etcd")]
@@ -502,6 +503,27 @@ impl Client {
         let to = member.map_or(Target::Leader, Target::Node);
         let request = Inspect::Backup(request);
         self.request(FrameKind::Inspect, to, &request, "a backup request", json_file).await
+    }
+
+    /// Has any node measure the load on all members.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    pub(crate) async fn top(&self, request: TopRequest) -> Result<Top, Error> {
+        let interval = Duration::from_millis(request.interval_ms.into());
+        // The node also waits for members that do not respond.
+        let client = self.with_timeout(self.timeout + interval + MEMBER_TIMEOUT);
+        let request = Inspect::Top(request);
+        client.request(FrameKind::Inspect, Target::Any, &request, "a top request", json_file).await
+    }
+
+    /// Has any node measure its data by prefix.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    pub(crate) async fn du(&self, grouping: Grouping) -> Result<Du, Error> {
+        let request = Inspect::Du(grouping);
+        self.request(FrameKind::Inspect, Target::Any, &request, "a du request", json_file).await
     }
 
     /// Renews this client's certificate. Returns the trusted CAs and the new certificate.

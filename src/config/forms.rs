@@ -12,6 +12,7 @@ use clap::builder::TypedValueParser;
 
 use crate::proto::address::check_address;
 use crate::proto::limits::{LEASE_TTL_S_MIN, VALUE_BYTES_CEILING, WAIT_MAX};
+use crate::proto::usage::{INTERVAL_MS_MAX, INTERVAL_MS_MIN};
 use crate::raft::INDEX_MAX;
 
 /// The text format of a value.
@@ -278,6 +279,11 @@ pub const SKIPPED_REVISIONS: Bounds<u64> = count(0, INDEX_MAX >> 10);
 pub const TIMEOUT: Bounds<Duration> = time(Duration::from_millis(1), WAIT_MAX);
 /// A wait time that may also be zero.
 pub const TIMEOUT_OR_ZERO: Bounds<Duration> = time(Duration::ZERO, WAIT_MAX);
+/// The length of one measurement of the load.
+pub const TOP_INTERVAL: Bounds<Duration> = time(
+    Duration::from_millis(INTERVAL_MS_MIN as u64),
+    Duration::from_millis(INTERVAL_MS_MAX as u64),
+);
 /// A lease TTL, up to 100 years.
 pub const LEASE_TTL: Bounds<Duration> =
     time(Duration::from_secs(LEASE_TTL_S_MIN), Duration::from_secs(100 * YEAR_S));

@@ -42,7 +42,7 @@ use crate::{diagnostics, disk};
 
 pub use forms::{
     BACKUP_INTERVAL, Bounds, LEASE_TTL, REVISION, SKIPPED_REVISIONS, TIMEOUT, TIMEOUT_OR_ZERO,
-    VALUE_SIZE, ValueFormat, count, size,
+    TOP_INTERVAL, VALUE_SIZE, ValueFormat, count, size,
 };
 pub use forms::{parse_size, parse_time, show_size};
 pub use keys::{KEYS, Key, MEMORY_BYTES_MIN};

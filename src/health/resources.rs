@@ -80,7 +80,7 @@ fn smallest_store(facts: &ClusterState, id: u64) -> Option<Finding> {
          on {name}, which has the smallest"
     );
     let found = finding(Name::StoreFull, Severity::Bad, vec![name], text);
-    Some(with_command(found, "quicraft scan --count", "anywhere"))
+    Some(with_command(found, "quicraft du", "anywhere"))
 }
 
 fn too_small(name: &str, report: &Report) -> Option<Finding> {
@@ -91,7 +91,7 @@ fn too_small(name: &str, report: &Report) -> Option<Finding> {
          its store_max is {max} MiB. Raise its store_max or memory, or delete keys"
     );
     let found = finding(Name::TooSmall, Severity::Warning, vec![name.to_owned()], text);
-    Some(with_command(found, "quicraft scan --count", "anywhere"))
+    Some(with_command(found, "quicraft du", "anywhere"))
 }
 
 fn store(name: &str, report: &Report) -> Option<Finding> {
@@ -99,7 +99,7 @@ fn store(name: &str, report: &Report) -> Option<Finding> {
     let max = report.store_bytes_max;
     let names = vec![name.to_owned()];
     let advice = "Delete keys, or raise store_max";
-    let next = |found| with_command(found, "quicraft scan --count", "anywhere");
+    let next = |found| with_command(found, "quicraft du", "anywhere");
     let is_full = report.is_store_full.unwrap_or(max > 0 && bytes >= max);
     if is_full && report.store_limited_by.is_none() {
         // Only the leader enforces the limit.
@@ -211,7 +211,8 @@ fn rejected(name: &str, stats: &FrontendStats) -> Option<Finding> {
     let words: Vec<String> = counts.map(|(count, what)| format!("{count} {what}")).collect();
     (!words.is_empty()).then(|| {
         let text = format!("{name} has rejected {} since it started", words.join(", "));
-        finding(Name::Rejected, Severity::Good, vec![name.to_owned()], text)
+        let found = finding(Name::Rejected, Severity::Good, vec![name.to_owned()], text);
+        with_command(found, "quicraft top", "anywhere")
     })
 }
 

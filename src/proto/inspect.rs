@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::audit::AuditQuery;
 use super::backup::BackupRequest;
 use super::certificates::CertificateRequest;
+use super::usage::{Grouping, TopRequest};
 
 /// A request that one specific node handles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +64,12 @@ pub enum Inspect {
     Backup(BackupRequest),
     /// Requests a page of the audit log (admin only).
     Audit(AuditQuery),
+    /// Measures the load on all members. The reply is a report of one file that contains a
+    /// [`Top`](super::usage::Top) as JSON.
+    Top(TopRequest),
+    /// Measures the node's data by prefix. The reply is a report of one file that contains a
+    /// [`Du`](super::usage::Du) as JSON.
+    Du(Grouping),
 }
 
 /// The name of the check that a joining node is reachable at its peer address.

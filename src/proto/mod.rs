@@ -9,6 +9,7 @@
 //! - [`client`]: requests and replies between clients and nodes; [`status`]: the status reply;
 //!   [`inspect`]: requests to one specific node.
 //! - [`peer`]: messages between nodes; [`report`]: data for their status pages.
+//! - [`usage`]: the load and the data by client and by prefix.
 //! - [`backup`]: the backup schedule and its progress; [`audit`]: audit records.
 //! - [`level`]: feature levels, which gate new commands until all members support them.
 //! - [`address`]: `HOST:PORT` validation.
@@ -49,6 +50,7 @@ pub mod status;
 #[cfg(test)]
 mod tests;
 pub mod txn;
+pub mod usage;
 pub mod users;
 
 use serde::de::value::{Error, U32Deserializer};

@@ -193,6 +193,19 @@ impl<'a> Txn<'a> {
         self.steps.iter().all(|step| matches!(step, Step::If { .. } | Step::Select(_)))
     }
 
+    /// The key of the first operation, or else of the first comparison. For a range, its start.
+    pub fn first_key(&self) -> Option<&'a [u8]> {
+        let of_operation = self.steps.iter().find_map(|step| match step {
+            Step::Put { key, .. } => Some(*key),
+            Step::Delete { keys, .. } | Step::Select(Select { keys, .. }) => Some(keys.from),
+            Step::If { .. } => None,
+        });
+        of_operation.or_else(|| match self.steps.first()? {
+            Step::If { compares, .. } => Some(compares.first()?.keys.from),
+            _ => None,
+        })
+    }
+
     /// The IDs of the leases that the transaction's puts may create.
     pub fn own_leases(&self) -> impl Iterator<Item = LeaseId> {
         self.steps.iter().filter_map(|step| match step {

@@ -10,7 +10,8 @@
 //! `lifecycle` runs the node, `clients` handles client requests, `peers` manages peer connections,
 //! and `members` handles joining. `limits` bounds resource use, `monitoring` collects statistics,
 //! and `health` evaluates them. `backups` runs scheduled backups, and `audit` records
-//! administrative actions. A follower redirects clients to the leader.
+//! administrative actions. A follower redirects clients to the leader. `usage` attributes load and
+//! data to clients and key prefixes.
 //!
 //! # Invariants
 //!
@@ -42,6 +43,7 @@ mod setup;
 #[cfg(test)]
 mod tests;
 mod tokens;
+mod usage;
 
 pub use activity::{Activity, Phase, RecoveryProgress};
 pub use audit::Auditor;
@@ -89,6 +91,8 @@ pub use settings::{
     EtcdMember, EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, PeerFiles, Settings,
 };
 pub use setup::renew_if_invalid;
+pub use usage::clients::{ClientLoad, ClientLoads};
+pub use usage::prefixes::PrefixSampler;
 
 pub(crate) use self::{
     clients::{

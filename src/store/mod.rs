@@ -45,6 +45,7 @@ pub use self::keys::changes::{Change, Changes};
 pub use self::keys::key_history::HistoryCursor;
 use self::keys::keyspace::Keyspace;
 pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
+pub use self::keys::sizes::SizeCursor;
 use self::keys::stamps::RawStamp;
 use self::keys::tree::Tree;
 pub use self::state::audit::{AuditLog, Recovery};

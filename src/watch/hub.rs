@@ -11,6 +11,7 @@ use super::ranges::{Keys, Ranges};
 use crate::lock::Mutex;
 use crate::proto::client::ChangeKinds;
 use crate::proto::command::Revision;
+use crate::proto::range::KeyRange;
 use crate::store::{Change, Reader};
 
 /// The registry of all watchers on a node.
@@ -98,6 +99,15 @@ impl Hub {
             (next.0 < after && !state.ranges.is_waiting(id)).then(|| after - next.0)
         });
         behind.max().unwrap_or_default()
+    }
+
+    /// Calls `visit` with the key range of each watcher, without holding the hub's lock for long.
+    pub fn for_each_range(&self, mut visit: impl FnMut(KeyRange<'_>)) {
+        const STEP: usize = 1024;
+        for first in (0..).step_by(STEP) {
+            let Some(ranges) = self.state.lock().ranges.with_ids(first, STEP) else { return };
+            ranges.iter().for_each(|keys| visit(keys.range()));
+        }
     }
 
     pub fn watchers(&self) -> usize {

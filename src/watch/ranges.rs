@@ -99,6 +99,12 @@ impl Ranges {
         self.nodes.len() - self.free.len()
     }
 
+    /// Copies the ranges among `count` IDs from `first` on; `None` beyond the highest ID.
+    pub(super) fn with_ids(&self, first: usize, count: usize) -> Option<Vec<Keys>> {
+        let nodes = self.nodes.get(first..)?.iter().take(count);
+        Some(nodes.filter_map(|node| node.keys.clone()).collect())
+    }
+
     /// Adds a key range, not yet marked as waiting for a change, and returns its reusable ID.
     pub(super) fn insert(&mut self, keys: Keys) -> u32 {
         let node =

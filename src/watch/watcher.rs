@@ -140,6 +140,11 @@ impl Watcher {
         reported.fold((0, 0), |(count, bytes), change| (count + 1, bytes + self.bytes(&change)))
     }
 
+    /// The start of the watched range.
+    pub fn first_key(&self) -> &[u8] {
+        self.keys.range().from
+    }
+
     /// The revision up to which this watch has missed no change. `None` while it has changes to
     /// read, or if it starts in the future.
     pub fn progress(&self) -> Option<Revision> {

@@ -213,6 +213,42 @@ test("the plots show data, and the page renders in dark mode and at phone width"
   assert.equal(width, 360);
 });
 
+test("the load and the space are shown by client and prefix, as text", async () => {
+  const prefix = "<b>watched/";
+  for (const key of ["a/1", "a/2", "b"]) run("put", `${prefix}${key}`, "x".repeat(100_000));
+  const session = spawn(QUICRAFT, ["watch", "--prefix", prefix], { cwd: directory });
+  const lastCell = (table, name) =>
+    page.locator(`${table} tr`).filter({ hasText: name }).locator("td:last-child");
+  await lastCell("#load-prefixes", prefix).filter({ hasText: "1" }).waitFor(TIMEOUT);
+  await lastCell("#load-clients", "client").filter({ hasText: /^[1-9]/ }).waitFor(TIMEOUT);
+  assert.match(await page.locator("#load-note").textContent(), /3 of 3 nodes/);
+  await page.getByRole("button", { name: "Refresh" }).click();
+  await page.locator("#space-prefixes").getByRole("button", { name: prefix }).click();
+  const largest = page.locator("#space-prefixes tbody tr").first();
+  await largest.filter({ hasText: `${prefix}a/` }).waitFor(TIMEOUT);
+  assert.deepEqual((await largest.locator("td").allTextContents()).slice(1, 3), ["2", "195 KiB"]);
+  assert.equal(await page.locator("#load b, #space b").count(), 0);
+  await page.getByRole("button", { name: "Whole store" }).click();
+  await largest.filter({ hasText: "hostile/" }).waitFor(TIMEOUT);
+  await page.screenshot({ path: `${TOOLS}/usage.png`, fullPage: true });
+  session.kill();
+});
+
+test("the plots have a time axis", async () => {
+  const record = `{
+    const { fillText } = CanvasRenderingContext2D.prototype;
+    CanvasRenderingContext2D.prototype.fillText = function (text, ...rest) {
+      (globalThis.labels ??= new Set()).add(text);
+      fillText.call(this, text, ...rest);
+    };
+  }`;
+  const opened = await open({}, record);
+  const isTime = () => [...(globalThis.labels ?? [])].some((text) => /^\d\d:\d\d/.test(text));
+  await opened.locator(".values span").first().waitFor(TIMEOUT);
+  assert.ok(await opened.evaluate(isTime));
+  await opened.context().close();
+});
+
 test("the page lists connected clients and the node's settings", async () => {
   const session = spawn(QUICRAFT, ["watch", "--prefix", "nothing"], { cwd: directory });
   const client = page.locator("#clients tbody tr").filter({ hasText: "client" });
@@ -248,6 +284,7 @@ test("the summary reports a killed node until it restarts", async () => {
   run("cluster", "kill", other);
   await says(`1 of 3 voters is down (${other})`);
   await page.locator("#members tr.silent").filter({ hasText: other }).waitFor(TIMEOUT);
+  await page.locator("#load-note").getByText(`${other} is not included`).waitFor(TIMEOUT);
   await page.screenshot({ path: `${TOOLS}/down.png`, fullPage: true });
   run("cluster", "start", other);
   await says("Healthy: 3 of 3 nodes up");

@@ -30,6 +30,7 @@ mod rpc;
 mod server;
 mod takeover;
 mod tls;
+mod usage;
 
 use std::error::Error;
 

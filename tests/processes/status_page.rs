@@ -111,6 +111,13 @@ async fn keys_are_listed_by_delimiter_and_an_interrupted_watch_resumes() {
     assert_eq!((&list["rows"][1]["key"], &list["rows"][1]["value"]), (&"Yv8".into(), &"_g".into()));
     let (_, detail) = page.get("key?key=YS8x");
     assert_eq!((&detail["row"]["value"], &detail["row"]["revision"]), (&"eA".into(), &2.into()));
+    let (_, du) = page.get("du");
+    let largest = &du["prefixes"]["rows"][0];
+    assert_eq!((&largest["name"], &largest["keys"]), (&"YS8".into(), &2.into()), "{du}");
+    let _watch = client.watch(quicraft::client::prefix("a/")).start().await.unwrap();
+    let (_, top) = page.get("top");
+    let busiest = &top["prefixes"]["rows"][0];
+    assert_eq!((&busiest["name"], &busiest["watches"]), (&"YS8".into(), &1.into()), "{top}");
     for (path, code) in [
         ("keys?prefix=*", 400),
         ("key", 400),

@@ -39,6 +39,7 @@ const CASES: &[Case] = &[
     ("backup_target_unusable: n3 cannot…", |n3| backup(n3).target_error = Some(String::new())),
     ("backups_suspended: Backups are suspended…", |n3| backup(n3).is_suspended = true),
     ("too_small: n3 is too small…", |n3| report(n3).store_bytes_needed = Some(1 << 40)),
+    ("turned_away: n3 has rejected…", |n3| report(n3).status.doors.busy = 1),
     ("data_differs: n3's data…", |n3| report(n3).is_corrupt = true),
     ("certificate_expired: the CA's certificate…", |n3| {
         report(n3).status.certificates.iter_mut().for_each(|it| it.days_left = -1);

@@ -114,6 +114,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "setup.rs",
             "certificate_hosts.rs",
             "certificates.rs",
+            "usage",
             "limits",
             "monitoring",
             "members",

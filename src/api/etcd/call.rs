@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use prost::Message;
 use tokio::time::{Instant, timeout_at};
 
 use super::errors::{self, Result};
@@ -16,6 +17,7 @@ use crate::node::{ReadView, permissions_of};
 use crate::proto::client::Consistency;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::txn::{Select, Step, Txn};
+use crate::proto::usage::Load;
 use crate::proto::users::{AlarmKind, UsersOp};
 use crate::server::{Caller, Service, retry_until};
 use crate::store::{TxnOutcome, Users};
@@ -98,6 +100,19 @@ impl Call {
         &self.shared.service
     }
 
+    /// Counts a response as load on the prefix of `key`.
+    pub(super) fn count_response(&self, key: &[u8], bytes: usize) {
+        self.service().monitoring.prefixes.record(key, Load::response(bytes));
+    }
+
+    /// Counts a request as load on the prefix of `key`.
+    pub(super) fn count_request(&self, key: &[u8], is_write: bool, request: &impl Message) {
+        let prefixes = &self.service().monitoring.prefixes;
+        if prefixes.is_measuring() {
+            prefixes.record(key, Load::request(is_write, request.encoded_len()));
+        }
+    }
+
     /// Returns a read view from which a stream can read key changes.
     ///
     /// # Errors
@@ -150,6 +165,9 @@ impl Call {
 
     /// Applies an operation exactly once, and waits until the local store has applied it.
     pub(super) async fn apply(&self, op: &Op<'_>) -> Result<Outcome> {
+        if !Arc::ptr_eq(&self.caller, &self.shared.frontend) {
+            self.caller.load.add(Load { writes: 1, ..Load::default() });
+        }
         self.confirm_auth().await?;
         if self.check_alarms(op).is_err() {
             // Catch up before rejecting the write: the alarm may already have been cleared.

@@ -22,6 +22,7 @@ use super::wire::chunked::{self, RESERVED_STALL_TIMEOUT, STALL_TIMEOUT};
 use super::wire::open_requests::CHUNK_BYTES;
 use super::wire::responses::{self, UnaryResponse};
 use super::wire::rows::RowMessage;
+use crate::proto::usage::Load;
 use crate::server::Reservation;
 use crate::task;
 
@@ -76,6 +77,7 @@ impl Output {
         let is_reserved = sort_bytes > WHOLE_BYTES_MAX;
         let stall_timeout = if is_reserved { RESERVED_STALL_TIMEOUT } else { STALL_TIMEOUT };
         let (mut chunks, response) = chunked::start(message.bytes(), service, stall_timeout)?;
+        call.caller.load.add(Load::response(message.bytes()));
         // One chunk is being filled and one is queued. The connection counts the one that it sends.
         let _memory_charge = call.budget.replies.track(2 * CHUNK_BYTES + self.request_bytes);
         self.started.send(response).map_err(|_| errors::STOPPED)?;

@@ -43,7 +43,11 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
         // The call has no permissions that could be withdrawn.
         Ok(None) | Err(_) => Login::Exempt,
     };
-    call.caller = Arc::new(call.caller.on_behalf_of(login, Some(Arc::new(permissions))));
+    let mut caller = call.caller.on_behalf_of(login, Some(Arc::new(permissions)));
+    if let Ok(Some(user)) = &user {
+        caller.load = call.budget.load_of_user(&user.name);
+    }
+    call.caller = Arc::new(caller);
     call.user = user;
 }
 

@@ -9,6 +9,7 @@
 //! - `docs/metrics.md` is the only source of a family's type, labels and help. The help says what
 //!   to do when the value is high.
 
+mod clients;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod family;

@@ -242,6 +242,7 @@ fn add_backups(families: &mut Families, service: &Service) {
 
 fn add_clients(families: &mut Families, service: &Service, status: &Status) {
     add_requests(families, service);
+    super::clients::add_loads(families, service);
     add_connections(families, service, status);
     families.set("quicraft_watches", status.watches);
     families.set("quicraft_watch_lag_revisions", service.watch_lag());

@@ -7,8 +7,9 @@ use crate::proto;
 use crate::proto::client::{Get, Refusal, Reply};
 use crate::proto::frame::{FrameKind, encode_frame};
 use crate::proto::limits::LARGE_BYTES;
+use crate::proto::usage::Load;
 use crate::quic::MeterGuard;
-use crate::server::{Account, Caller};
+use crate::server::{Account, Caller, PrefixSampler};
 
 /// A batch of gets that share a read view.
 #[derive(Default)]
@@ -68,6 +69,7 @@ impl Gets {
         caller: &Caller,
         is_shared: bool,
         capacity: usize,
+        prefixes: &PrefixSampler,
         buffer: &mut Vec<u8>,
     ) {
         let full = buffer.len() + capacity;
@@ -88,7 +90,9 @@ impl Gets {
                 Ok(None) => Reply::NotFound,
                 Err(refusal) => Reply::Refused(refusal),
             };
+            let before = buffer.len();
             reply(buffer, request.request_id, &response);
+            prefixes.record(key, Load::response(buffer.len() - before));
             start = request.key_end;
             self.replied += 1;
         }

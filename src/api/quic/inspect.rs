@@ -17,7 +17,8 @@ use crate::proto::inspect::{Finding, Inspect, ReportFile};
 use crate::proto::limits::WAIT_MAX;
 use crate::proto::migration::MigrationStatus;
 use crate::proto::report::Question;
-use crate::server::{Action, Attempt, Check, CheckInputs, check_joining};
+use crate::proto::usage::{Grouping, TopRequest};
+use crate::server::{Action, Attempt, Caller, Check, CheckInputs, Service, check_joining};
 use crate::task;
 
 /// Handles an `Inspect` request. The reply may be sent later by a spawned task.
@@ -86,12 +87,30 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
                 blocking(move || diagnostics.report().ok_or(Refusal::BUSY)).await
             });
         }
+        Inspect::Top(request) => send_later(pending, top(service, caller, request)),
+        Inspect::Du(grouping) => send_later(pending, du(service, caller, grouping)),
         Inspect::Certificates(request) => respond_to_certificates(pending, request),
         Inspect::Backup(request) => send_later(pending, async move {
             Ok(vec![json("backup.json", &service.manage_backups(&caller, request).await?)])
         }),
     }
     Ok(())
+}
+
+async fn top(
+    service: Arc<Service>,
+    caller: Arc<Caller>,
+    request: TopRequest,
+) -> Result<Vec<BundleFile>, Refusal> {
+    Ok(vec![json("top.json", &service.top(&caller, request).await?)])
+}
+
+async fn du(
+    service: Arc<Service>,
+    caller: Arc<Caller>,
+    grouping: Grouping,
+) -> Result<Vec<BundleFile>, Refusal> {
+    Ok(vec![json("du.json", &service.du(&caller, grouping).await?)])
 }
 
 fn migration_status(view: &ReadView) -> Option<MigrationStatus> {

@@ -13,6 +13,7 @@ mod clients;
 mod gets;
 mod history;
 mod inspect;
+mod load;
 mod requests;
 mod rows;
 mod scan;

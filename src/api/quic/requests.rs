@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::gets::Gets;
 use super::streams::{Stream, code_label, op_label};
-use super::{history, inspect, scan, snapshot, txn, watch};
+use super::{history, inspect, load, scan, snapshot, txn, watch};
 use crate::auth::{Access, Verb};
 use crate::metrics::{Op, RequestResult};
 use crate::node::{Request, RequestBody};
@@ -82,6 +82,7 @@ impl Dispatcher {
         let account = &stream.caller.account;
         let capacity = stream.request_capacity();
         stream.add_pending(frames.len());
+        load::count_requests(frames, &stream.caller.load, &service.monitoring.prefixes);
         let [mut linearizable, mut local] = [(); 2].map(|()| Gets::default());
         for (index, frame) in frames.drain(..).enumerate() {
             let request_id = frame.request_id;

@@ -75,7 +75,7 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
                 Err(refusal) => return Some(Reply::Refused(refusal)),
             },
         };
-        let pushed = stream.push(|buffer| {
+        let pushed = stream.push_for(scan.from, |buffer| {
             if !std::mem::replace(&mut has_started, true) {
                 reply(buffer, request_id, &Reply::ScanStart { revision: at.0 });
             }

@@ -21,6 +21,7 @@ use crate::metrics::{Op, RequestResult};
 use crate::node::{Mailbox, ReadView, Response};
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::frame::FrameKind;
+use crate::proto::usage::Load;
 use crate::proto::{STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
 use crate::quic::{CLIENT_STREAMS_MAX, Connection, FrameWriter, IdMap, Progress, PushError};
 use crate::raft::NodeId;
@@ -255,8 +256,9 @@ impl Stream {
                 return self.state.lock().deferred.push_back(gets);
             }
             let before = gets.remaining();
+            let prefixes = &self.service.monitoring.prefixes;
             let read = |buffer: &mut Vec<u8>| {
-                gets.read(view, &self.caller, self.is_shared, capacity, buffer)
+                gets.read(view, &self.caller, self.is_shared, capacity, prefixes, buffer)
             };
             if self.push(read).is_err() {
                 return self.complete(before);
@@ -331,7 +333,28 @@ impl Stream {
     /// # Errors
     /// If the stream was closed for that reason, or the client has disconnected.
     pub(super) fn push(&self, encode: impl FnOnce(&mut Vec<u8>)) -> Result<(), PushError> {
-        self.writer.push(encode).inspect_err(|_| self.writer.close())
+        let counted = |buffer: &mut Vec<u8>| {
+            let before = buffer.len();
+            encode(buffer);
+            self.caller.load.add(Load::response(buffer.len() - before));
+        };
+        self.writer.push(counted).inspect_err(|_| self.writer.close())
+    }
+
+    /// Like [`Stream::push`], for a response that counts as load on the prefix of `key`.
+    ///
+    /// # Errors
+    /// As [`Stream::push`].
+    pub(super) fn push_for(
+        &self,
+        key: &[u8],
+        encode: impl FnOnce(&mut Vec<u8>),
+    ) -> Result<(), PushError> {
+        self.push(|buffer| {
+            let before = buffer.len();
+            encode(buffer);
+            self.service.monitoring.prefixes.record(key, Load::response(buffer.len() - before));
+        })
     }
 
     /// Marks requests as completed. Closes the stream if none remain and no more will arrive.

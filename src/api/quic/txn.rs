@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::rows;
 use super::streams::{STREAM_REPLY_BYTES, Stream};
+use super::{gets, rows};
 use crate::api::blocking::spawn_blocking_with;
 use crate::auth::accesses;
 use crate::metrics;
@@ -165,8 +165,9 @@ impl Applied {
             }
             Err(refusal) => Reply::Refused(refusal),
         };
+        let key = txn.first_key().unwrap_or_default();
         // Ignore the error: the client has disconnected.
-        let _ = stream.reply(request_id, &reply);
+        let _ = stream.push_for(key, |buffer| gets::reply(buffer, request_id, &reply));
     }
 }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::rows;
 use super::streams::Stream;
+use super::{gets, rows};
 use crate::api::subscription::Subscription;
 use crate::metrics::Op;
 use crate::proto;
@@ -18,6 +18,7 @@ use crate::proto::client::{Change, Refusal, Reply, Row, Watch, WatchOption};
 use crate::proto::command::Revision;
 use crate::proto::frame::Frame;
 use crate::proto::limits::VALUE_BYTES_CEILING;
+use crate::proto::usage::Load;
 use crate::store::{self, Reader};
 use crate::watch::ChangeBatch;
 
@@ -51,6 +52,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
             break;
         }
         let permit = service.watch_permit().await;
+        let mut sent_bytes = 0;
         subscription.read(service, &stream.caller, |batch, reader| {
             let is_time = !batch.more && last.elapsed() >= PROGRESS_INTERVAL;
             let has_changes = !batch.changes.is_empty() || batch.ends_fragments;
@@ -60,9 +62,18 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
             if has_changes || is_time && batch.until > reported {
                 reported = batch.until;
                 let changes = changes_reply(batch, previous, has_stamps.then_some(reader));
-                is_open = stream.reply(number, &changes).is_ok();
+                let pushed = stream.push(|buffer| {
+                    let before = buffer.len();
+                    gets::reply(buffer, number, &changes);
+                    sent_bytes = buffer.len() - before;
+                });
+                is_open = pushed.is_ok();
             }
         })?;
+        if sent_bytes > 0 {
+            let key = subscription.watching.watcher.first_key();
+            service.monitoring.prefixes.record(key, Load::response(sent_bytes));
+        }
         permit.end().await;
         if subscription.has_more {
             continue;
@@ -78,7 +89,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
 }
 
 /// Decodes a watch request, and whether it asks for stamps.
-fn decode(body: &[u8]) -> Result<(Watch<'_>, bool), Refusal> {
+pub(super) fn decode(body: &[u8]) -> Result<(Watch<'_>, bool), Refusal> {
     let stamped = proto::decode(body, "watch").map(|(watch, WatchOption::Stamps)| (watch, true));
     let decoded = stamped.or_else(|_| proto::decode(body, "watch").map(|watch| (watch, false)));
     decoded.map_err(|error| Refusal::Invalid { reason: error.to_string() })

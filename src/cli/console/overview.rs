@@ -18,7 +18,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Cluster", &["cluster", "node", "etcd", "member", "transfer"]),
     ("Security", &["token", "login", "client", "cert", "ca", "audit"]),
     ("Backup", &["backup", "snapshot", "export", "import", "migrate"]),
-    ("Diagnostics", &["status", "health", "ui", "log-level", "debug", "log", "bench"]),
+    ("Diagnostics", &["status", "top", "du", "health", "ui", "log-level", "debug", "log", "bench"]),
     ("Other", &["manual", "completion"]),
 ];
 

@@ -128,6 +128,8 @@ impl Action {
                 Action::query("status")
             }
             Inspect::DialBack { .. } => Action::query("member.check"),
+            Inspect::Top(_) => Action::query("top"),
+            Inspect::Du(_) => Action::query("du"),
             Inspect::Audit(_) => Action::query("audit.read"),
             Inspect::Pass => Action::new(AuditQuota::Credential, "ui-token.create", ""),
             Inspect::Report => Action::new(AuditQuota::Download, "diagnostics.download", ""),

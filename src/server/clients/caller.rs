@@ -15,7 +15,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Op, Principal};
 use crate::proto::lease::LeaseRequest;
 use crate::proto::users::Login;
-use crate::server::{Account, Accounts, Auditor, Remote};
+use crate::server::{Account, Accounts, Auditor, ClientLoad, Remote};
 
 /// An authenticated client or node.
 pub struct Caller {
@@ -26,6 +26,8 @@ pub struct Caller {
     pub certificate_user: Option<Arc<str>>,
     /// The account that tracks the caller's resource usage.
     pub account: Arc<Account>,
+    /// The counters to which frontends add the caller's requests and bytes.
+    pub load: Arc<ClientLoad>,
     /// Where the requests come from; `None` for internal and forwarded ones, which are not audited.
     pub(super) source: Option<(Arc<Auditor>, Remote)>,
     /// What the leader needs to authorize the caller's requests.
@@ -69,6 +71,7 @@ impl Caller {
         };
         let uri: Arc<str> = identity.to_string().into();
         let account = accounts.of(&uri);
+        let load = accounts.loads.of(identity.name(), None);
         let Authentication { issued_ms, login, origin, confined_at } = how;
         let client = Arc::new(ClientIdentity {
             principal: identity.principal(),
@@ -85,6 +88,7 @@ impl Caller {
             certificate_user: None,
             source: None,
             account,
+            load,
             client,
             principal,
         }
@@ -174,6 +178,7 @@ impl Caller {
             certificate: None,
             certificate_user: self.certificate_user.clone(),
             account: Arc::clone(&self.account),
+            load: Arc::clone(&self.load),
             source: self.source.clone(),
             client,
             principal: auth::Principal { user, ..self.principal.clone() },

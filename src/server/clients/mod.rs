@@ -6,13 +6,14 @@
 //! that watches share. `certificates` and `invitations` issue credentials, `seen` records their
 //! use, and `client_list` evaluates the records. `node_joins` checks a node before its token is
 //! used up. `retry` retries a request while the cluster has no leader. `grants` changes a
-//! client's key ranges, and `confinement` caches them for each connection.
+//! client's key ranges, and `confinement` caches them for each connection. `du` measures the data.
 
 pub(super) mod audit;
 pub(super) mod caller;
 pub(super) mod certificates;
 mod client_list;
 pub(super) mod confinement;
+mod du;
 mod grants;
 pub(super) mod inbox;
 mod invitations;

@@ -46,6 +46,7 @@ use crate::server::limits::Limits;
 use crate::server::limits::budget::WatchPermit;
 use crate::server::limits::pace::Permit;
 use crate::server::monitoring::Monitoring;
+use crate::server::usage::clients::OpenWatch;
 use crate::server::{Activity, Auditor, DialBack, HttpPort, Membership, Tokens, certificates};
 use crate::store::Users;
 use crate::wal::Batch;
@@ -467,7 +468,7 @@ impl Service {
         };
         let watched = WatchSpec { keys, from, kinds, previous };
         let watcher = Watcher::new(&self.watches.hub, &watched, notifier, number);
-        Ok(ActiveWatch { watcher, from, _permit: permit })
+        Ok(ActiveWatch { watcher, from, _permit: permit, _counted: OpenWatch::new(&caller.load) })
     }
 
     /// Number of revisions by which the slowest watch is behind.

@@ -13,6 +13,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
 use crate::server::limits::budget::WatchPermit;
 use crate::server::limits::pace::Pacer;
+use crate::server::usage::clients::OpenWatch;
 use crate::watch::{Hub, Watcher};
 
 pub(crate) struct Watches {
@@ -29,6 +30,7 @@ pub struct ActiveWatch {
     /// The first revision that the watch reports.
     pub from: Revision,
     pub(super) _permit: WatchPermit,
+    pub(super) _counted: OpenWatch,
 }
 
 impl ActiveWatch {

@@ -58,6 +58,7 @@ impl Service {
             traffic: Traffic::default(),
             undelivered: TransferFailures::default(),
             slow_clients: SlowClients::new(settings.slow_request, &metrics, overview.activity()),
+            prefixes: Default::default(),
             slow_syncs: SlowSyncs::default(),
             probe_cache: ProbeCache::default(),
             recorder: Recorder::default(),

@@ -18,7 +18,7 @@ use crate::proto::command::Principal;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::report::Client;
 use crate::quic::Meter;
-use crate::server::MemoryBudget;
+use crate::server::{ClientLoads, MemoryBudget};
 
 /// Node-wide counters of how often each limit was hit.
 #[derive(Default)]
@@ -37,6 +37,8 @@ pub struct LimitCounters {
 pub struct Accounts {
     /// Counters for `status` and metrics.
     pub counts: LimitCounters,
+    /// The load of each client, which outlives its account.
+    pub loads: ClientLoads,
     /// Bytes of unread responses across all principals.
     pub(crate) replies: Arc<Meter>,
     pub(crate) partial_frames: Arc<Meter>,
@@ -92,6 +94,7 @@ impl Accounts {
         let usage = Usage::with_limits(memory.requests(), memory.watches(), memory.window_bytes());
         Accounts {
             counts: LimitCounters::default(),
+            loads: ClientLoads::default(),
             replies: Meter::new(memory.response_bytes()),
             partial_frames: Meter::new(memory.partial_request_bytes()),
             deferred: Meter::new(memory.deferred_read_bytes()),

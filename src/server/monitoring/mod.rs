@@ -19,6 +19,7 @@ use std::time::Instant;
 
 use crate::lock::Mutex;
 use crate::proto::report::Start;
+use crate::server::PrefixSampler;
 
 /// What a node records about itself, its peers and its clients.
 pub struct Monitoring {
@@ -26,6 +27,8 @@ pub struct Monitoring {
     pub traffic: traffic::Traffic,
     /// Deduplicates log messages about failed snapshot transfers.
     pub(crate) undelivered: undelivered::TransferFailures,
+    /// Samples the load by key prefix.
+    pub prefixes: PrefixSampler,
     pub slow_clients: slow::SlowClients,
     /// Recent slow fsyncs of this node and its followers.
     pub(crate) slow_syncs: syncs::SlowSyncs,

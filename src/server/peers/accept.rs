@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::intake::Receiver;
 use super::streams::Frames;
-use super::{addresses, discovery, etcd_members, fetch, forwarded, reports};
+use super::{addresses, discovery, etcd_members, fetch, forwarded, reports, top};
 use crate::node::{PeerRejection, decode_message};
 use crate::pki::IdentityKind;
 use crate::proto::closing::Closing;
@@ -242,7 +242,10 @@ impl PeerListener {
                 forwarded::receive(first, frames, send, follower, &self.service, is_allowed).await;
             }
             (PeerMessage::Fetch, _) => fetch::receive(&first, send, from, &self.service).await,
-            (PeerMessage::GetReport, _) => reports::receive(&first, send, &self.service).await,
+            (PeerMessage::GetReport, _) => match top::request_in(&first) {
+                Some(request) => top::respond(request, send, &self.service).await,
+                None => reports::receive(&first, send, &self.service).await,
+            },
             (PeerMessage::GetMembers, _) => {
                 let admission = self.service.membership.admission.borrow().clone();
                 discovery::receive(send, &admission).await;

@@ -6,7 +6,7 @@
 //! `forwarded`), repair data (`fetch`), membership queries (`discovery`) and health reports
 //! (`reports`). `addresses` verifies advertised addresses, and `streams` has the stream helpers.
 //! Under `quicraft etcd`, `etcd_members` admits connections, and `start` sends the requests of a
-//! node that is not running as a member yet.
+//! node that is not running as a member yet. `top` measures the load on all members.
 
 pub(super) mod accept;
 pub(super) mod addresses;
@@ -22,3 +22,4 @@ mod reports;
 pub(super) mod snapshots;
 pub(super) mod start;
 mod streams;
+mod top;

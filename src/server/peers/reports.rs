@@ -190,7 +190,7 @@ pub(crate) async fn receive(query: &Frame, send: SendStream, service: &Arc<Servi
     streams::respond(send, &bytes).await;
 }
 
-fn encode(kind: FrameKind, body: &impl serde::Serialize) -> Vec<u8> {
+pub(super) fn encode(kind: FrameKind, body: &impl serde::Serialize) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_frame(&mut bytes, kind, 0, |buffer| {
         serde_json::to_writer(buffer, body)

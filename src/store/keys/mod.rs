@@ -10,6 +10,7 @@
 //! a point-in-time image during concurrent writes, and `baseline` tracks what has changed since the
 //! last snapshot.
 //! `stamps` holds the author and time of each revision, and `key_history` lists past changes.
+//! `sizes` measures the data and history of each key.
 
 #[cfg(not(model_check))]
 pub(super) mod arena;
@@ -34,6 +35,7 @@ pub(super) mod prefetch;
 pub(super) mod reader;
 pub(super) mod records;
 pub(super) mod shards;
+pub(super) mod sizes;
 pub(super) mod skiplist;
 pub(super) mod stamps;
 pub(super) mod tree;

@@ -7,6 +7,7 @@
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
 use std::io;
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -56,7 +57,7 @@ pub(crate) async fn serve(
     stream.set_nodelay(true)?;
     let service = &shared.service;
     let remote = Remote { port: AuditPort::Etcd, address: stream.peer_addr().ok() };
-    let anonymous = || anonymous(service).audited(service, remote);
+    let anonymous = || anonymous(service, remote.address).audited(service, remote);
     let unused = CertificateUse::default();
     if !is_tls {
         return serve_http(stream, false, &permit, anonymous(), &unused, &shared).await;
@@ -99,8 +100,15 @@ pub(crate) async fn serve(
 }
 
 /// The caller for clients without a certificate: an admin, since the listener has no mutual TLS.
-fn anonymous(service: &Service) -> Caller {
-    service.caller(Identity::client(&service.status().cluster, ANONYMOUS, Role::Admin))
+fn anonymous(service: &Service, address: Option<SocketAddr>) -> Caller {
+    let identity = Identity::client(&service.status().cluster, ANONYMOUS, Role::Admin);
+    let mut caller = service.caller(identity);
+    // Only the address tells these clients apart.
+    if let Some(address) = address {
+        let name = format!("{ANONYMOUS}@{}", address.ip().to_canonical());
+        caller.load = service.limits.accounts.loads.of(&name, None);
+    }
+    caller
 }
 
 /// Serves the requests of a client. `chose_http2` means that it negotiated HTTP/2 in its TLS

@@ -19,6 +19,8 @@ use crate::api::etcd::wire::open_requests::IsStream;
 use crate::api::etcd::wire::responses::{Responses, UnaryResponse};
 use crate::api::etcd::wire::{framing, responses};
 use crate::metrics::Calls;
+use crate::proto::usage::Load;
+use crate::server::ClientLoad;
 use crate::task::Boxed;
 
 /// An HTTP request with its call context. Passed in a box, so that moving it is cheap.
@@ -70,6 +72,10 @@ impl Method {
             Handler::Unary(handler) => handler,
         };
         let response = within_limits(inbound, handler).await;
+        // A chunked response is counted when it starts.
+        if let Ok(UnaryResponse::Whole(message)) = &response {
+            recorder.load.add(Load::response(message.len()));
+        }
         recorder.finish(response.as_ref().map_or_else(Status::code, |_| Code::Ok));
         response.map_or_else(Status::into_http, responses::unary)
     }
@@ -146,6 +152,7 @@ where
 /// Records a call's status and duration on drop, so that cancelled calls are counted too.
 pub(crate) struct CallRecorder {
     calls: Arc<Calls>,
+    load: Arc<ClientLoad>,
     method: usize,
     started: Instant,
     code: Code,
@@ -156,7 +163,9 @@ impl CallRecorder {
     pub(crate) fn of(call: &Call, method: usize) -> CallRecorder {
         let calls = Arc::clone(&call.shared.calls);
         calls.methods[method].started.add_shared(1);
-        CallRecorder { calls, method, started: call.started, code: Code::Cancelled }
+        let load = Arc::clone(&call.caller.load);
+        load.add(Load::request(false, 0));
+        CallRecorder { calls, load, method, started: call.started, code: Code::Cancelled }
     }
 
     pub(crate) fn finish(mut self, code: Code) {
@@ -183,6 +192,7 @@ async fn within_limits(
         let CallRequest { mut call, request } = *inbound;
         let mut messages = Messages::of(request, call.shared.request_bytes_max());
         let message = messages.only().await?;
+        call.caller.load.add(Load { received_bytes: message.len() as u64, ..Load::default() });
         // Count the decompressed size against the memory budget: it can be far larger.
         let inflated = Some(messages.inflated).filter(|&bytes| bytes > 0);
         let _memory_charge =
@@ -226,6 +236,7 @@ where
     };
     (call.is_stream, call.requires_leader) = (true, requires_leader(headers));
     let (responses, sent) = responses::channel(Arc::clone(&call.budget.events));
+    let responses = responses.counted_in(Arc::clone(&call.caller.load));
     let requests = Requests::of(request, STREAM_REQUEST_BYTES_MAX, &call.budget);
     let work = handler(call, requests, responses);
     let mut response = responses::stream(sent, async move {

@@ -22,6 +22,7 @@ use crate::store::{RangeView, Rows, StepView};
 /// Returns a framed `RangeResponse` with the keys at the requested revision. Its header has the
 /// latest revision.
 pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<UnaryResponse> {
+    call.count_request(&request.key, false, &request);
     let query = store_query(&request)?;
     let accesses = [Access::range(Verb::Read, query.keys)];
     let view = call.read_view(&accesses, request.serializable).await?;
@@ -30,7 +31,9 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
     if query.keys.to == End::One && query.mode == ScanMode::Rows && query.filter == Filter::ANY {
         let row = view.reader.row(query.keys.from, at);
         if !request.keys_only && row.is_none_or(|row| row.value.len() <= WHOLE_BYTES_MAX) {
-            return rows::frame_one(header, row).map(UnaryResponse::Whole);
+            let frame = rows::frame_one(header, row)?;
+            call.count_response(&request.key, frame.len());
+            return Ok(UnaryResponse::Whole(frame));
         }
     }
     // Boxed, so that this branch does not enlarge the future of every get.
@@ -42,12 +45,14 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
         let mut reservation = Reservation::default();
         large_responses::reserve(&call, &mut reservation, sort_bytes).await?;
         let message = long_reads::run(is_long, || range_response(&request, header, rows, query));
+        call.count_response(&request.key, message.bytes());
         output.send(&call, &message, reservation, sort_bytes).await
     }))
     .await
 }
 
 pub(crate) async fn put(call: Call, request: pb::PutRequest) -> Result<UnaryResponse> {
+    call.count_request(&request.key, true, &request);
     if let Step::Put { key, value: NewValue::Set(value), lease: NewLease::None, previous: false } =
         put_step(&request)?
     {
@@ -119,6 +124,7 @@ pub(crate) async fn delete_range(
     call: Call,
     request: pb::DeleteRangeRequest,
 ) -> Result<UnaryResponse> {
+    call.count_request(&request.key, true, &request);
     if let Step::Delete { keys: KeyRange { from: key, to: End::One }, previous: false } =
         delete_step(&request)?
     {

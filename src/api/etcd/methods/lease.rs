@@ -17,6 +17,7 @@ use crate::proto::command::{Op, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::LEASE_TTL_S_MAX;
 use crate::proto::txn::{NewLease, Step, Txn};
+use crate::proto::usage::Load;
 use crate::server::{Reservation, retry_until};
 
 /// Grants a lease, with a random ID if the client supplies none.
@@ -147,6 +148,7 @@ pub(crate) async fn keep_alive(
 ) -> Result<()> {
     let mut catch_up = StreamCatchUp::default();
     while let Some(pb::LeaseKeepAliveRequest { id }) = requests.message().await? {
+        call.caller.load.add(Load::request(false, size_of_val(&id)));
         call.reset_deadline();
         call.confirm_auth().await?;
         call.auth_is_current = true;

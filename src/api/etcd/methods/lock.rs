@@ -9,6 +9,7 @@ use crate::proto::command::Op;
 
 /// Waits until the client holds the lock.
 pub(crate) async fn lock(call: Call, request: pb::LockRequest) -> Result<pb::LockResponse> {
+    call.count_request(&request.name, true, &request);
     loop {
         let mut entry = QueueEntry::enqueue(&call, &request.name, request.lease, b"").await?;
         match entry.wait_until_first().await? {
@@ -25,6 +26,7 @@ pub(crate) async fn lock(call: Call, request: pb::LockRequest) -> Result<pb::Loc
 
 /// Releases a lock. Releasing a lock that is not held is not an error.
 pub(crate) async fn unlock(call: Call, request: pb::UnlockRequest) -> Result<pb::UnlockResponse> {
+    call.count_request(&request.key, true, &request);
     keys::check(&request.key)?;
     let (header, _) = call.write(&Op::Delete { key: &request.key }).await?;
     Ok(pb::UnlockResponse { header })

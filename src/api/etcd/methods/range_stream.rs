@@ -26,6 +26,7 @@ pub(crate) async fn range_stream(
     responses: Responses<pb::RangeStreamResponse>,
 ) -> Result<()> {
     let mut request = requests.only().await?;
+    call.count_request(&request.key, false, &request);
     let property = check(&request)?;
     request.sort_target = SortTarget::Key as i32;
     let query = kv::store_query(&request)?;
@@ -58,6 +59,7 @@ pub(crate) async fn range_stream(
             }
             left == 0 || rows.next().is_none()
         };
+        call.count_response(&request.key, bytes);
         if is_finished {
             break;
         }

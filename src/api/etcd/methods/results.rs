@@ -105,6 +105,7 @@ pub(super) async fn send(
         let measured = measure(call, txn, request, evaluated, &mut reservation).await?;
         let gone = if txn.is_read_only() { errors::COMPACTED } else { errors::UNKNOWN_OUTCOME };
         let (message, sort_bytes) = measured.ok_or(gone)?;
+        call.count_response(txn.first_key().unwrap_or_default(), message.bytes());
         output.send(call, &message, reservation, sort_bytes).await
     };
     let (_, done) = evaluated;

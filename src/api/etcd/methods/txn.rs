@@ -22,6 +22,7 @@ use crate::store::StepView;
 pub(crate) async fn txn(call: Call, request: pb::TxnRequest) -> Result<UnaryResponse> {
     large_responses::run(request.encoded_len(), move |output| async move {
         let (txn, is_serializable) = flatten(&request, call.service().limits.txn_operations_max)?;
+        call.count_request(txn.first_key().unwrap_or_default(), !txn.is_read_only(), &request);
         let mut reservation = Reservation::default();
         let (txn, view, done) = if txn.is_read_only() {
             let (view, done) = call.query(&txn, is_serializable).await?;

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use prost::Message;
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tonic::Status;
@@ -32,6 +33,7 @@ use crate::api::etcd::messages::mvccpb::{Event, KeyValue};
 use crate::proto::client::{ChangeKinds, Watch};
 use crate::proto::command::Revision;
 use crate::proto::range::KeyRange;
+use crate::proto::usage::Load;
 use crate::server::{ActiveWatch, ExceedsPool, Reservation};
 use crate::store::{Change, Reader};
 use crate::watch::Notifier;
@@ -89,6 +91,7 @@ struct Stream {
 
 impl Stream {
     async fn on_request(&mut self, request: pb::WatchRequest) -> Result<()> {
+        self.call.caller.load.add(Load::request(false, request.encoded_len()));
         match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
             Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id).await,
@@ -98,6 +101,7 @@ impl Stream {
     }
 
     async fn create(&mut self, request: pb::WatchCreateRequest) -> Result<()> {
+        self.call.count_request(&request.key, false, &request);
         if request.start_revision == 0 {
             // The watch starts after the revision in the response, so that must not be stale.
             self.catch_up.run(&self.call).await;
@@ -227,6 +231,10 @@ impl Stream {
                 match events {
                     Some(events) => {
                         watch.has_sent = true;
+                        if self.call.service().monitoring.prefixes.is_measuring() {
+                            let bytes = events.iter().map(Message::encoded_len).sum();
+                            self.call.count_response(watch.watching.watcher.first_key(), bytes);
+                        }
                         let response =
                             pb::WatchResponse { fragment, events, ..self.response(until, id) };
                         self.responses.send(response).await;

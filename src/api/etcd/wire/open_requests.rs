@@ -5,8 +5,8 @@
 
 use std::fmt::Display;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::api::etcd::errors::{self, Result};
 use crate::api::http2::{self, LongLived};
 use crate::pki::Identity;
 use crate::quic::{Meter, MeterGuard};
-use crate::server::{Account, Awaited, Caller, Service};
+use crate::server::{Account, Awaited, Caller, ClientLoad, Service};
 
 /// The memory budget of a connection. Its usage also counts against the limit of its principal (the
 /// certificate name), but a connection that uses little memory may proceed beyond that limit.
@@ -36,6 +36,10 @@ pub(crate) struct ConnectionBudget {
     pub(crate) events: Arc<Meter>,
     /// The number of times that response bytes were sent, used to detect a stalled client.
     sends: AtomicUsize,
+    /// The counters of the client, for requests without an etcd user.
+    load: Arc<ClientLoad>,
+    /// The connection's first etcd user and its counters. Few connections have a second user.
+    first_user: OnceLock<(String, Arc<ClientLoad>)>,
 }
 
 impl ConnectionBudget {
@@ -46,7 +50,24 @@ impl ConnectionBudget {
         let replies = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
         let events = Meter::child_of(&account.replies, CONNECTION_BYTES_MAX);
         let sends = AtomicUsize::new(0);
-        Arc::new(ConnectionBudget { service, client, account, replies, events, sends })
+        let (load, first_user) = (Arc::clone(&caller.load), OnceLock::new());
+        Arc::new(ConnectionBudget {
+            service,
+            client,
+            account,
+            replies,
+            events,
+            sends,
+            load,
+            first_user,
+        })
+    }
+
+    /// The counters for the requests that the connection's client makes as this etcd user.
+    pub(crate) fn load_of_user(&self, user: &str) -> Arc<ClientLoad> {
+        let find = || self.service.limits.accounts.loads.of(&self.load.name().client, Some(user));
+        let (first, load) = self.first_user.get_or_init(|| (user.to_owned(), find()));
+        if first == user { Arc::clone(load) } else { find() }
     }
 
     /// Completes when the connection should be closed to free memory: unread responses have reached

@@ -21,7 +21,9 @@ use tonic::body::Body;
 use super::HEADER_BYTES;
 use crate::api::etcd::errors::{self, Result};
 use crate::lock::Mutex;
+use crate::proto::usage::Load;
 use crate::quic::{Meter, MeterGuard};
+use crate::server::ClientLoad;
 
 /// The framed message of a unary response.
 pub(crate) enum UnaryResponse {
@@ -190,6 +192,7 @@ impl AsRef<[u8]> for Encoded {
 pub(crate) struct Responses<A> {
     next: Outlet<A>,
     unread: Arc<Meter>,
+    load: Option<Arc<ClientLoad>>,
 }
 
 /// The slot from which the HTTP body takes the next streamed message and its memory reservation.
@@ -198,15 +201,23 @@ pub(crate) type Outlet<A> = Arc<Mutex<Option<(A, Option<MeterGuard>)>>>;
 /// Creates the sender and receiver of a streaming response. `unread` is its memory budget.
 pub(crate) fn channel<A>(unread: Arc<Meter>) -> (Responses<A>, Outlet<A>) {
     let next = Outlet::default();
-    (Responses { next: Arc::clone(&next), unread }, next)
+    (Responses { next: Arc::clone(&next), unread, load: None }, next)
 }
 
 impl<A: Message> Responses<A> {
+    /// Adds the size of each message to a client's counters.
+    pub(crate) fn counted_in(self, load: Arc<ClientLoad>) -> Responses<A> {
+        Responses { load: Some(load), ..self }
+    }
+
     /// Sends a message, after the connection has picked up the previous one.
     pub(crate) async fn send(&self, message: A) {
         // Yield periodically: a fast client would otherwise let the handler monopolize the thread.
         consume_budget().await;
         let bytes = message.encoded_len();
+        if let Some(load) = &self.load {
+            load.add(Load::response(bytes));
+        }
         let memory_charge = (bytes > SHORT_BYTES).then(|| self.unread.track(bytes));
         self.wait_until_consumed().await;
         *self.next.lock() = Some((message, memory_charge));

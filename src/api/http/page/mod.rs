@@ -9,6 +9,8 @@
 //! | `keys` | keys and folders, in key order | `prefix`, `from`, `limit`, `delimiter` |
 //! | `key` | a key's value and version history | `key`, `revision` |
 //! | `watch` | a stream of key changes | `prefix`, `from_revision` |
+//! | `top` | the load by client and prefix during the next two seconds | `prefix` |
+//! | `du` | the keys, bytes and history by prefix | `prefix` |
 //!
 //! `status_cache` polls the members. `cluster` builds the status from their reports, using
 //! `series`. `keys` reads the store, `watch` streams its changes, and
@@ -24,6 +26,7 @@ mod keys;
 mod series;
 mod status_cache;
 mod stream;
+mod usage;
 mod watch;
 
 use std::sync::Arc;
@@ -56,6 +59,8 @@ pub(super) enum Endpoint {
     Keys,
     Key,
     Watch,
+    Top,
+    Du,
 }
 
 impl Endpoint {
@@ -68,6 +73,8 @@ impl Endpoint {
             "keys" => Endpoint::Keys,
             "key" => Endpoint::Key,
             "watch" => Endpoint::Watch,
+            "top" => Endpoint::Top,
+            "du" => Endpoint::Du,
             _ => return None,
         })
     }
@@ -93,13 +100,15 @@ pub(super) async fn respond(
     cache: &Arc<StatusCache>,
     overview: &Arc<Overview>,
 ) -> Result<Response<Body>, Refusal> {
-    if ![Endpoint::Keys, Endpoint::Key, Endpoint::Watch].contains(&endpoint) {
+    if ![Endpoint::Keys, Endpoint::Key, Endpoint::Watch, Endpoint::Du].contains(&endpoint) {
         request.caller.authorize(&[Access::all(Verb::Monitor)])?;
     }
     match endpoint {
         Endpoint::Keys => list(&request),
         Endpoint::Key => show(&request),
         Endpoint::Watch => watch::respond(request, cache).await,
+        Endpoint::Top => usage::top(&request).await,
+        Endpoint::Du => usage::du(&request).await,
         Endpoint::Status => Ok(json(StatusCode::OK, cache.status(&request.service).await)),
         Endpoint::History => {
             let since_ms = number(request.query, "since")?.unwrap_or(0);

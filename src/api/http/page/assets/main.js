@@ -1,8 +1,10 @@
-// Renders the health summary, members, events and clients. See also `plots.js` and `keys.js`.
+// Renders the health summary, members, events and clients. See also `plots.js`, `keys.js` and
+// `usage.js`.
 
 import { start as startKeys } from "./keys.js";
 import { Plots } from "./plots.js";
 import { ago, clock, create, size, time, integer, setText } from "./text.js";
+import { start as startUsage } from "./usage.js";
 import { NoToken, ApiError, get, subscribe } from "./wire.js";
 
 const find = (id) => document.getElementById(id);
@@ -153,7 +155,7 @@ async function showSettings() {
 function show(view) {
   // Reload the history if the tab was suspended or the node's clock was stepped.
   if (!isComplete || Math.abs(view.now_ms - lastNodeTime) > GAP_MS) loadHistory();
-  if (!lastReceived) startKeys();
+  if (!lastReceived) [startKeys, startUsage].forEach((start) => start());
   [lastReceived, lastNodeTime, isComplete] = [Date.now(), view.now_ms, true];
   document.body.className = "known";
   const own = view.nodes.find((node) => node.id === view.node);

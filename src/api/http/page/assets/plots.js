@@ -1,7 +1,7 @@
 // Plots the last ten minutes for all members on a shared time axis. Hovering over a plot shows the
 // values at that time in every plot.
 
-import { count, create, size, time } from "./text.js";
+import { clock, count, create, size, time } from "./text.js";
 
 /** The time axis starts short for a new cluster, and grows with the available history. */
 const [SPAN_MIN_MS, SPAN_MAX_MS] = [60_000, 600_000];
@@ -9,6 +9,10 @@ const [SPAN_MIN_MS, SPAN_MAX_MS] = [60_000, 600_000];
 const GAP_MS = 2600;
 const HEIGHT = 96;
 const STRIP_HEIGHT = 12;
+/** The space for the time axis below a plot. */
+const AXIS_HEIGHT = 18;
+/** The possible distances between ticks of the time axis, and the width that a label needs. */
+const [TICKS_MS, LABEL_WIDTH] = [[15_000, 30_000, 60_000, 120_000, 300_000], 58];
 /** The space for the axis label above the top grid line. */
 const TOP = 14;
 
@@ -142,7 +146,7 @@ export class Plots {
   }
 
   #drawFigure({ canvas, values, columns, text, sparse, mean, top: above = nice }, theme) {
-    const { ctx, width } = prepare(canvas, HEIGHT);
+    const { ctx, width } = prepare(canvas, HEIGHT + AXIS_HEIGHT);
     const all = this.#members.map(({ id }) => {
       const { samples = [], lags = [] } = this.#points.get(id) ?? {};
       return columns[0] === "lag" ? lags : samples;
@@ -176,6 +180,7 @@ export class Plots {
     );
     [ctx.globalAlpha, ctx.fillStyle, ctx.font] = [1, theme.muted, getComputedStyle(values).font];
     ctx.fillText(highest ? text(top) : "none", 0, TOP - 4);
+    this.#drawAxis(ctx, x, width, theme);
     this.#mark(ctx, x, HEIGHT, theme);
     this.#showValues(
       values,
@@ -184,6 +189,27 @@ export class Plots {
         return value == null || (sparse && !value) ? null : text(value);
       }),
     );
+  }
+
+  /** Labels round times of day below a plot, or else the time under the pointer. */
+  #drawAxis(ctx, x, width, theme) {
+    const step = TICKS_MS.find((ms) => (width * ms) / this.#span >= LABEL_WIDTH) ?? TICKS_MS.at(-1);
+    const label = (ms, text) => {
+      const room = ctx.measureText(text).width;
+      const left = Math.min(Math.max(x(ms) - room / 2, 0), width - room);
+      // A label that is moved far from its tick would collide with the next one.
+      if (this.#moment !== null || Math.abs(left + room / 2 - x(ms)) < 4)
+        ctx.fillText(text, left, HEIGHT + AXIS_HEIGHT - 3);
+    };
+    [ctx.strokeStyle, ctx.lineWidth] = [theme.muted, 1];
+    for (let ms = this.#now - (this.#now % step); ms > this.#now - this.#span; ms -= step) {
+      stroke(ctx, [
+        [x(ms), HEIGHT],
+        [x(ms), HEIGHT + 3],
+      ]);
+      if (this.#moment === null) label(ms, step < 60_000 ? clock(ms) : clock(ms).slice(0, -3));
+    }
+    if (this.#moment !== null) label(this.#moment, clock(this.#moment));
   }
 
   #drawLeaders(theme) {

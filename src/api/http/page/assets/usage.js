@@ -1,0 +1,107 @@
+// Renders the load by client and prefix (`quicraft top`), and the space by prefix (`quicraft du`).
+
+import { count, create, decode, integer, line, plain, setText, size } from "./text.js";
+import { Rejected, get } from "./wire.js";
+
+const find = (id) => document.getElementById(id);
+const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+const prefixText = (prefix) => (prefix ? line(decode(prefix)) : "(all keys)");
+const clientText = ({ client, user }) => plain(user ? `${client} (user ${user})` : client);
+const button = (text, click) => create("button", { type: "button", click }, text);
+
+/** Fills a table with the listed rows, the sum of the other rows, and the total. */
+function fill(id, title, columns, { rows, other, total }, label) {
+  const heads = [title, ...columns.map(([name]) => name)];
+  const row = (name, values, attributes) =>
+    create(
+      "tr",
+      attributes,
+      create("td", { title: name.textContent ?? name }, name),
+      ...columns.map(([, text]) => create("td", {}, text(values))),
+    );
+  const sums = [["(total)", total]];
+  if (Object.values(other).some(Boolean)) sums.unshift(["(other)", other]);
+  find(id).tHead.replaceChildren(
+    create("tr", {}, ...heads.map((name) => create("th", { scope: "col" }, name))),
+  );
+  find(id).tBodies[0].replaceChildren(
+    ...rows.map((values) => row(label(values), values, {})),
+    ...sums.map(([name, values]) => row(name, values, { class: "sum" })),
+  );
+}
+
+function showLoad({ interval_ms: ms, estimated, nodes, clients, prefixes }) {
+  const rate = (value) => (value * 1000) / ms;
+  const events = (value) => (rate(value) < 10 ? `${rate(value)}` : count(rate(value)));
+  const columns = [
+    ["Requests/s", (load) => events(load.requests)],
+    ["Writes/s", (load) => events(load.writes)],
+    ["In/s", (load) => size(rate(load.received_bytes))],
+    ["Out/s", (load) => size(rate(load.sent_bytes))],
+    ["Watches", (load) => integer(load.watches)],
+  ];
+  fill("load-clients", "Client", columns, clients, ({ name }) => clientText(name));
+  fill("load-prefixes", "Prefix", columns, prefixes, ({ name }) => prefixText(name));
+  const missing = nodes.filter(({ error }) => error);
+  const notes = [
+    `Load on ${nodes.length - missing.length} of ${nodes.length} nodes over ${ms / 1000} s`,
+    ...(estimated ? ["Prefixes are estimated"] : []),
+    ...missing.map(({ name, error }) => `${name} is not included: ${error}`),
+  ];
+  setText(find("load-note"), plain(`${notes.join(". ")}.`));
+}
+
+/** Measures the load continuously, but only while the page is visible. */
+async function followLoad() {
+  for (;;) {
+    try {
+      if (document.hidden) await pause(RETRY_MS);
+      else showLoad(await get("top"));
+    } catch (error) {
+      setText(find("load-note"), `The load cannot be measured: ${error.message}.`);
+      if (error instanceof Rejected) return;
+      await pause(RETRY_MS);
+    }
+  }
+}
+
+/** The prefixes that were selected to reach the one that is shown, in base64url. */
+let path = [""];
+
+/** Measures the space. This reads every key with the prefix, so it is repeated only on request. */
+async function showSpace(wanted) {
+  path = wanted;
+  setText(find("space-note"), "Measuring…");
+  const du = await get("du", { prefix: wanted.at(-1) }).catch((error) => error);
+  if (path !== wanted) return;
+  if (du instanceof Error) {
+    return setText(find("space-note"), `The space cannot be measured: ${du.message}.`);
+  }
+  const all = ({ bytes, history_bytes: history }) => bytes + history;
+  const columns = [
+    ["Keys", (row) => integer(row.keys)],
+    ["Size", (row) => size(row.bytes)],
+    ["Old versions", (row) => integer(row.history_versions)],
+    ["History", (row) => size(row.history_bytes)],
+    ["Share", (row) => `${((all(row) * 100) / (all(du.prefixes.total) || 1)).toFixed(1)} %`],
+  ];
+  const label = ({ name, keys }) =>
+    keys > 1 && name !== wanted.at(-1)
+      ? button(prefixText(name), () => showSpace([...wanted, name]))
+      : prefixText(name);
+  fill("space-prefixes", "Prefix", columns, du.prefixes, label);
+  const steps = wanted.map((prefix, at) =>
+    button(prefix ? prefixText(prefix) : "Whole store", () => showSpace(wanted.slice(0, at + 1))),
+  );
+  find("space-path").replaceChildren(...(wanted.length > 1 ? steps : []));
+  const stale = du.may_be_stale ? ", which may be stale" : "";
+  setText(find("space-note"), `At revision ${integer(du.revision)}${stale}.`);
+}
+
+export function start() {
+  find("space-refresh").addEventListener("click", () => showSpace([...path]));
+  followLoad();
+  showSpace(path);
+}
+
+const RETRY_MS = 2000;

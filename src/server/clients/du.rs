@@ -1,0 +1,92 @@
+//! Measures the data in this node's store by prefix, for `quicraft du`.
+//!
+//! A measurement runs on a blocking thread, one at a time. It takes a new store reader for each
+//! step, so it delays neither the event loop nor the release of compacted memory.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::timeout;
+
+use crate::auth::{Access, Verb};
+use crate::proto::client::{Consistency, Refusal};
+use crate::proto::command::Revision;
+use crate::proto::range::{KeyRange, prefix_end};
+use crate::proto::usage::{Du, Grouping, Ranking, Size};
+use crate::server::usage::groups;
+use crate::server::usage::sizes::SizeTable;
+use crate::server::{Caller, Service};
+use crate::store::SizeCursor;
+use crate::task;
+
+impl Service {
+    /// Measures the keys with a prefix. Without a quorum, it measures this node's state.
+    ///
+    /// # Errors
+    /// If the caller may not read all of these keys, the node has no readable state, or other
+    /// measurements take too long.
+    pub async fn du(
+        self: &Arc<Service>,
+        caller: &Caller,
+        grouping: Grouping,
+    ) -> Result<Du, Refusal> {
+        groups::check(&grouping)?;
+        let end = prefix_end(&grouping.prefix);
+        let keys = KeyRange::between(&grouping.prefix, end.as_deref());
+        let accesses = [Access::range(Verb::Read, keys)];
+        caller.authorize(&accesses)?;
+        let permit = timeout(QUEUE_TIMEOUT, MEASUREMENTS.acquire()).await;
+        let permit = permit.ok().and_then(Result::ok).ok_or(Refusal::BUSY)?;
+        let confirmed = self.read(caller, &accesses, Consistency::Linearizable);
+        let (at, may_be_stale) = match timeout(QUORUM_TIMEOUT, confirmed).await {
+            Ok(Ok(view)) => (view.at, false),
+            Ok(Err(denied @ Refusal::Denied { .. })) => return Err(denied),
+            Ok(Err(_)) | Err(_) => {
+                (self.read(caller, &accesses, Consistency::Local).await?.at, true)
+            }
+        };
+        let service = Arc::clone(self);
+        let (sender, measured) = oneshot::channel();
+        task::spawn_blocking(move || {
+            let sizes = service.measure(grouping, at, || sender.is_closed());
+            drop(permit);
+            // Ignore the error: the request was cancelled.
+            let _ = sender.send(sizes);
+        });
+        let prefixes = measured.await.unwrap_or(Err(Refusal::BUSY))?;
+        let node = self.published().status.name.clone();
+        Ok(Du { node, revision: at.0, may_be_stale, prefixes })
+    }
+
+    fn measure(
+        &self,
+        grouping: Grouping,
+        at: Revision,
+        is_cancelled: impl Fn() -> bool,
+    ) -> Result<Ranking<Vec<u8>, Size>, Refusal> {
+        let prefix = grouping.prefix.clone();
+        let mut table = SizeTable::new(grouping);
+        let mut cursor = Some(SizeCursor::at(&prefix));
+        while let Some(from) = cursor {
+            if is_cancelled() {
+                return Err(Refusal::BUSY);
+            }
+            let reader = self.read_now()?.reader;
+            cursor = reader.measure(&prefix, &from, at, STEPS, |key, size| table.add(key, size));
+            drop(reader);
+            // On a machine without an idle CPU, let the event loop and the WAL writer go first.
+            std::thread::yield_now();
+        }
+        Ok(table.finish())
+    }
+}
+
+/// Limits concurrent measurements, each of which occupies a CPU.
+static MEASUREMENTS: Semaphore = Semaphore::const_new(1);
+/// How long a request waits for earlier measurements.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a request waits for a quorum to confirm that this node's state is current.
+const QUORUM_TIMEOUT: Duration = Duration::from_millis(500);
+/// The keys and versions that one step visits, which takes about a millisecond.
+const STEPS: usize = 8192;

@@ -1,0 +1,216 @@
+//! `quicraft top`, `quicraft du` and the metrics by client, with clients on all ports.
+
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use quicraft::proto::usage::Size;
+use serde_json::{Value as Json, json};
+use tokio::net::TcpStream;
+
+use crate::harness::{self, Cluster, until, web};
+use crate::rpc::Connection;
+use crate::server::free_address;
+
+const ANONYMOUS: &str = "anybody@127.0.0.1";
+
+/// Starts a cluster whose nodes all have an etcd port.
+async fn start(nodes: usize) -> (Cluster, Vec<SocketAddr>) {
+    let mut cluster = Cluster::prepare(nodes, "");
+    let addresses: Vec<SocketAddr> = (0..nodes).map(|_| free_address()).collect();
+    for (i, address) in addresses.iter().enumerate() {
+        cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
+    }
+    cluster.leader().await;
+    for address in &addresses {
+        until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
+    }
+    (cluster, addresses)
+}
+
+/// Runs `top` with these arguments, and repeats `load` until it has finished.
+async fn top(cluster: &Cluster, args: &[&str], mut load: impl AsyncFnMut()) -> Json {
+    let mut command = Command::new(harness::QUICRAFT);
+    harness::clear_env(&mut command);
+    command.args(["top", "-o", "json"]).args(args).current_dir(cluster.path(""));
+    let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
+    while child.try_wait().unwrap().is_none() {
+        load().await;
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap_or_default()
+}
+
+/// A number in the row of `table` whose `field` has this value; 0 if there is no such row.
+fn number(table: &Json, field: &str, value: &str, column: &str) -> u64 {
+    let row = table.as_array().into_iter().flatten().find(|row| row[field] == value);
+    row.map_or(0, |row| row[column].as_u64().unwrap())
+}
+
+/// Repeats a call until it succeeds. Returns the response and the number of attempts.
+async fn call(connection: &mut Connection, method: &str, request: &str) -> (String, u64) {
+    let mut attempts = 0;
+    let response = until(method, async || {
+        attempts += 1;
+        Some(connection.call(method, request).await.unwrap()).filter(|it| !it.starts_with("error"))
+    })
+    .await;
+    (response, attempts)
+}
+
+async fn metrics(cluster: &Cluster, node: usize) -> String {
+    let text = cluster.client().await.metrics(node as u64 + 1).await.unwrap();
+    String::from_utf8(text.to_vec()).unwrap()
+}
+
+fn stdout(cluster: &Cluster, args: &[&str]) -> String {
+    let output = cluster.cli(args);
+    assert!(output.status.success(), "{args:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test]
+async fn the_load_of_all_ports_and_nodes_is_counted_once() {
+    let (mut cluster, addresses) = start(3).await;
+    let follower = (cluster.leader().await + 1) % 3;
+    let mut etcd = Connection::open(addresses[follower]).await;
+    let value = "v".repeat(10_000);
+    let pod = format!("key: \"/registry/pods/default/web\" value: \"{value}\"");
+    let (_, attempts) = call(&mut etcd, "KV/Put", &pod).await;
+    let mut counted = Vec::new();
+    for node in 0..3 {
+        let text = metrics(&cluster, node).await;
+        assert!(!text.contains("registry"), "{text}");
+        let series =
+            text.lines().filter_map(|it| it.strip_prefix("quicraft_client_requests_total"));
+        counted.extend(series.filter(|it| it.contains("anybody")).map(str::to_owned));
+    }
+    assert_eq!(counted, [format!("{{client=\"{ANONYMOUS}\",user=\"\"}} {attempts}")]);
+
+    let mut watcher = Connection::open(addresses[(follower + 1) % 3]).await;
+    let client = cluster.client().await;
+    let key = "create_request: {key: \"job:\" range_end: \"job;\"}";
+    let gateway = concat!(
+        "POST /v3/kv/range HTTP/1.1\r\nhost: h\r\nconnection: close\r\n",
+        "content-length: 14\r\n\r\n{\"key\":\"anNv\"}",
+    );
+    until("a measurement with every kind of load", async || {
+        let _etcd_watch = watcher.open_stream("Watch/Watch", key).await.ok()?;
+        let _native_watch =
+            client.watch(quicraft::client::prefix("/registry/pods/")).start().await.ok()?;
+        let found = top(&cluster, &[], async || {
+            let list = "key: \"/registry/secrets/\" range_end: \"/registry/secrets0\"";
+            let _ = etcd.call("KV/Put", &pod).await;
+            let _ = etcd.call("KV/Range", list).await;
+            let _ = client.put("job:1", &*value).await;
+            let _ = client.put("/registry/secrets/default/a", &*value).await;
+            web::send(addresses[follower], gateway);
+        })
+        .await;
+        let prefix = |name, column| number(&found["prefixes"], "prefix", name, column);
+        let etcd = |column| number(&found["clients"], "client", ANONYMOUS, column);
+        let native = |column| found["total"][column].as_u64().unwrap_or(0) - etcd(column);
+        // Only watch events make up the bytes that are sent for the first two prefixes.
+        let is_watched = |name| prefix(name, "watches") == 1 && prefix(name, "sent_bytes") > 10_000;
+        let is_complete = is_watched("job:")
+            && is_watched("/registry/pods/")
+            && prefix("/registry/secrets/", "sent_bytes") > 10_000
+            && prefix("jso", "requests") > 0
+            && prefix("job:", "writes") > 0
+            && (1..etcd("requests")).contains(&etcd("writes"))
+            && ["received_bytes", "sent_bytes"].iter().all(|it| etcd(it).min(native(it)) > 10_000)
+            && (etcd("watches"), native("watches")) == (1, 1);
+        eprintln!("{found}");
+        is_complete.then_some(())
+    })
+    .await;
+
+    (0..3).filter(|&i| i != follower).for_each(|i| cluster.kill9(i));
+    let name = format!("n{}", follower + 1);
+    until("a measurement without a quorum", async || {
+        let found = top(&cluster, &["--interval", "500ms"], async || {
+            let _ = etcd.call("KV/Range", "key: \"stale\" serializable: true").await;
+        })
+        .await;
+        let nodes = found["nodes"].as_array()?;
+        assert_eq!(nodes.len(), 3);
+        assert!(nodes.iter().all(|it| it["error"].is_null() == (it["name"] == name)), "{found}");
+        (number(&found["prefixes"], "prefix", "stale", "requests") > 0).then_some(())
+    })
+    .await;
+    let text = stdout(&cluster, &["top", "--interval", "100ms"]);
+    assert!(text.starts_with("Load on 1 of 3 nodes"), "{text}");
+    assert_eq!(text.matches(" is not included: ").count(), 2, "{text}");
+    let du: Json = serde_json::from_str(&stdout(&cluster, &["du", "-o", "json"])).unwrap();
+    assert_eq!((&du["node"], &du["may_be_stale"]), (&json!(name), &json!(true)));
+    assert_eq!(number(&du["prefixes"], "prefix", "/registry/pods/", "keys"), 1, "{du}");
+}
+
+#[tokio::test]
+async fn an_etcd_user_has_its_own_row_and_its_name_is_escaped() {
+    let (cluster, addresses) = start(1).await;
+    let mut etcd = Connection::open(addresses[0]).await;
+    let user = r#"name: "e\"\033[2J" password: "e""#;
+    for (method, request) in [
+        ("Auth/UserAdd", "name: \"root\" password: \"r\""),
+        ("Auth/UserGrantRole", "user: \"root\" role: \"root\""),
+        ("Auth/UserAdd", user),
+        ("Auth/AuthEnable", ""),
+        ("Auth/Authenticate", user),
+    ] {
+        call(&mut etcd, method, request).await;
+    }
+    until("the user's denied requests", async || {
+        let denied = async || drop(etcd.call("KV/Range", "key: \"a\"").await);
+        let found = top(&cluster, &["--interval", "300ms"], denied).await;
+        (number(&found["clients"], "user", "e\"\x1b[2J", "requests") > 0).then_some(())
+    })
+    .await;
+    let series = format!("requests_total{{client=\"{ANONYMOUS}\",user=\"e%22%1B%5B2J\"}} ");
+    let text = metrics(&cluster, 0).await;
+    assert!(text.contains(&series), "{text}");
+}
+
+#[tokio::test]
+async fn du_lists_the_largest_prefixes_with_their_history() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await;
+    for (key, bytes) in [
+        ("logs/a/1", 1000),
+        ("logs/a/1", 100),
+        ("logs/b/1", 50),
+        ("user:1", 200),
+        ("user:2", 200),
+        ("\x1b[2J", 1),
+        ("gone", 20),
+    ] {
+        client.put(key, vec![b'v'; bytes]).await.unwrap();
+    }
+    client.delete("gone").await.unwrap();
+    let du = |args: &[&str]| -> Json {
+        serde_json::from_str(&stdout(&cluster, &[&["du", "-o", "json"], args].concat())).unwrap()
+    };
+    let size = |keys: u64, bytes: u64, history_versions: u64, history_bytes: u64| {
+        json!(Size { keys, bytes, history_versions, history_bytes })
+    };
+    let row = |prefix: &str, mut size: Json| {
+        size["prefix"] = prefix.into();
+        size
+    };
+    let found = du(&["--limit", "2"]);
+    let largest = [row("logs/", size(2, 166, 1, 1000)), row("user:", size(2, 412, 0, 0))];
+    assert_eq!(found["prefixes"], json!(largest));
+    assert_eq!((&found["other"], &found["total"]), (&size(1, 5, 1, 24), &size(5, 583, 2, 1024)));
+    let text = stdout(&cluster, &["du"]);
+    let labels: Vec<_> = text.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(labels, ["PREFIX", "logs/", "user:", "gone", r"\x1b[2J", "(total)"]);
+    client.compact(found["revision"].as_u64().unwrap()).await.unwrap();
+    until("the compacted history to be omitted", async || {
+        let below = [row("logs/a/", size(1, 108, 0, 0)), row("logs/b/", size(1, 58, 0, 0))];
+        (du(&["logs/"])["prefixes"] == json!(below)).then_some(())
+    })
+    .await;
+    assert_eq!(du(&["nothing"])["total"], size(0, 0, 0, 0));
+    let too_long = cluster.cli(&["du", &"x".repeat(2000)]);
+    assert!(String::from_utf8_lossy(&too_long.stderr).contains("limited to 1024 bytes"));
+}
