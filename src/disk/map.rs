@@ -6,12 +6,17 @@
 //!
 //! A write to mapped memory that needs a new block on a full disk would also raise SIGBUS. Maps are
 //! therefore written only on file systems that overwrite in place, after prefaulting the pages.
+//!
+//! A store dirties a whole folio, and readahead creates folios of up to 2 MiB, which every append
+//! would then write out in full. A writable map is therefore written in ascending order, and has
+//! readahead only below the write position. Those pages are also unmapped, so that they do not
+//! count as resident memory of the process.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use memmap2::{Advice, MmapOptions, MmapRaw};
+use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
 use super::handle::Handle;
 use super::{Access, Error, Map, Result};
@@ -23,6 +28,8 @@ pub(super) struct OsMap {
     writable: bool,
     /// The mapped file, if the map is writable and the file system overwrites blocks in place.
     in_place: Option<Handle<fs::File>>,
+    /// The length of the prefix that is completely written and has been released.
+    released: AtomicUsize,
     path: PathBuf,
 }
 
@@ -39,9 +46,28 @@ impl OsMap {
         let is_in_place = writable && IN_PLACE.contains(&system);
         let in_place = is_in_place.then(|| file.try_clone()).transpose();
         let in_place = in_place.map_err(|e| Error::from_io("map", path, e))?;
+        if is_in_place {
+            memory.advise(Advice::Random).map_err(|e| Error::from_io("map", path, e))?;
+        }
         let memory = Handle::new(memory);
         let in_place = in_place.map(Handle::new);
-        Ok(OsMap { memory, writable, in_place, path: path.to_owned() })
+        let released = AtomicUsize::new(0);
+        Ok(OsMap { memory, writable, in_place, released, path: path.to_owned() })
+    }
+
+    /// Unmaps the written pages below `offset`, a step at a time, and enables readahead for them.
+    fn release_below(&self, offset: usize) {
+        let to = offset / RELEASE_STEP_BYTES * RELEASE_STEP_BYTES;
+        let from = self.released.fetch_max(to, Ordering::Relaxed);
+        if from < to {
+            // Ignore errors: both calls affect only performance.
+            let _ = self.memory.advise_range(Advice::Normal, from, to - from);
+            // SAFETY: the range is within the mapping, which is shared and backed by a file, so its
+            // content is unchanged and is faulted in again by the next access.
+            let _ = unsafe {
+                self.memory.unchecked_advise_range(UncheckedAdvice::DontNeed, from, to - from)
+            };
+        }
     }
 
     /// Whether the file is still as long as the map.
@@ -82,10 +108,16 @@ impl Map for OsMap {
         self.check(offset, bytes.len());
         assert!(offset.is_multiple_of(8) && bytes.len().is_multiple_of(8), "unaligned {offset}");
         let Some(file) = &self.in_place else { return false };
+        self.release_below(offset);
+        let page = offset / PAGE_BYTES * PAGE_BYTES;
+        let length = offset + bytes.len() - page;
+        if length > 2 * PAGE_BYTES {
+            // Without readahead, evicted pages would be read from the device one at a time.
+            let _ = self.memory.advise_range(Advice::WillNeed, page, length);
+        }
         // Prefault the entire range in one call instead of page by page. Blocks shared with a
         // reflink copy (`cp --reflink`) are unshared here, if there is space.
-        let page = offset / PAGE_BYTES * PAGE_BYTES;
-        match self.memory.advise_range(Advice::PopulateWrite, page, offset + bytes.len() - page) {
+        match self.memory.advise_range(Advice::PopulateWrite, page, length) {
             // If the file was truncated, acknowledged data is lost, so let the memory write raise
             // SIGBUS and stop the node.
             Err(error)
@@ -118,5 +150,7 @@ impl Map for OsMap {
 /// The `statfs(2)` magic numbers of file systems that overwrite allocated blocks in place: ext2 to
 /// ext4, XFS and tmpfs.
 const IN_PLACE: [u64; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
+/// The number of written bytes that are unmapped at a time.
+const RELEASE_STEP_BYTES: usize = 256 << 10;
 /// The smallest page size of the supported platforms. Larger pages only cause some redundant work.
 const PAGE_BYTES: usize = 4096;
