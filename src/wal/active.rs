@@ -1,4 +1,17 @@
 //! The active WAL segment, and its buffer of records that are not yet written.
+//!
+//! The first write to an allocated block changes file system metadata, which costs a second device
+//! flush. Zeroing the block beforehand avoids that, but writes it twice. The size of the appends
+//! decides which is cheaper:
+//!
+//! | append | zeros |
+//! |---|---|
+//! | small, below 4 KiB | 256 KiB at a time, just ahead of the records |
+//! | medium | the whole next segment, in the background, because steps would delay many appends |
+//! | large, from 128 KiB | none |
+//!
+//! Old segments are not recycled instead: recovery tells a torn write from corruption by the
+//! sectors that are still zero (see `scan.rs`).
 
 use std::sync::Arc;
 
@@ -23,6 +36,8 @@ pub(super) struct ActiveSegment {
     pub(super) blocks: AlignedBuffer,
     /// The offset up to which zeros have been written.
     zeroed: u64,
+    /// The total size of the appends that were neither small nor large.
+    medium_bytes: u64,
 }
 
 impl ActiveSegment {
@@ -35,7 +50,8 @@ impl ActiveSegment {
         blocks: AlignedBuffer,
     ) -> ActiveSegment {
         let BlankSegment { file, map, bytes, zeroed, .. } = blank;
-        ActiveSegment { seq, bytes, codec, file, map, end, buffer: Vec::new(), blocks, zeroed }
+        let buffer = Vec::new();
+        ActiveSegment { seq, bytes, codec, file, map, end, buffer, blocks, zeroed, medium_bytes: 0 }
     }
 
     /// Whether `bytes` more bytes fit in the segment.
@@ -48,7 +64,7 @@ impl ActiveSegment {
         if self.buffer.is_empty() {
             return Ok(());
         }
-        self.zero_ahead(io)?;
+        self.zero_ahead()?;
         match io {
             LogIo::Write => {
                 self.blocks.extend(&self.buffer);
@@ -65,25 +81,27 @@ impl ActiveSegment {
                 self.file.sync()?;
             }
         }
+        if (BLOCK_BYTES..LARGE_APPEND_BYTES).contains(&self.buffer.len()) {
+            self.medium_bytes += self.buffer.len() as u64;
+        }
         self.end += self.buffer.len();
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_RETAINED);
         Ok(())
     }
 
-    /// Whether so much has been written that the next segment will probably be needed.
-    pub(super) fn is_filling(&self) -> bool {
-        self.end as u64 >= FILLING_BYTES.min(self.bytes / 4)
+    /// Whether medium-sized appends have filled 25% of the segment, so that more are likely.
+    pub(super) fn should_zero_next(&self) -> bool {
+        self.medium_bytes >= self.bytes / 4
     }
 
     /// Writes zeros ahead of the records in a segment that was not zeroed completely, so that only
     /// one append in many changes file system metadata. A large write amortizes that cost itself.
-    fn zero_ahead(&mut self, io: LogIo) -> disk::Result<()> {
+    fn zero_ahead(&mut self) -> disk::Result<()> {
         // The block that contains `end` holds durable records.
         let from = self.zeroed.max(self.end.next_multiple_of(BLOCK_BYTES) as u64);
         let needed = (self.end + self.buffer.len()).next_multiple_of(BLOCK_BYTES) as u64;
-        let is_large = io == LogIo::Write && self.buffer.len() as u64 >= ZERO_AHEAD_BYTES / 2;
-        if needed > from && !is_large {
+        if needed > from && self.buffer.len() < LARGE_APPEND_BYTES {
             let to = needed.max(from + ZERO_AHEAD_BYTES).min(self.bytes);
             self.file.write_zeros(from..to)?;
             self.zeroed = to;
@@ -115,5 +133,5 @@ impl ActiveSegment {
 pub(super) const BUFFER_BYTES_RETAINED: usize = 4 << 20;
 /// The number of bytes that are zeroed at a time ahead of the records.
 const ZERO_AHEAD_BYTES: u64 = 256 << 10;
-/// The used size of the active segment at which the next segment is zeroed.
-const FILLING_BYTES: u64 = 2 << 20;
+/// The size from which an append is written to blocks that have not been zeroed.
+const LARGE_APPEND_BYTES: usize = 128 << 10;

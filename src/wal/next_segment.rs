@@ -2,7 +2,7 @@
 //! long for the write path.
 //!
 //! The disk space is allocated immediately, so that a full disk is detected early. The zeros are
-//! written only once the active segment is in use, so a node that receives few writes stays cheap.
+//! written only if the appends to the active segment would benefit from them (see `active.rs`).
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -737,8 +737,8 @@ impl Writer {
 
     fn maybe_zero_next(&mut self) {
         self.next_segment.poll();
-        let is_filling = self.active.as_ref().is_some_and(ActiveSegment::is_filling);
-        if is_filling && self.next_segment.needs_zeroing() {
+        let should_zero = self.active.as_ref().is_some_and(ActiveSegment::should_zero_next);
+        if should_zero && self.next_segment.needs_zeroing() {
             let spec = self.spec(self.options.segment_bytes);
             self.next_segment.start_zeroing(spec, self.options.prepare_on_thread);
         }

@@ -145,20 +145,3 @@ async fn a_single_node_starts_without_an_election_timeout_and_writes_little() {
         assert!(cluster.term(0).await.success());
     }
 }
-
-#[tokio::test]
-async fn the_next_segment_is_zeroed_once_the_wal_grows() {
-    let address = free_address();
-    let settings = format!("segment = \"16MiB\"\netcd_listen = \"http://{address}\"");
-    let cluster = Cluster::start_with(1, &settings).await;
-    let mut client = Connection::open(address).await;
-    let put = format!("key: \"k\" value: \"{}\"", "v".repeat(256 << 10));
-    for _ in 0..10 {
-        call(&mut client, "KV/Put", &put).await;
-    }
-    until("16 MiB of zeros", async || {
-        call(&mut client, "KV/Put", "key: \"k\"").await;
-        (bytes_written(cluster.pid(0)) > 16 << 20).then_some(())
-    })
-    .await;
-}

@@ -8,6 +8,7 @@ mod ordinary;
 mod proof;
 mod repair;
 mod skipping;
+mod traffic;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
