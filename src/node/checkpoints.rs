@@ -2,6 +2,10 @@
 //!
 //! A *round* compacts, one at a time, the shards that have enough dead data, and then writes a
 //! snapshot if one is needed. [`Node::should_compact`] lists all triggers for memory compaction.
+//!
+//! The next two snapshots must rewrite whatever a compaction has moved. While memory and disk space
+//! are plentiful, a round is therefore *selective*: it makes only the compactions that free enough
+//! to justify those writes ([`Node::may_be_selective`]).
 
 mod memory;
 
@@ -46,6 +50,7 @@ struct CompactionRound {
     /// Whether heavy writes triggered this compaction round, so that another is likely to follow.
     is_for_growth: bool,
     needs_file: bool,
+    is_selective: bool,
     /// The maximum number of shards that this compaction round may still compact.
     left: usize,
     /// The number of compactions that the store had completed when this round started.
@@ -59,6 +64,8 @@ struct LastRound {
     /// The store size at the start of the compaction round, minus the bytes freed since.
     store_bytes: u64,
     /// The oldest readable revision at the start of the compaction round.
+    examined: Revision,
+    /// The same for the last compaction round that was not selective.
     oldest: Revision,
     /// A running sum that spreads write throttling evenly; see [`Node::should_throttle`].
     throttle: u64,
@@ -68,7 +75,8 @@ struct LastRound {
 
 impl LastRound {
     fn new(store: &Store) -> LastRound {
-        LastRound { store_bytes: store.bytes(), oldest: store.oldest(), ..LastRound::default() }
+        let oldest = store.oldest();
+        LastRound { store_bytes: store.bytes(), examined: oldest, oldest, ..LastRound::default() }
     }
 }
 
@@ -118,6 +126,7 @@ impl Snapshots {
     /// Assumes that the store still holds the versions of all compacted revisions, as it may if its
     /// snapshot was taken between a history compaction and the next memory compaction.
     pub(super) fn assume_unreclaimed(&mut self) {
+        self.last_round.examined = Revision::default();
         self.last_round.oldest = Revision::default();
     }
 
@@ -190,9 +199,11 @@ impl Node {
         if !self.snapshots.is_running() {
             self.settle_forced_round();
             self.snapshots.round = self.due_round();
-            if self.snapshots.round.is_some() {
+            if let Some(round) = self.snapshots.round {
                 self.note_forced_round();
-                self.snapshots.last_round = LastRound::new(&self.store);
+                let before = self.snapshots.last_round.oldest;
+                let oldest = if round.is_selective { before } else { self.store.oldest() };
+                self.snapshots.last_round = LastRound { oldest, ..LastRound::new(&self.store) };
             }
         }
         let is_freeing = self.snapshots.compactions.freeing_ticks > 0 && self.store.has_retired()
@@ -226,8 +237,18 @@ impl Node {
         let is_for_growth = is_long || should_compact || self.is_store_full();
         let left = self.store.shards();
         let compactions = self.store.compactions();
-        let round = CompactionRound { is_for_growth, needs_file, left, compactions };
-        (needs_file || should_compact).then_some(round)
+        (needs_file || should_compact).then(|| {
+            let is_selective = self.may_be_selective() && !self.has_compacted_history();
+            CompactionRound { is_for_growth, needs_file, is_selective, left, compactions }
+        })
+    }
+
+    /// Whether dead data may stay in memory to save snapshot writes: the store is less than half
+    /// full, the disk has space for two more snapshots, and rewriting the store is not trivial.
+    fn may_be_selective(&self) -> bool {
+        let bytes = self.store.bytes();
+        (SELECTIVE_BYTES_MIN..self.arena_bytes_max() / 2).contains(&bytes)
+            && bytes < self.disk_usage.headroom_bytes / 2
     }
 
     /// Whether the store is full, or has enough dead data to make a memory compaction worthwhile.
@@ -239,10 +260,15 @@ impl Node {
     fn next_compaction(&mut self) -> Option<CompactionJob> {
         let is_full = self.is_store_full();
         let is_aggressive = self.is_nearly_full();
+        let may_be_selective = self.may_be_selective();
         let round = self.snapshots.round.as_mut()?;
         round.left = round.left.checked_sub(1)?;
-        let CompactionRound { is_for_growth, compactions, .. } = *round;
-        let compaction = self.store.next_compaction(is_full, is_aggressive, compactions)?;
+        let CompactionRound { is_for_growth, is_selective, compactions, .. } = *round;
+        let compaction = if is_selective && may_be_selective {
+            self.store.next_profitable_compaction(compactions)?
+        } else {
+            self.store.next_compaction(is_full, is_aggressive, compactions)?
+        };
         self.snapshots.compactions.is_running = true;
         self.snapshots.backpressure.compacting_bytes_max =
             self.store.bytes().saturating_add(compaction.growth_bytes_max());
@@ -480,12 +506,18 @@ impl Node {
     }
 
     /// Whether to reclaim memory although the store is not growing: 25% of it is dead, and half of
-    /// the revisions since the last memory compaction have been dropped from the history.
+    /// the revisions since the last compaction round have been dropped from the history. Dead
+    /// values that compactions have left behind count only beyond another 25%.
     fn has_compacted_history(&self) -> bool {
         let oldest = self.store.oldest().0;
         let newest = self.store.revision().0;
-        let is_half_compacted = oldest - self.snapshots.last_round.oldest.0 >= newest - oldest;
-        let is_much = || self.store.dead_bytes() >= (self.store.bytes() / 4).max(RECLAIM_BYTES_MIN);
+        let is_half_compacted = oldest - self.snapshots.last_round.examined.0 >= newest - oldest;
+        let is_much = || {
+            let quarter = self.store.bytes() / 4;
+            let tolerated = if self.may_be_selective() { self.store.leftover_bytes() } else { 0 };
+            self.store.dead_bytes() >= quarter.max(RECLAIM_BYTES_MIN)
+                && self.store.reclaimable_bytes() >= quarter + tolerated.min(quarter)
+        };
         self.snapshots.last_round.age_ticks >= RECLAIM_TICKS && is_half_compacted && is_much()
     }
 
@@ -555,6 +587,8 @@ impl Node {
 
 /// Growth of the store below this amount does not trigger a compaction.
 const COMPACT_BYTES_MIN: u64 = 64 << 20;
+/// Rewriting a store below this size costs so little that it is always compacted thoroughly.
+const SELECTIVE_BYTES_MIN: u64 = 8 << 20;
 /// Ticks without a new entry or a read after which the node is idle: 3 seconds.
 const QUIET_TICKS: u32 = 300;
 /// How long the next compaction waits for readers to release the shard memory that the previous

@@ -17,6 +17,7 @@ mod restore;
 mod rollback;
 mod sessions;
 mod snapshots;
+mod traffic;
 
 use cluster::Cluster;
 use quicraft::proto::client::{Refusal, Status};

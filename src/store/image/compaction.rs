@@ -16,7 +16,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::copying::{self, ShardBuilder};
+use super::copying::{self, Effort, ShardBuilder};
 use super::files::Pace;
 use super::headroom::arena_copy_bytes_max;
 use crate::proto::command::Revision;
@@ -52,8 +52,7 @@ pub struct Compaction {
     /// The address space to reserve for each new arena.
     arena_bytes: u64,
     uses_extents: bool,
-    /// Whether to copy more long values to free more memory, because the store is nearly full.
-    aggressive: bool,
+    effort: Effort,
     /// The most bytes of long values to copy. A split or merge copies all of them regardless.
     value_bytes_max: u64,
     /// The bytes that may be written during the compaction.
@@ -134,7 +133,7 @@ impl Compaction {
             arena_bytes: self.arena_bytes,
             value_bytes_max: self.value_bytes_max,
         };
-        copying::copy(old, &(oldest.0..=newest.0), &mut new, self.aggressive, pace)?;
+        copying::copy(old, &(oldest.0..=newest.0), &mut new, self.effort, pace)?;
         let mut new = new.shards;
         new.iter_mut().for_each(|(_, tree)| tree.complete());
         if let [(_, only)] = &mut new[..] {
@@ -270,7 +269,7 @@ impl Store {
                 is_whole && split_bytes.is_none(),
             ),
             uses_extents: self.level >= level::EXTENTS,
-            aggressive: false,
+            effort: Effort::Normal,
             spare: None,
             range,
         }
@@ -300,6 +299,8 @@ impl Store {
         let backlog =
             (is_ours && compacted.is_worth_adopting()).then(|| until.1 - compacted.changes);
         let changes_max = ADOPT_CHANGES_MIN << compacted.rounds.min(ADOPT_DOUBLINGS_MAX);
+        let record = (self.compactions + 1, compacted.oldest.0);
+        let mark = |tree: &mut Tree| (tree.compaction, tree.compacted_below) = record;
         match backlog {
             Some(count) if count > changes_max && compacted.rounds < ROUNDS_MAX => {
                 Adoption::Behind(Box::new(CatchUp { compacted, until }))
@@ -315,7 +316,7 @@ impl Store {
                 );
                 self.compactions += 1;
                 let mut new = compacted.new;
-                new.iter_mut().for_each(|(_, tree)| tree.compaction = self.compactions);
+                new.iter_mut().for_each(|(_, tree)| mark(tree));
                 let retired = self.space.replace(range, new, compacted.oldest);
                 self.space.use_extents(self.level >= level::EXTENTS);
                 self.retired.extend(retired);
@@ -326,7 +327,7 @@ impl Store {
                 self.compactions += 1;
                 if is_ours {
                     let old = &mut self.space.trees_mut()[range];
-                    old.iter_mut().for_each(|tree| tree.compaction = self.compactions);
+                    old.iter_mut().for_each(mark);
                     if let (None, [old], [(_, new)]) = (declined, old, &compacted.new[..]) {
                         old.adopt_dead_stats(new);
                     }
@@ -395,6 +396,36 @@ impl Store {
         aggressive: bool,
         compactions: u64,
     ) -> Option<Compaction> {
+        let effort = if aggressive { Effort::Aggressive } else { Effort::Normal };
+        self.plan(effort, compactions, |tree| is_full || is_worth_compacting(tree))
+    }
+
+    /// Like [`Store::next_compaction`], but only if the freed memory justifies the snapshot writes
+    /// that the compaction causes: the shard's whole arena, and the long values that it copies.
+    pub fn next_profitable_compaction(&self, compactions: u64) -> Option<Compaction> {
+        self.plan(Effort::Low, compactions, |tree| {
+            let cost = tree.arena().used_bytes().min(tree.bytes() / PROFITABLE_DIVISOR);
+            self.expired_bytes(tree) >= cost.max(tree.bytes() / DEAD_DIVISOR).max(DEAD_BYTES_MIN)
+        })
+    }
+
+    /// Estimates the bytes that have become unreadable since the shard's last compaction, assuming
+    /// that the obsolete versions are spread evenly over the revisions.
+    fn expired_bytes(&self, tree: &Tree) -> u64 {
+        let values = tree.values();
+        let leftover = values.leftover_bytes().saturating_sub(values.fragmented_bytes());
+        let obsolete = tree.compactable_bytes().saturating_sub(leftover);
+        let since = |revision: u64| u128::from(revision.saturating_sub(tree.compacted_below));
+        let expired = u128::from(obsolete) * since(self.space.shards().oldest());
+        (expired / since(self.revision.0).max(1)) as u64
+    }
+
+    fn plan(
+        &self,
+        effort: Effort,
+        compactions: u64,
+        is_due: impl Fn(&Tree) -> bool,
+    ) -> Option<Compaction> {
         let trees = self.space.trees();
         let split_bytes = self.shard_bytes_max() / SPLIT_FACTOR;
         if let Some(number) = self.oversized_shard() {
@@ -407,7 +438,7 @@ impl Store {
         let worth = trees.iter().enumerate().filter(|(_, tree)| {
             // A shard whose history is too long to copy waits until that history is compacted.
             let fits = self.history_copy_bytes(tree) <= self.compaction_headroom();
-            fits && tree.compaction <= compactions && (is_full || is_worth_compacting(tree))
+            fits && tree.compaction <= compactions && is_due(tree)
         });
         let (number, tree) = worth.max_by_key(|(_, tree)| tree.compactable_bytes())?;
         // Split even above `split_bytes_max`: compacting without a split needs almost as much.
@@ -415,7 +446,7 @@ impl Store {
             return Some(self.plan_split(number));
         }
         let compaction = self.compaction(number..number + 1, None);
-        Some(Compaction { aggressive, ..compaction })
+        Some(Compaction { effort, ..compaction })
     }
 
     /// Whether the memory of any replaced shard or discarded compacted copy is yet to be freed.
@@ -471,3 +502,5 @@ const SPLIT_FACTOR: u64 = 3;
 const SHARDS_MAX: usize = 48;
 /// A shard is worth compacting if obsolete key versions occupy at least 1/16 of its memory.
 const DEAD_DIVISOR: u64 = 16;
+/// Freeing 1/4 of a shard justifies rewriting its arena, however large the arena is.
+const PROFITABLE_DIVISOR: u64 = 4;

@@ -66,8 +66,17 @@ struct CopiedChange {
     change: ChangeRef,
 }
 
-/// Copies the versions that are visible at the `readable` revisions into `new`. `aggressive` is
-/// passed to [`Sharing::choose`].
+/// How much copying a memory compaction accepts in order to free the dead values in extents.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Effort {
+    /// Memory and disk space are plentiful.
+    Low,
+    Normal,
+    /// The store is nearly full.
+    Aggressive,
+}
+
+/// Copies the versions that are visible at the `readable` revisions into `new`.
 ///
 /// # Errors
 /// [`Error::Cancelled`] if `pace` is cancelled, or [`Error::Reserve`].
@@ -75,7 +84,7 @@ pub(crate) fn copy(
     old: &[Shard],
     readable: &RangeInclusive<u64>,
     new: &mut ShardBuilder,
-    aggressive: bool,
+    effort: Effort,
     pace: &Pace,
 ) -> Result<(), Error> {
     new.shard_index(&old[0].from)?;
@@ -88,7 +97,7 @@ pub(crate) fn copy(
             ([_], u64::MAX) => {
                 let readable_bytes = readable_bytes(arena, readable, pace)?;
                 let tree = &mut new.shards[0].1;
-                Sharing::choose(arena, &readable_bytes, tree, aggressive, new.value_bytes_max)
+                Sharing::choose(arena, &readable_bytes, tree, effort, new.value_bytes_max)
             }
             _ => Sharing::default(),
         };
@@ -291,15 +300,19 @@ impl ExtentUsage<'_> {
 
 impl Sharing {
     /// Selects the extents to share and adds them to `tree`. Extent `i` has `readable[i]` readable
-    /// bytes. An `aggressive` compaction copies more, even from extents with few dead values.
+    /// bytes.
     pub(crate) fn choose(
         arena: &Arena,
         readable: &[u64],
         tree: &mut Tree,
-        aggressive: bool,
+        effort: Effort,
         copied_bytes_max: u64,
     ) -> Sharing {
-        let full_share = if aggressive { AGGRESSIVE_PERMILLE } else { FULL_PERMILLE };
+        let full_share = match effort {
+            Effort::Low => SPARSE_PERMILLE,
+            Effort::Normal => FULL_PERMILLE,
+            Effort::Aggressive => AGGRESSIVE_PERMILLE,
+        };
         let extents = arena.extents().iter().zip(readable).enumerate();
         let mut extents: Vec<ExtentUsage<'_>> = extents
             .map(|(number, (extent, &readable))| {
@@ -309,7 +322,7 @@ impl Sharing {
             .collect();
         extents.sort_by_key(ExtentUsage::share);
         let bytes = extents.iter().map(|extent| extent.bytes).sum();
-        let mut left = copied_bytes(bytes, aggressive).min(copied_bytes_max);
+        let mut left = copied_bytes(bytes, effort == Effort::Aggressive).min(copied_bytes_max);
         let mut numbers = vec![None; extents.len()];
         for usage in extents {
             if usage.share() <= full_share && usage.readable <= left {
@@ -352,6 +365,9 @@ const STEPS_PER_CHECK: usize = 4096;
 const COPIED_DIVISOR: u64 = 8;
 /// A memory compaction may always copy this many bytes of long values, since that is quick.
 const COPIED_BYTES_MIN: u64 = 2 * EXTENT_BYTES as u64;
+/// The utilization, in per mille, up to which copying an extent frees twice as much as it copies.
+/// Each copied byte is later written to both sets of snapshot files.
+const SPARSE_PERMILLE: u64 = 333;
 /// The utilization, in per mille, above which an extent is considered full and not worth copying.
 const FULL_PERMILLE: u64 = 875;
 /// The utilization, in per mille, up to which an aggressive compaction copies an extent.

@@ -42,6 +42,8 @@ pub(crate) struct Tree {
     pub(crate) unsplit_bytes: u64,
     /// The sequence number of this shard's last memory compaction, even if its copy was discarded.
     pub(crate) compaction: u64,
+    /// The oldest readable revision during that compaction; 0 if there has been none.
+    pub(crate) compacted_below: u64,
 }
 
 /// The state of a key before it is written.
@@ -99,6 +101,7 @@ impl Tree {
             uses_extents: false,
             unsplit_bytes: 0,
             compaction: 0,
+            compacted_below: 0,
         }
     }
 

@@ -23,6 +23,7 @@ mod shards;
 mod shared_files;
 mod snapshots;
 mod stress;
+mod traffic;
 mod transfers;
 
 use super::{Options, Store};
