@@ -9,7 +9,8 @@ use quicraft::backup::{
     Timeline,
 };
 use quicraft::disk::{Disk, MemDisk};
-use quicraft::proto::command::{Command, Op, Principal, SessionId};
+use quicraft::proto::author::{Author, EntryStamp, Stamp};
+use quicraft::proto::command::{Command, Op, Principal, Revision, SessionId};
 use quicraft::proto::level::Levels;
 use quicraft::raft::{EntryKind, Index, Term};
 use quicraft::store::snapshot::{Dir, SnapshotMeta};
@@ -72,7 +73,13 @@ impl Cluster {
         let owner = if command.is_internal() { Principal::CLUSTER } else { Principal(7) };
         let mut body = owner.to_bytes().to_vec();
         quicraft::proto::encode(command, &mut body);
-        self.store.apply(self.store.applied_index().next(), owner, command);
+        let mut author = Vec::new();
+        let name = format!("client-{}", self.index() % 3);
+        quicraft::proto::encode(&Author::of_client(&name, true, None), &mut author);
+        let stamp = EntryStamp { time_ms: Some(self.now_ms), author: Some(&author) };
+        let stamp = matches!(command, Command::Write { .. }).then_some(stamp);
+        stamp.iter().for_each(|stamp| quicraft::proto::encode(stamp, &mut body));
+        self.store.apply_stamped(self.store.applied_index().next(), owner, command, stamp);
         self.now_ms += 10;
         self.log.push((self.term, body, self.now_ms, self.store.state_hash()));
     }
@@ -149,6 +156,7 @@ impl Cluster {
         let recovered = target.recover(RecoveryTarget::Latest, &RECOVERY).unwrap();
         assert_eq!(recovered.store.state_hash(), self.store.state_hash());
         assert!(rows(&recovered.store) == rows(&self.store));
+        assert!(stamps(&recovered.store) == stamps(&self.store));
         recovered
     }
 }
@@ -158,6 +166,11 @@ pub(crate) fn rows(store: &Store) -> Vec<(Vec<u8>, Vec<u8>, u64, u64)> {
     let reader = store.reader();
     let scan = reader.scan(Range::ALL, store.revision());
     scan.map(|row| (row.key.to_vec(), row.value.to_vec(), row.revision.0, row.lease)).collect()
+}
+
+/// The author and time of each revision in a store's history.
+fn stamps(store: &Store) -> Vec<(u64, Stamp)> {
+    store.reader().stamps((store.oldest().0..=store.revision().0).map(Revision))
 }
 
 /// The message of a recovery that must fail.

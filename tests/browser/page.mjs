@@ -174,6 +174,7 @@ test("older versions of a key can be read using only the keyboard", async () => 
   await page.locator("#value ol button").last().focus();
   await page.keyboard.press("Enter");
   await page.locator("#value pre").filter({ hasText: "one" }).waitFor(TIMEOUT);
+  await page.locator("#value dd").filter({ hasText: /^client$/ }).waitFor(TIMEOUT);
 });
 
 test("a large number in JSON keeps all its digits", async () => {

@@ -7,6 +7,7 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
+mod authors;
 mod blocking;
 mod browsers;
 mod connections;

@@ -34,6 +34,7 @@ mod floods;
 mod forwarding;
 mod health;
 mod high_latency;
+mod history;
 mod http_auth;
 mod implicit_leases;
 mod init_or_join;

@@ -122,14 +122,14 @@ async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(
 }
 
 /// A running `quicraft watch` process and its output lines.
-struct WatchProcess {
+pub(crate) struct WatchProcess {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
 }
 
 impl WatchProcess {
     /// Starts a watch from the first revision in the history.
-    fn start(cluster: &Cluster, args: &[&str]) -> WatchProcess {
+    pub(crate) fn start(cluster: &Cluster, args: &[&str]) -> WatchProcess {
         let mut command = Command::new(QUICRAFT);
         clear_env(&mut command);
         command.args(["watch", "--rev", "2"]).args(args).current_dir(cluster.path(""));
@@ -139,7 +139,7 @@ impl WatchProcess {
         WatchProcess { child, lines }
     }
 
-    fn next(&mut self) -> String {
+    pub(crate) fn next(&mut self) -> String {
         match self.lines.next() {
             Some(line) => line.unwrap(),
             None => {
@@ -151,7 +151,7 @@ impl WatchProcess {
     }
 
     /// Stops the watch with SIGINT. Returns its exit code and standard error.
-    fn interrupt(self) -> (Option<i32>, String) {
+    pub(crate) fn interrupt(self) -> (Option<i32>, String) {
         kill_process(Pid::from_child(&self.child), Signal::INT).unwrap();
         let output = self.child.wait_with_output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())

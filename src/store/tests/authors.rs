@@ -191,3 +191,19 @@ fn the_history_lists_every_change_once_newest_revision_first() {
         assert!(found == expected, "{keys:?}: {} of {} changes", found.len(), expected.len());
     }
 }
+
+#[test]
+fn the_encodings_of_feature_level_9_are_stable() {
+    let ann = b"\x00\x03ann\x00";
+    let mut entry = Vec::new();
+    encode(&EntryStamp { time_ms: Some(100), author: Some(ann) }, &mut entry);
+    assert_eq!(entry, b"\x01\x64\x01\x06\x00\x03ann\x00");
+    let mut client = Client::new();
+    for (name, time_ms) in [("ann", 100), ("ann", 100), ("bob", 100), ("ann", 99)] {
+        client.put_as(name, time_ms);
+    }
+    let last = [&b"\x63\x06"[..], ann].concat();
+    let records = b"\x02\xc8\x01\x06\x00\x03ann\x00\x05\x02\x06\x00\x03bob\x00\x02\x01";
+    let section = [&last[..], &[1, 2, records.len() as u8], records].concat();
+    assert_eq!(client.store.freeze_stamps().encode(), Some(section));
+}
