@@ -38,17 +38,17 @@ async fn respond(
     let newest = service.read(caller, &accesses, Consistency::Linearizable).await?.at;
     let mut cursor = HistoryCursor::new(newest);
     while stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_ok() {
-        let reader = service.read_from(caller, newest).await?.reader;
+        let view = service.read_from(caller, newest).await?;
+        caller.authorize_at(&view, &accesses)?;
         let permit = service.watch_permit().await;
-        caller.authorize(&accesses)?;
-        match next_reply(&reader, &keys, &mut cursor, &mut limit) {
+        match next_reply(&view.reader, &keys, &mut cursor, &mut limit) {
             Reply::HistoryEnd { oldest, more } => {
                 return Ok(Some(Reply::HistoryEnd { oldest, more }));
             }
             page if stream.reply(request_id, &page).is_err() => break,
             _ => {}
         }
-        drop(reader);
+        drop(view);
         permit.end().await;
     }
     Ok(None)
