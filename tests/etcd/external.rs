@@ -257,6 +257,19 @@ async fn an_expiring_certificate_is_reported_by_its_common_name_until_it_is_repl
 }
 
 #[tokio::test]
+async fn a_confinement_applies_to_the_common_name() {
+    let mut cluster = Cluster::prepare(1, FILES);
+    let ca = Ca::install(&cluster);
+    let address = start(&mut cluster).await[0];
+    let mut app = connect(address, &ca.issue("app", |_| {})).await;
+    let grant = ["client", "grant", "app", "--prefix", "k"];
+    until("a grant", async || cluster.cli(&grant).status.success().then_some(())).await;
+    assert!(call(&mut app, "KV/Put", PUT).await.starts_with("PutResponse"));
+    assert_eq!(call(&mut app, "KV/Put", "key: \"other\"").await, DENIED);
+    assert_eq!(call(&mut app, "Auth/RoleAdd", "name: \"more\"").await, DENIED);
+}
+
+#[tokio::test]
 async fn external_and_cluster_identities_are_never_confused() {
     let mut cluster = Cluster::prepare(1, &format!("{FILES}etcd_role = \"readwrite\""));
     let ca = Ca::install(&cluster);

@@ -10,6 +10,7 @@
 mod authors;
 mod blocking;
 mod browsers;
+mod confinement;
 mod connections;
 mod external;
 mod generator;

@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tonic::{Code, Status};
 
-static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+pub(crate) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     let bytes = include_bytes!("../../src/api/etcd/messages/descriptors.bin");
     DescriptorPool::decode(&bytes[..]).unwrap()
 });
@@ -29,7 +29,7 @@ pub(crate) struct Connection {
     /// The `:authority` header of each request.
     pub(crate) authority: String,
     /// The etcd auth token of the authenticated user, if any.
-    token: Option<String>,
+    pub(crate) token: Option<String>,
     /// The `grpc-timeout` header of each call, such as `50m` for 50 milliseconds.
     pub(crate) timeout: Option<String>,
     /// Whether requests are compressed with gzip.
@@ -207,7 +207,7 @@ impl ResponseStream {
     }
 }
 
-fn find_method(name: &str) -> Result<MethodDescriptor, Box<dyn Error>> {
+pub(crate) fn find_method(name: &str) -> Result<MethodDescriptor, Box<dyn Error>> {
     let (service, method) = name.split_once('/').ok_or("expected SERVICE/METHOD")?;
     let found = DESCRIPTORS.services().find(|found| found.name() == service);
     let found = found.and_then(|found| found.methods().find(|one| one.name() == method));

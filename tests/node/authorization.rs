@@ -6,11 +6,13 @@ use std::sync::Arc;
 
 use quicraft::node::{ClientIdentity, Origin, RequestBody};
 use quicraft::proto;
+use quicraft::proto::access::{AccessChange, ClientChange};
 use quicraft::proto::client::{Manage, Refusal};
 use quicraft::proto::command::{Command, Level, Op, Outcome, Principal};
 use quicraft::proto::lease::{LeaseId, LeaseRequest};
 use quicraft::proto::level::Levels;
 use quicraft::proto::range::KeyRange;
+use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 use quicraft::proto::users::{
     CertificateOwner, Invitation, Login, Permission, ROOT, Revocation, UsersOp,
 };
@@ -164,6 +166,65 @@ fn an_etcd_user_is_authorized_against_the_users_of_the_leader() {
     cluster.run(5);
     assert_eq!(cluster.put_as(leader, user(None)), denied("admin"));
     assert!(is_applied(&cluster.put_as(leader, ann(0))), "a native client");
+}
+
+fn confine_ann(change: fn(Vec<Permission>) -> AccessChange, prefix: &[u8]) -> UsersOp {
+    let change = change(vec![Permission::of_prefix(prefix, true, true)]);
+    UsersOp::ChangeClient(Box::new(ClientChange { name: "ann".to_owned(), external: None, change }))
+}
+
+#[test]
+fn a_confinement_takes_effect_when_it_is_appended() {
+    let mut cluster = Cluster::new(3);
+    let leader = start(&mut cluster);
+    let owner = CertificateOwner { is_node: false, name: "bob".to_owned() };
+    let bob = ClientIdentity { principal: Principal(8), owner, ..ann(0) };
+    let on_etcd_port = ClientIdentity { login: Login::Anonymous, issued_ms: None, ..ann(0) };
+    let internal = ClientIdentity { issued_ms: None, ..ann(0) };
+    cluster.send_change(leader, confine_ann(AccessChange::Grant, b"a/"));
+    assert_eq!(cluster.put_as(leader, ann(0)), BUSY);
+    cluster.run(5);
+    for client in [ann(0), on_etcd_port] {
+        assert_eq!(cluster.put_as(leader, client), denied(Refusal::ROLE_CONFINED));
+    }
+    assert!(is_applied(&cluster.put_as(leader, internal)), "a node's own write");
+    cluster.change(leader, confine_ann(AccessChange::Grant, b"k"));
+    assert!(is_applied(&cluster.put_as(leader, ann(0))));
+    cluster.send_change(leader, UsersOp::DeleteUser { name: "ann".to_owned() });
+    let other = cluster.send_op(leader, bob, Op::Put { key: b"k", value: b"v" });
+    assert_eq!(cluster.put_as(leader, ann(0)), BUSY);
+    assert!(is_applied(&cluster.wait(leader, other)));
+    assert_eq!(cluster.put_as(leader, ann(0)), denied(Refusal::ROLE_CONFINED));
+}
+
+#[test]
+fn a_client_cannot_be_confined_before_every_member_can_enforce_it() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.elect();
+    cluster.cells[leader].input.levels.extend((1..=3).map(|id| (NodeId(id), Level(8))));
+    cluster.run(10);
+    let request = cluster.send_change(leader, confine_ann(AccessChange::Grant, b"a/"));
+    let response = cluster.wait(leader, request);
+    assert!(matches!(response, Response::Refused(Refusal::LevelTooLow { .. })), "{response:?}");
+}
+
+#[test]
+fn a_lease_cannot_be_revoked_while_a_foreign_key_is_being_attached() {
+    let mut cluster = Cluster::new(3);
+    let leader = start(&mut cluster);
+    cluster.change(leader, confine_ann(AccessChange::Grant, b"a/"));
+    let id = LeaseId(5);
+    let grant = cluster.send_op(leader, ann(0), Op::GrantLease { id, ttl_s: 600 });
+    cluster.wait(leader, grant);
+    let (value, lease) = (NewValue::Set(b"v"), NewLease::Attach(id));
+    let steps = vec![Step::Put { key: b"foreign", value, lease, previous: false }];
+    let other = (*ClientIdentity::unrestricted(Principal(1))).clone();
+    cluster.send_op(leader, other, Op::Transact(Txn { steps }));
+    for expected in [BUSY, denied(Refusal::ROLE_CONFINED)] {
+        let revoke = cluster.send_op(leader, ann(0), Op::RevokeLease { id });
+        assert_eq!(cluster.wait(leader, revoke), expected);
+        cluster.run(5);
+    }
 }
 
 #[test]

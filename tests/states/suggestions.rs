@@ -94,7 +94,9 @@ pub(crate) fn commands_in(message: &str) -> impl Iterator<Item = &str> {
 /// Reduces a command to its subcommands and flags: `quicraft node --join HOST:PORT` has the form
 /// `node --join`.
 pub(crate) fn form(command: &str) -> String {
-    let groups = ["backup", "ca", "cert", "cluster", "lease", "log", "member", "snapshot", "token"];
+    let groups = [
+        "backup", "ca", "cert", "client", "cluster", "lease", "log", "member", "snapshot", "token",
+    ];
     let words: Vec<&str> = command.split(' ').skip(1).collect();
     let (names, arguments) =
         words.split_at(words.len().min(1 + groups.contains(&words[0]) as usize));

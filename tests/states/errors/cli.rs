@@ -58,7 +58,12 @@ async fn the_advice_of_client_commands_works() {
             .until_succeeds(0, &command.replace("NAME", "writer").replace("TIME", "1h"))
             .await;
     }
-    deployment.until_succeeds(0, "quicraft put key value --name writer").await;
+    let put = "quicraft put key value --name writer";
+    deployment.until_succeeds(0, put).await;
+    deployment.until_succeeds(0, "quicraft client grant writer --prefix other/").await;
+    let grant = deployment.until_suggested(0, put, "client grant --prefix").await;
+    deployment.until_succeeds(0, &grant.replace("NAME", "writer").replace("PREFIX", "k")).await;
+    deployment.until_succeeds(0, put).await;
 
     let refusal = web::get(deployment.http[0], "/api/v1/whoami").unwrap().body;
     deployment.until_succeeds(0, &suggested(&refusal, "ui")).await;

@@ -128,6 +128,7 @@ pub(crate) async fn move_leader(
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse> {
     call.confirm_auth().await?;
+    call.authorize(Verb::Manage)?;
     let service = call.service();
     if service.position().leader != Some(service.node_id()) {
         return Err(errors::NOT_LEADER.into());
