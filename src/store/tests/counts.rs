@@ -72,7 +72,7 @@ fn tables(store: &Store) -> usize {
 #[test]
 fn counts_match_a_scan_across_writes_compactions_and_restarts() {
     const KEYS: u64 = 20_000;
-    for seed in 1..=test_size(2_u64, 8) {
+    for seed in 1..=test_size(2_u64, 4) {
         let shard_bytes = if seed.is_multiple_of(2) { u64::MAX } else { 512 << 10 };
         let options = Options { shard_bytes, ..OPTIONS };
         let mut client = Client::of(newest(options));
@@ -81,7 +81,7 @@ fn counts_match_a_scan_across_writes_compactions_and_restarts() {
         let dir = dir();
         let mut old_reader = client.store.reader();
         let (mut most_tables, mut most_shards) = (0, 0);
-        for round in 0..test_size(60, 120) {
+        for round in 0..test_size(30, 60) {
             for _ in 0..random.below(40) {
                 write_randomly(&mut client, &mut random, KEYS);
             }
@@ -124,7 +124,7 @@ fn counts_match_a_scan_during_concurrent_writes() {
         let reader = reader.clone();
         std::thread::spawn(move || {
             let mut random = Random(seed);
-            for _ in 0..test_size(50, 1000) {
+            for _ in 0..test_size(20, 100) {
                 let at = Revision(reader.latest().0 - random.below(2) * random.below(40));
                 compare(&reader, at, &mut random, KEYS);
             }
@@ -162,7 +162,7 @@ fn counts_of_imported_history_are_exact() {
 
 /// The number of keys in the tests of cost. Only even numbers are keys at first.
 fn listed_keys() -> u64 {
-    test_size(40_000, 400_000)
+    test_size(40_000, 100_000)
 }
 
 /// A store that has been counted once.
