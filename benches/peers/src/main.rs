@@ -6,7 +6,8 @@
 //! server without TLS and with `appendfsync always`. All of them fsync every write before
 //! acknowledging it.
 //!
-//! The output is the source of the table in `docs/performance.md`.
+//! This program uses each system's client library, and saturates the servers. `src/bin/rates`
+//! measures the etcd API at lower request rates. Both print tables for `docs/performance.md`.
 
 mod footprint;
 mod joining;
@@ -41,7 +42,7 @@ struct Args {
     /// Path of the quicraft binary
     #[arg(long, default_value = "../../target/release/quicraft")]
     quicraft: PathBuf,
-    /// Path of the etcd 3.5 binary
+    /// Path of the etcd binary
     #[arg(long, default_value = "etcd")]
     etcd: PathBuf,
     /// Path of the redis-server binary
