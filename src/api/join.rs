@@ -64,7 +64,7 @@ async fn serve(
         |request: &Request| verify_signature(&request.public_key, &secret, &request.proof);
     let accepted = |mut attempt: Attempt, EnrollResponse { files, .. }: &EnrollResponse| {
         tracing::info!("accepted a join token: issued a certificate to {}", files.name);
-        attempt.identify(&files.name, None, false);
+        attempt.identify(Some(&files.name), None, false);
         attempt.finish(AuditResult::Ok, "");
     };
     let rejected = |mut attempt: Attempt, reason: &str| {

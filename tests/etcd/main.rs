@@ -8,6 +8,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
 mod authors;
+mod audit;
 mod blocking;
 mod browsers;
 mod confinement;

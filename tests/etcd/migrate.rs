@@ -245,6 +245,9 @@ async fn users_are_followed_and_keep_their_passwords() {
     let login = r#"name: "root" password: "secret""#;
     let response = call_when_available(target.etcd, "Auth/Authenticate", login).await;
     assert!(response.starts_with("AuthenticateResponse"), "{response}");
+    for action in ["migration.start", "migration.finish"] {
+        target.cluster.until_audited(serde_json::json!({"action": action, "result": "ok"})).await;
+    }
 }
 
 #[tokio::test]

@@ -233,6 +233,15 @@ async fn no_request_fails_during_certificate_renewal_and_ca_rotation() {
     assert!(native.as_ref().is_ok_and(|rounds| *rounds > 100), "{native:?}");
     assert!(etcd.as_ref().is_ok_and(|rounds| *rounds > 100), "{etcd:?}");
 
+    run_until(&site.admin, "quicraft audit", |table| {
+        let has = |action: &str, name: &str| {
+            table.lines().any(|it| it.contains(action) && it.contains(name))
+        };
+        ["ca.add", "ca.use", "ca.drop"].iter().all(|action| has(action, " n3 "))
+            && has("cert.renew", " app ")
+            && has("cert.renew", "node n2")
+    });
+
     let last = Credentials::load(&certs, "app").unwrap();
     assert_ne!(first.authorities(), last.authorities());
     for node in &site.nodes {

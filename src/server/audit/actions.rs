@@ -76,7 +76,7 @@ impl Action {
         }
     }
 
-    /// The action of a write that a native client has encoded; `None` for a write to keys or leases.
+    /// The action of a native client's write; `None` for a write to keys or leases.
     pub(crate) fn of_op(op: &Op<'_>) -> Option<Action> {
         match op {
             Op::Compact { revision } => Some(Action::compaction(revision)),

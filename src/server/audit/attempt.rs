@@ -48,8 +48,8 @@ impl Attempt {
     }
 
     /// Sets the sender's certificate name and etcd user.
-    pub fn identify(&mut self, client: &str, user: Option<&str>, is_privileged: bool) {
-        (self.actor.client, self.actor.user) = (Some(clean(client)), user.map(clean));
+    pub fn identify(&mut self, client: Option<&str>, user: Option<&str>, is_privileged: bool) {
+        (self.actor.client, self.actor.user) = (client.map(clean), user.map(clean));
         self.is_privileged = is_privileged;
     }
 
@@ -148,7 +148,7 @@ mod tests {
         let remote = Remote { port: AuditPort::Etcd, address: None };
         for (is_privileged, quota) in [(true, AuditQuota::Change), (false, AuditQuota::Rejection)] {
             let mut attempt = auditor.attempt(remote, Action::change("user.add", "ann"));
-            attempt.identify("app", None, is_privileged);
+            attempt.identify(Some("app"), None, is_privileged);
             drop(attempt);
             let found: Vec<_> =
                 auditor.take_batch().iter().map(|it| (it.result, it.quota)).collect();

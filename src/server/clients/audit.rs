@@ -46,7 +46,9 @@ impl Caller {
             Login::Exempt | Login::Anonymous => None,
         };
         let mut attempt = auditor.attempt(*remote, action);
-        attempt.identify(self.identity.name(), user, self.allows(&[Access::all(Verb::Join)]));
+        let name = Some(self.identity.name())
+            .filter(|name| client.issued_ms.is_some() || *name != "anybody");
+        attempt.identify(name, user, self.allows(&[Access::all(Verb::Join)]));
         attempt
     }
 
