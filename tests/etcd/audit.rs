@@ -138,6 +138,45 @@ async fn tokens_certificates_and_denials_are_audited_on_the_native_and_enrollmen
 }
 
 #[tokio::test]
+async fn the_denials_of_a_confined_client_are_audited_on_the_native_port_and_the_status_page() {
+    let http = free_address();
+    let cluster = Cluster::start_with(1, &format!("http_listen = \"{http}\"")).await;
+    for command in ["cert client app", "client grant app --prefix app/"] {
+        run(&cluster, command).await;
+    }
+    let lease = run(&cluster, "lease grant 1h").await;
+    run(&cluster, &format!("put secret planted-value --lease {}", lease.trim())).await;
+    // Only the leader knows the keys of a lease.
+    for command in ["get secret", "put secret x", &format!("lease revoke {}", lease.trim())] {
+        fails(&cluster, &format!("{command} --name app"), "denied").await;
+    }
+    fails(&cluster, "snapshot save all.snap --name app", "denied").await;
+    let link: Json = serde_json::from_str(&run(&cluster, "ui -o json --name app").await).unwrap();
+    let token = link["token"].as_str().unwrap();
+    for path in ["key?key=secret", "settings"] {
+        let request = format!(
+            "GET /api/v1/{path} HTTP/1.1\r\nhost: {http}\r\nauthorization: Bearer {token}\r\n"
+        );
+        assert_eq!(web::send_head(http, &request).unwrap().code, 403);
+    }
+
+    cluster
+        .until_audited(json!({"action": "client.grant", "client": "client", "result": "ok"}))
+        .await;
+    let read = ["read", "key secret", "denied"];
+    let native = [
+        read,
+        ["write", "key secret", "denied"],
+        ["snapshot.download", "", "denied"],
+        ["request", "", "denied"],
+    ];
+    expect(&cluster, &json!({"client": "app", "port": "native"}), &native).await;
+    let page = [read, ["status", "", "denied"]];
+    expect(&cluster, &json!({"client": "app", "port": "http"}), &page).await;
+    check_outputs(&cluster, &["planted", token]).await;
+}
+
+#[tokio::test]
 async fn maintenance_backups_and_the_status_page_are_audited_at_any_log_level() {
     let http = free_address();
     let settings = format!("http_listen = \"{http}\"\nlog_level = \"warn\"\nlog_format = \"json\"");

@@ -16,7 +16,7 @@ use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::handshake::{Hello, TailWith, VERSIONS, Versions};
 use crate::proto::limits::{KEY_BYTES_MAX, key_is_valid};
 use crate::quic::{self, FrameReader};
-use crate::raft::ChangeRefused;
+use crate::raft::{ChangeRefused, NodeId};
 use crate::server::{Awaited, ClusterView, Encoder, RequestBatch, Service, check_joining};
 use crate::task;
 
@@ -111,6 +111,9 @@ impl Dispatcher {
             // The batch needs no access check: each key was authorized when its get was added.
             self.requests.add(&stream.caller, &[], Request { responder, body: RequestBody::Read });
         }
+        if self.requests.denied > 0 {
+            stream.expect_denials(std::mem::take(&mut self.requests.denied));
+        }
         service.submit(&mut self.requests);
         if local.remaining() > 0 {
             local.charge(account);
@@ -179,16 +182,19 @@ impl Dispatcher {
                 check_manage(&manage, &caller.identity.who).map_err(|reason| invalid(&reason))?;
                 let is_join = matches!(manage, Manage::Add { .. });
                 let verb = if is_join { Verb::Join } else { Verb::Manage };
-                let responder = stream.mailbox.responder(number);
-                let (service, caller) = (Arc::clone(service), Arc::clone(caller));
-                task::spawn(async move {
-                    responder.respond(service.manage_audited(&caller, manage, verb).await);
-                });
+                task::spawn(run_manage(number, manage, verb, Arc::clone(stream)));
             }
             _ => return Err(invalid("not a request")),
         }
         Ok(())
     }
+}
+
+/// Changes the membership or transfers leadership, and sends the reply.
+async fn run_manage(number: u64, manage: Manage, verb: Verb, stream: Arc<Stream>) {
+    let managed = stream.service.manage_audited(&stream.caller, manage, verb).await;
+    let reply = managed.map_or_else(Reply::Refused, |NodeId(id)| Reply::Managed { id });
+    stream.finish(number, Op::Write, Some(reply));
 }
 
 /// Validates a get and adds it to the linearizable or the local batch.

@@ -24,7 +24,6 @@ use crate::proto::frame::FrameKind;
 use crate::proto::usage::Load;
 use crate::proto::{STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
 use crate::quic::{CLIENT_STREAMS_MAX, Connection, FrameWriter, IdMap, Progress, PushError};
-use crate::raft::NodeId;
 use crate::server::{Awaited, Caller, Service};
 
 /// The registry of all open streams on the native port.
@@ -55,6 +54,8 @@ pub(super) struct Stream {
 struct State {
     /// The number of requests that have not been replied to.
     pending: usize,
+    /// The number of denials in the mailbox that this node has decided, and so has audited.
+    audited_denials: usize,
     /// Whether the client will send no more requests on this stream.
     ending: bool,
     /// Whether the stream is reserved for a scan, a watch or a snapshot.
@@ -163,6 +164,22 @@ impl Stream {
     pub(super) fn add_pending(&self, requests: usize) {
         self.state.lock().pending += requests;
         self.caller.account.charge_requests(requests);
+    }
+
+    /// Notes that this node has denied requests whose responses go through the mailbox.
+    pub(super) fn expect_denials(&self, count: usize) {
+        self.state.lock().audited_denials += count;
+    }
+
+    /// Audits a denial from the mailbox, if it is the leader's.
+    fn on_denial(&self, role: &str) {
+        let mut state = self.state.lock();
+        if let Some(remaining) = state.audited_denials.checked_sub(1) {
+            state.audited_denials = remaining;
+        } else {
+            drop(state);
+            self.caller.record_leader_denial(role);
+        }
     }
 
     /// Queues a batch of gets until the node grants it a read view.
@@ -435,9 +452,7 @@ pub(super) async fn send_replies(stream: &Stream) {
 
 /// Sends the node's responses, and reads the values of gets that have been granted a read view.
 fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
-    let is_short = |(_, response): &&(u64, Response)| {
-        matches!(response, Response::Applied(_) | Response::Managed(_))
-    };
+    let is_short = |(_, response): &&(u64, Response)| matches!(response, Response::Applied(_));
     let count = mail.iter().filter(is_short).count();
     let requests = &stream.service.metrics.requests;
     if count > 0 {
@@ -445,10 +460,8 @@ fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
         // Ignore the error: the client has disconnected.
         let _ = stream.push(|buffer| {
             for (number, response) in &*mail {
-                match *response {
-                    Response::Applied(outcome) => reply(buffer, *number, &Reply::Outcome(outcome)),
-                    Response::Managed(NodeId(id)) => reply(buffer, *number, &Reply::Managed { id }),
-                    _ => {}
+                if let Response::Applied(outcome) = *response {
+                    reply(buffer, *number, &Reply::Outcome(outcome));
                 }
             }
         });
@@ -456,9 +469,10 @@ fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
     }
     for (number, response) in mail.drain(..) {
         match response {
-            Response::Applied(_) | Response::Managed(_) => {}
+            Response::Applied(_) => {}
             // These response types never arrive here: the requesting task awaits them directly.
             Response::Snapshot(_)
+            | Response::Managed(_)
             | Response::Fetched(_)
             | Response::Exported(_)
             | Response::Committed(_) => {}
@@ -476,10 +490,8 @@ fn respond(stream: &Stream, mail: &mut Vec<(u64, Response)>) {
                     stream.reject(gets, &refusal);
                 }
                 None => {
-                    // A denial by the caller's own permissions has been recorded already.
-                    if matches!(&refusal, Refusal::Denied { role } if role == Refusal::ROLE_REVOKED)
-                    {
-                        stream.caller.record_leader_denial(Refusal::ROLE_REVOKED);
+                    if let Refusal::Denied { role } = &refusal {
+                        stream.on_denial(role);
                     }
                     stream.finish(number, Op::Write, Some(Reply::Refused(refusal)));
                 }

@@ -67,12 +67,8 @@ impl Action {
             Verb::Write => Some(Action::denial("write", describe_range(&access.range))),
             Verb::Session => Some(Action::denial("write", "a session or lease")),
             Verb::List => Some(Action::denial("read", "a list of leases or keys")),
-            Verb::Status
-            | Verb::Monitor
-            | Verb::Snapshot
-            | Verb::Compact
-            | Verb::Join
-            | Verb::Manage => None,
+            Verb::Monitor => Some(Action::query("status")),
+            Verb::Status | Verb::Snapshot | Verb::Compact | Verb::Join | Verb::Manage => None,
         }
     }
 

@@ -101,11 +101,11 @@ impl Attempt {
         }
     }
 
-    /// Records the node's response to a write or a membership change.
-    pub fn finish_by(&mut self, response: &Response) {
+    /// Records the node's response to a write.
+    fn finish_by(&mut self, response: &Response) {
         match response {
             Response::Refused(refusal) => self.finish_unless_retried(Some(refusal)),
-            Response::Applied(Outcome::Done) | Response::Managed(_) => self.finish_with(None),
+            Response::Applied(Outcome::Done) => self.finish_with(None),
             Response::Applied(Outcome::Compacted { oldest }) => {
                 self.finish_with(Some(&Refusal::Compacted { oldest: *oldest }));
             }

@@ -18,8 +18,9 @@ use crate::proto::audit::{AuditPage, AuditQuery, AuditQuota, AuditRecord, AuditR
 use crate::proto::certificates::token_id;
 use crate::proto::client::{Consistency, Manage, Refusal};
 use crate::proto::command::{Command, Op, Outcome};
-use crate::proto::users::{Login, UsersOp};
+use crate::proto::users::UsersOp;
 use crate::proto::{self, level};
+use crate::raft::NodeId;
 use crate::server::audit::actions::grantee;
 use crate::server::{Action, Attempt, Remote};
 use crate::store::Recovery;
@@ -41,14 +42,9 @@ impl Caller {
     pub fn attempt(&self, action: Action) -> Attempt {
         let Some((auditor, remote)) = &self.source else { return Attempt::unaudited(action) };
         let client = self.client();
-        let user = match &client.login {
-            Login::User { name, .. } => Some(name.as_str()),
-            Login::Exempt | Login::Anonymous => None,
-        };
+        let author = client.author();
         let mut attempt = auditor.attempt(*remote, action);
-        let name = Some(self.identity.name())
-            .filter(|name| client.issued_ms.is_some() || *name != "anybody");
-        attempt.identify(name, user, self.allows(&[Access::all(Verb::Join)]));
+        attempt.identify(author.client(), author.user(), self.allows(&[Access::all(Verb::Join)]));
         attempt
     }
 
@@ -105,15 +101,27 @@ impl Service {
     }
 
     /// Handles and audits a native client's membership change or leadership transfer.
-    pub async fn manage_audited(&self, caller: &Caller, manage: Manage, verb: Verb) -> Response {
+    ///
+    /// # Errors
+    /// The refusal, if the request is rejected or this node is not the leader.
+    pub async fn manage_audited(
+        &self,
+        caller: &Caller,
+        manage: Manage,
+        verb: Verb,
+    ) -> Result<NodeId, Refusal> {
         let mut attempt = caller.attempt(Action::of_manage(&manage, &self.members()));
         if self.position().leader == Some(self.node_id()) {
             self.audit_own_removal(caller, &manage).await;
         }
         let body = RequestBody::Manage { manage, client: Some(caller.client()) };
-        let response = self.request(caller, &[Access::all(verb)], body).await;
-        attempt.finish_by(&response);
-        response
+        let managed = match self.request(caller, &[Access::all(verb)], body).await {
+            Response::Managed(id) => Ok(id),
+            Response::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::Unknown),
+        };
+        attempt.finish_unless_retried(managed.as_ref().err());
+        managed
     }
 
     /// If `manage` removes this node, replicates a record of the request while that is possible.

@@ -210,6 +210,8 @@ pub enum Encoder {
 pub struct RequestBatch {
     pub(super) requests: Vec<Request>,
     pub(super) bytes: usize,
+    /// The number of requests that were denied instead of being added.
+    pub denied: usize,
 }
 
 impl RequestBatch {
@@ -252,7 +254,10 @@ impl RequestBatch {
                 self.bytes += bytes + REQUEST_OVERHEAD_BYTES;
                 self.requests.push(request);
             }
-            Err(refusal) => request.responder.refuse(refusal),
+            Err(refusal) => {
+                self.denied += usize::from(matches!(refusal, Refusal::Denied { .. }));
+                request.responder.refuse(refusal);
+            }
         }
     }
 }

@@ -173,7 +173,6 @@ impl Service {
         let mut batch = RequestBatch::default();
         let (responder, response) = Responder::oneshot();
         add(&mut batch, responder);
-        let is_authorized = !batch.requests.is_empty();
         if self.inbox.gather(&mut batch.requests, batch.bytes) {
             let guard = FlushGuard(&self.inbox);
             for _ in 0..YIELDS {
@@ -183,7 +182,7 @@ impl Service {
         }
         let response = response.await.unwrap_or(Response::Refused(Refusal::Unknown));
         if let Response::Refused(Refusal::Denied { role }) = &response
-            && is_authorized
+            && batch.denied == 0
         {
             caller.record_leader_denial(role);
         }
