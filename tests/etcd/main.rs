@@ -7,8 +7,8 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
-mod authors;
 mod audit;
+mod authors;
 mod blocking;
 mod browsers;
 mod confinement;
