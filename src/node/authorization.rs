@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use super::Node;
 use super::lease_access::attachments;
-use crate::auth::{self, Access, Permissions};
+use crate::auth::{self, Access, Permissions, Verb};
 use crate::proto::access::Scope;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Level, Op, Principal, decode_entry};
@@ -75,9 +75,13 @@ impl ClientIdentity {
             // An older follower does not say on which port the request arrived.
             _ if matches!(self.origin, Origin::Legacy(_)) => Scope::Granted,
             Login::Exempt if self.issued_ms.is_none() => Scope::Exempt,
-            Login::Exempt if !self.uri.ends_with("?role=admin") => Scope::Any,
+            Login::Exempt if !self.is_admin() => Scope::Any,
             Login::Exempt | Login::Anonymous | Login::User { .. } => Scope::Granted,
         }
+    }
+
+    fn is_admin(&self) -> bool {
+        self.uri.ends_with("?role=admin")
     }
 
     fn is_revoked_by(&self, before_ms: u64) -> bool {
@@ -340,6 +344,16 @@ impl Node {
             return if has_all { Ok(()) } else { Err(Refusal::BUSY) };
         }
         if users.is_enabled { authorize_login(users, &client.login, accesses) } else { Ok(()) }
+    }
+
+    /// Authorizes an action outside the log: the client must not be revoked, and an administrator
+    /// must not be confined.
+    ///
+    /// # Errors
+    /// As [`Node::authorize`].
+    pub(super) fn confirm_access(&mut self, client: &ClientIdentity) -> Result<(), Refusal> {
+        let manages = client.is_admin().then_some(Access::all(Verb::Manage));
+        self.authorize(client, || manages.into_iter().collect())
     }
 
     /// The key ranges of the client and of its etcd user, or `None` if neither is restricted. The

@@ -131,7 +131,7 @@ impl Node {
                     let principal = client.and_then(|client| self.restricted_principal(&client));
                     self.handle_lease_request(responder, request, principal.as_ref());
                 }
-                ReadKind::Authorize(client) => match self.authorize(&client, Vec::new) {
+                ReadKind::Authorize(client) => match self.confirm_access(&client) {
                     Ok(()) => responder.respond(Response::Applied(Outcome::Done)),
                     Err(refusal) => responder.refuse(refusal),
                 },

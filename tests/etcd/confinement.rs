@@ -120,16 +120,16 @@ impl Fixture {
         Connection::from_stream(tls(&self.cluster, self.etcd, name, "h2").await).await
     }
 
-    /// Sends an HTTP/1 request to the etcd port as `app`. Returns the response up to the end of its
-    /// first JSON message.
-    async fn post(&self, path: &str, headers: &str, body: &str) -> String {
+    /// Sends an HTTP/1 request to the etcd port as `app`. `line` has the method and the path.
+    /// Returns the response up to the end of its first JSON message.
+    async fn http(&self, line: &str, headers: &str, body: &str) -> String {
         let request = format!(
-            "POST /v3/{path} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\
+            "{line} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\
              content-length: {}\r\n\r\n{body}",
             self.etcd,
             body.len()
         );
-        until(path, async || {
+        until(line, async || {
             let mut stream = tls(&self.cluster, self.etcd, "app", "http/1.1").await;
             stream.write_all(request.as_bytes()).await.unwrap();
             let mut response = Vec::new();

@@ -188,6 +188,9 @@ fn a_confinement_takes_effect_when_it_is_appended() {
         assert_eq!(cluster.put_as(leader, client), denied(Refusal::ROLE_CONFINED));
     }
     assert!(is_applied(&cluster.put_as(leader, internal)), "a node's own write");
+    let admin = ClientIdentity { uri: "quicraft://c/client/ann?role=admin".into(), ..ann(0) };
+    let confirmation = cluster.send(leader, RequestBody::Authorize(Arc::new(admin)));
+    assert_eq!(cluster.wait(leader, confirmation), denied(Refusal::ROLE_CONFINED));
     cluster.change(leader, confine_ann(AccessChange::Grant, b"k"));
     assert!(is_applied(&cluster.put_as(leader, ann(0))));
     cluster.send_change(leader, UsersOp::DeleteUser { name: "ann".to_owned() });

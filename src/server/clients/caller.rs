@@ -129,17 +129,19 @@ impl Caller {
     #[inline]
     fn check(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
         let denied = |auth::Denied { role }| Refusal::Denied { role: role.to_owned() };
-        let within =
-            |ranges| auth::Principal { confinement: Some(ranges), ..self.principal.clone() };
         match self.confinement.ranges() {
             Ranges::All => authorize(&self.principal, accesses).map_err(denied),
-            Ranges::Only(ranges) => authorize(&within(ranges), accesses).map_err(denied),
-            Ranges::Unknown => match authorize(&within(Arc::default()), accesses) {
-                Err(_) if self.confinement.rules.may_be_stale() => {
-                    Err(Refusal::NotLeader { leader: None })
-                }
-                authorized => authorized.map_err(denied),
-            },
+            Ranges::Only(ranges) => {
+                let within =
+                    auth::Principal { confinement: Some(ranges), ..self.principal.clone() };
+                authorize(&within, accesses).map_err(denied)
+            }
+            // Not even leases are left to the leader, which after a restore has no record either.
+            Ranges::Unknown if accesses.iter().all(|access| access.verb == Verb::Status) => Ok(()),
+            Ranges::Unknown if self.confinement.rules.may_be_stale() => {
+                Err(Refusal::NotLeader { leader: None })
+            }
+            Ranges::Unknown => Err(denied(auth::Denied { role: Refusal::ROLE_CONFINED })),
         }
     }
 

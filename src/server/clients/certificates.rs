@@ -29,9 +29,21 @@ impl Service {
     /// that does not go through the log, because this node may not have applied the revocation.
     ///
     /// # Errors
-    /// [`Refusal::Denied`] if the caller is revoked, or another refusal if there is no quorum.
+    /// [`Refusal::Denied`] if the caller is revoked or a confined administrator, or another refusal
+    /// if there is no quorum.
     pub async fn confirm_access(&self, caller: &Caller) -> Result<(), Refusal> {
         self.confirm_access_until(caller, Instant::now() + TIMEOUT).await
+    }
+
+    /// Like [`Service::confirm_access`], for an action that a confined client may perform.
+    ///
+    /// # Errors
+    /// [`Refusal::Denied`] if the caller is revoked, or another refusal if there is no quorum.
+    pub async fn confirm_certificate(&self, caller: &Caller) -> Result<(), Refusal> {
+        match self.confirm_access(caller).await {
+            Err(Refusal::Denied { role }) if role == Refusal::ROLE_CONFINED => Ok(()),
+            confirmed => confirmed,
+        }
     }
 
     /// Like [`Service::confirm_access`], for diagnostics, which must also work without a quorum.
@@ -112,7 +124,7 @@ impl Service {
         // Take the issue time first, so that a concurrent revocation covers the new certificate.
         let issued_at = SystemTime::now().max(presented.issued_at());
         let confined_at = presented.confined_at();
-        self.confirm_access(caller).await?;
+        self.confirm_certificate(caller).await?;
         let service = Arc::clone(self);
         let who = caller.identity.who.clone();
         let new = task::spawn_blocking(move || {

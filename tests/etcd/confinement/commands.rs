@@ -18,6 +18,7 @@ async fn ordinary_commands_work_within_the_prefix() {
         "put in/c value --ttl 1m",
         "scan --prefix in/ --count",
         "history in/b",
+        "du in/",
         "lock in/lock -- true",
         "elect in/election me -- true",
         "del in/b",
@@ -37,6 +38,7 @@ async fn ordinary_commands_work_within_the_prefix() {
         "export",
         "watch out/secret",
         "history out/secret",
+        "du",
         "undelete --prefix out/ --at 2 --yes",
         "lock out/lock -- true",
         "lease revoke 1",
@@ -45,7 +47,11 @@ async fn ordinary_commands_work_within_the_prefix() {
     ] {
         fails(&cluster, "app", line, "confined to other keys");
     }
-    fails(&cluster, "app", "client reset app", DENIED);
+    for line in ["client reset app", "client list", "audit", "top"] {
+        fails(&cluster, "app", line, DENIED);
+    }
+    succeeds(&cluster, "app", "cert renew");
+    assert!(succeeds(&cluster, "client", "client list").contains("readwrite in/*, read shared/*"));
 }
 
 #[tokio::test]

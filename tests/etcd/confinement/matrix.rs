@@ -371,7 +371,7 @@ async fn check_etcd(fixture: &Fixture, mode: Mode) {
             let text = request.strip_prefix("1 ").unwrap_or(request);
             let message = DynamicMessage::parse_text_format(input, text).unwrap();
             let body = serde_json::to_string(&message).unwrap();
-            responses.push(fixture.post(path, &headers, &body).await);
+            responses.push(fixture.http(&format!("POST /v3/{path}"), &headers, &body).await);
         }
         for response in responses {
             let is_expected = match result {
@@ -390,6 +390,8 @@ async fn check_etcd(fixture: &Fixture, mode: Mode) {
     }
     let status = call(&mut grpc, "Maintenance/Status", "").await;
     assert!(mode == Mode::EtcdUser || status.contains("dbSize:1,"), "{status}");
+    let metrics = fixture.http("GET /metrics", "", "").await;
+    assert!(mode == Mode::EtcdUser || metrics.starts_with("HTTP/1.1 403"), "{metrics}");
 }
 
 /// Requests every endpoint of the status page, for keys outside and for all keys.

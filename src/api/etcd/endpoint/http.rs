@@ -26,6 +26,10 @@ pub(crate) async fn respond(call: Call, request: Request<Body>) -> Response<Body
     }
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     match request.uri().path() {
+        // The metrics count all keys.
+        path if path.starts_with("/metrics") && call.caller.is_confined() => {
+            full(StatusCode::FORBIDDEN, "text/plain", "permission denied\n").map(Body::new)
+        }
         "/metrics" if is_read && plain::may_scrape(&call.shared.site, &request) => {
             let page = metrics::of_etcd(call.service()).render(None);
             full(StatusCode::OK, page.content_type, page.text).map(Body::new)

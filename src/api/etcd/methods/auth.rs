@@ -58,7 +58,7 @@ pub(crate) async fn authenticate(
     }
     // The frontend writes the token, so the leader does not see the client's certificate then.
     let certified = call.caller.on_behalf_of(Login::Exempt, None);
-    call.service().confirm_access(&certified).await.map_err(errors::of_read)?;
+    call.service().confirm_certificate(&certified).await.map_err(errors::of_read)?;
     let token = tokens::generate()?;
     let digest = token_digest(&token);
     let users =
