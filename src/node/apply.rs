@@ -1,17 +1,12 @@
-//! Applies committed entries to the store at the end of each event-loop iteration, persists the
-//! commit index lazily, and sends the commit index to idle followers.
-//!
-//! A node that restarts without a quorum applies only the entries that it knows to be committed, so
-//! the WAL must record the commit index soon even if nothing else is written. This never causes an
-//! fsync: the index is written with other records or as an unsynced hint, at most once per tick.
+//! Applies committed entries to the store at the end of each event-loop iteration.
 
 use super::{Node, Output, Response};
 use crate::proto::author::EntryStamp;
 use crate::proto::command::{Command, Level, Outcome, Principal, decode_stamped_entry};
 use crate::proto::level::Levels;
 use crate::proto::peer::StateHash;
-use crate::raft::{EntryKind, Event, Index, RoleKind};
-use crate::wal::{Batch, EntryMeta, Ordinal, Record};
+use crate::raft::{EntryKind, Index, RoleKind};
+use crate::wal::{Batch, EntryMeta};
 
 pub(super) enum DecodedEntry<'a> {
     /// A command, with the principal that submitted it and its stamp.
@@ -30,24 +25,6 @@ impl<'a> DecodedEntry<'a> {
             DecodedEntry::Command(_, command, _) => Some(command),
             DecodedEntry::Nothing | DecodedEntry::Raised(_) | DecodedEntry::Unknown => None,
         }
-    }
-}
-
-/// The commit indexes that were last persisted and broadcast.
-#[derive(Debug, Default)]
-pub(super) struct CommitMarks {
-    /// The commit index last written to the WAL.
-    log: Index,
-    /// The commit index last broadcast to idle followers.
-    followers: Index,
-    /// Whether a tick has passed since the commit index was last written to the WAL.
-    is_due: bool,
-}
-
-impl CommitMarks {
-    /// Starts from the commit index recovered from the WAL.
-    pub(super) fn recovered(commit_index: Index) -> CommitMarks {
-        CommitMarks { log: commit_index, ..CommitMarks::default() }
     }
 }
 
@@ -128,37 +105,6 @@ impl Node {
             self.growth.remove(proposal.growth);
             self.outcomes.applied += 1;
             proposal.responder.respond(Response::Applied(outcome));
-        }
-    }
-
-    /// Persists and broadcasts the commit index if due. `has_ticked`: a timer tick just elapsed.
-    pub(super) fn publish_commit_index(&mut self, has_ticked: bool, output: &mut Output) {
-        let committed = self.raft.hard_state().commit_index;
-        self.commit_marks.is_due |= has_ticked;
-        if self.commit_marks.is_due && committed > self.commit_marks.log {
-            self.commit_marks.is_due = false;
-            self.save_commit_hint();
-        }
-        // Broadcast only when idle: `AppendEntries` messages already carry the commit index.
-        let is_quiet = has_ticked && committed == self.raft.last_index();
-        let is_leader = self.raft.role() == RoleKind::Leader;
-        if is_leader && is_quiet && committed > self.commit_marks.followers {
-            self.commit_marks.followers = committed;
-            self.step(Event::BroadcastCommit, None, output);
-        }
-    }
-
-    /// The final WAL records to write at shutdown.
-    pub fn last_records(&mut self) -> Vec<(Ordinal, Record)> {
-        self.save_commit_hint();
-        self.log.take_pending()
-    }
-
-    fn save_commit_hint(&mut self) {
-        let committed = self.raft.hard_state().commit_index;
-        if committed > self.commit_marks.log {
-            self.commit_marks.log = committed;
-            self.log.save_commit_hint(committed);
         }
     }
 }

@@ -22,6 +22,9 @@ use crate::wal::{Batch, Ordinal, Persisted, Record};
 pub struct Input {
     /// Timer ticks since the previous event-loop iteration.
     pub ticks: u32,
+    /// How many of `ticks` passed while nothing was due. They count as earlier than all other
+    /// input, so they never shorten a timeout that a message restarts.
+    pub idle_ticks: u32,
     /// The wall clock in Unix milliseconds, from which the leader advances the replicated clock.
     pub now_ms: u64,
     /// A monotonic clock in milliseconds that keeps running during suspend. It is read after all
@@ -65,6 +68,8 @@ pub struct Input {
     pub transfer: bool,
     /// Whether a client has read from the store without going through the event loop.
     pub was_read: bool,
+    /// Whether a client is watching keys on this node.
+    pub has_watchers: bool,
 }
 
 /// An event on an incoming peer connection, or on the one that stands for this node itself.

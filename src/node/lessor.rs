@@ -164,6 +164,13 @@ impl Lessor {
         self.checks.first().is_some_and(|&(at_ms, _)| at_ms <= self.now_ms)
     }
 
+    /// Ticks until [`Lessor::is_due`]; `None` if no lease is tracked.
+    pub(super) fn ticks_until_due(&self) -> Option<u32> {
+        let &(at_ms, _) = self.checks.first()?;
+        let ticks = at_ms.saturating_sub(self.now_ms).div_ceil(crate::raft::TICK_MS);
+        Some(u32::try_from(ticks).unwrap_or(u32::MAX))
+    }
+
     /// The due expiry and TTL checkpoint commands; pass each to [`Lessor::proposed`]. IDs in
     /// `granted` are being granted again and are deferred, so that the new lease is not affected.
     pub(super) fn due(

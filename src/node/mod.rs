@@ -20,6 +20,7 @@ mod archive;
 mod authorization;
 mod checkpoints;
 mod cluster_limits;
+mod commit_index;
 mod disk_space;
 mod divergence;
 mod error;
@@ -81,10 +82,10 @@ use crate::raft::{
 use crate::store::{Reader, Store};
 use crate::wal::{self, Batch, BatchBuilder, DiskSpace, Entry, Log, Ordinal};
 use addresses::Announcements;
-use apply::CommitMarks;
 use authorization::Restrictions;
 use checkpoints::Snapshots;
 use cluster_limits::ClusterLimits;
+use commit_index::{CommitDemand, CommitHints};
 use disk_space::DiskUsage;
 use divergence::StateComparison;
 use lessor::Lessor;
@@ -129,7 +130,8 @@ pub struct Node {
     archive_hold: ArchiveHold,
     outcomes: Outcomes,
     leader_transfer: LeaderTransfer,
-    commit_marks: CommitMarks,
+    commit_hints: CommitHints,
+    commit_demand: CommitDemand,
 }
 
 impl Node {
@@ -138,6 +140,11 @@ impl Node {
         self.raft.set_now(input.clock_ms);
         self.log_time.set_now(input.clock_ms);
         self.lessor.set_now(input.clock_ms);
+        self.commit_demand.advance(input);
+        let idle_ticks = std::mem::take(&mut input.idle_ticks);
+        for _ in 0..idle_ticks {
+            self.step(Event::Tick, None, output);
+        }
         for persisted in input.persisted.drain(..) {
             self.on_persisted(persisted, output);
         }
@@ -154,20 +161,7 @@ impl Node {
                 self.leader_transfer.transferee_term = self.term();
             }
         }
-        for (from, peer_hash) in input.state_hashes.drain(..) {
-            let members = self.raft.membership();
-            let found = self.comparison.on_peer_hash(from, peer_hash, self.raft.id(), members);
-            output.divergences.extend(found);
-        }
-        for (connection, event) in input.addresses.drain(..) {
-            self.announcements.on_event(connection, event);
-        }
-        for members in input.reported.drain(..) {
-            self.step(Event::MembershipReported(members), None, output);
-        }
-        for peer in input.unreachable.drain(..) {
-            self.step(Event::Unreachable(peer), None, output);
-        }
+        self.take_peer_events(input, output);
         for (to, sent) in input.snapshots_sent.drain(..) {
             let index = self.snapshots.on_sent(sent);
             self.step(Event::SnapshotSent { to, index }, None, output);
@@ -184,7 +178,7 @@ impl Node {
         if std::mem::take(&mut input.was_read) {
             self.snapshots.on_read();
         }
-        for _ in 0..ticks {
+        for _ in idle_ticks..ticks {
             self.step(Event::Tick, None, output);
         }
         if ticks > 0 {
@@ -195,8 +189,36 @@ impl Node {
             self.step(Event::Transfer(None), None, output);
         }
         self.take_requests(input, output);
-        self.publish_commit_index(ticks > 0, output);
         output.log_work.extend(self.log.take_pending());
+        self.publish_commit_index(ticks, output);
+        output.log_work.extend(self.log.take_pending());
+    }
+
+    /// Handles what the connections to peers report besides Raft messages.
+    fn take_peer_events(&mut self, input: &mut Input, output: &mut Output) {
+        for (from, peer_hash) in input.state_hashes.drain(..) {
+            let members = self.raft.membership();
+            let found = self.comparison.on_peer_hash(from, peer_hash, self.raft.id(), members);
+            output.divergences.extend(found);
+        }
+        for (connection, event) in input.addresses.drain(..) {
+            self.announcements.on_event(connection, event);
+        }
+        for members in input.reported.drain(..) {
+            self.step(Event::MembershipReported(members), None, output);
+        }
+        for peer in input.unreachable.drain(..) {
+            self.step(Event::Unreachable(peer), None, output);
+        }
+    }
+
+    /// The number of ticks after which the node needs a turn even without input; at least 1. The
+    /// earlier ticks need none of their own: see [`Input::idle_ticks`].
+    pub fn ticks_until_due(&self) -> u32 {
+        let is_applying = self.store.applied_index() < self.raft.hard_state().commit_index;
+        let limit = if is_applying { 1 } else { SLEEP_TICKS_MAX };
+        let others = [self.ticks_until_hint(false), self.lessor.ticks_until_due()];
+        others.into_iter().flatten().fold(self.raft.ticks_until_due(), u32::min).clamp(1, limit)
     }
 
     /// The second half of an event-loop iteration: applies committed entries and sends responses.
@@ -420,3 +442,6 @@ fn fetch(log: &Log, want: &FetchEntries) -> Option<Batch> {
     }
     Some(builder.finish())
 }
+
+/// The longest time without a turn, which bounds the delay of all work that has no exact deadline.
+const SLEEP_TICKS_MAX: u32 = 15;

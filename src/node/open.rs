@@ -32,7 +32,7 @@ use super::layout::snapshots_dir;
 use super::reads::Reads;
 use super::recorded::{self, Recorded};
 use super::{
-    CommitMarks, Growth, LeaderTransfer, Lessor, LogTime, Node, Outcomes, Promise, Settings,
+    CommitHints, Growth, LeaderTransfer, Lessor, LogTime, Node, Outcomes, Promise, Settings,
     SnapshotAt, Snapshots, wire,
 };
 use crate::disk::Disk;
@@ -310,7 +310,8 @@ fn assemble(
     Node {
         settings,
         recorded_changes: raft.membership_changes(),
-        commit_marks: CommitMarks::recovered(raft.hard_state().commit_index),
+        commit_demand: Default::default(),
+        commit_hints: CommitHints::recovered(raft.hard_state().commit_index),
         raft,
         log,
         log_time: LogTime::opened(store.time_ms()),

@@ -20,7 +20,7 @@ use crate::proto;
 use crate::store;
 use crate::store::snapshot::{self, SnapshotMeta};
 use crate::store::{CatchUp, CompactedShards, Pace, UnusedArena};
-use crate::wal::{self, Ordinal, Persisted, Record, Writer};
+use crate::wal::{self, DiskSpace, Ordinal, Persisted, Record, Writer};
 
 /// Nanoseconds since boot, including time in suspend. Used for leases and for request latencies.
 pub fn clock_ns() -> u64 {
@@ -44,6 +44,8 @@ pub struct Reports {
     pub checkpoints: Vec<Option<SnapshotAt>>,
     /// A fatal WAL error, after which nothing may be acknowledged.
     pub failure: Option<wal::Error>,
+    /// Whether the sync thread sends no notification for `persisted`; see [`Threads::await_sync`].
+    pub is_sync_silent: bool,
 }
 
 /// Work for the checkpoint thread.
@@ -173,6 +175,14 @@ impl Threads {
         }
     }
 
+    /// Sets whether a completed fsync needs a turn of its own, until the next
+    /// [`Threads::take_reports`]. Returns true if it does and one has completed already.
+    pub fn await_sync(&self, is_awaited: bool) -> bool {
+        let mut reports = self.reports.lock();
+        reports.is_sync_silent = !is_awaited;
+        is_awaited && reports.persisted_ns != 0
+    }
+
     /// The reports since the last call.
     pub fn take_reports(&self) -> Reports {
         std::mem::take(&mut self.reports.lock())
@@ -204,8 +214,15 @@ fn run_sync(
     notifier: &Notifier,
     counts: &WalMetrics,
 ) {
-    while let Some(work) = queue.take(IDLE) {
+    let mut idle_rounds = 0;
+    let mut is_disk_full = false;
+    loop {
+        let is_settled = idle_rounds >= IDLE_ROUNDS && !is_disk_full;
+        let Some(work) = queue.take(if is_settled { IDLE * IDLE_ROUNDS } else { IDLE }) else {
+            break;
+        };
         let has_work = !work.is_empty();
+        idle_rounds = if has_work { 0 } else { IDLE_ROUNDS.min(idle_rounds + 1) };
         let started_ns = clock_ns();
         // No request waits for a commit index record, so it needs no notification.
         let is_commit_record =
@@ -221,12 +238,16 @@ fn run_sync(
         }
         match result {
             Ok(Some(persisted)) => {
+                is_disk_full = persisted.space != DiskSpace::Available;
                 let mut reports = reports.lock();
                 reports.persisted.push(persisted);
                 if is_commit_only {
                     continue;
                 }
                 reports.persisted_ns = ended_ns;
+                if reports.is_sync_silent && has_work {
+                    continue;
+                }
             }
             Ok(None) => continue,
             Err(error) => {
@@ -370,6 +391,8 @@ pub fn write(
 
 /// The idle time after which the WAL's durable position is recorded in `wal.mark`.
 const IDLE: Duration = Duration::from_millis(100);
+/// After this many idle rounds, a WAL with enough disk space is checked this much less often.
+const IDLE_ROUNDS: u32 = 10;
 /// The newest snapshot may be corrupt, so the previous one and the log after it are kept.
 const SNAPSHOTS_KEPT: usize = 2;
 /// The checkpoint thread has a lower priority than all others, but must not starve because it frees

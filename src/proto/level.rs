@@ -43,6 +43,8 @@ pub const CONFINEMENT: Level = Level(9);
 pub const AUDIT: Level = Level(9);
 /// The first level at which log entries and snapshots record the author and time of each revision.
 pub const AUTHORS: Level = Level(9);
+/// The first level at which a follower tells the leader whether it wants commit notices.
+pub const COMMIT_NOTICES: Level = Level(9);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]

@@ -11,12 +11,16 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+#[cfg(not(feature = "server"))]
+use quinn::TokioRuntime as EndpointRuntime;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{Connection, ConnectionError, Endpoint, Incoming, Runtime, TokioRuntime};
+use quinn::{Connection, ConnectionError, Endpoint, Incoming, Runtime};
 use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
 use super::rate_limit::RateLimit;
+#[cfg(feature = "server")]
+use super::runtime::EndpointRuntime;
 use super::{Error, PortKind, explain, transport};
 use crate::pki::{Certificate, Credentials, Identity, node_dns_name};
 use crate::tls;
@@ -170,7 +174,7 @@ pub(super) fn open(
 ) -> Result<Endpoint, Error> {
     let socket = transport::bind(addr, server.is_some())?;
     let config = transport::endpoint(secret.as_ref())?;
-    let runtime = Arc::new(TokioRuntime);
+    let runtime = Arc::new(EndpointRuntime);
     let failed = |source| Error::Bind { addr, source };
     let mut socket = runtime.wrap_udp_socket(socket).map_err(failed)?;
     if let Some(secret) = &secret {

@@ -27,6 +27,8 @@ mod partial_frames;
 mod rate_limit;
 mod reader;
 mod resolve;
+#[cfg(feature = "server")]
+mod runtime;
 #[cfg(test)]
 #[cfg(feature = "server")]
 mod tests;

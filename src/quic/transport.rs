@@ -7,11 +7,14 @@ use std::time::Duration;
 
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign};
 use quinn::congestion::CubicConfig;
-use quinn::{Connection, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{
+    AckFrequencyConfig, Connection, EndpointConfig, IdleTimeout, MtuDiscoveryConfig,
+    TransportConfig, VarInt,
+};
 use quinn_proto::HashedConnectionIdGenerator;
 use socket2::{Domain, Protocol, Socket, Type};
 
-use super::congestion::{Bounded, CEILING_BYTES_MAX};
+use super::congestion::{Bounded, CEILING_BYTES_MAX, FLOOR_BYTES};
 use super::{Error, PortKind};
 
 /// The datagram size that every path must support (RFC 9000, 14.1).
@@ -43,8 +46,15 @@ pub const CLIENT_STREAMS_MAX: u32 = 32;
 /// The maximum bidirectional streams per peer, which carry snapshots and forwarded writes.
 const PEER_BIDI_STREAMS_MAX: u32 = 32;
 const PEER_UNI_STREAMS_MAX: u32 = 16;
+/// The packets that a peer may leave unacknowledged for up to 25 ms. Most peer traffic flows in one
+/// direction of a connection, so each acknowledgment is a datagram that wakes the sender.
+const PEER_UNACKED_PACKETS: u32 = 8;
+/// Longer than the interval of the nodes' resource reports, which therefore replace the pings.
+const PEER_KEEP_ALIVE: Duration = Duration::from_millis(900);
 
 const _: () = assert!(MTU_BYTES_MAX <= 6550);
+// A sender must never wait for a delayed acknowledgment.
+const _: () = assert!(2 * (PEER_UNACKED_PACKETS as u64 + 1) * MTU_BYTES_MAX as u64 <= FLOOR_BYTES);
 
 /// The transport configuration of a connection to or from a port of this kind.
 pub(super) fn transport(kind: PortKind, is_dialler: bool) -> Arc<TransportConfig> {
@@ -58,7 +68,12 @@ pub(super) fn transport(kind: PortKind, is_dialler: bool) -> Arc<TransportConfig
     match kind {
         PortKind::Peer => {
             let window = if is_dialler { PEER_WINDOW_BYTES } else { UNKNOWN_PEER_WINDOW_BYTES };
+            let mut acks = AckFrequencyConfig::default();
+            acks.ack_eliciting_threshold(VarInt::from_u32(PEER_UNACKED_PACKETS));
+            // A gap is still reported at once, so that a lost packet is soon retransmitted.
+            acks.reordering_threshold(VarInt::from_u32(1));
             config
+                .ack_frequency_config(Some(acks))
                 .congestion_controller_factory(Arc::new(Bounded::new()))
                 .stream_receive_window(VarInt::from_u32(PEER_STREAM_WINDOW_BYTES))
                 .receive_window(VarInt::from_u32(window))
@@ -67,7 +82,7 @@ pub(super) fn transport(kind: PortKind, is_dialler: bool) -> Arc<TransportConfig
                 .max_concurrent_uni_streams(VarInt::from_u32(PEER_UNI_STREAMS_MAX))
                 .initial_rtt(Duration::from_millis(10))
                 .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(3000))))
-                .keep_alive_interval(Some(Duration::from_millis(500)));
+                .keep_alive_interval(Some(PEER_KEEP_ALIVE));
         }
         PortKind::Client => {
             // A server never opens streams to a client.

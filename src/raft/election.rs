@@ -191,6 +191,7 @@ impl Raft {
             reads: ReadIndexState::default(),
             noop_index,
             heartbeat_elapsed: 0,
+            commits: super::WriteStreak::default(),
             window_round: 0,
             window_index: noop_index,
             transfer: None,

@@ -61,9 +61,11 @@ pub enum Body {
     },
     /// Asserts leadership (Raft 5.2). The responses confirm it for reads (thesis 6.4).
     Heartbeat {
-        /// The commit index, capped at the follower's match index.
+        /// The commit index, capped at the follower's match index, or in a commit notice at the
+        /// last entry that the follower was sent.
         commit_index: Index,
-        /// The sequence number of the heartbeat round within this term.
+        /// The sequence number of the heartbeat round within this term, or
+        /// [`super::NOTICE_ROUND`].
         round: u64,
     },
     HeartbeatReply {
@@ -100,6 +102,8 @@ pub enum Body {
     },
     /// The response to [`Body::Rejoin`] if the follower has the entry after all.
     Verified { index: Index },
+    /// Tells the leader whether the follower's clients need the commit index without delay.
+    CommitNotices { wanted: bool },
     /// A [`Body::HeartbeatReply`] with the sender's promise not to vote, for lease reads. Built by
     /// the receiver and never sent on the wire: see [`Message::with_promise`].
     #[serde(skip)]
@@ -196,8 +200,11 @@ pub enum Event {
         /// The membership in effect at `index`.
         membership: Membership,
     },
-    /// Sends the commit index to the followers now, rather than with the next entry or heartbeat.
+    /// Sends the commit index to the followers that should not wait for the next entry or
+    /// heartbeat.
     BroadcastCommit,
+    /// Tells the leader whether this follower wants commit notices.
+    RequestNotices(bool),
     /// The caller rejected writes because too many are waiting for this node's own disk.
     DiskBlocking,
     /// Replaces the restrictions on members.

@@ -9,10 +9,10 @@
 //! same effects.
 //!
 //! Each RPC has one file that contains both the sender and the receiver: `election`, `replication`,
-//! `read`, `snapshot` and `rollback`. `membership` defines the members, `change` changes them, and
-//! `permissions` decides which messages each may send. They build on `log` (terms by index),
-//! `progress` (the leader's view of a follower), `durability` and `quorum`. `latency` adapts
-//! to slow disks, and `restriction` to members that lack space.
+//! `commit_notice`, `read`, `snapshot` and `rollback`. `membership` defines the members, `change`
+//! changes them, and `permissions` decides which messages each may send. They build on `log` (terms
+//! by index), `progress` (the leader's view of a follower), `durability` and `quorum`. `latency`
+//! adapts to slow disks, and `restriction` to members that lack space.
 //!
 //! # Invariants
 //!
@@ -26,6 +26,7 @@
 
 mod ack_timer;
 mod change;
+mod commit_notice;
 mod durability;
 mod effects;
 mod election;
@@ -51,6 +52,7 @@ mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use commit_notice::{NOTICE_ROUND, WriteStreak};
 pub use effects::{Effects, Refused, Write};
 pub use lease::TICK_MS;
 pub use membership::{Bootstrap, Change, Contact, Learner, Membership, MembershipAt};
@@ -335,6 +337,34 @@ impl Raft {
         leader.transfer.as_ref().map(|transfer| transfer.to)
     }
 
+    /// The number of ticks until a heartbeat or an election may be due; at least 1. The caller may
+    /// deliver the earlier ticks late, provided that they precede the events that followed them.
+    ///
+    /// A follower counts each tick of the second half of its election timeout as it happens, so a
+    /// pause of its own process cannot use up the timeout.
+    pub fn ticks_until_due(&self) -> u32 {
+        let ticks = match &self.role {
+            Role::Leader(leader) if leader.transfer.is_none() => {
+                self.config.heartbeat_ticks.saturating_sub(leader.heartbeat_elapsed)
+            }
+            Role::Follower(Follower { leader: Some(_), .. }) => {
+                (self.config.election_ticks / 2).saturating_sub(self.election_elapsed)
+            }
+            Role::Leader(_) | Role::Follower(_) | Role::Candidate(_) => 1,
+        };
+        ticks.max(1)
+    }
+
+    /// Whether [`Event::Persisted`] may have an effect now. If not, the caller may delay it until
+    /// the next event: a leader's own fsync commits nothing before enough followers have responded.
+    pub fn awaits_persistence(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return true };
+        let reachable = self.log.membership().quorum_index(|voter| {
+            leader.peers.get(&voter).map_or(self.log.last_index(), |peer| peer.match_index)
+        });
+        reachable > self.hard.commit_index || !self.durability.is_hard_state_durable()
+    }
+
     /// All members except this node.
     fn peers(&self) -> BTreeSet<NodeId> {
         let mut members = self.log.membership().members();
@@ -449,7 +479,8 @@ impl Raft {
             Event::SnapshotReceived { from, data, term, index, index_term, membership } => {
                 self.on_snapshot_received(from, data, term, index, index_term, membership);
             }
-            Event::BroadcastCommit => self.send_heartbeats(),
+            Event::BroadcastCommit => self.send_commit_notices(),
+            Event::RequestNotices(wanted) => self.request_notices(wanted),
             Event::DiskBlocking => self.on_disk_blocking(),
             Event::Restrict(restrictions) => self.on_restrict(restrictions),
             Event::Transfer(to) => self.on_transfer(to),

@@ -15,6 +15,10 @@ pub(super) struct Progress {
     /// The last index and size of each unacknowledged message.
     in_flight: VecDeque<(Index, u64)>,
     in_flight_bytes: u64,
+    /// The highest commit index that the follower was sent together with or after its entries.
+    pub(super) sent_commit: Index,
+    /// Whether the follower wants commit notices, which is assumed until it declines them.
+    pub(super) wants_notices: bool,
     /// The latest heartbeat round that the follower responded to.
     pub(super) round: u64,
     /// When the follower's promise not to vote (for lease reads) expires, by the leader's clock.
@@ -63,6 +67,8 @@ impl Progress {
             state: State::Probe { sent: false },
             in_flight: VecDeque::new(),
             in_flight_bytes: 0,
+            sent_commit: Index(0),
+            wants_notices: true,
             round: 0,
             promised_until_ms: 0,
             stalled_ticks: 0,
@@ -147,6 +153,7 @@ impl Progress {
     pub(super) fn become_probe(&mut self, next: Index) {
         self.state = State::Probe { sent: false };
         self.next_index = next.max(self.match_index.next());
+        self.sent_commit = Index(0);
         self.in_flight.clear();
         self.in_flight_bytes = 0;
         self.stalled_ticks = 0;

@@ -60,6 +60,7 @@ impl Raft {
             if from == self.config.id {
                 self.effects.reads.push((id, index));
             } else {
+                self.send_commit_notice(from);
                 self.send(from, Body::ReadIndexReply { id, index });
             }
         }

@@ -2,7 +2,7 @@
 
 use super::latency::ElectionBackoff;
 use super::role::{Follower, Role};
-use super::{Body, DataId, INDEX_MAX, Message, NodeId, PeerMessage, Raft, Term};
+use super::{Body, DataId, INDEX_MAX, Message, NOTICE_ROUND, NodeId, PeerMessage, Raft, Term};
 
 impl Raft {
     /// Applies the term rules (Raft 5.1), then dispatches the message.
@@ -29,6 +29,10 @@ impl Raft {
             }
             peer.on_heard(self.config.election_ticks);
         }
+        self.dispatch_message(message);
+    }
+
+    fn dispatch_message(&mut self, message: Message) {
         let from = message.from;
         let term = message.term;
         match message.body {
@@ -37,6 +41,11 @@ impl Raft {
             Body::AppendEntries { .. } => {
                 if self.follow(term, from) {
                     self.on_append_entries(message);
+                }
+            }
+            Body::Heartbeat { commit_index, round: NOTICE_ROUND } => {
+                if self.follow(term, from) {
+                    self.on_commit_notice(commit_index);
                 }
             }
             Body::Heartbeat { commit_index, round } => {
@@ -67,6 +76,7 @@ impl Raft {
                 }
             }
             Body::Verified { index } => self.on_verified_entry(from, index),
+            Body::CommitNotices { wanted } => self.on_notices_requested(from, wanted),
         }
     }
 
@@ -90,6 +100,7 @@ impl Raft {
             | Body::Verify { .. }
             | Body::Missing { .. }
             | Body::Verified { .. }
+            | Body::CommitNotices { .. }
             | Body::Rejoin { .. } => {}
         }
     }
@@ -142,6 +153,7 @@ impl Raft {
             | Body::Verify { .. }
             | Body::Missing { .. }
             | Body::Verified { .. }
+            | Body::CommitNotices { .. }
             | Body::Rejoin { .. } => true,
         };
         let kind = message.body.kind();
@@ -178,6 +190,7 @@ impl Body {
             | Body::HeartbeatReply { .. }
             | Body::Missing { .. }
             | Body::Verified { .. }
+            | Body::CommitNotices { .. }
             | Body::Promised { .. } => PeerMessage::Appended,
             Body::TimeoutNow => PeerMessage::TimeoutNow,
             Body::ReadIndex { .. } => PeerMessage::ReadIndex,

@@ -70,8 +70,10 @@ impl Raft {
                 self.config.append_bytes_max,
                 self.config.append_entries_max,
             );
-            peer.on_sent(prev_log_index.plus(entries.len() as u64), bytes);
+            let last_sent = prev_log_index.plus(entries.len() as u64);
+            peer.on_sent(last_sent, bytes);
             let commit_index = self.hard.commit_index;
+            peer.sent_commit = commit_index.min(last_sent);
             let body = Body::AppendEntries { prev_log_index, prev_log_term, commit_index, entries };
             self.send(to, body);
         }
@@ -136,6 +138,7 @@ impl Raft {
             return;
         }
         self.hard.commit_index = quorum_index;
+        leader.commits.on_write();
         while leader.uncommitted.front().is_some_and(|&(last, _)| last <= quorum_index) {
             let (_, bytes) = leader.uncommitted.pop_front().expect("uncommitted is not empty");
             leader.uncommitted_bytes -= bytes;
@@ -152,12 +155,13 @@ impl Raft {
         let commit_index = self.hard.commit_index;
         let beats: Vec<(NodeId, Body)> = leader
             .peers
-            .iter()
+            .iter_mut()
             .map(|(&to, peer)| {
                 if let State::Lost { index, term } = peer.state {
                     return (to, Body::Rejoin { index, term });
                 }
                 let commit_index = commit_index.min(peer.match_index);
+                peer.sent_commit = peer.sent_commit.max(commit_index);
                 (to, Body::Heartbeat { commit_index, round })
             })
             .collect();
@@ -197,6 +201,7 @@ impl Raft {
                 lost.push(id);
             }
         }
+        leader.commits.advance(1);
         leader.heartbeat_elapsed += 1;
         if leader.heartbeat_elapsed >= self.config.heartbeat_ticks {
             self.send_heartbeats();
@@ -321,7 +326,7 @@ impl Raft {
         self.maybe_ack();
     }
 
-    fn commit_up_to(&mut self, index: Index) {
+    pub(super) fn commit_up_to(&mut self, index: Index) {
         self.hard.commit_index = self.hard.commit_index.max(index.min(self.log.last_index()));
     }
 

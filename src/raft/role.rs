@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ack_timer::AckTimer;
 use super::progress::Progress;
-use super::{DataId, Index, NodeId, ReadId};
+use super::{DataId, Index, NodeId, ReadId, WriteStreak};
 
 #[derive(Debug)]
 pub(super) enum Role {
@@ -46,6 +46,8 @@ pub(super) struct Leader {
     /// The index of this term's first entry. Reads wait until it is committed (thesis 6.4).
     pub(super) noop_index: Index,
     pub(super) heartbeat_elapsed: u32,
+    /// How often the commit index has advanced without a pause.
+    pub(super) commits: WriteStreak,
     /// The heartbeat round at the start of the current check-quorum window (thesis 6.2).
     pub(super) window_round: u64,
     /// The last log index at the start of the current check-quorum window.

@@ -65,6 +65,8 @@ pub(crate) struct Cluster {
     pub(crate) outdated: BTreeSet<usize>,
     /// The IDs of all read index requests that followers sent.
     pub(crate) read_ids: Vec<ReadId>,
+    /// The messages that were delivered since a test set this to `Some`.
+    pub(crate) delivered: Option<Vec<Message>>,
 }
 
 pub(crate) fn disk(disk: &MemDisk) -> Arc<dyn Disk> {
@@ -123,6 +125,7 @@ impl Cluster {
             store: STORE,
             outdated: BTreeSet::new(),
             read_ids: Vec::new(),
+            delivered: None,
         };
         for node in 0..size {
             let options = cluster.options(node);
@@ -292,7 +295,7 @@ impl Cluster {
         }
     }
 
-    fn turn(&mut self, at: usize) {
+    pub(crate) fn turn(&mut self, at: usize) {
         let cell = &mut self.cells[at];
         let Some((node, writer)) = &mut cell.running else { return };
         let mut input = std::mem::take(&mut cell.input);
@@ -351,6 +354,7 @@ impl Cluster {
         if let Body::ReadIndex { id } = message.body {
             self.read_ids.push(id);
         }
+        self.delivered.iter_mut().for_each(|all| all.push(message.clone()));
         // Use the real wire encoding.
         let mut bytes = Vec::new();
         proto::peer::encode_message(&message, &mut bytes);

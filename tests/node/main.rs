@@ -4,6 +4,7 @@ mod archive;
 mod authorization;
 mod capacity;
 mod cluster;
+mod commit_notices;
 mod disks;
 mod golden;
 mod leases;

@@ -44,6 +44,7 @@ fn body(body: &Body) -> String {
         Body::Verify { index, .. } => format!("verify {index}"),
         Body::Missing { index } => format!("missing {index}"),
         Body::Rejoin { index, .. } => format!("rejoin, lost {index}"),
+        Body::CommitNotices { wanted } => format!("notices wanted={wanted}"),
         Body::Verified { index } => format!("verified {index}"),
         Body::TimeoutNow => "run-now".to_owned(),
         Body::ReadIndex { id } => format!("read? {}", id.0),

@@ -1,6 +1,7 @@
 //! Checks the commit index that a node recovers when it restarts without its peers.
 //!
-//! After a kill it must be at least the commit index at the last tick whose WAL work completed.
+//! After a kill it must be at least the commit index of five ticks before the last tick whose WAL
+//! work completed.
 //! After a power failure, the same holds as of the last time the idle WAL was synced.
 
 use quicraft::disk::Disk;
@@ -14,8 +15,8 @@ use crate::world::{TICK_US, World};
 /// Lower bounds on the commit index that a node must recover at its next start.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CommitBounds {
-    /// The node's commit index at its last tick.
-    ticked: u64,
+    /// The node's commit index at its last six ticks, oldest first.
+    ticked: [u64; 6],
     after_kill: u64,
     after_power_loss: u64,
     /// Whether the disk was full, so that commit hints may be missing until the next fsync.
@@ -25,7 +26,7 @@ pub(crate) struct CommitBounds {
 impl CommitBounds {
     /// Resets the bounds to the commit index recovered at startup.
     fn reset(&mut self, commit: u64) {
-        (self.ticked, self.after_kill) = (commit, commit);
+        (self.ticked, self.after_kill) = ([commit; 6], commit);
     }
 
     /// Records a power failure or failed fsync, which may lose unsynced commit hints.
@@ -50,10 +51,11 @@ impl Host {
         let Some(process) = &self.process else { return };
         self.commit_bounds.was_full |= is_full;
         if has_ticked {
-            self.commit_bounds.ticked = process.node.core().hard_state().commit_index.0;
+            self.commit_bounds.ticked.rotate_left(1);
+            self.commit_bounds.ticked[5] = process.node.core().hard_state().commit_index.0;
         }
         if process.writing.is_empty() && process.work.is_empty() && !self.commit_bounds.was_full {
-            self.commit_bounds.after_kill = self.commit_bounds.ticked;
+            self.commit_bounds.after_kill = self.commit_bounds.ticked[0];
         }
     }
 
@@ -87,7 +89,7 @@ impl World {
     /// recovers every write without its peers.
     pub(crate) fn check_isolated_recovery(&mut self) -> Result<(), Violation> {
         let mut settled_at = self.now;
-        while self.now < settled_at + 5 * TICK_US {
+        while self.now < settled_at + 15 * TICK_US {
             self.step()?;
             // The leader may have appended a clock entry.
             if !self.is_settled() {

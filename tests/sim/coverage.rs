@@ -115,6 +115,8 @@ pub(crate) const REQUIRED: &[&str] = &[
     "message: AppendEntries",
     "message: AppendRejected",
     "message: Appended",
+    "message: CommitNotices",
+    "message: commit notice",
     "message: Heartbeat",
     "message: HeartbeatReply",
     "message: HeartbeatReply with a promise",

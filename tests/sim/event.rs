@@ -126,6 +126,8 @@ pub(crate) fn message_name(body: &Body) -> &'static str {
         Body::AppendEntries { .. } => "message: AppendEntries",
         Body::Appended { .. } => "message: Appended",
         Body::AppendRejected { .. } => "message: AppendRejected",
+        Body::CommitNotices { .. } => "message: CommitNotices",
+        Body::Heartbeat { round: quicraft::raft::NOTICE_ROUND, .. } => "message: commit notice",
         Body::Heartbeat { .. } => "message: Heartbeat",
         Body::HeartbeatReply { .. } => "message: HeartbeatReply",
         Body::Promised { .. } => "message: HeartbeatReply with a promise",

@@ -72,6 +72,9 @@ impl Process {
     /// maintenance. Returns whether it did.
     pub(crate) fn tick(&mut self, may_idle: bool) -> Result<bool, node::Error> {
         self.input.ticks += 1;
+        if self.input.ticks < self.node.ticks_until_due() {
+            self.input.idle_ticks += 1;
+        }
         self.leaderless_ticks += 1;
         let idles = may_idle && self.writing.is_empty() && self.work.is_empty();
         if idles {

@@ -36,7 +36,9 @@ impl World {
         match process.writer.write_and_sync(work) {
             Ok(persisted) => {
                 process.input.persisted.push(persisted);
-                self.wake(node, 5);
+                if process.node.core().awaits_persistence() {
+                    self.wake(node, 5);
+                }
                 self.write(node);
                 self.hosts[node].update_commit_bounds(false);
             }

@@ -39,7 +39,7 @@ struct Connection {
 
 /// The server-side watch state of a node.
 pub(crate) struct Watches {
-    hub: Arc<Hub>,
+    pub(crate) hub: Arc<Hub>,
     notifier: Arc<Notifier>,
     /// The previous turn's read view, which a frontend may still use after the hub has advanced.
     earlier: Option<ReadView>,

@@ -11,7 +11,7 @@ use crate::clients::Client;
 use crate::coverage::Coverage;
 use crate::event::{Event, ScheduledEvent};
 use crate::history::Record;
-use crate::host::Host;
+use crate::host::{Host, Process};
 use crate::network::Network;
 use crate::options::{JOINERS_MAX, Options};
 use crate::oracle::{Oracle, Violation};
@@ -210,7 +210,11 @@ impl World {
         }
         self.update_connections(node);
         self.query_membership(node);
-        self.wake(node, 0);
+        // As in the real driver, idle ticks wait for the next turn.
+        let is_due = |process: &Process| process.input.ticks > process.input.idle_ticks;
+        if self.hosts[node].process.as_ref().is_some_and(is_due) {
+            self.wake(node, 0);
+        }
         // A paused process gets only one tick when it resumes, as with the real driver's ticker.
         self.schedule_at((now + wait).max(paused_until), Event::Tick { node, epoch });
     }
@@ -240,6 +244,7 @@ impl World {
         let mut output = Output::default();
         let has_ticked = process.input.ticks > 0;
         let last_index = process.node.core().last_index();
+        process.input.has_watchers = process.watches.hub.watchers() > 0;
         process.node.step_in(&mut process.input, &mut output);
         self.oracle.proposal_times.record(&process.node, last_index, wall_ms);
         process.work.append(&mut output.log_work);

@@ -209,6 +209,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
             }
             self.written += sent;
             self.keep_alive.on_write(sent);
+            self.frames.on_write(sent);
         }
     }
 
@@ -240,6 +241,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     fn poll_keep_alive(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         while self.timer.as_mut().poll(context).is_ready() {
             self.timer.as_mut().reset(Instant::now() + TICK);
+            self.frames.ack_bandwidth_ping();
             let mut streams = self.frames.streams.lock();
             match self.keep_alive.tick() {
                 Action::None => {}

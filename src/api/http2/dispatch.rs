@@ -23,6 +23,10 @@ pub(super) struct Frames {
     /// Whether the client has sent its initial SETTINGS frame.
     has_settings: bool,
     shutdown: Shutdown,
+    /// Whether a [`BANDWIDTH_PING`] has yet to be acknowledged.
+    has_bandwidth_ping: bool,
+    /// The bytes written since the last such acknowledgement.
+    written_bytes: usize,
 }
 
 struct Partial {
@@ -59,6 +63,8 @@ impl Frames {
             partial: None,
             has_settings: false,
             shutdown: Shutdown::No,
+            has_bandwidth_ping: false,
+            written_bytes: 0,
         }
     }
 
@@ -82,6 +88,22 @@ impl Frames {
     /// The highest ID of a stream that may have been processed.
     pub(super) fn last_processed(&self) -> u32 {
         if let Shutdown::Draining(last) = self.shutdown { last } else { self.last }
+    }
+
+    /// Records bytes that were written to the client.
+    pub(super) fn on_write(&mut self, bytes: usize) {
+        self.written_bytes = self.written_bytes.saturating_add(bytes);
+        if self.written_bytes >= BANDWIDTH_SAMPLE_BYTES {
+            self.ack_bandwidth_ping();
+        }
+    }
+
+    /// Acknowledges the [`BANDWIDTH_PING`], if there is one.
+    pub(super) fn ack_bandwidth_ping(&mut self) {
+        if std::mem::take(&mut self.has_bandwidth_ping) {
+            self.written_bytes = 0;
+            frame::write(&mut self.streams.lock().out, frame::PING, frame::ACK, 0, &BANDWIDTH_PING);
+        }
     }
 
     /// The memory that the buffers for incoming frames occupy.
@@ -283,6 +305,11 @@ impl Frames {
         if payload.len() != 8 {
             return Err(ErrorCode::FrameSize);
         }
+        if !header.has(frame::ACK) && payload == BANDWIDTH_PING && !self.has_bandwidth_ping {
+            self.has_bandwidth_ping = true;
+            self.on_write(0);
+            return Ok(());
+        }
         let out = &mut self.streams.lock().out;
         if !header.has(frame::ACK) {
             frame::write(out, frame::PING, frame::ACK, 0, payload);
@@ -354,3 +381,10 @@ fn without_padding(header: Header, payload: &[u8]) -> Result<&[u8], ErrorCode> {
 const STREAM_MAX: u32 = 0x7fff_ffff;
 /// The payload of the shutdown PING, whose acknowledgement follows the client's last requests.
 const SHUTDOWN_PING: [u8; 8] = *b"last one";
+/// The payload of the PING with which grpc-go estimates the bandwidth-delay product. It sends one
+/// whenever it receives data and has none outstanding, so an immediate acknowledgement would cost a
+/// read and a write per response. The acknowledgement waits for [`BANDWIDTH_SAMPLE_BYTES`] or the
+/// next keep-alive tick instead. Keep-alive PINGs have another payload.
+pub(super) const BANDWIDTH_PING: [u8; 8] = [2, 4, 16, 16, 9, 14, 7, 7];
+/// Well below the 2/3 of 64 KiB at which the client would enlarge its window.
+const BANDWIDTH_SAMPLE_BYTES: usize = 16 << 10;

@@ -525,6 +525,23 @@ async fn shutdown_waits_for_requests_in_flight_but_not_for_long_lived_responses(
 }
 
 #[tokio::test(start_paused = true)]
+async fn only_the_bandwidth_ping_of_an_idle_connection_is_acknowledged_late() {
+    use super::dispatch::BANDWIDTH_PING;
+    let (mut client, _server) = Frames::start().await;
+    client.send(frame::PING, 0, 0, &BANDWIDTH_PING).await;
+    client.send(frame::PING, 0, 0, &[0; 8]).await;
+    assert_eq!(client.next(frame::PING).await.1, [0; 8]);
+    sleep(super::keep_alive::TICK).await;
+    assert_eq!(client.next(frame::PING).await.1, BANDWIDTH_PING);
+    let started = tokio::time::Instant::now();
+    client.send(frame::PING, 0, 0, &BANDWIDTH_PING).await;
+    client.post(1, frame::END_HEADERS, "/").await;
+    client.send(frame::DATA, frame::END_STREAM, 1, &[0; 16 << 10]).await;
+    assert_eq!(client.next(frame::PING).await.1, BANDWIDTH_PING);
+    assert!(started.elapsed() < Duration::from_secs(1), "the paused clock has advanced");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_reader_stays_connected_and_a_silent_client_does_not() {
     let (mut client, server) = Frames::start().await;
     client.send(frame::SETTINGS, 0, 0, b"\0\x04\x01\0\0\0").await;

@@ -44,7 +44,7 @@ pub(crate) async fn run(service: Arc<Service>) {
         service.inbox.update(|input| input.archive_hold = Some(hold));
         let changed = async {
             while schedule_of(&service) == current {
-                sleep(SCHEDULE_POLL).await;
+                service.pulse.next().await;
             }
         };
         if !schedule.is_enabled || is_suspended {
@@ -105,7 +105,7 @@ async fn exchange_progress(job: &Job) {
     }
 }
 
-/// How often a node checks whether the schedule has changed.
+/// The longest time in which a node notices that the schedule has changed.
 const SCHEDULE_POLL: Duration = Duration::from_millis(250);
 /// The pause between two exchanges of reports. Together with the report timeout, it is the time in
 /// which another member takes over from a failed uploader.

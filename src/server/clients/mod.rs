@@ -18,6 +18,7 @@ mod grants;
 pub(super) mod inbox;
 mod invitations;
 pub(super) mod node_joins;
+pub(super) mod pulse;
 pub(super) mod retry;
 pub(super) mod seen;
 pub(super) mod service;

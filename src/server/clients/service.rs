@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use super::caller::{Authentication, Caller, Encoder, RequestBatch, invalid};
 use super::confinement::AccessRules;
 use super::inbox::Inbox;
+use super::pulse::Pulse;
 use super::retry::{Backoff, is_transient, retry_until};
 use super::seen::SeenCertificates;
 use super::session_pool::{SequenceGuard, SessionPool};
@@ -55,6 +56,7 @@ use crate::watch::{Notifier, WatchSpec, Watcher};
 /// The node's interface for frontends, and the state that they share.
 pub struct Service {
     pub(crate) inbox: Inbox,
+    pub(crate) pulse: Pulse,
     pub(crate) published: Mutex<Published>,
     /// The current members, leader and revoked certificates.
     pub membership: Membership,
@@ -467,6 +469,10 @@ impl Service {
         };
         let watched = WatchSpec { keys, from, kinds, previous };
         let watcher = Watcher::new(&self.watches.hub, &watched, notifier, number);
+        if self.watches.hub.watchers() == 1 {
+            // A follower requests commit notices in its next turn.
+            self.inbox.notifier.notify_one();
+        }
         Ok(ActiveWatch { watcher, from, _permit: permit, _counted: OpenWatch::new(&caller.load) })
     }
 

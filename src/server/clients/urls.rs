@@ -62,8 +62,11 @@ pub(crate) async fn run(service: Arc<Service>) {
     loop {
         let until = Instant::now() + TIMEOUT;
         // The local state may be stale, so catch up and check again before writing.
-        if service.outdated_url().is_some()
-            && service.catch_up(&caller, until).await.is_ok()
+        if service.outdated_url().is_none() {
+            service.pulse.next().await;
+            continue;
+        }
+        if service.catch_up(&caller, until).await.is_ok()
             && let Some(op) = service.outdated_url()
         {
             // On failure, the next iteration finds the same outdated URL and retries.

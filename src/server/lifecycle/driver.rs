@@ -1,16 +1,18 @@
 //! Runs the node's event loop on the runtime's thread.
 //!
 //! Each iteration (a "turn") drains the inbox, steps Raft, appends to the WAL, wakes the fsync
-//! thread, queues peer messages, yields so that they are sent, then applies entries and responds.
-//! The only timer is the tick. A turn takes all pending input, so batches grow with load.
+//! thread, queues peer messages, then applies entries and responds. A turn takes all pending input,
+//! so batches grow with load. A busy node also yields to the other tasks, so that input accumulates
+//! and messages are sent before entries are applied. The only timer is the next tick that is due.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, sleep_until};
 
 use super::notices::Notices;
+use super::ticker::Ticker;
 use crate::node::run::{Threads, clock_ns};
 use crate::node::{Admission, Divergence, Input, MembersVersion, Node, Output};
 use crate::proto::client::Status;
@@ -23,7 +25,6 @@ use crate::server::monitoring::timing::Timing;
 use crate::server::peers::forward::Forwarder;
 use crate::server::peers::links::Links;
 use crate::server::peers::{discovery, snapshots};
-use crate::server::setup::TICK;
 use crate::server::{Error, Phase, Service};
 use crate::task;
 
@@ -36,6 +37,8 @@ pub(crate) struct Driver {
     pub(crate) links: Links,
     /// Forwards client writes when another node is the leader.
     pub(crate) forwarder: Forwarder,
+    /// For how many more turns without a batch of requests or entries the node counts as busy.
+    pub(crate) busy_turns: u32,
     pub(crate) leader: Option<NodeId>,
     /// The membership version last applied to the peer links and to connection admission.
     pub(crate) members: Option<MembersVersion>,
@@ -54,44 +57,43 @@ impl Driver {
     /// # Errors
     /// A fatal error, such as a WAL failure, after which no write can be acknowledged.
     pub(crate) async fn run(mut self, shutdown: impl Future<Output = ()>) -> Result<(), Error> {
-        let mut ticker = interval(TICK);
-        // Skip missed ticks. After a pause, a burst of ticks would make a follower start an
-        // election before reading the messages that arrived in the meantime.
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut ticker = Ticker::new(Instant::now());
         let mut input = Input::default();
         let mut output = Output::default();
         let mut shutdown = std::pin::pin!(shutdown);
         let mut stopping_since: Option<Instant> = None;
         loop {
             tokio::select! {
-                () = self.service.inbox.notifier.notified() => {}
-                due = ticker.tick() => {
-                    input.ticks += 1;
-                    self.timing.ticked(due);
-                }
+                biased;
                 () = &mut shutdown, if stopping_since.is_none() => {
                     self.replay_until = None;
                     self.service.activity.enter(Phase::Stopping);
                     stopping_since = Some(Instant::now());
                     input.transfer = true;
                 }
+                () = self.service.inbox.notifier.notified() => {}
+                () = sleep_until(ticker.deadline()) => {}
             }
+            // Input from other threads must not starve the tasks of this one.
+            tokio::task::coop::consume_budget().await;
             // Yield to the network reader tasks, so that this iteration batches their input.
-            for _ in 0..YIELDS_BEFORE {
-                tokio::task::yield_now().await;
-            }
-            if let Err(error) = self.turn(&mut input, &mut output).await {
+            self.yield_if_busy(YIELDS_BEFORE).await;
+            if let Err(error) = self.turn(&mut ticker, &mut input, &mut output).await {
                 // Background threads must exit before the data directory can be reopened.
                 self.threads.stop(false);
                 return Err(error);
             }
             if self.timing.has_responses() {
                 // Yield so that the frontends can write the responses.
-                tokio::task::yield_now().await;
+                self.yield_if_busy(1).await;
                 self.timing.written(&self.node, &self.service.limits.accounts);
             }
             if stopping_since.is_some_and(|since| !self.should_delay_shutdown(since.elapsed())) {
                 break;
+            }
+            ticker.schedule(if stopping_since.is_some() { 1 } else { self.node.ticks_until_due() });
+            if self.threads.await_sync(self.node.core().awaits_persistence()) {
+                self.service.inbox.notifier.notify_one();
             }
         }
         self.links.flush().await;
@@ -114,9 +116,29 @@ impl Driver {
         waited < DRAIN_TIMEOUT && (self.node.is_transferring() || has_connections)
     }
 
+    /// Lets the other tasks run, unless there is too little work to be worth the system calls.
+    async fn yield_if_busy(&mut self, times: usize) {
+        let times = if self.busy_turns > 0 { times } else { 0 };
+        for _ in 0..times {
+            tokio::task::yield_now().await;
+        }
+    }
+
     /// Collects all input that arrived since the last event-loop iteration.
-    fn gather(&mut self, input: &mut Input) -> Result<(), Error> {
+    fn gather(&mut self, ticker: &mut Ticker, input: &mut Input) -> Result<(), Error> {
+        let deadline = ticker.deadline();
+        let ticks = ticker.take(Instant::now());
+        if ticks.total > ticks.idle {
+            self.timing.ticked(deadline);
+        }
+        input.ticks = ticks.total;
         self.service.inbox.take(input);
+        input.idle_ticks = ticks.idle;
+        input.has_watchers = self.service.watches.hub.watchers() > 0;
+        let entries = input.messages.iter().flat_map(|(_, batch)| batch).map(|batch| batch.len());
+        let work = input.requests.len() + entries.sum::<usize>();
+        self.busy_turns =
+            if work >= BUSY_BATCH { BUSY_TURNS } else { self.busy_turns.saturating_sub(1) };
         input.was_read |= self.service.was_read.swap(false, Ordering::Relaxed);
         let reports = self.threads.take_reports();
         if let Some(error) = reports.failure {
@@ -125,6 +147,7 @@ impl Driver {
         if let Some(reason) = self.service.membership.take_shutdown_reason() {
             return Err(reason);
         }
+        self.timing.was_sync_early = reports.is_sync_silent;
         input.persisted = reports.persisted;
         self.syncs.ended_ns = self.syncs.ended_ns.max(reports.persisted_ns);
         input.compacted = reports.compacted;
@@ -136,16 +159,8 @@ impl Driver {
         Ok(())
     }
 
-    async fn turn(&mut self, input: &mut Input, output: &mut Output) -> Result<(), Error> {
-        self.gather(input)?;
-        let started_ns = clock_ns();
-        input.clock_ms = started_ns / 1_000_000;
-        let arrived_ns = std::mem::take(&mut input.arrived_ns);
-        self.service.activity.turn(input.clock_ms);
-        self.node.step_in(input, output);
-        self.threads.sync(std::mem::take(&mut output.log_work));
-        self.follow_members();
-        let sends = !output.messages.is_empty() || !output.forwards.is_empty();
+    /// Queues the turn's messages, snapshots and forwarded requests for the peers.
+    fn send(&mut self, output: &mut Output, started_ns: u64) {
         self.send_sync_time(started_ns);
         output.resources.drain(..).for_each(|(to, own)| self.links.send_resources(to, &own));
         self.timing.sending(&output.messages);
@@ -162,6 +177,26 @@ impl Driver {
         if !output.forwards.is_empty() {
             self.forwarder.send(&self.links, &mut output.forwards);
         }
+    }
+
+    async fn turn(
+        &mut self,
+        ticker: &mut Ticker,
+        input: &mut Input,
+        output: &mut Output,
+    ) -> Result<(), Error> {
+        self.gather(ticker, input)?;
+        let started_ns = clock_ns();
+        input.clock_ms = started_ns / 1_000_000;
+        let arrived_ns = std::mem::take(&mut input.arrived_ns);
+        self.service.activity.turn(input.clock_ms);
+        self.service.pulse.beat(input.clock_ms);
+        self.node.step_in(input, output);
+        self.threads.sync(std::mem::take(&mut output.log_work));
+        self.follow_members();
+        let sends = !output.messages.is_empty() || !output.forwards.is_empty();
+        self.send(output, started_ns);
+        let responses = self.forwarder.take_responses();
         self.timing.stepped(
             &self.node,
             output,
@@ -171,14 +206,13 @@ impl Driver {
         );
         if sends {
             // Let the peer tasks send first, so that applying entries never delays replication.
-            for _ in 0..YIELDS {
-                tokio::task::yield_now().await;
-            }
+            self.yield_if_busy(YIELDS).await;
         }
         self.timing.applying(&self.node);
         self.node.step_out(output);
         self.timing.applied(&self.node, started_ns);
         self.publish();
+        responses.into_iter().for_each(|(responder, response)| responder.respond(response));
         self.dispatch(output);
         self.report(output);
         self.notices.log_due(&self.node);
@@ -418,6 +452,10 @@ const LEADERLESS_WATCH_TIMEOUT: Duration = Duration::from_secs(2);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the missing initial members of a new cluster are logged.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// A turn with at least this many requests and received entries makes the node busy.
+const BUSY_BATCH: usize = 4;
+/// The turns for which the node then stays busy. Several turns complete each batch.
+const BUSY_TURNS: u32 = 16;
 /// Number of yields to other tasks before each event-loop iteration, so that input accumulates.
 const YIELDS_BEFORE: usize = 2;
 /// Number of yields to other tasks between sending messages and applying entries.

@@ -10,6 +10,7 @@ pub(super) mod new_service;
 pub(super) mod notices;
 pub(super) mod repair;
 pub(super) mod run;
+mod ticker;
 
 /// Why a node's run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -77,6 +77,7 @@ impl Service {
         };
         Service {
             inbox: Inbox::new(settings.memory.queued_request_bytes()),
+            pulse: Default::default(),
             published: Mutex::new(state.published),
             membership,
             keyring,

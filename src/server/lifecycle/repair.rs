@@ -80,6 +80,7 @@ pub(crate) async fn run(
             }
         }
         service.activity.turn(clock_ms());
+        service.pulse.beat(clock_ms());
         match service.membership.take_shutdown_reason() {
             Some(Error::Superseded { by }) => repair.abandon(format!(
                 "the data directory ID is unreadable: {by} has a different one on record"

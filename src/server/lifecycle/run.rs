@@ -14,7 +14,7 @@ use super::notices::Notices;
 use super::repair::{self, wait_for_space};
 use crate::disk::OsDisk;
 use crate::node;
-use crate::node::run::Threads;
+use crate::node::run::{Notifier, Threads};
 use crate::node::{Admission, Node, Opened, Opening, Promise};
 use crate::quic::Keyring;
 use crate::raft::DataId;
@@ -218,12 +218,12 @@ fn driver(
     cluster: [u8; 16],
     started: Instant,
 ) -> Result<Driver, Error> {
-    let wake = {
+    let wake: Notifier = {
         let service = Arc::clone(&service);
         Arc::new(move || service.inbox.notifier.notify_one())
     };
     let dir = service.snapshots.dir.clone();
-    let threads = Threads::start(writer, dir, cluster, wake, &service.metrics);
+    let threads = Threads::start(writer, dir, cluster, Arc::clone(&wake), &service.metrics);
     let threads = threads.map_err(Error::Threads)?;
     let last = node.core().last_index();
     let clients = settings.client_listen.map(|at| format!("clients at {at}, ")).unwrap_or_default();
@@ -244,7 +244,8 @@ fn driver(
         threads,
         service,
         links,
-        forwarder: Forwarder::new(settings.memory.pending_write_bytes()),
+        forwarder: Forwarder::new(settings.memory.pending_write_bytes(), wake),
+        busy_turns: 0,
         leader: None,
         members: None,
         leaderless: Leaderless::new(timeout),

@@ -31,6 +31,8 @@ pub(crate) struct Timing {
     /// The last log index as of the previous event-loop iteration.
     last: u64,
     slow: SlowLog,
+    /// Whether an fsync that this iteration handles had finished before a commit needed it.
+    pub(crate) was_sync_early: bool,
 }
 
 impl Timing {
@@ -39,7 +41,17 @@ impl Timing {
         let (writes, reads, confirmed) = Default::default();
         let slow = SlowLog::new(slow_ns, metrics);
         let metrics = Arc::clone(metrics);
-        Timing { metrics, writes, reads, confirmed, applying_ns: 0, tick: None, last: 0, slow }
+        Timing {
+            metrics,
+            writes,
+            reads,
+            confirmed,
+            applying_ns: 0,
+            tick: None,
+            last: 0,
+            slow,
+            was_sync_early: false,
+        }
     }
 
     /// Records the scheduled time of the Raft tick that the next event-loop iteration handles.
@@ -50,7 +62,8 @@ impl Timing {
     /// Measures how late the heartbeats among these messages are, relative to their tick.
     pub(crate) fn sending(&mut self, messages: &[(Message, Vec<Batch>)]) {
         let Some(due) = self.tick.take() else { return };
-        if messages.iter().any(|(message, _)| matches!(message.body, Body::Heartbeat { .. })) {
+        let is_heartbeat = |body: &Body| matches!(body, Body::Heartbeat { round: 1.., .. });
+        if messages.iter().any(|(message, _)| is_heartbeat(&message.body)) {
             let late_ns = u64::try_from(due.elapsed().as_nanos()).unwrap_or(u64::MAX);
             self.metrics.turns.heartbeat_late.observe(late_ns, 1);
         }
@@ -99,8 +112,11 @@ impl Timing {
         if self.writes.is_empty() {
             return;
         }
-        let before = std::mem::replace(&mut self.confirmed, confirmed(node));
+        let mut before = std::mem::replace(&mut self.confirmed, confirmed(node));
         let own = node.core().id();
+        if self.was_sync_early {
+            before.insert(own, node.core().durable_index());
+        }
         let committed = node.core().hard_state().commit_index.0;
         for stages in self.writes.up_to(committed).filter(|stages| stages.committed_ns == 0) {
             stages.committed_ns = started_ns;

@@ -26,6 +26,7 @@ use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{LeasePromise, PeerHello};
 use crate::quic::{self, EtcdPeers, FrameWriter, PortKind, Purpose};
 use crate::raft::{DataId, NodeId};
+use crate::server::clients::pulse::Pulse;
 use crate::server::{Member, Phase, Service};
 use crate::{proto, server, task, text};
 
@@ -196,13 +197,14 @@ impl Dialler {
     /// changed or expired. Returns the new connection and the reason.
     async fn dial_replacement(&self, connection: &Connection) -> (Established, &'static str) {
         let keyring = &self.context.service.keyring;
+        let pulse = &self.context.service.pulse;
         let mut silence = SilenceDetector::default();
         let with = keyring.current();
         // The keyring cannot verify etcd's peer certificates; see `LinkContext::dial`.
         let uses_keyring = self.context.etcd_peers.is_none();
         loop {
             let (why, pause) = tokio::select! {
-                () = silence.wait_silent(connection) => (SILENT, BACKOFF_MAX),
+                () = silence.wait_silent(connection, pulse) => (SILENT, BACKOFF_MAX),
                 () = keyring.changed(&with) => ("certificates were reloaded", STABLE_AFTER),
                 _ = quic::invalidated(connection, keyring), if uses_keyring => {
                     ("certificate is invalid", STABLE_AFTER)
@@ -212,7 +214,7 @@ impl Dialler {
                 self.set_unreachable(Some(Unreachable::timed_out(connection.remote_address())));
             }
             tokio::select! {
-                () = silence.wait_responsive(connection), if why == SILENT => {
+                () = silence.wait_responsive(connection, pulse), if why == SILENT => {
                     self.set_unreachable(None);
                 }
                 connected = hedged(|| self.connect(), HEDGES) => match connected {
@@ -318,16 +320,16 @@ struct SilenceDetector {
 
 impl SilenceDetector {
     /// Completes once sent frames have gone unacknowledged for [`SILENCE`].
-    async fn wait_silent(&mut self, connection: &Connection) {
+    async fn wait_silent(&mut self, connection: &Connection, pulse: &Pulse) {
         while self.poll(connection).is_none_or(|for_how_long| for_how_long < SILENCE) {
-            sleep(POLL_INTERVAL).await;
+            pulse.next().await;
         }
     }
 
     /// Completes once a datagram has arrived.
-    async fn wait_responsive(&mut self, connection: &Connection) {
+    async fn wait_responsive(&mut self, connection: &Connection, pulse: &Pulse) {
         while self.poll(connection).is_some() {
-            sleep(POLL_INTERVAL).await;
+            pulse.next().await;
         }
     }
 
@@ -392,8 +394,6 @@ const CONTROL_BYTES_MAX: usize = 1 << 20;
 const APPEND_BYTES_MAX: usize = FRAME_BYTES_MAX + (16 << 20);
 /// A connection is unresponsive after this long without an ACK. Exceeds most RTTs and pauses.
 const SILENCE: Duration = Duration::from_millis(400);
-/// Interval between polls of a connection's counters. A poll only takes a lock.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay between the starts of overlapping attempts to connect to a peer.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
 

@@ -2,7 +2,9 @@
 //! leader, which authorizes them (`forwarded`).
 //!
 //! The requests of a turn are sent as one buffer on a single stream. Responses return on the same
-//! stream, and are matched to their clients by request ID.
+//! stream, and are matched to their clients by request ID. They are delivered at the end of the
+//! next turn, which applies the commit notice that preceded them, so that a client that reads its
+//! write from this node needs no ReadIndex round.
 //!
 //! # Invariants
 //!
@@ -19,6 +21,7 @@ use serde::Serialize;
 
 use super::links::Links;
 use crate::lock::Mutex;
+use crate::node::run::Notifier;
 use crate::node::{Forward, Forwarded, Responder, Response};
 use crate::proto::client::{Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, HEADER_BYTES, encode_header};
@@ -34,11 +37,31 @@ pub(crate) struct Forwarder {
     stream: Option<ForwardStream>,
     /// Maximum bytes queued for sending, except for one larger write. Further writes get `Busy`.
     queue_bytes_max: usize,
+    responses: Arc<Responses>,
+}
+
+/// The leader's responses that wait for the end of a turn.
+struct Responses {
+    arrived: Mutex<Vec<(Responder, Response)>>,
+    /// Requests a turn.
+    notifier: Notifier,
+}
+
+impl Responses {
+    fn take(&self) -> Vec<(Responder, Response)> {
+        std::mem::take(&mut *self.arrived.lock())
+    }
 }
 
 impl Forwarder {
-    pub(crate) fn new(queue_bytes_max: usize) -> Forwarder {
-        Forwarder { stream: None, queue_bytes_max }
+    pub(crate) fn new(queue_bytes_max: usize, notifier: Notifier) -> Forwarder {
+        let responses = Arc::new(Responses { arrived: Mutex::default(), notifier });
+        Forwarder { stream: None, queue_bytes_max, responses }
+    }
+
+    /// The responses that have arrived, for the caller to deliver.
+    pub(crate) fn take_responses(&self) -> Vec<(Responder, Response)> {
+        self.responses.take()
     }
 
     /// Drops the stream if its target is no longer the leader.
@@ -52,7 +75,9 @@ impl Forwarder {
         for forward in forwards.drain(..) {
             if self.stream.as_ref().is_none_or(|stream| stream.to != forward.to) {
                 let connection = links.connection(forward.to);
-                let open = |it| ForwardStream::open(forward.to, it, self.queue_bytes_max);
+                let responses = Arc::clone(&self.responses);
+                let open =
+                    |it| ForwardStream::open(forward.to, it, self.queue_bytes_max, responses);
                 self.stream = connection.map(open);
             }
             match &mut self.stream {
@@ -79,10 +104,15 @@ struct ForwardStream {
 struct Pending(Mutex<IdMap<Responder>>);
 
 impl ForwardStream {
-    fn open(to: NodeId, connection: Connection, queue_bytes_max: usize) -> ForwardStream {
+    fn open(
+        to: NodeId,
+        connection: Connection,
+        queue_bytes_max: usize,
+        responses: Arc<Responses>,
+    ) -> ForwardStream {
         let (writer, driver) = FrameWriter::new(queue_bytes_max);
         let open = Arc::<Pending>::default();
-        task::spawn(run(connection, driver, Arc::clone(&open)));
+        task::spawn(run(connection, driver, Arc::clone(&open), responses));
         ForwardStream { to, writer, next: 0, head: Vec::new(), open }
     }
 
@@ -140,21 +170,27 @@ impl Pending {
         drop(abandoned);
     }
 
-    /// Delivers a batch of responses to their responders.
-    fn deliver(&self, frames: &mut Vec<Frame>) -> Result<(), Malformed> {
+    /// Matches a batch of responses to their responders.
+    fn resolve(&self, frames: &mut Vec<Frame>, responses: &Responses) -> Result<(), Malformed> {
         let mut open = self.0.lock();
+        let mut arrived = responses.arrived.lock();
         for frame in frames.drain(..) {
             let response = decode(&frame)?;
             let responder = open.remove(&frame.request_id);
-            responder.ok_or(Malformed("ID of a forwarded write"))?.respond(response);
+            arrived.push((responder.ok_or(Malformed("ID of a forwarded write"))?, response));
         }
         Ok(())
     }
 }
 
 /// Sends requests and reads responses until the stream ends.
-async fn run(connection: Connection, driver: WriterDriver, open: Arc<Pending>) {
-    let result = exchange(connection, driver, &open).await;
+async fn run(
+    connection: Connection,
+    driver: WriterDriver,
+    open: Arc<Pending>,
+    responses: Arc<Responses>,
+) {
+    let result = exchange(connection, driver, &open, &responses).await;
     // The stream writer is gone, so no request can be added after the pending ones are failed.
     open.abandon();
     if let Err(error) = result {
@@ -166,20 +202,27 @@ async fn exchange(
     connection: Connection,
     driver: WriterDriver,
     open: &Pending,
+    responses: &Responses,
 ) -> Result<(), quic::Error> {
     let lost = |error| quic::Error::Lost(quic::explain(&error));
     let (send, receive) = connection.open_bi().await.map_err(lost)?;
     tokio::select! {
         sent = driver.drive(send) => sent,
-        received = read(receive, open) => received,
+        received = read(receive, open, responses) => received,
     }
 }
 
-async fn read(receive: RecvStream, open: &Pending) -> Result<(), quic::Error> {
+async fn read(
+    receive: RecvStream,
+    open: &Pending,
+    responses: &Responses,
+) -> Result<(), quic::Error> {
     let mut reader = FrameReader::new(receive, FRAME_OVERHEAD_BYTES_MAX);
     let mut frames = Vec::new();
     while reader.read_batch(&mut frames).await? {
-        open.deliver(&mut frames)?;
+        let resolved = open.resolve(&mut frames, responses);
+        (responses.notifier)();
+        resolved?;
     }
     Ok(())
 }

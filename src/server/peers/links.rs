@@ -3,7 +3,7 @@
 //! Each node dials every peer and sends only on the connection that it dialed, so simultaneous
 //! dials need no tie-break. Accepted connections (`accept`) are used only for receiving. A link has
 //! two streams: `control` has priority and carries the hello, votes, heartbeats and read
-//! confirmations, while `append` carries entries and their acknowledgements.
+//! confirmations, while `append` carries entries, their acknowledgements and commit notices.
 //!
 //! A message to a disconnected peer is dropped, as a network would drop it. Raft retransmits.
 
@@ -23,7 +23,7 @@ use crate::proto::closing::Closing;
 use crate::proto::frame::{FrameKind, HEADER_BYTES, encode_frame, encode_header};
 use crate::proto::peer::{Resources, StateHash, SyncTime, encode_message};
 use crate::quic::{FrameWriter, PushError};
-use crate::raft::{Body, DataId, Message, NodeId};
+use crate::raft::{Body, DataId, Message, NOTICE_ROUND, NodeId};
 use crate::task;
 use crate::wal::Batch;
 
@@ -97,6 +97,7 @@ impl Links {
             };
             let stream = match message.body {
                 Body::AppendEntries { .. }
+                | Body::Heartbeat { round: NOTICE_ROUND, .. }
                 | Body::Appended { .. }
                 | Body::AppendRejected { .. } => &up.append,
                 _ => &up.control,

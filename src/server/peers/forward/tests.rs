@@ -1,6 +1,6 @@
 //! Tests both sides of forwarding over loopback, including hostile and faulty senders.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quinn::{Connection, Endpoint, SendStream};
@@ -54,6 +54,19 @@ impl Leader {
         let mut input = Input::default();
         self.service.take_input(&mut input);
         input.requests
+    }
+
+    /// Opens a follower's stream, whose responses are delivered as soon as they arrive.
+    fn forward_stream(&self) -> ForwardStream {
+        let responses = Arc::new_cyclic(|own: &Weak<Responses>| {
+            let own = own.clone();
+            let notifier = Arc::new(move || {
+                let arrived = own.upgrade().unwrap().take();
+                arrived.into_iter().for_each(|(responder, response)| responder.respond(response));
+            });
+            Responses { arrived: Mutex::default(), notifier }
+        });
+        ForwardStream::open(NodeId(1), self.connection.clone(), FRAME_BYTES_MAX, responses)
     }
 
     /// Opens a raw stream for sending arbitrary frames.
@@ -138,7 +151,7 @@ async fn replies(reader: &mut FrameReader, count: usize) -> Vec<Frame> {
 #[tokio::test]
 async fn writes_arrive_as_a_batch_and_responses_reach_their_senders() {
     let leader = Leader::start().await;
-    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone(), FRAME_BYTES_MAX);
+    let mut stream = leader.forward_stream();
     let mailbox = Arc::<Mailbox>::default();
     (0..100).for_each(|number| stream.send(write(mailbox.responder(number))));
     let requests = leader.turn().await;
@@ -159,7 +172,7 @@ async fn writes_arrive_as_a_batch_and_responses_reach_their_senders() {
 #[tokio::test]
 async fn a_legacy_frame_carries_only_the_identity() {
     let leader = Leader::start().await;
-    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone(), FRAME_BYTES_MAX);
+    let mut stream = leader.forward_stream();
     stream.send(Forward { is_legacy: true, ..write(Responder::oneshot().0) });
     let RequestBody::Write { client, .. } = leader.turn().await.remove(0).body else {
         panic!("not a write")
@@ -175,14 +188,8 @@ async fn a_legacy_frame_carries_only_the_identity() {
 async fn pending_writes_are_unknown_when_the_leader_is_lost() {
     for is_lost in [true, false] {
         let leader = Leader::start().await;
-        let mut forwarder = Forwarder {
-            stream: Some(ForwardStream::open(
-                NodeId(1),
-                leader.connection.clone(),
-                FRAME_BYTES_MAX,
-            )),
-            queue_bytes_max: FRAME_BYTES_MAX,
-        };
+        let mut forwarder = Forwarder::new(FRAME_BYTES_MAX, Arc::new(|| ()));
+        forwarder.stream = Some(leader.forward_stream());
         let mailbox = Arc::<Mailbox>::default();
         (0..3).for_each(|number| {
             forwarder.stream.as_mut().unwrap().send(write(mailbox.responder(number)));
@@ -208,7 +215,7 @@ async fn pending_writes_are_unknown_when_the_leader_is_lost() {
 #[tokio::test]
 async fn writes_beyond_the_pending_limit_get_busy() {
     let leader = Leader::start().await;
-    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone(), FRAME_BYTES_MAX);
+    let mut stream = leader.forward_stream();
     let mailbox = Arc::<Mailbox>::default();
     (0..=PENDING_MAX as u64).for_each(|number| stream.send(write(mailbox.responder(number))));
     let refused = responses(&mailbox, 1).await;
@@ -276,7 +283,7 @@ async fn unread_responses_are_bounded_and_block_no_other_stream() {
     assert!(account.replies.bytes() < 4 << 20, "{}", account.replies.bytes());
     assert!(account.request_capacity() > 100_000, "completed requests are no longer pending");
 
-    let mut stream = ForwardStream::open(NodeId(1), leader.connection.clone(), FRAME_BYTES_MAX);
+    let mut stream = leader.forward_stream();
     let mailbox = Arc::<Mailbox>::default();
     stream.send(write(mailbox.responder(1)));
     leader.turn().await.remove(0).responder.respond(written(1));

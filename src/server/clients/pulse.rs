@@ -1,0 +1,31 @@
+//! Wakes the tasks that poll the node's state, during turns that the event loop runs anyway.
+//!
+//! With a timer of its own, each such task would wake an idle node's thread.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::Notify;
+
+/// A signal that fires about every 100 ms, and at least every 250 ms, while the event loop runs.
+#[derive(Default)]
+pub(crate) struct Pulse {
+    last_ms: AtomicU64,
+    waiters: Notify,
+}
+
+impl Pulse {
+    /// Called in every turn.
+    pub(crate) fn beat(&self, clock_ms: u64) {
+        if clock_ms >= self.last_ms.load(Ordering::Relaxed) + INTERVAL_MS_MIN {
+            self.last_ms.store(clock_ms, Ordering::Relaxed);
+            self.waiters.notify_waiters();
+        }
+    }
+
+    pub(crate) async fn next(&self) {
+        self.waiters.notified().await;
+    }
+}
+
+/// Slightly less than two default heartbeat intervals.
+const INTERVAL_MS_MIN: u64 = 90;

@@ -1,0 +1,66 @@
+//! Counts the node's ticks without waking the thread for each one.
+//!
+//! The event loop sleeps until the first tick at which the node has work. A turn that runs earlier
+//! gets the ticks that have passed as idle ticks. Ticks beyond the due one are skipped: after a
+//! pause, they would make a follower start an election before it has read the messages that arrived
+//! in the meantime.
+
+use tokio::time::Instant;
+
+use crate::server::setup::TICK;
+
+pub(super) struct Ticker {
+    /// The time of the last tick that was counted or skipped.
+    last: Instant,
+    /// The ticks from `last` until the node has work.
+    due_ticks: u32,
+}
+
+/// The ticks of one turn; see [`crate::node::Input`].
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Ticks {
+    pub(super) total: u32,
+    pub(super) idle: u32,
+}
+
+impl Ticker {
+    pub(super) fn new(now: Instant) -> Ticker {
+        Ticker { last: now, due_ticks: 1 }
+    }
+
+    /// Sets the number of ticks until the node has work, which is at least 1.
+    pub(super) fn schedule(&mut self, due_ticks: u32) {
+        self.due_ticks = due_ticks;
+    }
+
+    pub(super) fn deadline(&self) -> Instant {
+        self.last + TICK * self.due_ticks
+    }
+
+    /// Takes the ticks that have passed.
+    pub(super) fn take(&mut self, now: Instant) -> Ticks {
+        let passed = now.saturating_duration_since(self.last).as_nanos() / TICK.as_nanos();
+        let passed = u32::try_from(passed).unwrap_or(u32::MAX);
+        self.last += TICK * passed;
+        Ticks { total: passed.min(self.due_ticks), idle: passed.min(self.due_ticks - 1) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticks_before_the_due_one_are_idle_and_later_ones_are_skipped() {
+        let start = Instant::now();
+        let mut ticker = Ticker::new(start);
+        ticker.schedule(5);
+        assert_eq!(ticker.take(start + TICK / 2), Ticks { total: 0, idle: 0 });
+        assert_eq!(ticker.take(start + TICK * 5 / 2), Ticks { total: 2, idle: 2 });
+        ticker.schedule(3);
+        assert_eq!(ticker.deadline(), start + TICK * 5);
+        assert_eq!(ticker.take(start + TICK * 5), Ticks { total: 3, idle: 2 });
+        assert_eq!(ticker.take(start + TICK * 100), Ticks { total: 3, idle: 2 });
+        assert_eq!(ticker.take(start + TICK * 100), Ticks { total: 0, idle: 0 });
+    }
+}
