@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use rustix::fs::{Advice, FallocateFlags, IFlags, OFlags};
 
@@ -16,7 +16,7 @@ use super::handle::{Handle, LARGE_BYTES, UnlinkedFile, may_defer};
 use super::map::OsMap;
 use super::process::{self, Space};
 use super::system::write_back;
-use super::{Access, AlignedBuffer, BLOCK_BYTES, Disk, Error, File, Lock, Map, Result};
+use super::{Access, BLOCK_BYTES, Disk, Error, File, Lock, Map, Result};
 
 /// The real file system.
 #[derive(Clone, Copy, Debug, Default)]
@@ -288,10 +288,8 @@ impl OsFile {
         // A write of several pages would leave a large folio in the page cache, which every append
         // would write out in full.
         let step = if direct.is_some() { ALLOCATE_STEP_BYTES } else { BLOCK_BYTES as u64 };
-        let mut zeros = aligned_zeros(step.min(end.saturating_sub(offset)));
-        let zeros = zeros.padded();
         while offset < end {
-            let part = &zeros[..(end - offset).min(step) as usize];
+            let part = aligned_zeros((end - offset).min(step) as usize);
             match direct {
                 Some(direct) => self.done("write zeros to", direct.write_all_at(part, offset))?,
                 None => self.write_at(offset, part)?,
@@ -311,7 +309,7 @@ impl OsFile {
         let opened = fs::OpenOptions::new().write(true).custom_flags(flags as i32).open(&self.path);
         let Ok(direct) = opened else { return Ok(false) };
         // One block is the smallest later write. A device with larger blocks rejects it.
-        match direct.write_all_at(aligned_zeros(BLOCK_BYTES as u64).padded(), 0) {
+        match direct.write_all_at(aligned_zeros(BLOCK_BYTES), 0) {
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Ok(false),
             written => self.done("write zeros to", written)?,
         }
@@ -320,10 +318,12 @@ impl OsFile {
     }
 }
 
-fn aligned_zeros(bytes: u64) -> AlignedBuffer {
-    let mut zeros = AlignedBuffer::default();
-    zeros.extend(&vec![0; (bytes as usize).max(BLOCK_BYTES)]);
-    zeros
+/// Up to [`ALLOCATE_STEP_BYTES`] zeros at a block-aligned address. The buffer is shared, because
+/// faulting in a new one costs more than writing it.
+fn aligned_zeros(bytes: usize) -> &'static [u8] {
+    static ZEROS: LazyLock<Vec<u8>> =
+        LazyLock::new(|| vec![0; ALLOCATE_STEP_BYTES as usize + BLOCK_BYTES]);
+    &ZEROS[ZEROS.as_ptr().align_offset(BLOCK_BYTES)..][..bytes]
 }
 
 /// The number of bytes zeroed between two fsyncs while a file is allocated.
@@ -337,6 +337,7 @@ fn system_open(path: &Path, options: &mut fs::OpenOptions) -> io::Result<fs::Fil
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::AlignedBuffer;
 
     /// Checks that a durable write is visible both through a map and through `read_at`.
     fn write_and_read(access: Access, is_aligned: bool) {
