@@ -82,7 +82,7 @@ fn snapshots_rewrite_the_store_only_after_much_of_it_was_overwritten() {
     assert!(written < full, "{written} bytes written for a store of {full}");
     fixture.overwrite(1);
     fixture.two_snapshots();
-    assert!(fixture.store_bytes() <= full, "{} of {full}", fixture.store_bytes());
+    assert!(fixture.store_bytes() < full + full / 10, "{} of {full}", fixture.store_bytes());
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! How many bytes snapshots write, depending on which memory compactions precede them.
 
-use super::history::{compact, compacted, dir, save};
+use super::history::{compact, compacted, save};
+use super::shared_files::dir_on;
 use super::{Client, Random};
+use crate::disk::MemDisk;
 use crate::proto::command::Revision;
 use crate::store::{Adoption, Compaction, Options, Store};
 
@@ -36,7 +38,7 @@ fn cost(policy: Policy, hot_keys: u64, history: u64) -> Cost {
         client.put(&key.to_be_bytes(), &value);
     };
     (0..KEYS).for_each(|key| put(&mut client, key));
-    let dir = dir();
+    let dir = dir_on(&MemDisk::new());
     let (mut written, mut store_bytes_peak) = (0, 0);
     for snapshot in 0..WARM_UP_SNAPSHOTS + MEASURED_SNAPSHOTS {
         (0..UPDATES_PER_SNAPSHOT).for_each(|_| put(&mut client, random.below(hot_keys)));
