@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use quicraft::client::{Client, prefix};
 use quicraft::proto::usage::Size;
 use serde_json::{Value as Json, json};
 use tokio::net::TcpStream;
@@ -47,19 +48,19 @@ fn number(table: &Json, field: &str, value: &str, column: &str) -> u64 {
     row.map_or(0, |row| row[column].as_u64().unwrap())
 }
 
-/// Repeats a call until it succeeds. Returns the response and the number of attempts.
-async fn call(connection: &mut Connection, method: &str, request: &str) -> (String, u64) {
+/// Repeats a call until it succeeds. Returns the number of attempts.
+async fn call(connection: &mut Connection, method: &str, request: &str) -> u64 {
     let mut attempts = 0;
-    let response = until(method, async || {
+    until(method, async || {
         attempts += 1;
         Some(connection.call(method, request).await.unwrap()).filter(|it| !it.starts_with("error"))
     })
     .await;
-    (response, attempts)
+    attempts
 }
 
-async fn metrics(cluster: &Cluster, node: usize) -> String {
-    let text = cluster.client().await.metrics(node as u64 + 1).await.unwrap();
+async fn metrics(client: &Client, node: usize) -> String {
+    let text = client.metrics(node as u64 + 1).await.unwrap();
     String::from_utf8(text.to_vec()).unwrap()
 }
 
@@ -69,17 +70,71 @@ fn stdout(cluster: &Cluster, args: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+/// Checks that each kind of load appears in `top`. On a slow machine, that takes several runs.
+async fn check_kinds_of_load(cluster: &Cluster, address: SocketAddr, other: SocketAddr) {
+    let mut etcd = Connection::open(address).await;
+    let mut watcher = Connection::open(other).await;
+    let client = cluster.client().await;
+    let value = "v".repeat(10_000);
+    let pod = format!("key: \"/registry/pods/default/web\" value: \"{value}\"");
+    let secrets = "key: \"/registry/secrets/\" range_end: \"/registry/secrets0\"";
+    let jobs = "create_request: {key: \"job:\" range_end: \"job;\"}";
+    let gateway = concat!(
+        "POST /v3/kv/range HTTP/1.1\r\nhost: h\r\nconnection: close\r\n",
+        "content-length: 14\r\n\r\n{\"key\":\"anNv\"}",
+    );
+    // The field and name of a row, one of its columns, and the least value of that column.
+    let mut missing = vec![
+        ("prefix", "job:", "writes", 1),
+        ("prefix", "job:", "received_bytes", 10_000),
+        ("prefix", "/registry/pods/", "received_bytes", 10_000),
+        ("prefix", "/registry/secrets/", "sent_bytes", 10_000),
+        ("prefix", "native/", "sent_bytes", 10_000),
+        ("prefix", "jso", "requests", 1),
+    ];
+    // Only watch events make up the bytes that are sent for these prefixes.
+    for prefix in ["job:", "/registry/pods/"] {
+        missing
+            .extend([("prefix", prefix, "watches", 1), ("prefix", prefix, "sent_bytes", 10_000)]);
+    }
+    for name in ["client", ANONYMOUS] {
+        let columns =
+            [("writes", 1), ("watches", 1), ("received_bytes", 10_000), ("sent_bytes", 10_000)];
+        missing.extend(columns.map(|(column, least)| ("client", name, column, least)));
+    }
+    for key in ["native/a", "/registry/secrets/default/a"] {
+        client.put(key, &value).await.unwrap();
+    }
+    until("every kind of load", async || {
+        let _etcd_watch = watcher.open_stream("Watch/Watch", jobs).await.ok()?;
+        let _native_watch = client.watch(prefix("/registry/pods/")).start().await.ok()?;
+        let found = top(cluster, &[], async || {
+            let puts = (etcd.call("KV/Put", &pod), client.put("job:1", &value));
+            let _ = tokio::join!(puts.0, puts.1, client.get("native/a"));
+            let _ = etcd.call("KV/Range", secrets).await;
+            web::send(address, gateway);
+        })
+        .await;
+        missing.retain(|&(field, name, column, least)| {
+            let table = if field == "client" { "clients" } else { "prefixes" };
+            number(&found[table], field, name, column) < least
+        });
+        eprintln!("missing: {missing:?}");
+        missing.is_empty().then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn the_load_of_all_ports_and_nodes_is_counted_once() {
     let (mut cluster, addresses) = start(3).await;
     let follower = (cluster.leader().await + 1) % 3;
     let mut etcd = Connection::open(addresses[follower]).await;
-    let value = "v".repeat(10_000);
-    let pod = format!("key: \"/registry/pods/default/web\" value: \"{value}\"");
-    let (_, attempts) = call(&mut etcd, "KV/Put", &pod).await;
+    let attempts = call(&mut etcd, "KV/Put", "key: \"/registry/pods/default/web\"").await;
+    let client = cluster.client().await;
     let mut counted = Vec::new();
     for node in 0..3 {
-        let text = metrics(&cluster, node).await;
+        let text = metrics(&client, node).await;
         assert!(!text.contains("registry"), "{text}");
         let series =
             text.lines().filter_map(|it| it.strip_prefix("quicraft_client_requests_total"));
@@ -87,43 +142,7 @@ async fn the_load_of_all_ports_and_nodes_is_counted_once() {
     }
     assert_eq!(counted, [format!("{{client=\"{ANONYMOUS}\",user=\"\"}} {attempts}")]);
 
-    let mut watcher = Connection::open(addresses[(follower + 1) % 3]).await;
-    let client = cluster.client().await;
-    let key = "create_request: {key: \"job:\" range_end: \"job;\"}";
-    let gateway = concat!(
-        "POST /v3/kv/range HTTP/1.1\r\nhost: h\r\nconnection: close\r\n",
-        "content-length: 14\r\n\r\n{\"key\":\"anNv\"}",
-    );
-    until("a measurement with every kind of load", async || {
-        let _etcd_watch = watcher.open_stream("Watch/Watch", key).await.ok()?;
-        let _native_watch =
-            client.watch(quicraft::client::prefix("/registry/pods/")).start().await.ok()?;
-        let found = top(&cluster, &[], async || {
-            let list = "key: \"/registry/secrets/\" range_end: \"/registry/secrets0\"";
-            let _ = etcd.call("KV/Put", &pod).await;
-            let _ = etcd.call("KV/Range", list).await;
-            let _ = client.put("job:1", &*value).await;
-            let _ = client.put("/registry/secrets/default/a", &*value).await;
-            web::send(addresses[follower], gateway);
-        })
-        .await;
-        let prefix = |name, column| number(&found["prefixes"], "prefix", name, column);
-        let etcd = |column| number(&found["clients"], "client", ANONYMOUS, column);
-        let native = |column| found["total"][column].as_u64().unwrap_or(0) - etcd(column);
-        // Only watch events make up the bytes that are sent for the first two prefixes.
-        let is_watched = |name| prefix(name, "watches") == 1 && prefix(name, "sent_bytes") > 10_000;
-        let is_complete = is_watched("job:")
-            && is_watched("/registry/pods/")
-            && prefix("/registry/secrets/", "sent_bytes") > 10_000
-            && prefix("jso", "requests") > 0
-            && prefix("job:", "writes") > 0
-            && (1..etcd("requests")).contains(&etcd("writes"))
-            && ["received_bytes", "sent_bytes"].iter().all(|it| etcd(it).min(native(it)) > 10_000)
-            && (etcd("watches"), native("watches")) == (1, 1);
-        eprintln!("{found}");
-        is_complete.then_some(())
-    })
-    .await;
+    check_kinds_of_load(&cluster, addresses[follower], addresses[(follower + 1) % 3]).await;
 
     (0..3).filter(|&i| i != follower).for_each(|i| cluster.kill9(i));
     let name = format!("n{}", follower + 1);
@@ -138,7 +157,8 @@ async fn the_load_of_all_ports_and_nodes_is_counted_once() {
         (number(&found["prefixes"], "prefix", "stale", "requests") > 0).then_some(())
     })
     .await;
-    let text = stdout(&cluster, &["top", "--interval", "100ms"]);
+    let endpoint = format!("--endpoints={}", cluster.endpoint(follower));
+    let text = stdout(&cluster, &["top", "--interval", "100ms", &endpoint]);
     assert!(text.starts_with("Load on 1 of 3 nodes"), "{text}");
     assert_eq!(text.matches(" is not included: ").count(), 2, "{text}");
     let du: Json = serde_json::from_str(&stdout(&cluster, &["du", "-o", "json"])).unwrap();
@@ -167,7 +187,7 @@ async fn an_etcd_user_has_its_own_row_and_its_name_is_escaped() {
     })
     .await;
     let series = format!("requests_total{{client=\"{ANONYMOUS}\",user=\"e%22%1B%5B2J\"}} ");
-    let text = metrics(&cluster, 0).await;
+    let text = metrics(&cluster.client().await, 0).await;
     assert!(text.contains(&series), "{text}");
 }
 

@@ -1,4 +1,6 @@
 //! Attributes native requests to their client and to the prefixes of their keys.
+//!
+//! Status requests are not counted, because the client library sends them as keep-alive pings.
 
 use super::watch;
 use crate::proto;
@@ -10,8 +12,9 @@ use crate::server::{ClientLoad, PrefixSampler};
 
 /// Counts the requests that have arrived together, whether or not they are valid and authorized.
 pub(super) fn count_requests(frames: &[Frame], client: &ClientLoad, prefixes: &PrefixSampler) {
-    let mut sum = Load { requests: frames.len() as u64, ..Load::default() };
-    for frame in frames {
+    let mut sum = Load::default();
+    for frame in frames.iter().filter(|frame| frame.kind != FrameKind::Status) {
+        sum.requests += 1;
         sum.writes += u64::from(is_write(frame.kind));
         sum.received_bytes += bytes(frame) as u64;
     }

@@ -168,7 +168,8 @@ impl Dispatcher {
             }
             FrameKind::Status => {
                 caller.authorize(&[Access::all(Verb::Status)])?;
-                stream.reply_directly(number, &Reply::Status(Box::new(service.status_for(caller))));
+                stream
+                    .reply_uncounted(number, &Reply::Status(Box::new(service.status_for(caller))));
             }
             FrameKind::Inspect => {
                 let request = decode(&frame, "inspect request")?;

@@ -328,6 +328,14 @@ impl Stream {
         self.complete(1);
     }
 
+    /// Like [`Stream::reply_directly`], for a request that does not count as the client's load.
+    pub(super) fn reply_uncounted(&self, request_id: u64, message: &Reply<'_>) {
+        if self.writer.push(|buffer| reply(buffer, request_id, message)).is_err() {
+            self.writer.close();
+        }
+        self.complete(1);
+    }
+
     /// Completes a request with its final reply and records the result in the metrics. `last` is
     /// `None` if the reply has already been sent or the client has disconnected.
     pub(super) fn finish(&self, request_id: u64, op: Op, last: Option<Reply<'_>>) {

@@ -85,8 +85,8 @@ async function showSpace(wanted) {
     ["History", (row) => size(row.history_bytes)],
     ["Share", (row) => `${((all(row) * 100) / (all(du.prefixes.total) || 1)).toFixed(1)} %`],
   ];
-  const label = ({ name, keys }) =>
-    keys > 1 && name !== wanted.at(-1)
+  const label = ({ name, keys, history_versions: versions }) =>
+    keys + versions > 1 && name !== wanted.at(-1)
       ? button(prefixText(name), () => showSpace([...wanted, name]))
       : prefixText(name);
   fill("space-prefixes", "Prefix", columns, du.prefixes, label);
