@@ -316,7 +316,8 @@ fn a_store_is_compacted_though_its_file_is_never_written_and_nothing_is_lost() {
         let op = Op::Put { key: key.as_bytes(), value: value.as_bytes() };
         let command = Command::Write { session, seq, acked_below: seq, op };
         assert!(matches!(cluster.write(0, &command), Outcome::Written { .. }));
-        cluster.status(0).store_bytes < before
+        // Expiring stamps free a little memory even without a memory compaction.
+        cluster.status(0).store_bytes + 32_000 < before
     };
     assert!((0..5000).any(|_| write(&mut cluster)));
     cluster.lost = snapshots::Lost::Files;
