@@ -109,8 +109,8 @@ async fn check_kinds_of_load(cluster: &Cluster, address: SocketAddr, other: Sock
         let _etcd_watch = watcher.open_stream("Watch/Watch", jobs).await.ok()?;
         let _native_watch = client.watch(prefix("/registry/pods/")).start().await.ok()?;
         let found = top(cluster, &[], async || {
-            let puts = (etcd.call("KV/Put", &pod), client.put("job:1", &value));
-            let _ = tokio::join!(puts.0, puts.1, client.get("native/a"));
+            let put = client.put("job:1", &value);
+            let _ = tokio::join!(put, etcd.call("KV/Put", &pod), client.get("native/a"));
             let _ = etcd.call("KV/Range", secrets).await;
             web::send(address, gateway);
         })
