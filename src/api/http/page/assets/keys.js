@@ -212,10 +212,9 @@ function showValue(key, { revision: at, row: found, versions, more: hasMore }) {
     create(
       "dl",
       {},
-      ...Object.entries(facts).flatMap(([name, text]) => [
-        create("dt", {}, name),
-        create("dd", {}, text),
-      ]),
+      ...Object.entries(facts).map(([name, text]) =>
+        create("div", {}, create("dt", {}, name), create("dd", {}, text)),
+      ),
     ),
     ...(found ? [formats, content] : []),
     ...(isTruncated
