@@ -251,7 +251,7 @@ mod tests {
     fn each_kind_is_read_by_the_number_that_it_is_written_with() {
         let kinds: Vec<u8> =
             (0..=u8::MAX).filter_map(FrameKind::from_u8).map(|it| it as u8).collect();
-        let last = FrameKind::StartResponse as u8;
+        let last = FrameKind::History as u8;
         assert_eq!(kinds, (1..=last).collect::<Vec<_>>());
     }
 

@@ -23,6 +23,7 @@ async fn a_write_through_any_node_records_its_etcd_user() {
     for (i, address) in addresses.iter().enumerate() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
     }
+    cluster.leader().await;
     until("the feature level", async || {
         cluster.statuses().await.iter().any(|it| it.level >= level::AUTHORS).then_some(())
     })
