@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 use crate::lock::Mutex;
 use crate::node::run::clock_ns;
-use crate::node::{Input, Request};
+use crate::node::{Input, Request, RequestBody};
 use crate::proto::client::Refusal;
 use crate::proto::peer::StateHash;
 use crate::raft::{Message, NodeId};
@@ -35,6 +35,8 @@ struct Queued {
     gathered_bytes: usize,
     /// Arrival time of the oldest request in `gathered`.
     gathered_ns: u64,
+    /// Whether a few gathered writes wait even after a flush; see [`Inbox::hold_writes`].
+    holds_writes: bool,
     /// Maximum total size of queued requests, except for one larger batch. Further ones get `Busy`.
     bytes_max: usize,
 }
@@ -48,6 +50,16 @@ impl Queued {
         }
         requests.append(&mut self.gathered);
         *request_bytes += std::mem::take(&mut self.gathered_bytes);
+    }
+
+    /// Whether the gathered requests wait for a round of replication.
+    fn is_held(&self) -> bool {
+        let is_write = |request: &Request| {
+            matches!(request.body, RequestBody::Write { .. } | RequestBody::WriteAnywhere { .. })
+        };
+        self.holds_writes
+            && self.gathered.len() < HELD_WRITES_MAX
+            && self.gathered.iter().all(is_write)
     }
 
     /// Whether adding this many requests and bytes would exceed the limits.
@@ -142,16 +154,16 @@ impl Inbox {
     }
 
     /// Like [`Inbox::request`], but does not wake the event loop until [`Inbox::flush`]. Returns
-    /// true for the first caller of a batch, which is responsible for flushing it.
+    /// true for the caller that is responsible for flushing the batch.
     pub(crate) fn gather(&self, requests: &mut Vec<Request>, bytes: usize) -> bool {
         let is_first = self.add(requests, bytes, |queued, requests| {
-            let is_first = queued.gathered.is_empty();
-            if is_first {
+            if queued.gathered.is_empty() {
                 queued.gathered_ns = clock_ns();
             }
+            let lacks_flusher = queued.gathered.is_empty() || queued.is_held();
             queued.gathered_bytes += bytes;
             queued.gathered.append(requests);
-            is_first
+            lacks_flusher && !queued.is_held()
         });
         is_first.unwrap_or(false)
     }
@@ -160,7 +172,20 @@ impl Inbox {
     pub(crate) fn flush(&self) {
         if let Some(queued) = &mut *self.queued.lock()
             && !queued.gathered.is_empty()
+            && !queued.is_held()
         {
+            queued.admit();
+            self.notifier.notify_one();
+        }
+    }
+
+    /// Calls `decide` with the number of gathered requests. If it returns true, a few gathered
+    /// writes wait for the next call or tick. Reads never wait.
+    pub(crate) fn hold_writes(&self, decide: impl FnOnce(usize) -> bool) {
+        let Some(queued) = &mut *self.queued.lock() else { return };
+        let holds = decide(queued.gathered.len());
+        let was_holding = std::mem::replace(&mut queued.holds_writes, holds);
+        if was_holding && !holds && !queued.gathered.is_empty() {
             queued.admit();
             self.notifier.notify_one();
         }
@@ -204,13 +229,16 @@ fn refuse(requests: &mut Vec<Request>, refusal: &Refusal) {
 const PEER_MESSAGES_MAX: usize = 4096;
 /// Maximum queued state hashes. Each node sends one per second.
 const STATE_HASHES_MAX: usize = 1024;
+/// A batch of this many writes is worth its own round of replication.
+const HELD_WRITES_MAX: usize = 32;
 /// Maximum queued requests. Further ones get `Busy`.
 const REQUESTS_MAX: usize = 65_536;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::{RequestBody, Responder, Response};
+    use crate::node::{ClientIdentity, Responder, Response};
+    use crate::proto::command::Principal;
     use crate::raft::{Body, DataId, Term};
 
     #[test]
@@ -240,6 +268,36 @@ mod tests {
         let mut input = Input::default();
         inbox.take(&mut input);
         assert_eq!((input.requests.len(), inbox.busy()), (1, 1));
+    }
+
+    #[test]
+    fn held_writes_are_released_by_the_driver_a_read_a_full_batch_or_a_tick() {
+        let inbox = Inbox::new(1000);
+        let submit = |body| {
+            let responder = Responder::oneshot().0;
+            if inbox.gather(&mut vec![Request { responder, body }], 1) {
+                inbox.flush();
+            }
+        };
+        let write = || {
+            let client = ClientIdentity::unrestricted(Principal(1));
+            submit(RequestBody::Write { client, command: bytes::Bytes::new() });
+        };
+        let taken = |ticks| {
+            let mut input = Input { ticks, ..Input::default() };
+            inbox.take(&mut input);
+            input.requests.len()
+        };
+        inbox.hold_writes(|_| true);
+        write();
+        assert_eq!((taken(0), taken(1)), (0, 1));
+        write();
+        submit(RequestBody::Read);
+        assert_eq!(taken(0), 2);
+        (0..=HELD_WRITES_MAX).for_each(|_| write());
+        assert_eq!(taken(0), HELD_WRITES_MAX);
+        inbox.hold_writes(|_| false);
+        assert_eq!(taken(0), 1);
     }
 
     #[tokio::test]

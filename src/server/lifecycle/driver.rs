@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
+use super::batching::{Batching, Writes};
 use super::notices::Notices;
 use super::ticker::Ticker;
 use crate::node::run::{Threads, clock_ns};
@@ -39,6 +40,7 @@ pub(crate) struct Driver {
     pub(crate) forwarder: Forwarder,
     /// For how many more turns without a batch of requests or entries the node counts as busy.
     pub(crate) busy_turns: u32,
+    pub(super) batching: Batching,
     pub(crate) leader: Option<NodeId>,
     /// The membership version last applied to the peer links and to connection admission.
     pub(crate) members: Option<MembersVersion>,
@@ -195,6 +197,7 @@ impl Driver {
         self.threads.sync(std::mem::take(&mut output.log_work));
         self.follow_members();
         let sends = !output.messages.is_empty() || !output.forwards.is_empty();
+        let new_writes = output.writes + output.forwards.len() as u64;
         self.send(output, started_ns);
         let responses = self.forwarder.take_responses();
         self.timing.stepped(
@@ -213,6 +216,7 @@ impl Driver {
         self.timing.applied(&self.node, started_ns);
         self.publish();
         responses.into_iter().for_each(|(responder, response)| responder.respond(response));
+        self.hold_writes(new_writes, started_ns);
         self.dispatch(output);
         self.report(output);
         self.notices.log_due(&self.node);
@@ -240,6 +244,14 @@ impl Driver {
             (None, Some(index)) => Err(Error::NewerEntry { index }),
             (None, None) => Ok(()),
         }
+    }
+
+    /// Tells the inbox whether writes wait for the round of replication that is in progress.
+    fn hold_writes(&mut self, new: u64, now_ns: u64) {
+        let open = self.service.published().stats.writes_open + self.forwarder.pending() as u64;
+        self.service.inbox.hold_writes(|waiting| {
+            self.batching.after_turn(Writes { new, open, waiting: waiting as u64 }, now_ns)
+        });
     }
 
     /// Reports a slow WAL fsync to the leader, before the append response that the fsync delayed.

@@ -4,6 +4,7 @@
 //! runs the event loop. `repair` runs a node whose WAL or snapshot is corrupt. `notices` logs
 //! status messages for the operator.
 
+mod batching;
 pub(super) mod check;
 pub(super) mod driver;
 pub(super) mod new_service;

@@ -246,6 +246,7 @@ fn driver(
         links,
         forwarder: Forwarder::new(settings.memory.pending_write_bytes(), wake),
         busy_turns: 0,
+        batching: Default::default(),
         leader: None,
         members: None,
         leaderless: Leaderless::new(timeout),

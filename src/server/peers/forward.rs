@@ -64,6 +64,11 @@ impl Forwarder {
         self.responses.take()
     }
 
+    /// The number of requests that the leader has yet to respond to.
+    pub(crate) fn pending(&self) -> usize {
+        self.stream.as_ref().map_or(0, |stream| stream.open.0.lock().len())
+    }
+
     /// Drops the stream if its target is no longer the leader.
     pub(crate) fn follow(&mut self, leader: Option<NodeId>) {
         self.stream.take_if(|stream| Some(stream.to) != leader);
