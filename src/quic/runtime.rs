@@ -35,13 +35,20 @@ impl Runtime for EndpointRuntime {
 
     fn wrap_udp_socket(&self, socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let state = UdpSocketState::new((&socket).into())?;
-        let socket = AsyncFd::with_interest(socket, Interest::READABLE)?;
+        let socket = register(socket, Interest::READABLE)?;
         Ok(Arc::new(Socket { socket, state, is_full: AtomicBool::new(false) }))
     }
 
     fn now(&self) -> Instant {
         TokioRuntime.now()
     }
+}
+
+/// Registers a socket with the current tokio runtime.
+fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+    // SAFETY: The `AsyncFd` owns the socket, which owns its file descriptor until it is dropped.
+    // This module only takes shared references to the socket, so it is never replaced.
+    Ok(unsafe { AsyncFd::register_with_interest(socket, interest) }?)
 }
 
 #[derive(Debug)]
@@ -129,8 +136,7 @@ impl UdpPoller for WritePoller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.registered.is_none() && self.socket.is_full.swap(false, Ordering::Relaxed) {
             let duplicate = self.socket.socket.get_ref().try_clone();
-            let registered =
-                duplicate.and_then(|it| AsyncFd::with_interest(it, Interest::WRITABLE));
+            let registered = duplicate.and_then(|it| register(it, Interest::WRITABLE));
             let Ok(registered) = registered else {
                 // Out of file descriptors: try the send again after the other tasks have run.
                 context.waker().wake_by_ref();
@@ -155,7 +161,7 @@ mod tests {
     fn socket() -> Arc<Socket> {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let state = UdpSocketState::new((&socket).into()).unwrap();
-        let socket = AsyncFd::with_interest(socket, Interest::READABLE).unwrap();
+        let socket = register(socket, Interest::READABLE).unwrap();
         Arc::new(Socket { socket, state, is_full: AtomicBool::new(false) })
     }
 

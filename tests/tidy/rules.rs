@@ -298,6 +298,7 @@ pub(crate) const UNSAFE: &[&str] = &[
     "disk/signals.rs",
     "disk/map.rs",
     "disk/system.rs",
+    "quic/runtime.rs",
     "store/keys/arena.rs",
     "store/keys/arena/reuse.rs",
     "store/keys/arena_model.rs",
