@@ -332,12 +332,15 @@ impl Node {
     /// reaching 100% at twice the allowance, so writes slow down gradually instead of stopping.
     /// This check precedes the full-store check, since the compaction will free memory.
     pub(super) fn should_throttle(&mut self, own_bytes: u64) -> bool {
+        if !self.snapshots.is_running() {
+            return false;
+        }
         let start_bytes = self.snapshots.last_round.store_bytes;
         let free = self.arena_bytes_max().saturating_sub(start_bytes);
         let allowance = (start_bytes / 2 + COMPACT_BYTES_MIN).min(free / 2);
         let bytes = self.store.bytes() + self.growth.store_bytes + own_bytes;
         let excess = bytes.saturating_sub(start_bytes + allowance).min(allowance);
-        if !self.snapshots.is_running() || excess == 0 {
+        if excess == 0 {
             return false;
         }
         self.snapshots.last_round.throttle += excess;

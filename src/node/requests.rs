@@ -523,11 +523,11 @@ impl Node {
         if !adds {
             return Ok(growth);
         }
-        if !is_full && self.is_store_full() && self.will_free_space() {
-            return Err(Refusal::BUSY);
-        }
-        if is_full || self.is_store_full() {
+        if is_full {
             return Err(Refusal::NoSpace);
+        }
+        if self.is_store_full() {
+            return Err(if self.will_free_space() { Refusal::BUSY } else { Refusal::NoSpace });
         }
         if stays_leader {
             self.check_cluster_limits(growth.value_bytes)?;
