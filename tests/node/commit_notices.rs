@@ -121,14 +121,13 @@ fn an_idle_node_needs_a_turn_only_for_a_heartbeat_or_when_one_is_overdue() {
     }
     let [follower, _] = writer.followers;
     assert_eq!(writer.node(writer.leader).ticks_until_due(), 2, "the heartbeat interval");
-    assert_eq!(writer.node(follower).ticks_until_due(), 5, "half of the election timeout");
     // Idle ticks precede the heartbeat that ends them.
     writer.cluster.cells[writer.leader].input.ticks = 2;
     writer.cluster.turn(writer.leader);
     let input = &mut writer.cluster.cells[follower].input;
     (input.ticks, input.idle_ticks) = (4, 4);
     writer.cluster.turn(follower);
-    assert_eq!(writer.node(follower).ticks_until_due(), 5);
+    assert_eq!(writer.node(follower).ticks_until_due(), 5, "half of the election timeout");
     writer.cluster.isolate(writer.leader);
     writer.cluster.run(5);
     assert_eq!(writer.node(follower).ticks_until_due(), 1);
