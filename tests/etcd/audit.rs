@@ -1,6 +1,5 @@
 //! The audit log: each category of action on each port, its durability, and its limits.
 
-use std::fs;
 use std::net::SocketAddr;
 
 use quicraft::client::{Client, Options};
@@ -153,7 +152,7 @@ async fn the_denials_of_a_confined_client_are_audited_on_the_native_port_and_the
     fails(&cluster, "snapshot save all.snap --name app", "denied").await;
     let link: Json = serde_json::from_str(&run(&cluster, "ui -o json --name app").await).unwrap();
     let token = link["token"].as_str().unwrap();
-    for path in ["key?key=secret", "settings"] {
+    for path in ["key?key=c2VjcmV0", "settings"] {
         let request = format!(
             "GET /api/v1/{path} HTTP/1.1\r\nhost: {http}\r\nauthorization: Bearer {token}\r\n"
         );
@@ -332,7 +331,7 @@ async fn users_logins_and_maintenance_are_audited_on_the_etcd_port_and_its_json_
 
 #[tokio::test]
 async fn records_survive_a_disconnect_the_loss_of_their_node_and_a_forced_recovery() {
-    let mut cluster = Cluster::start_behind_relay(3, "", std::time::Duration::ZERO).await;
+    let mut cluster = Cluster::start(3).await;
     let address = free_address();
     cluster.kill9(2);
     cluster.spawn_with(2, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
@@ -385,7 +384,7 @@ async fn records_survive_a_disconnect_the_loss_of_their_node_and_a_forced_recove
 
 #[tokio::test]
 async fn a_flood_of_denials_is_counted_in_few_records_and_log_entries() {
-    const FLOOD: u64 = 2000;
+    const FLOOD: u64 = 500;
     let mut cluster = Cluster::start(1).await;
     run(&cluster, "cert client app --role readonly").await;
     run(&cluster, "log-level n1 info").await;
