@@ -15,11 +15,13 @@ use std::fs;
 use std::path::Path;
 
 use quicraft::client::{Client, Error, key};
+use quicraft::disk::ReadDisk;
 use quicraft::proto::client::{ChangeKinds, Consistency, Get, Watch};
 use quicraft::proto::command::Op;
 use quicraft::proto::frame::FrameKind;
 use quicraft::proto::range::{End, KeyRange};
 use quicraft::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Select, Step, Txn};
+use quicraft::wal::{self, Item, RecordContent};
 use serde_json::Value as Json;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -223,11 +225,18 @@ async fn permissions_apply_from_the_first_request_after_a_restart() {
     assert!(call(&mut grpc, "KV/Range", "key: \"in/a\"").await.contains("visible"));
 }
 
-fn contains(path: &Path, secret: &str) -> bool {
-    match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().any(|entry| contains(&entry.path(), secret)),
-        Err(_) => String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(secret),
-    }
+/// Appends the contents of all files below `path`, and the WAL entries, which are masked on disk.
+fn read_all(path: &Path, text: &mut String) {
+    let Ok(entries) = fs::read_dir(path) else {
+        return text.push_str(&String::from_utf8_lossy(&fs::read(path).unwrap_or_default()));
+    };
+    entries.for_each(|entry| read_all(&entry.unwrap().path(), text));
+    let dumped = wal::dump(&ReadDisk::default(), path, &mut |item| {
+        if let Item::Record { content: RecordContent::Entry { body, .. }, .. } = item {
+            text.push_str(&String::from_utf8_lossy(&body));
+        }
+    });
+    dumped.unwrap();
 }
 
 /// GHSA-528j-9r78-wffx, CVE-2021-28235 and GHSA-vjg6-93fv-qv64.
@@ -251,9 +260,11 @@ async fn logs_name_the_effective_identity_and_no_file_contains_a_credential() {
     .await;
     let ui_token = link.trim().split_once("#token=").unwrap().1;
     let tokens = [grpc.token.as_deref().unwrap(), ui_token, pass["token"].as_str().unwrap()];
-    let root = fixture.cluster.path("");
-    assert!(contains(&root, "in.secret"), "the search includes the WAL");
+    fixture.cluster.kill9(0);
+    let mut files = String::new();
+    read_all(&fixture.cluster.path(""), &mut files);
+    assert!(files.contains("in.secret\x06secret"), "the search must include the WAL entries");
     for credential in tokens.into_iter().chain(["root-password"]) {
-        assert!(!contains(&root, credential), "{credential}");
+        assert!(!files.contains(credential), "{credential}");
     }
 }
