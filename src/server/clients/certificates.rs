@@ -180,7 +180,7 @@ impl Service {
             let known = self.users().and_then(|users| {
                 users.enrollment.revocations.get(&owner).map(|known| known.before_ms + 1)
             });
-            // Also cover a certificate from a machine with a fast clock, if it has been seen in use.
+            // Also cover a certificate from a machine with a fast clock, if it has been in use.
             let seen = self.known_certificates().get(&owner).map(|issued_ms| issued_ms + 1);
             let before_ms = milliseconds(SystemTime::now()).max(known.max(seen).unwrap_or(0));
             let owner = owner.clone();

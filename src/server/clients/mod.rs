@@ -4,9 +4,10 @@
 //! `caller` identifies the sender and authorizes its requests, and `inbox` queues them for the next
 //! turn. `session_pool` serves clients whose protocol has no sessions, and `watches` has the state
 //! that watches share. `certificates` and `invitations` issue credentials, `seen` records their
-//! use, and `client_list` evaluates the records. `node_joins` checks a node before its token is
-//! used up. `retry` retries a request while the cluster has no leader. `grants` changes a
-//! client's key ranges, and `confinement` caches them for each connection. `du` measures the data.
+//! use, `seen_writer` replicates the records, and `client_list` evaluates them. `node_joins` checks
+//! a node before its token is used up. `retry` retries a request while the cluster has no leader.
+//! `grants` changes a client's key ranges, and `confinement` caches them for each connection. `du`
+//! measures the data.
 
 pub(super) mod audit;
 pub(super) mod caller;
@@ -21,6 +22,7 @@ pub(super) mod node_joins;
 pub(super) mod pulse;
 pub(super) mod retry;
 pub(super) mod seen;
+pub(super) mod seen_writer;
 pub(super) mod service;
 pub(super) mod session_pool;
 pub(super) mod snapshot_source;

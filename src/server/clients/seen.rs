@@ -1,31 +1,25 @@
-//! Records the certificates that this node issues or sees in use, and replicates the records.
+//! Records the certificates that this node issues or sees in use.
 //!
-//! A frontend reports each connection, never a request. [`run`] refreshes the records of open
-//! connections, and writes to the log only what is news to the cluster: a new certificate, its
-//! first use, its renewal, its use after it became overdue, and a coarse time of its last use.
-//! Records of node certificates stay local; `quicraft cert revoke` reads them.
+//! A frontend reports each connection, never a request. A record is due for replication only if it
+//! has news for the cluster: a new certificate, its first use, its renewal, its use after it became
+//! overdue, or a coarse time of its last use. Records of node certificates stay local, where
+//! `quicraft cert revoke` reads them.
 
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::rand;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::sleep;
 
-use super::service::{Service, encode};
 use crate::lock::Mutex;
 use crate::pki::{Certificate, IdentityKind};
 use crate::proto::certificate_use::{
     CERTIFICATES_MAX, CertificateIssuer, CertificateRecord, TEXT_BYTES_MAX,
 };
-use crate::proto::command::{Command, Op, Outcome};
-use crate::proto::level;
-use crate::proto::users::UsersOp;
 use crate::server::activity::wall_clock_ms;
 use crate::store::CertificateTable;
 
@@ -35,7 +29,7 @@ use crate::store::CertificateTable;
 pub struct SeenCertificates {
     entries: Mutex<BTreeMap<(String, u64, String), Entry>>,
     /// Notified when a record should be replicated without delay.
-    changed: Notify,
+    pub(super) changed: Notify,
 }
 
 struct Entry {
@@ -154,7 +148,7 @@ impl SeenCertificates {
 
     /// Learns of renewals on other nodes, counts open connections as use, and forgets the
     /// certificates that have expired.
-    fn refresh(&self, table: &CertificateTable, now_ms: u64) {
+    pub(super) fn refresh(&self, table: &CertificateTable, now_ms: u64) {
         self.entries.lock().retain(|_, entry| {
             if let Some(known) = table.get(&entry.record) {
                 entry.record.merge(known);
@@ -174,7 +168,7 @@ impl SeenCertificates {
 
     /// The records to write now. If there are any, includes those that will soon be due, so that
     /// the long-lived connections of all clients share one write.
-    fn due(&self, table: &CertificateTable) -> Vec<CertificateRecord> {
+    pub(super) fn due(&self, table: &CertificateTable) -> Vec<CertificateRecord> {
         let entries = self.entries.lock();
         let due = |divisor: u64| {
             let all = entries.values().filter(move |entry| entry.is_due(table, divisor));
@@ -183,7 +177,7 @@ impl SeenCertificates {
         if due(1).next().is_none() { Vec::new() } else { due(2).take(BATCH_MAX).collect() }
     }
 
-    fn mark_written(&self, records: Vec<CertificateRecord>) {
+    pub(super) fn mark_written(&self, records: Vec<CertificateRecord>) {
         let mut entries = self.entries.lock();
         for record in records {
             if let Some(entry) = entries.get_mut(&key_of(&record)) {
@@ -211,42 +205,6 @@ impl Entry {
                 && (is_overdue(known) || !is_overdue(own))
         };
         own.role.is_some() && !self.written.iter().chain(table.get(own)).any(is_current)
-    }
-}
-
-/// Keeps the replicated table up to date. Runs until dropped.
-pub(crate) async fn run(service: Arc<Service>) {
-    loop {
-        let _ = timeout(INTERVAL, service.enrollment.seen.changed.notified()).await;
-        service.replicate_certificates().await;
-        sleep(PAUSE).await;
-    }
-}
-
-impl Service {
-    /// Writes the records that are due. After a failure they stay due.
-    pub(super) async fn replicate_certificates(&self) {
-        let Some(table) = self.users().map(|users| Arc::clone(&users.certificates)) else { return };
-        let (seen, now_ms) = (&self.enrollment.seen, wall_clock_ms());
-        seen.refresh(&table, now_ms);
-        let (can_write, since_index) = {
-            let status = &self.published().status;
-            let can_write = status.leader.is_some() && status.level >= level::CERTIFICATE_USE;
-            (can_write, status.applied_index)
-        };
-        let records = if can_write { seen.due(&table) } else { Vec::new() };
-        let mut id = [0; 8];
-        if records.is_empty() || rand::fill(&mut id).is_err() {
-            return;
-        }
-        // Use no session, because it would make an idle leader write clock entries for an hour.
-        let op = Op::Users(UsersOp::RecordCertificates { records: records.clone(), now_ms });
-        let command = encode(&Command::WriteOnce { id: u64::from_le_bytes(id), since_index, op });
-        let registrar = self.registrar();
-        let written = self.write_with_retry(&registrar, command, Instant::now() + TIMEOUT).await;
-        if written == Ok(Some(Outcome::Done)) {
-            seen.mark_written(records);
-        }
     }
 }
 
@@ -283,16 +241,13 @@ fn truncated(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }
 
-/// How often open connections are recorded as use.
-const INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum time between two writes of the background task.
-const PAUSE: Duration = Duration::from_millis(200);
-const TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of records per write, which keeps it below the smallest request size limit.
 const BATCH_MAX: usize = 128;
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::timeout;
+
     use super::*;
     use crate::pki::Role;
     use crate::proto::certificate_use::DAY_MS;

@@ -19,7 +19,7 @@ use crate::node::{Admission, Node, Opened, Opening, Promise};
 use crate::quic::Keyring;
 use crate::raft::DataId;
 use crate::server::backups;
-use crate::server::clients::{audit, seen, urls};
+use crate::server::clients::{audit, seen_writer, urls};
 use crate::server::health::evaluation;
 use crate::server::limits::ports::Ports;
 use crate::server::members::joining;
@@ -158,7 +158,7 @@ fn spawn_background(
         Box::pin(audit::run(Arc::clone(service))),
         Box::pin(addresses::watch_own(Arc::clone(service), own.clone())),
         Box::pin(housekeeping(Arc::clone(service))),
-        Box::pin(seen::run(Arc::clone(service))),
+        Box::pin(seen_writer::run(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),
         Box::pin(backups::run(Arc::clone(service))),
         Box::pin(evaluation::run(Arc::clone(service), Arc::clone(&overview.finding_log))),
