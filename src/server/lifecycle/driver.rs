@@ -93,7 +93,9 @@ impl Driver {
             if stopping_since.is_some_and(|since| !self.should_delay_shutdown(since.elapsed())) {
                 break;
             }
-            ticker.schedule(if stopping_since.is_some() { 1 } else { self.node.ticks_until_due() });
+            let due_ticks = if stopping_since.is_some() { 1 } else { self.node.ticks_until_due() };
+            ticker.schedule(due_ticks);
+            self.causes.due_ticks = due_ticks;
             if self.threads.await_sync(self.node.core().awaits_persistence()) {
                 self.service.inbox.notifier.notify_one();
             }

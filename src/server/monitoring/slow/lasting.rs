@@ -30,6 +30,8 @@ pub(crate) struct SustainedCauses {
     second: u64,
     /// Start time of the last event-loop iteration.
     last_turn_ns: u64,
+    /// The ticks after which the next iteration is due, even without input.
+    pub(crate) due_ticks: u32,
     /// The longest event-loop delay in the current second, and in the previous one.
     late_ns: (u64, u64),
     /// The local fsync histogram at the start of the current second.
@@ -57,6 +59,7 @@ impl SustainedCauses {
             limit_ns,
             second,
             last_turn_ns: now_ns,
+            due_ticks: 1,
             late_ns,
             synced,
             packets,
@@ -73,8 +76,8 @@ impl SustainedCauses {
         traffic: &Traffic,
         syncs: &SlowSyncs,
     ) {
-        // The event loop runs on every tick even when idle, so any longer gap is a delay.
-        let late_ns = now_ns.saturating_sub(self.last_turn_ns + TICK_NS);
+        let due_ns = self.last_turn_ns + TICK_NS * u64::from(self.due_ticks);
+        let late_ns = now_ns.saturating_sub(due_ns);
         self.late_ns.0 = self.late_ns.0.max(late_ns);
         self.last_turn_ns = now_ns;
         metrics.turns.late_ns.set(self.late_ns.0.max(self.late_ns.1));
