@@ -1,6 +1,7 @@
 //! Load through a real kube-apiserver: pods, node leases and events are created, updated, listed
 //! and deleted. Only the CPU time of the store is counted.
 
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,12 +10,14 @@ use anyhow::{Context, Result, ensure};
 
 use crate::Args;
 use crate::client::{Client, Endpoint, Response};
-use crate::cluster::{Cluster, Process};
+use crate::cluster::{self, Cluster, Process};
 use crate::http2::Delivery;
 use crate::load::{Tally, closed_loop, measure};
 use crate::report::Figures;
 
 pub fn run(cluster: &mut Cluster<'_>, args: &Args, figures: &mut Figures) -> Result<()> {
+    // Service account tokens cannot be signed with the key type of Quicraft's certificates.
+    cluster::run(Path::new("openssl"), &cluster.dir, &["genrsa", "-out", "tokens.key", "2048"])?;
     let port = cluster.ports.apiserver();
     let mut command = Command::new(&args.apiserver);
     command.args([format!("--etcd-servers={}", cluster.urls()), format!("--secure-port={port}")]);
@@ -99,7 +102,7 @@ const JSON: &str = "application/json";
 const FLAGS: &str = "--bind-address=127.0.0.1 --advertise-address=127.0.0.1
     --endpoint-reconciler-type=none --service-cluster-ip-range=10.96.0.0/24
     --tls-cert-file=certs/n0.crt --tls-private-key-file=certs/n0.key --client-ca-file=certs/ca.crt
-    --service-account-key-file=certs/n0.key --service-account-signing-key-file=certs/n0.key
+    --service-account-key-file=tokens.key --service-account-signing-key-file=tokens.key
     --service-account-issuer=https://127.0.0.1 --disable-admission-plugins=ServiceAccount";
 const ETCD_TLS_FLAGS: &str =
     "--etcd-cafile=certs/ca.crt --etcd-certfile=certs/client.crt --etcd-keyfile=certs/client.key";

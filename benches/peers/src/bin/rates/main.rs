@@ -24,7 +24,7 @@ use std::fs;
 use std::path::{self, Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::{Parser, ValueEnum};
 
 use cluster::{Cluster, Kind, Ports, System};
@@ -71,7 +71,7 @@ struct Args {
     /// Load of the row check-perf
     #[arg(long, default_value = "l", value_parser = ["s", "m", "l", "xl"])]
     check_load: String,
-    /// Path of the kube-apiserver binary, for the row `apiserver`
+    /// Path of the kube-apiserver binary, for the row `apiserver`, which also needs openssl
     #[arg(long, default_value = "kube-apiserver")]
     apiserver: PathBuf,
     /// Number of pods of the row `apiserver`
@@ -232,7 +232,7 @@ fn run_cluster(
         }
     }
     fs::remove_dir_all(&dir)?;
-    result.with_context(|| format!("see the logs in {}", logs.display()))
+    result.map_err(|error| anyhow!("{error:#}; see the logs in {}", logs.display()))
 }
 
 fn run_row(cluster: &mut Cluster<'_>, row: Row, args: &Args, figures: &mut Figures) -> Result<()> {
