@@ -49,10 +49,11 @@ mod role;
 mod rollback;
 mod snapshot;
 mod types;
+mod write_streak;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use commit_notice::{NOTICE_ROUND, WriteStreak};
+pub use commit_notice::NOTICE_ROUND;
 pub use effects::{Effects, Refused, Write};
 pub use lease::TICK_MS;
 pub use membership::{Bootstrap, Change, Contact, Learner, Membership, MembershipAt};
@@ -64,6 +65,7 @@ pub use types::{
     DataId, EntryKind, FENCED_MAX, HardState, INDEX_MAX, Index, MEMBERS_MAX, NodeId, Restriction,
     Term,
 };
+pub use write_streak::WriteStreak;
 
 use durability::Durability;
 use latency::ElectionBackoff;

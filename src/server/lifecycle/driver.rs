@@ -94,8 +94,7 @@ impl Driver {
                 break;
             }
             let due_ticks = if stopping_since.is_some() { 1 } else { self.node.ticks_until_due() };
-            ticker.schedule(due_ticks);
-            self.causes.due_ticks = due_ticks;
+            self.causes.due_ticks = ticker.schedule(due_ticks);
             if self.threads.await_sync(self.node.core().awaits_persistence()) {
                 self.service.inbox.notifier.notify_one();
             }

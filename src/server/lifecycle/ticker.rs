@@ -3,7 +3,8 @@
 //! The event loop sleeps until the first tick at which the node has work. A turn that runs earlier
 //! gets the ticks that have passed as idle ticks. Ticks beyond the due one are skipped: after a
 //! pause, they would make a follower start an election before it has read the messages that arrived
-//! in the meantime.
+//! in the meantime. After skipping a tick, the loop wakes for every tick for a while, so that the
+//! timeouts of a node that is starved of CPU stretch with each delay.
 
 use tokio::time::Instant;
 
@@ -14,6 +15,8 @@ pub(super) struct Ticker {
     last: Instant,
     /// The ticks from `last` until the node has work.
     due_ticks: u32,
+    /// For how many more ticks each one gets a turn, because a tick was skipped.
+    starved_ticks: u32,
 }
 
 /// The ticks of one turn; see [`crate::node::Input`].
@@ -25,12 +28,13 @@ pub(super) struct Ticks {
 
 impl Ticker {
     pub(super) fn new(now: Instant) -> Ticker {
-        Ticker { last: now, due_ticks: 1 }
+        Ticker { last: now, due_ticks: 1, starved_ticks: 0 }
     }
 
-    /// Sets the number of ticks until the node has work, which is at least 1.
-    pub(super) fn schedule(&mut self, due_ticks: u32) {
-        self.due_ticks = due_ticks;
+    /// Takes the ticks until the node has work (at least 1), and returns those until the deadline.
+    pub(super) fn schedule(&mut self, due_ticks: u32) -> u32 {
+        self.due_ticks = if self.starved_ticks > 0 { 1 } else { due_ticks };
+        self.due_ticks
     }
 
     pub(super) fn deadline(&self) -> Instant {
@@ -42,9 +46,15 @@ impl Ticker {
         let passed = now.saturating_duration_since(self.last).as_nanos() / TICK.as_nanos();
         let passed = u32::try_from(passed).unwrap_or(u32::MAX);
         self.last += TICK * passed;
+        let is_late = passed > self.due_ticks;
+        self.starved_ticks =
+            if is_late { STARVED_TICKS } else { self.starved_ticks.saturating_sub(passed) };
         Ticks { total: passed.min(self.due_ticks), idle: passed.min(self.due_ticks - 1) }
     }
 }
+
+/// How long a skipped tick counts as a sign of starvation: one second.
+const STARVED_TICKS: u32 = 100;
 
 #[cfg(test)]
 mod tests {
@@ -62,5 +72,10 @@ mod tests {
         assert_eq!(ticker.take(start + TICK * 5), Ticks { total: 3, idle: 2 });
         assert_eq!(ticker.take(start + TICK * 100), Ticks { total: 3, idle: 2 });
         assert_eq!(ticker.take(start + TICK * 100), Ticks { total: 0, idle: 0 });
+        for tick in 1..=STARVED_TICKS {
+            assert_eq!(ticker.schedule(5), 1, "ticks were skipped recently");
+            assert_eq!(ticker.take(start + TICK * (100 + tick)), Ticks { total: 1, idle: 0 });
+        }
+        assert_eq!(ticker.schedule(5), 5);
     }
 }
