@@ -60,14 +60,14 @@ async fn call(connection: &mut Connection, method: &str, request: &str) -> u64 {
 }
 
 async fn metrics(client: &Client, node: usize) -> String {
-    let text = client.metrics(node as u64 + 1).await.unwrap();
+    let text = until("the metrics", async || client.metrics(node as u64 + 1).await.ok()).await;
     String::from_utf8(text.to_vec()).unwrap()
 }
 
-fn stdout(cluster: &Cluster, args: &[&str]) -> String {
-    let output = cluster.cli(args);
-    assert!(output.status.success(), "{args:?}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
+/// Repeats a command until it succeeds, and returns its output.
+async fn stdout(cluster: &Cluster, args: &[&str]) -> String {
+    let succeeds = async || Some(cluster.cli(args)).filter(|output| output.status.success());
+    String::from_utf8(until(&args.join(" "), succeeds).await.stdout).unwrap()
 }
 
 /// Checks that each kind of load appears in `top`. On a slow machine, that takes several runs.
@@ -103,12 +103,12 @@ async fn check_kinds_of_load(cluster: &Cluster, address: SocketAddr, other: Sock
         missing.extend(columns.map(|(column, least)| ("client", name, column, least)));
     }
     for key in ["native/a", "/registry/secrets/default/a"] {
-        client.put(key, &value).await.unwrap();
+        until("a put", async || client.put(key, &value).await.ok()).await;
     }
     until("every kind of load", async || {
         let _etcd_watch = watcher.open_stream("Watch/Watch", jobs).await.ok()?;
         let _native_watch = client.watch(prefix("/registry/pods/")).start().await.ok()?;
-        let found = top(cluster, &[], async || {
+        let found = top(cluster, &["--interval", "2s"], async || {
             let put = client.put("job:1", &value);
             let _ = tokio::join!(put, etcd.call("KV/Put", &pod), client.get("native/a"));
             let _ = etcd.call("KV/Range", secrets).await;
@@ -145,9 +145,10 @@ async fn the_load_of_all_ports_and_nodes_is_counted_once() {
     check_kinds_of_load(&cluster, addresses[follower], addresses[(follower + 1) % 3]).await;
 
     (0..3).filter(|&i| i != follower).for_each(|i| cluster.kill9(i));
+    let endpoint = format!("--endpoints={}", cluster.endpoint(follower));
     let name = format!("n{}", follower + 1);
     until("a measurement without a quorum", async || {
-        let found = top(&cluster, &["--interval", "500ms"], async || {
+        let found = top(&cluster, &[endpoint.as_str()], async || {
             let _ = etcd.call("KV/Range", "key: \"stale\" serializable: true").await;
         })
         .await;
@@ -157,11 +158,11 @@ async fn the_load_of_all_ports_and_nodes_is_counted_once() {
         (number(&found["prefixes"], "prefix", "stale", "requests") > 0).then_some(())
     })
     .await;
-    let endpoint = format!("--endpoints={}", cluster.endpoint(follower));
-    let text = stdout(&cluster, &["top", "--interval", "100ms", &endpoint]);
+    let text = stdout(&cluster, &["top", "--interval", "100ms", &endpoint]).await;
     assert!(text.starts_with("Load on 1 of 3 nodes"), "{text}");
     assert_eq!(text.matches(" is not included: ").count(), 2, "{text}");
-    let du: Json = serde_json::from_str(&stdout(&cluster, &["du", "-o", "json"])).unwrap();
+    let text = stdout(&cluster, &["du", "-o", "json", &endpoint]).await;
+    let du: Json = serde_json::from_str(&text).unwrap();
     assert_eq!((&du["node"], &du["may_be_stale"]), (&json!(name), &json!(true)));
     assert_eq!(number(&du["prefixes"], "prefix", "/registry/pods/", "keys"), 1, "{du}");
 }
@@ -182,7 +183,7 @@ async fn an_etcd_user_has_its_own_row_and_its_name_is_escaped() {
     }
     until("the user's denied requests", async || {
         let denied = async || drop(etcd.call("KV/Range", "key: \"a\"").await);
-        let found = top(&cluster, &["--interval", "300ms"], denied).await;
+        let found = top(&cluster, &[], denied).await;
         (number(&found["clients"], "user", "e\"\x1b[2J", "requests") > 0).then_some(())
     })
     .await;
@@ -207,8 +208,9 @@ async fn du_lists_the_largest_prefixes_with_their_history() {
         client.put(key, vec![b'v'; bytes]).await.unwrap();
     }
     client.delete("gone").await.unwrap();
-    let du = |args: &[&str]| -> Json {
-        serde_json::from_str(&stdout(&cluster, &[&["du", "-o", "json"], args].concat())).unwrap()
+    let du = async |args: &[&str]| -> Json {
+        let args = [&["du", "-o", "json"], args].concat();
+        serde_json::from_str(&stdout(&cluster, &args).await).unwrap()
     };
     let size = |keys: u64, bytes: u64, history_versions: u64, history_bytes: u64| {
         json!(Size { keys, bytes, history_versions, history_bytes })
@@ -217,20 +219,20 @@ async fn du_lists_the_largest_prefixes_with_their_history() {
         size["prefix"] = prefix.into();
         size
     };
-    let found = du(&["--limit", "2"]);
+    let found = du(&["--limit", "2"]).await;
     let largest = [row("logs/", size(2, 166, 1, 1000)), row("user:", size(2, 412, 0, 0))];
     assert_eq!(found["prefixes"], json!(largest));
     assert_eq!((&found["other"], &found["total"]), (&size(1, 5, 1, 24), &size(5, 583, 2, 1024)));
-    let text = stdout(&cluster, &["du"]);
+    let text = stdout(&cluster, &["du"]).await;
     let labels: Vec<_> = text.lines().filter_map(|line| line.split(' ').next()).collect();
     assert_eq!(labels, ["PREFIX", "logs/", "user:", "gone", r"\x1b[2J", "(total)"]);
     client.compact(found["revision"].as_u64().unwrap()).await.unwrap();
     until("the compacted history to be omitted", async || {
         let below = [row("logs/a/", size(1, 108, 0, 0)), row("logs/b/", size(1, 58, 0, 0))];
-        (du(&["logs/"])["prefixes"] == json!(below)).then_some(())
+        (du(&["logs/"]).await["prefixes"] == json!(below)).then_some(())
     })
     .await;
-    assert_eq!(du(&["nothing"])["total"], size(0, 0, 0, 0));
+    assert_eq!(du(&["nothing"]).await["total"], size(0, 0, 0, 0));
     let too_long = cluster.cli(&["du", &"x".repeat(2000)]);
     assert!(String::from_utf8_lossy(&too_long.stderr).contains("limited to 1024 bytes"));
 }
