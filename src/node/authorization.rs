@@ -233,7 +233,7 @@ impl PermissionCache {
 }
 
 impl Restrictions {
-    /// The highest feature level found in the unapplied entries that the leader of `term` inherited.
+    /// The highest feature level in the unapplied entries that the leader of `term` inherited.
     pub(super) fn inherited_level(&self, term: Term) -> Level {
         if self.term == term { self.level } else { Level::FIRST }
     }
