@@ -44,6 +44,11 @@ impl Service {
         request: TopRequest,
     ) -> Result<Top, Refusal> {
         caller.authorize(&[Access::all(Verb::Monitor), Access::all(Verb::Read)])?;
+        // During a WAL repair, this node does not know which clients are confined, but the other
+        // members would still report their prefixes.
+        if self.users().is_none() && !caller.allows(&[Access::all(Verb::Manage)]) {
+            return Err(Refusal::BUSY);
+        }
         check(&request)?;
         let own = self.node_id();
         let mut queries = JoinSet::new();
