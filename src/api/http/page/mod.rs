@@ -116,6 +116,7 @@ pub(super) async fn respond(
         }
         Endpoint::Events => status_cache::follow(
             request.service.stream_grant(&request.caller, request.until),
+            request.caller,
             cache,
             overview,
         ),

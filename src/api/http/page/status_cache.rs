@@ -17,8 +17,9 @@ use super::cluster::{LastReport, view};
 use super::series::{self, ClusterEvent, Series};
 use super::{stream, write};
 use crate::api::http::response::Body;
+use crate::auth::{Access, Verb};
 use crate::proto::client::Refusal;
-use crate::server::{Overview, Service, StreamGrant};
+use crate::server::{Caller, Overview, Service, StreamGrant};
 use crate::task;
 
 /// The cached cluster status, and the limits that all status pages share.
@@ -93,6 +94,7 @@ impl StatusCache {
 /// Streams the status once per second, while the client stays connected and authorized.
 pub(super) fn follow(
     right: StreamGrant,
+    caller: Caller,
     cache: &Arc<StatusCache>,
     overview: &Arc<Overview>,
 ) -> Result<Response<Body>, Refusal> {
@@ -104,6 +106,10 @@ pub(super) fn follow(
         let _permit = permit;
         // Fetch the node's `Service` each time: it is replaced when the node repairs its data.
         while let Some(service) = overview.service().filter(|service| right.is_valid(service)) {
+            // The client may have been confined since it opened the stream.
+            if !caller.allows(&[Access::all(Verb::Monitor)]) {
+                break;
+            }
             let next = Instant::now() + STATUS_INTERVAL;
             let status = cache.status(&service).await;
             drop(service);
