@@ -83,6 +83,9 @@ async fn a_client_without_ranges_stays_confined_until_it_is_reset() {
     let split = admin(&fixture, "client deny old --prefix in/a");
     assert_eq!(split, "old: readwrite [in/, in/a), readwrite [in/b, in0)\n");
     assert!(!reads(&fixture, "in/a").await && reads(&fixture, "in/leased").await);
+    // The waiter key `in/64` is inside, but a part of the lock's queue is not.
+    let lock = call(&mut fixture.grpc("old").await, "Lock/Lock", "name: \"in\" lease: 100").await;
+    assert!(lock.contains(DENIED), "{lock}");
     assert_eq!(admin(&fixture, "client deny old --prefix in/"), "old: no keys\n");
     fixture.admin("Auth/RoleDelete", "role: \"old\"").await;
     fixture.admin("Auth/UserDelete", "name: \"old\"").await;

@@ -13,6 +13,7 @@ use super::watch::event;
 use super::{Call, Result, errors, keys, lease, pb};
 use crate::api::etcd::messages::mvccpb::Event;
 use crate::api::subscription::Subscription;
+use crate::auth::{Access, Verb};
 use crate::proto::client::{ChangeKinds, Refusal, Watch};
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
@@ -48,9 +49,13 @@ impl QueueEntry {
         lease: i64,
         value: &[u8],
     ) -> Result<QueueEntry> {
+        let queue = Queue::of(name);
+        // Whether the client has to wait depends on all keys of the queue.
+        call.confirm_auth().await?;
+        let accesses = [Access::range(Verb::Read, queue.keys())];
+        call.caller.authorize(&accesses).map_err(errors::of_read)?;
         let has_new_lease = lease == 0;
         let lease = lease_or_new(call, lease).await?;
-        let queue = Queue::of(name);
         let id = LeaseId(lease as u64);
         let key = queue.waiter_key(id);
         keys::check(&key)?;
