@@ -78,10 +78,3 @@ pub(super) fn authorize_keys(
     let authorize = |key| auth::authorize(principal, &[Access::key(verb, key)]);
     lease.keys.iter().try_for_each(authorize).map_err(|auth::Denied { role }| denied(role))
 }
-
-/// The number of a lease's keys that the principal may read.
-pub(super) fn readable_keys(principal: &auth::Principal, lease: &Lease) -> u64 {
-    let is_readable =
-        |key: &&[u8]| auth::authorize(principal, &[Access::key(Verb::Read, key)]).is_ok();
-    lease.keys.iter().filter(is_readable).count() as u64
-}

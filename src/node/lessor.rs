@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_bytes::ByteBuf;
 
-use super::lease_access::{authorize_keys, readable_keys};
+use super::lease_access::authorize_keys;
 use super::{Node, Responder, Response};
 use crate::auth::{Principal, Verb};
 use crate::proto::command::{Command, Outcome};
@@ -282,8 +282,11 @@ impl Node {
             LeaseRequest::Show { id } => {
                 let lease = self.store.lease(id);
                 let mut shown = lease.and_then(|lease| self.lease_info(id, lease));
-                if let (Some(info), Some(who), Some(lease)) = (&mut shown, principal, lease) {
-                    info.keys = readable_keys(who, lease);
+                // A client that may not list the keys does not learn their number either.
+                if let Some(info) = &mut shown
+                    && authorize(Verb::Read, lease).is_err()
+                {
+                    info.keys = 0;
                 }
                 shown.map_or(LeaseReply::Unknown, LeaseReply::Lease)
             }
