@@ -331,7 +331,8 @@ async fn the_compose_file_of_milvus_starts_it() {
 #[tokio::test]
 async fn a_bootstrap_that_was_interrupted_before_its_first_entry_is_repeated() {
     let line = "etcd --listen-peer-urls http://localhost:{2380} --data-dir ROOT/data
-        --listen-client-urls http://127.0.0.1:{2379} --advertise-client-urls http://127.0.0.1:{2379}";
+        --listen-client-urls http://127.0.0.1:{2379}
+        --advertise-client-urls http://127.0.0.1:{2379}";
     let mut machine = Machine::new();
     machine.start(line);
     machine.until_ready().await;

@@ -1,7 +1,7 @@
 //! Serves the history of a key range on a dedicated stream, page by page, at the client's pace.
 //!
-//! No store reader is held while the client is slow. Pages share the CPU time of watches, so that a long
-//! search does not slow down writes.
+//! No store reader is held while the client is slow. Pages share the CPU time of watches, so that a
+//! long search does not slow down writes.
 
 use std::sync::Arc;
 

@@ -46,8 +46,8 @@ pub(crate) fn run(args: &ManualArgs) -> Result {
     print_line(text.trim_end())
 }
 
-/// The text of a page, or of a section with its subsections. The reference may be written as in an
-/// alert (`docs/PAGE.md`) or a link (`../PAGE.md`), or without the extension.
+/// The text of a page, or of a section with its subsections. The reference may have the directory
+/// prefix of an alert or a link, and may lack the extension.
 fn look_up(reference: &str) -> Option<&'static str> {
     let (path, anchor) = reference.split_once('#').unwrap_or((reference, ""));
     let path = path.trim_start_matches("docs/").trim_start_matches("../");

@@ -45,7 +45,7 @@ impl HistoryStream {
     /// Returns the next reply. Must not be called after [`HistoryPage::End`].
     ///
     /// # Errors
-    /// [`Error::ScanBroken`] if the node stops serving the request, or the reason for its rejection.
+    /// [`Error::ScanBroken`] if the node stops serving the request, or why it was rejected.
     pub(crate) async fn next(&mut self) -> Result<HistoryPage, Error> {
         let node_id = self.node_id;
         let lost = |reason: String| Error::ScanBroken { reason };
