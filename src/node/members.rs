@@ -6,7 +6,8 @@
 //! A leader raises the level only when every other member has advertised support for it and is
 //! currently reachable, because a member that is down may return with an older binary. Until a
 //! leader has applied all entries of earlier terms it does not know the level for certain, so it
-//! neither raises the level nor permanently rejects commands because of it.
+//! neither raises the level nor permanently rejects commands because of it. The first leader of a
+//! new cluster raises the level ahead of the first client write, so that the write has an author.
 //!
 //! # Leadership transfer on a full disk
 //!
@@ -269,12 +270,17 @@ impl Node {
     }
 
     /// The command that raises the cluster's level, if it can be raised now.
-    pub(super) fn raise_level_command(&self) -> Option<Command<'static>> {
+    pub(super) fn raise_level_command(&self, has_writes: bool) -> Option<Command<'static>> {
         let own = self.settings.levels.highest;
         let level = self.store.level();
         let may_raise = own > level && self.raft.role() == RoleKind::Leader;
+        // If all unapplied entries are this leader's own, none of them hides a higher level.
+        let precedes_first_write = || {
+            let next = self.store.applied_index().next();
+            has_writes && level == Level::FIRST && self.raft.term_at(next) == Some(self.term())
+        };
         if !may_raise
-            || !self.has_applied_earlier_terms()
+            || !(self.has_applied_earlier_terms() || precedes_first_write())
             || self.raft.membership().is_bootstrapping()
         {
             return None;

@@ -189,7 +189,7 @@ impl Node {
         writes.extend(self.take_renewals());
         let has_internal = self.is_clock_overdue()
             || self.is_maintenance_due()
-            || self.raise_level_command().is_some()
+            || self.raise_level_command(false).is_some()
             || self.lessor.is_due();
         if !writes.is_empty() || has_internal {
             self.propose(writes, input.now_ms, output);
@@ -268,7 +268,7 @@ impl Node {
         }
         let term = self.raft.hard_state().term;
         let mut own = self.internal_commands(wall_ms);
-        own.extend(self.raise_level_command());
+        own.extend(self.raise_level_command(!writes.is_empty()));
         if self.lessor.is_due() {
             let granted = self.proposals.iter().flat_map(|proposal| &proposal.grants);
             let granted = granted.copied().collect();

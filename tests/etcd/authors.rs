@@ -1,6 +1,5 @@
 //! Revisions that are written through the etcd port have an author on every node.
 
-use quicraft::proto::level;
 use tokio::net::TcpStream;
 
 use crate::harness::{Cluster, until};
@@ -24,10 +23,6 @@ async fn a_write_through_any_node_records_its_etcd_user() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
     }
     cluster.leader().await;
-    until("the feature level", async || {
-        cluster.statuses().await.iter().any(|it| it.level >= level::AUTHORS).then_some(())
-    })
-    .await;
     let mut connections = Vec::new();
     for address in addresses {
         until("the etcd port", async || TcpStream::connect(address).await.ok()).await;

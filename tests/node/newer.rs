@@ -7,7 +7,7 @@ use quicraft::node::{self, Opening};
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Level, Op, Outcome};
 use quicraft::proto::level::{self, Levels};
-use quicraft::raft::{EntryKind, HardState, NodeId};
+use quicraft::raft::{EntryKind, HardState, NodeId, RoleKind};
 use quicraft::wal::{self, BatchBuilder};
 
 use crate::cluster::{Cluster, disk};
@@ -124,6 +124,24 @@ fn the_level_rises_once_all_members_advertise_support() {
     let last = cluster.status(leader).last_log_index;
     cluster.run(200);
     assert_eq!(cluster.status(leader).last_log_index, last, "it is raised once");
+}
+
+#[test]
+fn a_write_in_the_first_turn_of_the_first_leader_has_an_author() {
+    let mut cluster = Cluster::new(1);
+    let is_elected = (0..500).any(|_| {
+        if cluster.cells[0].running.as_ref().unwrap().0.role() == RoleKind::Leader {
+            return true;
+        }
+        cluster.turn(0);
+        false
+    });
+    assert!(is_elected);
+    assert_eq!(cluster.level(0), Level::FIRST);
+    let written = cluster.write(0, &once(1));
+    assert!(matches!(written, Outcome::Written { .. }), "{written:?}");
+    let reader = cluster.cells[0].running.as_ref().unwrap().0.reader();
+    assert_eq!(reader.stamps([reader.latest()]).len(), 1);
 }
 
 #[test]
