@@ -267,6 +267,12 @@ async fn a_confinement_applies_to_the_common_name() {
     assert!(call(&mut app, "KV/Put", PUT).await.starts_with("PutResponse"));
     assert_eq!(call(&mut app, "KV/Put", "key: \"other\"").await, DENIED);
     assert_eq!(call(&mut app, "Auth/RoleAdd", "name: \"more\"").await, DENIED);
+    cluster.until_audited(serde_json::json!({"client": "app", "result": "denied"})).await;
+    until("the author", async || {
+        let history = cluster.cli(&["history", "k"]).stdout;
+        String::from_utf8_lossy(&history).contains("\tapp\tput\t").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -66,7 +66,9 @@ impl ClientCertificates {
                 let cluster = &credentials.identity().cluster;
                 let identity =
                     Identity::external(cluster, name.as_deref().unwrap_or(""), self.role);
-                (service.caller(identity), name)
+                let mut caller = service.caller(identity);
+                caller.common_name = name.as_deref().map(Arc::from);
+                (caller, name)
             }
         };
         caller.certificate_user = user.filter(|_| self.has_users).map(Arc::from);

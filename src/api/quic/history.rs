@@ -13,7 +13,7 @@ use crate::proto;
 use crate::proto::client::{Consistency, History, Refusal, Reply};
 use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::range::KeyRange;
-use crate::store::{Change, HistoryCursor, Reader};
+use crate::store::{CertificateTable, Change, HistoryCursor, Reader};
 
 /// Decodes and serves a request, and then closes its stream.
 pub(super) async fn run(request_id: u64, request: Vec<u8>, stream: Arc<Stream>) {
@@ -41,7 +41,7 @@ async fn respond(
         let view = service.read_from(caller, newest).await?;
         caller.authorize_at(&view, &accesses)?;
         let permit = service.watch_permit().await;
-        match next_reply(&view.reader, &keys, &mut cursor, &mut limit) {
+        match next_reply(&view.reader, &view.users.certificates, &keys, &mut cursor, &mut limit) {
             Reply::HistoryEnd { oldest, more } => {
                 return Ok(Some(Reply::HistoryEnd { oldest, more }));
             }
@@ -57,6 +57,7 @@ async fn respond(
 /// The next page, whose changes are deducted from `limit`, or the end of the history.
 fn next_reply<'r>(
     reader: &'r Reader,
+    certificates: &CertificateTable,
     keys: &KeyRange<'_>,
     cursor: &mut HistoryCursor,
     limit: &mut u64,
@@ -70,7 +71,8 @@ fn next_reply<'r>(
         return Reply::HistoryEnd { oldest: reader.oldest().0, more: true };
     };
     *limit = left;
-    let stamps = reader.stamps(page.iter().map(Change::revision));
+    let mut stamps = reader.stamps(page.iter().map(Change::revision));
+    certificates.resolve_common_names(&mut stamps);
     let changes = page.iter().map(|change| watch::change(change, false)).collect();
     Reply::History { changes, stamps }
 }

@@ -53,6 +53,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
         }
         let permit = service.watch_permit().await;
         let mut sent_bytes = 0;
+        let users = if has_stamps { service.users() } else { None };
         subscription.read(service, &stream.caller, |batch, reader| {
             let is_time = !batch.more && last.elapsed() >= PROGRESS_INTERVAL;
             let has_changes = !batch.changes.is_empty() || batch.ends_fragments;
@@ -61,7 +62,12 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
             }
             if has_changes || is_time && batch.until > reported {
                 reported = batch.until;
-                let changes = changes_reply(batch, previous, has_stamps.then_some(reader));
+                let mut changes = changes_reply(batch, previous, has_stamps.then_some(reader));
+                if let Some(users) = &users
+                    && let Reply::StampedChanges { stamps, .. } = &mut changes
+                {
+                    users.certificates.resolve_common_names(stamps);
+                }
                 let pushed = stream.push(|buffer| {
                     let before = buffer.len();
                     gets::reply(buffer, number, &changes);
@@ -70,6 +76,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
                 is_open = pushed.is_ok();
             }
         })?;
+        drop(users);
         if sent_bytes > 0 {
             let key = subscription.watching.watcher.first_key();
             service.monitoring.prefixes.record(key, Load::response(sent_bytes));

@@ -44,7 +44,8 @@ impl Caller {
         let client = self.client();
         let author = client.author();
         let mut attempt = auditor.attempt(*remote, action);
-        attempt.identify(author.client(), author.user(), self.allows(&[Access::all(Verb::Join)]));
+        let name = self.common_name.as_deref().or(author.client());
+        attempt.identify(name, author.user(), self.allows(&[Access::all(Verb::Join)]));
         attempt
     }
 

@@ -24,6 +24,8 @@ pub struct Caller {
     pub certificate: Option<Certificate>,
     /// The etcd user that the client's certificate identifies.
     pub certificate_user: Option<Arc<str>>,
+    /// The common name in a certificate of an external CA, which audit records show as the client.
+    pub common_name: Option<Arc<str>>,
     /// The account that tracks the caller's resource usage.
     pub account: Arc<Account>,
     /// The counters to which frontends add the caller's requests and bytes.
@@ -86,6 +88,7 @@ impl Caller {
             identity,
             certificate: None,
             certificate_user: None,
+            common_name: None,
             source: None,
             account,
             load,
@@ -179,6 +182,7 @@ impl Caller {
             identity: self.identity.clone(),
             certificate: None,
             certificate_user: self.certificate_user.clone(),
+            common_name: self.common_name.clone(),
             account: Arc::clone(&self.account),
             load: Arc::clone(&self.load),
             source: self.source.clone(),

@@ -12,6 +12,7 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
+use crate::proto::author::{Author, Stamp};
 use crate::proto::certificate_use::{CERTIFICATES_MAX, CertificateRecord, DAY_MS, TEXT_BYTES_MAX};
 use crate::proto::users::UsersRefusal;
 
@@ -33,6 +34,18 @@ impl CertificateTable {
     pub fn of(&self, name: &str) -> &[CertificateRecord] {
         let rest = &self.0[self.0.partition_point(|it| *it.name < *name)..];
         &rest[..rest.partition_point(|it| it.name == name)]
+    }
+
+    /// Replaces the abbreviated name of each client of an external CA with its common name.
+    pub fn resolve_common_names(&self, stamps: &mut [(u64, Stamp)]) {
+        for (_, stamp) in stamps {
+            let Author::Client { name, .. } = &mut stamp.author else { continue };
+            let known = self.of(name).first().and_then(|record| record.common_name.as_ref());
+            // Parentheses mark the authors that are not clients.
+            if let Some(common_name) = known.filter(|it| !it.starts_with('(')) {
+                name.clone_from(common_name);
+            }
+        }
     }
 
     /// The table's record of the same certificate.
@@ -107,6 +120,21 @@ mod tests {
             last_seen_ms: Some(last_seen_ms),
             ..CertificateRecord::default()
         }
+    }
+
+    #[test]
+    fn an_author_gets_its_common_name_unless_that_resembles_a_label() {
+        let mut table = CertificateTable::default();
+        for (name, common_name) in [("a--1", "A.example"), ("b--2", "(no certificate)")] {
+            let common_name = Some(common_name.to_owned());
+            table.merge(&CertificateRecord { common_name, ..record(name, 1, 0) });
+        }
+        let mut stamps = ["a--1", "b--2", "c"].map(|name| {
+            let author = Author::of_client(name, true, None).into_owned();
+            (2, Stamp { time_ms: None, author })
+        });
+        table.resolve_common_names(&mut stamps);
+        assert_eq!(stamps.map(|(_, stamp)| stamp.author.to_string()), ["A.example", "b--2", "c"]);
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::base64url;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::proto::range::{KeyRange, prefix_end};
-use crate::store::{Range, Reader, Versioned};
+use crate::store::{CertificateTable, Range, Reader, Versioned};
 
 /// The parameters for one page of a key listing.
 #[derive(Clone, Copy, Debug)]
@@ -129,7 +129,13 @@ pub(super) fn list(reader: &Reader, at: Revision, options: ListOptions<'_>) -> L
 }
 
 /// Returns the key at revision `at`, and its versions up to `newest`.
-pub(super) fn show(reader: &Reader, newest: Revision, at: Revision, key: &[u8]) -> KeyDetails {
+pub(super) fn show(
+    reader: &Reader,
+    certificates: &CertificateTable,
+    newest: Revision,
+    at: Revision,
+    key: &[u8],
+) -> KeyDetails {
     let row = reader.get(key, at).map(|found| value(key, &found, VALUE_BYTES));
     let oldest = reader.oldest();
     let found = reader.revisions_of(&KeyRange::key(key), oldest, newest, VERSIONS_STEPS_MAX);
@@ -150,7 +156,9 @@ pub(super) fn show(reader: &Reader, newest: Revision, at: Revision, key: &[u8]) 
             (versions.map(old).collect(), true)
         }
     };
-    for (revision, stamp) in reader.stamps(versions.iter().map(|it| Revision(it.revision))) {
+    let mut stamps = reader.stamps(versions.iter().map(|it| Revision(it.revision)));
+    certificates.resolve_common_names(&mut stamps);
+    for (revision, stamp) in stamps {
         if let Some(version) = versions.iter_mut().find(|it| it.revision == revision) {
             (version.time_ms, version.author) = (stamp.time_ms, Some(stamp.author.to_string()));
         }

@@ -143,7 +143,7 @@ fn show(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
     request.caller.authorize(&[Access::key(Verb::Read, &key)])?;
     let view = request.service.read_now()?;
     let at = view.at(number(request.query, "revision")?)?;
-    Ok(as_json(&keys::show(&view.reader, view.at, at, &key)))
+    Ok(as_json(&keys::show(&view.reader, &view.users.certificates, view.at, at, &key)))
 }
 
 fn as_json(value: &impl Serialize) -> Response<Body> {
