@@ -52,6 +52,12 @@ impl Batching {
         self.is_worthwhile = is_short && later + writes.waiting >= WRITES_MIN;
         false
     }
+
+    /// Whether writes may be waiting. They do not wake the event loop, so it must not sleep beyond
+    /// the next tick: a round that stalls causes no turn that would release them.
+    pub(super) fn may_hold_writes(&self) -> bool {
+        self.round.is_some() && self.is_worthwhile
+    }
 }
 
 /// The longest round for which writes wait.
@@ -67,7 +73,9 @@ mod tests {
     fn waits<const N: usize>(turns: [[u64; 4]; N]) -> [bool; N] {
         let mut batching = Batching::default();
         turns.map(|[new, open, waiting, ms]| {
-            batching.after_turn(Writes { new, open, waiting }, ms * 1_000_000)
+            let holds = batching.after_turn(Writes { new, open, waiting }, ms * 1_000_000);
+            assert!(!holds || batching.may_hold_writes(), "held writes need the next tick");
+            holds
         })
     }
 

@@ -93,7 +93,8 @@ impl Driver {
             if stopping_since.is_some_and(|since| !self.should_delay_shutdown(since.elapsed())) {
                 break;
             }
-            let due_ticks = if stopping_since.is_some() { 1 } else { self.node.ticks_until_due() };
+            let needs_tick = stopping_since.is_some() || self.batching.may_hold_writes();
+            let due_ticks = if needs_tick { 1 } else { self.node.ticks_until_due() };
             self.causes.due_ticks = ticker.schedule(due_ticks);
             if self.threads.await_sync(self.node.core().awaits_persistence()) {
                 self.service.inbox.notifier.notify_one();
