@@ -12,17 +12,19 @@
 //!   be discarded or fail.
 //! - A new leader first reads the entries that it has not applied, to find their restrictions.
 
+pub(super) mod leases;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use self::leases::attachments;
 use super::Node;
-use super::lease_access::attachments;
 use crate::auth::{self, Access, Permissions, Verb};
-use crate::proto::access::Scope;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Level, Op, Principal, decode_entry};
 use crate::proto::lease::LeaseId;
 use crate::proto::level;
+use crate::proto::users::access::Scope;
 use crate::proto::users::{CertificateOwner, Login, UsersOp, revocation_of};
 use crate::raft::{EntryKind, Index, NodeId, RoleKind, Term};
 use crate::store::Users;
@@ -422,7 +424,7 @@ pub fn permissions_of(users: &Users, name: &str) -> Permissions {
     }
 }
 
-pub(super) fn denied(role: &str) -> Refusal {
+fn denied(role: &str) -> Refusal {
     Refusal::Denied { role: role.to_owned() }
 }
 

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_bytes::ByteBuf;
 
-use super::lease_access::authorize_keys;
+use super::authorization::leases::authorize_keys;
 use super::{Node, Responder, Response};
 use crate::auth::{Principal, Verb};
 use crate::proto::command::{Command, Outcome};

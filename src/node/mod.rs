@@ -26,7 +26,6 @@ mod divergence;
 mod error;
 mod io;
 mod layout;
-mod lease_access;
 mod lessor;
 mod log_time;
 mod members;

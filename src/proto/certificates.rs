@@ -4,8 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::access::AccessChange;
 use super::certificate_use::{CertificateRecord, CertificateState};
+use super::users::access::AccessChange;
 use super::users::{CertificateOwner, Permission};
 
 /// A certificate management request.

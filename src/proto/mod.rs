@@ -24,7 +24,6 @@
 
 #![warn(missing_docs)]
 
-pub mod access;
 pub mod address;
 pub mod audit;
 pub mod author;

@@ -3,13 +3,15 @@
 //!
 //! Passwords and tokens never enter the Raft log: a node hashes them first.
 
+pub mod access;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::access::ClientChange;
+use self::access::ClientChange;
 use super::audit::AuditRecord;
 use super::backup::Schedule;
 use super::certificate_use::CertificateRecord;

@@ -6,13 +6,13 @@ use std::sync::Arc;
 
 use quicraft::node::{ClientIdentity, Origin, RequestBody};
 use quicraft::proto;
-use quicraft::proto::access::{AccessChange, ClientChange};
 use quicraft::proto::client::{Manage, Refusal};
 use quicraft::proto::command::{Command, Level, Op, Outcome, Principal};
 use quicraft::proto::lease::{LeaseId, LeaseRequest};
 use quicraft::proto::level::Levels;
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
+use quicraft::proto::users::access::{AccessChange, ClientChange};
 use quicraft::proto::users::{
     CertificateOwner, Invitation, Login, Permission, ROOT, Revocation, UsersOp,
 };

@@ -11,11 +11,11 @@ use serde_json::{Value as Json, json};
 
 use crate::cli::console::{Failure, Output, Result, eprint_line, json_bytes, terminal_text};
 use crate::client::{Client, Error};
-use crate::proto::access::AccessChange;
 use crate::proto::certificates::CertificateRequest;
 use crate::proto::level::CONFINEMENT;
 use crate::proto::range::{End, KeyRange, prefix_end};
 use crate::proto::users::Permission;
+use crate::proto::users::access::AccessChange;
 
 /// Subcommands of `quicraft client`.
 #[derive(Clone, Debug, Subcommand)]

@@ -13,9 +13,9 @@ use crate::cli::console::{
 };
 use crate::client::Client;
 use crate::pki::{JoinToken, Role, token_digest};
-use crate::proto::access::AccessChange;
 use crate::proto::certificates::{TokenInfo, token_id};
 use crate::proto::inspect::{Inspect, Pass};
+use crate::proto::users::access::AccessChange;
 
 /// Subcommands of `quicraft token`.
 #[derive(Clone, Debug, Subcommand)]

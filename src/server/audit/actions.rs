@@ -7,7 +7,6 @@ use std::time::Duration;
 use super::format::describe_range;
 use crate::auth::{Access, Verb};
 use crate::backup::Location;
-use crate::proto::access::AccessChange;
 use crate::proto::audit::AuditQuota;
 use crate::proto::backup::BackupRequest;
 use crate::proto::certificates::{AuthorityStep, CertificateRequest};
@@ -15,6 +14,7 @@ use crate::proto::client::{Manage, MemberInfo};
 use crate::proto::command::Op;
 use crate::proto::inspect::Inspect;
 use crate::proto::migration::MigrationOp;
+use crate::proto::users::access::AccessChange;
 
 /// What a request does, without any secret or value.
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::auth::Permissions;
 use crate::lock::Mutex;
 use crate::node::permissions_of;
-use crate::proto::access::Scope;
+use crate::proto::users::access::Scope;
 use crate::store::Users;
 
 /// The newest users and roles that this node has applied.

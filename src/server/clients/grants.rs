@@ -10,11 +10,11 @@ use tokio::time::Instant;
 use super::caller::{Caller, invalid};
 use super::service::Service;
 use crate::pki::check_name;
-use crate::proto::access::{AccessChange, ClientChange};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::range::End;
+use crate::proto::users::access::{AccessChange, ClientChange};
 use crate::proto::users::{Permission, ROOT, UsersOp};
 use crate::store::Users;
 

@@ -9,7 +9,6 @@
 pub(super) mod audit;
 pub(super) mod authors;
 pub(super) mod certificates;
-pub(super) mod confinement;
 pub(super) mod enrollment;
 pub(super) mod history;
 pub(super) mod import;

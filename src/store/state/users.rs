@@ -9,15 +9,17 @@
 //!   earlier authorization is stale.
 //! - While authentication is enabled, the root user exists and has the root role.
 
+mod confinement;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use self::confinement::Confinements;
 use super::audit::AuditLog;
 use super::certificates::CertificateTable;
-use super::confinement::Confinements;
 use super::enrollment::Enrollment;
 use super::migration::Migration;
 use crate::proto::backup::{Schedule, TARGET_BYTES_MAX};

@@ -359,7 +359,7 @@ async fn check_etcd(fixture: &Fixture, mode: Mode) {
         assert!(call(&mut grpc, "Auth/Authenticate", login).await.contains("token"));
         headers = format!("authorization: {}\r\n", grpc.token.as_ref().unwrap());
     }
-    // Base64 has three alignments. Every secret value is at the first, and these keys at the others.
+    // JSON has the secret value and keys in Base64.
     let encoded =
         [SECRET, "out/secre", "in.secret", "in0secret"].map(|it| BASE64_STANDARD.encode(it));
     for rule in ETCD_RULES.trim().lines() {

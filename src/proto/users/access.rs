@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::range::{End, KeyRange, prefix_end};
-use super::users::Permission;
+use super::Permission;
+use crate::proto::range::{End, KeyRange, prefix_end};
 
 /// A replicated change to the key ranges of one client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

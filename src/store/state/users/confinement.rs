@@ -15,10 +15,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::users::Users;
-use crate::proto::access::{AccessChange, ClientChange, Scope};
+use super::Users;
 use crate::proto::command::Outcome;
 use crate::proto::limits::{PERMISSIONS_MAX, ROLES_MAX, USERS_MAX};
+use crate::proto::users::access::{AccessChange, ClientChange, Scope};
 use crate::proto::users::{Permission, ROOT, UsersOp, UsersRefusal};
 
 /// The records of confined clients, by the name in their certificates.
@@ -96,7 +96,7 @@ impl Users {
     }
 
     /// Like [`Users::apply`], but also records the users that lose their last range.
-    pub(super) fn apply_and_record(&mut self, op: &UsersOp) -> Outcome {
+    pub(crate) fn apply_and_record(&mut self, op: &UsersOp) -> Outcome {
         let mut affected: Vec<String> = match op {
             _ if !self.is_enabled => Vec::new(),
             UsersOp::DeleteUser { name: user } | UsersOp::RevokeRole { user, .. } => {

@@ -4,9 +4,9 @@
 //! write permission for all of them. So does attaching a key, which would otherwise prevent the
 //! lease's owner from renewing it. A lease without keys is accessible to every client.
 
-use super::authorization::denied;
-use super::{ClientIdentity, Node};
+use super::{ClientIdentity, denied};
 use crate::auth::{self, Access, Verb};
+use crate::node::Node;
 use crate::proto::client::Refusal;
 use crate::proto::command::Op;
 use crate::proto::lease::LeaseId;
@@ -20,7 +20,7 @@ impl Node {
     /// # Errors
     /// [`Refusal::Denied`] if a lease has a key that the client may not write, and `Busy` if an
     /// entry that is not applied yet may attach such a key.
-    pub(super) fn authorize_leases(
+    pub(in crate::node) fn authorize_leases(
         &mut self,
         client: &ClientIdentity,
         op: &Op<'_>,
@@ -64,7 +64,7 @@ pub(super) fn attachments<'a>(op: &'a Op<'_>) -> impl Iterator<Item = (LeaseId, 
 ///
 /// # Errors
 /// [`Refusal::Denied`] if it does not.
-pub(super) fn authorize_keys(
+pub(in crate::node) fn authorize_keys(
     principal: &auth::Principal,
     verb: Verb,
     lease: &Lease,
