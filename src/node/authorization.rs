@@ -375,7 +375,7 @@ impl Node {
             Login::User { .. } | Login::Anonymous | Login::Exempt => None,
         };
         let user = user.filter(|permissions| !permissions.is_root());
-        (user.is_some() || confinement.is_some()).then(|| auth::Principal {
+        (user.is_some() || confinement.is_some()).then_some(auth::Principal {
             user,
             confinement,
             ..auth::Principal::ADMIN

@@ -139,23 +139,7 @@ impl Node {
             match body {
                 RequestBody::Write { client, command }
                 | RequestBody::WriteAnywhere { client, command } => {
-                    match self.check_command(&client, &command) {
-                        Ok((growth, grants)) => {
-                            self.growth.add(growth);
-                            let client = Some(client);
-                            writes.push(PendingWrite {
-                                responder,
-                                client,
-                                command,
-                                growth,
-                                grants,
-                            });
-                        }
-                        Err(refusal) => {
-                            self.outcomes.refused += 1;
-                            responder.refuse(refusal);
-                        }
-                    }
+                    writes.extend(self.admit_write(responder, client, command));
                 }
                 RequestBody::Manage { manage, .. } | RequestBody::ManageAnywhere { manage, .. } => {
                     self.manage(responder, manage, output);
@@ -196,6 +180,26 @@ impl Node {
         }
         self.restrictions.proposed(self.raft.last_index());
         self.start_reads(reads, output);
+    }
+
+    /// Checks a client's write, and either rejects it or counts it toward the store's growth.
+    fn admit_write(
+        &mut self,
+        responder: Responder,
+        client: Arc<ClientIdentity>,
+        command: Bytes,
+    ) -> Option<PendingWrite> {
+        match self.check_command(&client, &command) {
+            Ok((growth, grants)) => {
+                self.growth.add(growth);
+                Some(PendingWrite { responder, client: Some(client), command, growth, grants })
+            }
+            Err(refusal) => {
+                self.outcomes.refused += 1;
+                responder.refuse(refusal);
+                None
+            }
+        }
     }
 
     /// Forwards a request to the leader if it must and may be forwarded, and otherwise returns it.

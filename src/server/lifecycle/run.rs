@@ -59,9 +59,8 @@ pub async fn run(
     joining::finish_replacing(settings, &credentials)?;
     let mut options = open_options(settings, &credentials)?;
     options.disk = Arc::new(overview.activity().read());
-    let own = options.raft.id;
+    let (own, cluster) = (options.raft.id, options.identity.cluster);
     let data = node::data_id(&options)?;
-    let cluster = options.identity.cluster;
     let (has_others, store_options) = (options.has_peers, options.store);
     let snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.

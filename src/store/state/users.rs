@@ -174,14 +174,7 @@ impl Users {
     /// Applies an operation and returns whether any permission changed.
     fn change(&mut self, op: &UsersOp) -> Result<bool, UsersRefusal> {
         match op {
-            UsersOp::Enable => {
-                let root = self.users.get(ROOT).ok_or(UsersRefusal::RootUserMissing)?;
-                if !root.roles.contains(ROOT) {
-                    return Err(UsersRefusal::RootRoleMissing);
-                }
-                self.is_enabled = true;
-                return Ok(false);
-            }
+            UsersOp::Enable => return self.enable().map(|()| false),
             UsersOp::Disable => {
                 self.tokens.clear();
                 return Ok(std::mem::take(&mut self.is_enabled));
@@ -245,6 +238,15 @@ impl Users {
             | UsersOp::Admit { .. } => self.enrollment.change(op)?,
         }
         Ok(op.changes_permissions())
+    }
+
+    fn enable(&mut self) -> Result<(), UsersRefusal> {
+        let root = self.users.get(ROOT).ok_or(UsersRefusal::RootUserMissing)?;
+        if !root.roles.contains(ROOT) {
+            return Err(UsersRefusal::RootRoleMissing);
+        }
+        self.is_enabled = true;
+        Ok(())
     }
 
     fn grant(&mut self, role: &str, permission: &Permission) -> Result<(), UsersRefusal> {
