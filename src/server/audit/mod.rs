@@ -1,6 +1,6 @@
 //! Audits administrative actions and denied requests on the node that serves them.
 //!
-//! A frontend translates a request to an [`Action`] (`actions`), and holds an [`Attempt`] until it
+//! A frontend translates a request to an [`Action`] (`actions`), and holds an `Attempt` until it
 //! knows the result (`attempt`). The [`Auditor`] logs the record immediately and queues it, and
 //! `clients::audit` replicates the queue. `rate_limit` bounds the records of rejected requests.
 //!
