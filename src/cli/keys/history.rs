@@ -10,6 +10,7 @@ use super::watch::{json_change, kind};
 use crate::backup::format_time;
 use crate::cli::console::{Output, Result, Writer, counted, eprint_line, push_field};
 use crate::client::{Change, Client, HistoryPage};
+use crate::config::count;
 
 /// Arguments of `quicraft history`.
 #[derive(Clone, Debug, Args)]
@@ -21,7 +22,7 @@ pub(crate) struct HistoryArgs {
     #[arg(long, value_name = "PREFIX", conflicts_with = "key")]
     prefix: Option<OsString>,
     /// List only the newest N changes
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "N", value_parser = count(1, u64::MAX))]
     limit: Option<u64>,
 }
 
