@@ -14,13 +14,17 @@ use crate::api::etcd::messages::mvccpb::KeyValue;
 use crate::cli::console::terminal_text;
 use crate::client::{Row, ScanMode, ScanRequest};
 
-/// Compares all keys, and then the changed ones until few enough are left for the write pause.
+/// Compares all keys and their number, and then the changed keys until few enough are left for the
+/// write pause.
 pub(super) async fn bulk(mirror: &mut Mirror<'_>) -> Result {
     mirror.poll().await?;
     mirror.verification = Some(Verification::default());
     let mut from = Some(Bytes::from_static(FIRST_KEY));
     while let Some(key) = from {
         from = page(mirror, key).await?;
+        mirror.poll().await?;
+    }
+    while !count(mirror).await? {
         mirror.poll().await?;
     }
     mirror.sync().await?;
@@ -34,10 +38,19 @@ pub(super) async fn bulk(mirror: &mut Mirror<'_>) -> Result {
     Ok(())
 }
 
-/// Compares the remaining changed keys and the number of keys. The source must be fenced, and the
-/// target must have its revision.
+/// Compares the remaining changed keys. The source must be fenced, and the target must have its
+/// revision.
 pub(super) async fn tail(mirror: &mut Mirror<'_>) -> Result {
     changed_keys(mirror).await?;
+    if !verification(mirror).changed.is_empty() {
+        return Err(Error::Transient("etcd has compacted its history while fenced".to_owned()));
+    }
+    Ok(())
+}
+
+/// Compares the number of keys, or returns `false` if etcd has compacted the revision. etcd visits
+/// every key to count them, which is too slow for the write pause.
+async fn count(mirror: &Mirror<'_>) -> Result<bool> {
     let revision = mirror.target.revision;
     let (key, range_end) = (FIRST_KEY.into(), NO_END.into());
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
@@ -46,14 +59,12 @@ pub(super) async fn tail(mirror: &mut Mirror<'_>) -> Result {
         Ok::<_, Error>(mirror.target.client.scan(request).await?.finish().await?.rows)
     };
     let (theirs, own) = tokio::try_join!(mirror.source.range(revision, request), count_own)?;
-    let Some(theirs) = theirs.filter(|_| verification(mirror).changed.is_empty()) else {
-        return Err(Error::Transient("etcd has compacted its history while fenced".to_owned()));
-    };
+    let Some(theirs) = theirs else { return Ok(false) };
     if theirs.count.cast_unsigned() != own {
         let what = format!("etcd has {} keys, and this cluster has {own}", theirs.count);
         return Err(mismatch(revision, &what));
     }
-    Ok(())
+    Ok(true)
 }
 
 fn verification<'m>(mirror: &'m mut Mirror<'_>) -> &'m mut Verification {
