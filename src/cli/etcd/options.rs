@@ -207,9 +207,9 @@ fn initial_cluster(values: &Values) -> Result<Vec<InitialMember>> {
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
 /// The flags that limit which certificates are accepted.
-const CLIENT_RESTRICTIONS: [&str; 4] =
+pub(super) const CLIENT_RESTRICTIONS: [&str; 4] =
     ["client-cert-auth", "trusted-ca-file", "client-crl-file", "client-cert-allowed-hostname"];
-const PEER_RESTRICTIONS: [&str; 5] = [
+pub(super) const PEER_RESTRICTIONS: [&str; 5] = [
     "peer-client-cert-auth",
     "peer-trusted-ca-file",
     "peer-crl-file",

@@ -2,13 +2,15 @@
 //!
 //! - A flag has one dash or two. Its value follows `=` or, unless it is a boolean, a space.
 //! - An empty variable is absent. A variable that is set together with its flag is an error.
-//! - A configuration file replaces all flags and variables.
+//! - A configuration file replaces all flags and variables. Unlike in etcd, it is an error if that
+//!   drops a restriction on access.
 
 use std::ffi::OsString;
 use std::path::Path;
 
 use super::config_file;
 use super::flags::Flag;
+use super::options::{CLIENT_RESTRICTIONS, PEER_RESTRICTIONS};
 use super::values::Values;
 use crate::cli::console::{Failure, Result};
 
@@ -81,7 +83,14 @@ pub(super) fn resolve(mut values: Values, environment: &[(OsString, OsString)]) 
         let variables = variables.iter().filter(|(flag, ..)| flag.name != CONFIG_FILE);
         let flags = values.names().filter(|name| *name != CONFIG_FILE);
         let flags = flags.filter_map(|name| values.origin(name));
-        return read_file(&file, &flags.chain(variables.map(|it| it.1)).collect::<Vec<_>>());
+        let replaced: Vec<&str> = flags.chain(variables.clone().map(|it| it.1)).collect();
+        let from_file = read_file(&file, &replaced)?;
+        for (flag, name, value) in variables {
+            if is_restriction(flag.name) && !values.is_enabled(flag.name) {
+                values.set(*flag, &value.to_string_lossy(), (*name).to_owned())?;
+            }
+        }
+        return check_restrictions(&values, &from_file, &file).map(|()| from_file);
     }
     for (flag, name, value) in variables {
         if let Some(other) = values.origin(flag.name) {
@@ -104,6 +113,27 @@ fn read_file(file: &Path, replaced: &[&str]) -> Result<Values> {
         values.warnings.push(format!("{file} replaces all flags and variables: {replaced}"));
     }
     Ok(values)
+}
+
+/// Fails if `replaced` has a restriction that the configuration file lacks.
+fn check_restrictions(replaced: &Values, from_file: &Values, file: &Path) -> Result {
+    for name in replaced.names().filter(|name| is_restriction(name)) {
+        if replaced.is_enabled(name) && !from_file.is_enabled(name) {
+            let why = format!(
+                "{} replaces all flags and variables, so this restriction would be ignored: set \
+                 it in that file, or remove it",
+                file.display()
+            );
+            return Err(replaced.error(name, why));
+        }
+    }
+    Ok(())
+}
+
+fn is_restriction(name: &str) -> bool {
+    CLIENT_RESTRICTIONS.contains(&name)
+        || PEER_RESTRICTIONS.contains(&name)
+        || matches!(name, "tls-min-version" | "cipher-suites" | "host-whitelist")
 }
 
 const CONFIG_FILE: &str = "config-file";

@@ -284,6 +284,21 @@ fn a_configuration_file_replaces_flags_and_variables() {
 }
 
 #[test]
+fn a_configuration_file_does_not_drop_a_restriction() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("etcd.yml");
+    std::fs::write(&path, "tls-min-version: TLS1.3").unwrap();
+    let with = |other: &str| from_line(&format!("{other} --config-file={}", path.display()));
+    for dropped in ["--client-cert-auth", "ETCD_PEER_CERT_ALLOWED_CN=a", "--host-whitelist=a"] {
+        let error = with(dropped).unwrap_err().to_string();
+        assert!(error.contains("this restriction would be ignored"), "{dropped}: {error}");
+    }
+    for harmless in ["ETCD_CLIENT_CERT_AUTH=0", "--host-whitelist=*", "--tls-min-version=TLS1.3"] {
+        with(harmless).unwrap();
+    }
+}
+
+#[test]
 fn errors_in_a_configuration_file_give_the_line() {
     for (text, message) in [
         ("name: a\nelection-timeout: soon", "etcd.yml:2: election-timeout: \"soon\" is invalid"),

@@ -80,6 +80,16 @@ impl Values {
         self.given.get(name).map(|value| value.text.as_str()).filter(|text| !text.is_empty())
     }
 
+    /// Whether a flag has a value other than one that turns it off.
+    pub(super) fn is_enabled(&self, name: &str) -> bool {
+        self.given.get(name).is_some_and(|value| match value.flag.row.treatment {
+            Treatment::Rejected(except) if value.text == except => false,
+            Treatment::Honored | Treatment::NoEffect | Treatment::Rejected(_) => {
+                !matches!(value.text.as_str(), "" | "false")
+            }
+        })
+    }
+
     pub(super) fn is_true(&self, name: &str) -> bool {
         self.text(name) == Some("true")
     }
