@@ -1,7 +1,7 @@
 //! `quicraft etcd` on a data directory of etcd.
 
 use std::fs::{self, File};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
@@ -18,12 +18,14 @@ struct Member {
     root: TempDir,
     client: SocketAddr,
     peer_url: String,
+    is_forced: bool,
 }
 
 impl Member {
     fn new() -> Member {
         let peer_url = format!("http://{}", free_address());
-        Member { root: tempfile::tempdir().unwrap(), client: free_address(), peer_url }
+        let root = tempfile::tempdir().unwrap();
+        Member { root, client: free_address(), peer_url, is_forced: false }
     }
 
     fn with(data: &EtcdDir) -> Member {
@@ -44,6 +46,7 @@ impl Member {
         command.args(["etcd", "--listen-peer-urls", &self.peer_url, "--data-dir"]);
         command.arg(self.path("")).stdin(Stdio::null());
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        command.args(self.is_forced.then_some("--force-new-cluster"));
         command
     }
 
@@ -126,6 +129,34 @@ async fn the_members_that_restored_one_snapshot_form_a_cluster() {
         member.expect("KV/Range", r#"key: "a" range_end: "z""#, "count:3").await;
     }
     all[1].expect("Cluster/MemberList", "", &all[2].peer_url).await;
+}
+
+#[tokio::test]
+async fn the_last_survivor_of_a_cluster_is_taken_over_by_force() {
+    let address = free_address();
+    let mut data = EtcdDir::stopped();
+    data.members.push(("other".to_owned(), format!("http://{address}")));
+    let mut behind = data.clone();
+    behind.requests.push(put_request());
+    let error = Member { is_forced: true, ..Member::with(&behind) }.refusal();
+    assert!(error.contains(" --force-new-cluster`"), "{error}");
+
+    let mut member = Member { is_forced: true, ..Member::with(&data) };
+    let files = member.etcd_files();
+    let other = TcpListener::bind(address).unwrap();
+    assert!(member.refusal().contains("another member is reachable"));
+    drop(other);
+    let process = member.start();
+    member.expect("Lease/LeaseTimeToLive", "ID: 7 keys: true", r#"keys:["b"]"#).await;
+    member.expect("Auth/UserList", "", r#"users:["ann"]"#).await;
+    member.expect("KV/Txn", CREATE, "TxnResponse").await;
+    drop(process);
+    for is_forced in [true, false] {
+        member.is_forced = is_forced;
+        let _process = member.start();
+        member.expect("KV/Range", r#"key: "a" range_end: "z""#, "count:3").await;
+    }
+    assert!(member.etcd_files() == files);
 }
 
 #[test]

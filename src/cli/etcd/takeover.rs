@@ -9,11 +9,14 @@
 //!   never imports the same database twice.
 
 use std::fs::{self, File, TryLockError};
+use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tracing::info;
 
 use super::options::{InitialMember, Options};
+use super::url::Url;
 use crate::cli::console::{Failure, Result, counted, human_bytes};
 use crate::cli::host::etcd_data;
 use crate::disk::{Disk, OsDisk, ReadDisk, write_new};
@@ -136,6 +139,15 @@ fn check_complete(dir: &Path, state: &MemberState, is_forced: bool) -> Result {
              downtime, see `quicraft manual migrate.md`",
         ));
     }
+    if state.has_run
+        && let Some(url) = reachable_peer(state)
+    {
+        let why = format!(
+            "another member is reachable at {url}, so --force-new-cluster would split the \
+             cluster. Stop all members, and force only the one with the latest data"
+        );
+        return Err(refusal(dir, &why));
+    }
     if state.has_corrupt_alarm {
         return Err(refusal(
             dir,
@@ -145,16 +157,28 @@ fn check_complete(dir: &Path, state: &MemberState, is_forced: bool) -> Result {
         ));
     }
     if state.unapplied > 0 {
+        // Without a quorum, etcd does not apply the end of its WAL.
+        let force = if is_alone { "" } else { " --force-new-cluster" };
         let why = format!(
             "etcd was not stopped cleanly, and its database may lack {} of its WAL. Start etcd \
-             itself once more with its usual flags (`etcd --data-dir {}`), and stop it with \
-             SIGTERM",
+             itself once more with its usual flags (`etcd --data-dir {}{force}`), and stop it \
+             with SIGTERM",
             counted(state.unapplied, "write"),
             quoted(dir)
         );
         return Err(refusal(dir, &why));
     }
     Ok(())
+}
+
+/// A peer URL of another etcd member that accepts connections, if there is one.
+fn reachable_peer(state: &MemberState) -> Option<Url> {
+    let others = state.members.iter().filter(|member| member.id != state.member_id);
+    let urls = others.flat_map(|member| &member.peer_urls);
+    urls.filter_map(|url| url.parse::<Url>().ok()).find(|url| {
+        let mut addresses = url.address.to_socket_addrs().into_iter().flatten();
+        addresses.any(|address| TcpStream::connect_timeout(&address, PROBE_TIMEOUT).is_ok())
+    })
 }
 
 /// Makes `options` bootstrap the cluster that etcd's data describes. A single member keeps the name
@@ -224,6 +248,7 @@ fn quoted(path: &Path) -> String {
     shell_quote(&path.to_string_lossy()).to_string()
 }
 
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const DATABASE: &str = "member/snap/db";
 const MARKER: &str = "member-is-old.txt";
 const PENDING_MARKER: &str = "member-is-old.tmp";
