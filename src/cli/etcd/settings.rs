@@ -157,6 +157,12 @@ impl Translation {
         let count = text.parse::<u32>().ok().map(i128::from);
         let (revisions, age_ms) = match (is_by_revision, count) {
             (true, Some(revisions)) => (revisions, 0),
+            // etcd takes the nanoseconds of a duration for a number of revisions.
+            (true, None) if values::duration(text).is_some() => {
+                let why = "a duration needs --auto-compaction-mode=periodic";
+                self.warnings.push(format!("ignoring --{RETENTION}: {why}"));
+                (0, 0)
+            }
             (true, None) => return Err(invalid("a number of revisions")),
             (false, Some(hours)) => (0, hours * 3_600_000),
             (false, None) => {

@@ -105,6 +105,11 @@ fn flags_become_settings() {
         ("--experimental-watch-progress-notify-interval=5s", "etcd_progress=5000ms"),
         ("--quota-backend-bytes 0x1000000", "store_max=16777216"),
         ("--max-txn-ops 100000 --max-request-bytes 1000000000", "txn_max=4096 value_max=67108864B"),
+        (
+            "--auto-compaction-mode revision --auto-compaction-retention 5m",
+            "history_revisions=unlimited history_age=unlimited",
+        ),
+        ("--log-level WARN", "log_level=warn"),
         ("--log-level fatal --log-format console", "log_level=error log_format=text"),
         ("QUICRAFT_MEMORY_MAX=1GiB QUICRAFT_DATA=other", "memory_max=1GiB data=default.etcd"),
         (HTTPS, "etcd_tls=server etcd_cert=./c"),
@@ -150,7 +155,7 @@ fn invalid_input_is_rejected_with_its_source() {
         ("--initial-cluster http://a:1", "is not NAME=URL"),
         ("--initial-cluster-state old", "expected one of new, existing"),
         ("--peer-cert-file c", "--peer-key-file is also required"),
-        ("--auto-compaction-mode revision --auto-compaction-retention 1h", "number of revisions"),
+        ("--auto-compaction-mode revision --auto-compaction-retention 1x", "number of revisions"),
         ("ETCD_WAL_DIR=/wal", "ETCD_WAL_DIR is not supported"),
         ("--auth-token jwt,pub-key=k", "JWT"),
     ] {

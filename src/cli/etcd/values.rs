@@ -39,6 +39,7 @@ impl Values {
             "" if flag.row.treatment != Treatment::NoEffect => {
                 boolean(text).ok_or_else(|| invalid("true or false"))?.to_string()
             }
+            _ if flag.name == "log-level" => text.to_ascii_lowercase(),
             _ => text.to_owned(),
         };
         self.given.insert(flag.name, Value { flag, text, origin });
