@@ -29,7 +29,11 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
     let caller = Arc::clone(&stream.caller);
     let service = Arc::clone(&stream.service);
     let mut attempt = caller.attempt(Action::of_inspect(&request));
-    let checked = caller.authorize(&[accesses::of_inspect(&request)]);
+    if matches!(request, Inspect::Facts) {
+        // `quicraft status` requests this from every member, and succeeds if it is denied.
+        attempt.discard();
+    }
+    let checked = caller.check(&[accesses::of_inspect(&request)]);
     checked.inspect_err(|refusal| attempt.finish_with(Some(refusal)))?;
     let pending = PendingReply { number, stream: Arc::clone(stream), attempt };
     match request {

@@ -129,8 +129,9 @@ impl Caller {
         self.check(accesses).is_ok()
     }
 
+    /// Like [`Caller::authorize`], for a request that records its own result in the audit log.
     #[inline]
-    fn check(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
+    pub(crate) fn check(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
         let denied = |auth::Denied { role }| Refusal::Denied { role: role.to_owned() };
         match self.confinement.ranges() {
             Ranges::All => authorize(&self.principal, accesses).map_err(denied),

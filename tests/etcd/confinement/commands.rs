@@ -3,6 +3,7 @@
 use std::fs;
 
 use quicraft::pki::{Authority, Issue, Role};
+use serde_json::json;
 
 use super::{DENIED, Fixture, Mode, SECRET, call, enroll, fails, run_as, succeeds, tls};
 use crate::harness::web::free_address;
@@ -156,4 +157,19 @@ async fn a_follower_that_has_missed_an_enrollment_serves_no_key_to_the_client() 
     for (method, request) in [("KV/Put", "key: \"out/a\""), ("KV/Compact", "revision: 2")] {
         assert!(call(&mut grpc, method, request).await.contains(DENIED), "{method}");
     }
+}
+
+#[tokio::test]
+async fn denied_monitoring_requests_are_audited_but_a_successful_status_is_not() {
+    let fixture = Fixture::start(Mode::Token).await;
+    let cluster = &fixture.cluster;
+    succeeds(cluster, "app", "status");
+    fails(cluster, "app", "top", DENIED);
+    assert!(fixture.http("GET /metrics", "", "").await.starts_with("HTTP/1.1 403"));
+    cluster.until_audited(json!({"client": "app", "port": "etcd", "target": "/metrics"})).await;
+    let records = cluster.audit(&["--client", "app"]).await;
+    let denied = records.iter().filter(|record| record["result"] == "denied");
+    let mut actions: Vec<&str> = denied.map(|record| record["action"].as_str().unwrap()).collect();
+    actions.dedup();
+    assert_eq!(actions, ["top", "request"]);
 }

@@ -16,6 +16,7 @@ use crate::api::etcd::call::Call;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::api::http::{self as plain, Requester, full};
 use crate::api::metrics;
+use crate::server::Action;
 
 /// Handles a request that is neither gRPC nor for the JSON gateway.
 pub(crate) async fn respond(call: Call, request: Request<Body>) -> Response<Body> {
@@ -28,6 +29,7 @@ pub(crate) async fn respond(call: Call, request: Request<Body>) -> Response<Body
     match request.uri().path() {
         // The metrics count all keys.
         path if path.starts_with("/metrics") && call.caller.is_confined() => {
+            call.caller.record_denial(Action::denial("request", "/metrics"), "");
             full(StatusCode::FORBIDDEN, "text/plain", "permission denied\n").map(Body::new)
         }
         "/metrics" if is_read && plain::may_scrape(&call.shared.site, &request) => {
