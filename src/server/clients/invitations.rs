@@ -20,7 +20,9 @@ use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
 use crate::proto::limits::INVITATION_MS;
 use crate::proto::users::{Invitation, Joiner, UsersOp, UsersRefusal};
+use crate::server::Action;
 use crate::server::activity::wall_clock_ms;
+use crate::server::audit::actions::grantee;
 
 impl Service {
     /// Creates a join token for a client with this role, or for a node if there is no role. The
@@ -54,18 +56,23 @@ impl Service {
         let signer = credentials.signer().map(token_digest).unwrap_or_default();
         let role = role.map(|role| role.to_string());
         let until_ms = wall_clock_ms() + INVITATION_MS;
+        let digest = token_digest(token.secret());
+        let recipient = grantee(name.as_deref(), role.as_deref());
         let invitation = Invitation { name, role, signer, until_ms, joiner: None };
-        match self.record_token(creator, token_digest(token.secret()), invitation).await? {
-            Outcome::UsersRefused(_) => {
-                Err(invalid("too many outstanding tokens (each expires after 1 hour)"))
-            }
-            _ => Ok(Pass {
-                is_tls: true,
-                address: own.client_address,
-                token: token.to_string(),
-                ttl_s: u32::try_from(INVITATION_MS / 1000).unwrap_or(u32::MAX),
-            }),
+        if let Outcome::UsersRefused(_) = self.record_token(creator, digest, invitation).await? {
+            return Err(invalid("too many outstanding tokens (each expires after 1 hour)"));
         }
+        // A client's request is audited by its frontend.
+        if creator.is_none() {
+            let target = format!("{recipient}, token {}", token_id(&digest));
+            self.auditor.record_own(&Action::change("token.create", target), None);
+        }
+        Ok(Pass {
+            is_tls: true,
+            address: own.client_address,
+            token: token.to_string(),
+            ttl_s: u32::try_from(INVITATION_MS / 1000).unwrap_or(u32::MAX),
+        })
     }
 
     /// Writes a join token to the log, with its creator if the feature level allows that.
