@@ -11,7 +11,7 @@ use serde_json::{Value as Json, json};
 
 use crate::cli::console::{Failure, Output, Result, eprint_line, json_bytes, terminal_text};
 use crate::client::{Client, Error};
-use crate::proto::certificates::CertificateRequest;
+use crate::proto::certificates::{CertificateRequest, ClientInfo};
 use crate::proto::level::CONFINEMENT;
 use crate::proto::range::{End, KeyRange, prefix_end};
 use crate::proto::users::Permission;
@@ -37,6 +37,9 @@ pub(crate) enum ClientCommand {
     /// without any prefix stays confined, and can access no key.
     Deny(ChangeArgs),
     /// End a client's confinement, so that its role applies to all keys again
+    ///
+    /// Deletes the etcd role with the client's name, including ranges that etcdctl has granted.
+    /// While etcd authentication is enabled, the client then needs another role on the etcd port.
     Reset {
         /// Name of the client
         name: String,
@@ -85,10 +88,32 @@ pub(crate) async fn run(command: &ClientCommand, client: &Client, output: &Outpu
         ClientCommand::Reset { name } => (name, AccessChange::Reset),
     };
     let ranges = change(client, name, wanted).await?;
+    if matches!(is_known(client, name).await, Ok(false)) {
+        eprint_line(format_args!(
+            "warning: no client named {name} has connected or has a join token. The change \
+             applies only to certificates with exactly this name; see `quicraft client list`"
+        ));
+    } else if matches!(command, ClientCommand::Reset { .. }) {
+        eprint_line(format_args!(
+            "While etcd authentication is enabled, {name} can use the etcd port only with the \
+             permissions of an etcd user: check them with `etcdctl user get {name}`."
+        ));
+    }
     output.line(
         || format!("{name}: {}", describe(ranges.as_deref())),
         || json!({"name": name, "permissions": permissions_json(ranges.as_deref())}),
     )
+}
+
+/// Whether the cluster knows a certificate or a join token of this client.
+async fn is_known(client: &Client, name: &str) -> Result<bool> {
+    let clients: Vec<ClientInfo> = client.query_leader(CertificateRequest::ListClients).await?;
+    let has_name = |it: &ClientInfo| it.certificates.iter().any(|(_, it)| it.client() == name);
+    if clients.iter().any(has_name) {
+        return Ok(true);
+    }
+    let tokens = client.join_tokens().await?;
+    Ok(tokens.iter().any(|token| token.role.is_some() && token.name.as_deref() == Some(name)))
 }
 
 /// Changes a client's ranges, waits until all reachable members enforce them, and returns them.

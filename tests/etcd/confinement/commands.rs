@@ -173,3 +173,19 @@ async fn denied_monitoring_requests_are_audited_but_a_successful_status_is_not()
     actions.dedup();
     assert_eq!(actions, ["top", "request"]);
 }
+
+#[tokio::test]
+async fn a_change_for_an_unknown_name_and_a_reset_explain_their_effect() {
+    let Fixture { cluster, .. } = Fixture::start(Mode::Token).await;
+    let notes = |line: &str| {
+        let output = run_as(&cluster, "client", line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    succeeds(&cluster, "client", "token client invited");
+    for (name, is_known) in [("app", true), ("invited", true), ("apq", false), ("n1", false)] {
+        let printed = notes(&format!("client grant {name} --prefix a/"));
+        assert_eq!(printed.contains("no client named"), !is_known, "{name}: {printed}");
+    }
+    assert!(notes("client reset app").contains("etcdctl user get app"));
+}
