@@ -15,6 +15,7 @@ use crate::client::Client;
 use crate::pki::{JoinToken, Role, token_digest};
 use crate::proto::certificates::{TokenInfo, token_id};
 use crate::proto::inspect::{Inspect, Pass};
+use crate::proto::users::Permission;
 use crate::proto::users::access::AccessChange;
 
 /// Subcommands of `quicraft token`.
@@ -65,6 +66,7 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
     if granted.is_some() && role == Some(Role::Admin.to_string()) {
         return Err(Failure::usage("an administrator cannot be confined: omit --role admin"));
     }
+    let is_read_only = role == Some(Role::ReadOnly.to_string());
     let pass = client.invite(&Inspect::Invite { name, role }).await?;
     // The token stays secret until the client is confined.
     if let Some((name, granted)) = granted {
@@ -75,7 +77,8 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
             // If this fails too, the token expires without anybody having seen it.
             let _ = client.revoke_token(token_id(&token_digest(token.secret()))).await;
         }
-        eprint_line(format_args!("{name} is confined to: {}", describe(ranges?.as_deref())));
+        let ranges = if is_read_only { ranges?.map(Permission::read_only) } else { ranges? };
+        eprint_line(format_args!("{name} is confined to: {}", describe(ranges.as_deref())));
     }
     let line = if is_node { node_line(&pass, rejoins) } else { client_line(&pass) };
     let minutes = pass.ttl_s / 60;

@@ -62,6 +62,11 @@ impl Permission {
         }
     }
 
+    /// What these permissions allow a certificate with the `readonly` role.
+    pub(crate) fn read_only(all: Vec<Permission>) -> Vec<Permission> {
+        all.into_iter().filter(|it| it.reads).map(|it| Permission { writes: false, ..it }).collect()
+    }
+
     /// What remains of this permission if `denied` is taken away.
     pub fn without(&self, denied: &Permission) -> Vec<Permission> {
         let (from, to) = self.bounds();

@@ -73,7 +73,10 @@ fn permissions(users: &Users, record: &CertificateRecord) -> Option<Vec<Permissi
     let is_admin = record.role == Some(Role::Admin.to_string());
     // With authentication, the common name of an external certificate selects an etcd user.
     let user = record.common_name.as_deref().filter(|_| users.is_enabled);
-    users.ranges_of_client(&record.name, is_admin).or_else(|| users.ranges_of_client(user?, false))
+    let ranges = users.ranges_of_client(&record.name, is_admin);
+    let ranges = ranges.or_else(|| users.ranges_of_client(user?, false));
+    let is_read_only = record.role == Some(Role::ReadOnly.to_string());
+    if is_read_only { ranges.map(Permission::read_only) } else { ranges }
 }
 
 /// Describes the first of a client's certificates that is in use although it is overdue.

@@ -189,3 +189,12 @@ async fn a_change_for_an_unknown_name_and_a_reset_explain_their_effect() {
     }
     assert!(notes("client reset app").contains("etcdctl user get app"));
 }
+
+#[tokio::test]
+async fn a_readonly_client_is_listed_without_write_access() {
+    let cluster = Cluster::start_by(Bootstrap::Tokens, 1, "").await;
+    enroll(&cluster, "viewer", "--role readonly --prefix in/").await;
+    fails(&cluster, "viewer", "put in/a value", DENIED);
+    let list = succeeds(&cluster, "client", "client list");
+    assert!(list.contains("read in/*"), "{list}");
+}
