@@ -279,6 +279,20 @@ test("axe finds no violations in light mode, in dark mode or at phone width", as
   }
 });
 
+test("a confined client sees only the key browser, and only its own keys", async () => {
+  run("cert", "client", "shop");
+  run("client", "grant", "shop", "--prefix", "shop/");
+  run("put", "shop/cart", "apples");
+  // Not `open`, which would count the expected 403 responses as browser errors.
+  const opened = await browser.newPage();
+  await opened.goto(run("ui", "--name", "shop"));
+  await opened.locator("#none").filter({ hasText: "permission denied" }).waitFor(TIMEOUT);
+  await opened.locator("#prefix").fill("shop/");
+  await opened.locator("#list tbody tr").filter({ hasText: "apples" }).waitFor(TIMEOUT);
+  assert.equal(await opened.locator("#members-title").isVisible(), false);
+  await opened.close();
+});
+
 test("the summary reports a killed node until it restarts", async () => {
   const [, serving] = /as seen by (\w+)/.exec(await page.locator("#origin").textContent());
   const other = ["n1", "n2", "n3"].find((name) => name !== serving);

@@ -13,7 +13,7 @@ import {
   size,
   utf8,
 } from "./text.js";
-import { NoToken, Rejected, get, subscribe } from "./wire.js";
+import { Denied, NoToken, Rejected, get, subscribe } from "./wire.js";
 
 const find = (id) => document.getElementById(id);
 const [list, value, none, more, live] = ["list", "value", "none", "more", "live"].map(find);
@@ -58,7 +58,7 @@ async function navigate(to) {
     // If the watch is rejected, for example after a compaction, reload the list.
     onError: (error) =>
       error instanceof Rejected &&
-      !(error instanceof NoToken) &&
+      !(error instanceof NoToken || error instanceof Denied) &&
       setTimeout(() => watch === own && navigate(prefix), 1000),
   });
 }
@@ -100,7 +100,7 @@ async function load(from, limit = PAGE_ROWS) {
       rows().length ? "" : prefix.length ? "No keys have this prefix." : "There are no keys yet.",
     );
   } catch (error) {
-    setText(none, `Cannot list the keys: ${error.message}.`);
+    if (number === lastRequest) setText(none, `Cannot list the keys: ${error.message}.`);
   }
 }
 

@@ -5,7 +5,7 @@ import { start as startKeys } from "./keys.js";
 import { Plots } from "./plots.js";
 import { ago, clock, create, size, time, integer, setText } from "./text.js";
 import { start as startUsage } from "./usage.js";
-import { NoToken, ApiError, get, subscribe } from "./wire.js";
+import { NoToken, ApiError, Denied, get, subscribe } from "./wire.js";
 
 const find = (id) => document.getElementById(id);
 const plots = new Plots(find("plots"));
@@ -188,6 +188,11 @@ function showError(error) {
       },
       { severity: "unknown", text: why },
     ]);
+  } else if (error instanceof Denied) {
+    document.body.className = "confined";
+    const text = "This client is confined to key prefixes. To browse its keys, enter a prefix";
+    showHealth([{ severity: "unknown", text, page: "security.md" }]);
+    if (!lastReceived) startKeys();
   } else {
     const since = lastReceived ? `since ${clock(lastReceived)}. Showing its last state` : "yet";
     const text =

@@ -18,6 +18,8 @@ export class ApiError extends Error {}
 export class Rejected extends ApiError {}
 /** A 401 response: the UI token is missing or has expired. */
 export class NoToken extends Rejected {}
+/** A 403 response: the client lacks a permission. */
+export class Denied extends Rejected {}
 
 async function open(path, headers, signal) {
   const token = sessionStorage.getItem(STORED);
@@ -26,6 +28,7 @@ async function open(path, headers, signal) {
   if (response.ok) return response;
   if (response.status === 401) throw new NoToken("the token has expired");
   const reason = (await response.text()).trim();
+  if (response.status === 403) throw new Denied(reason);
   throw response.status < 500 ? new Rejected(reason) : new ApiError(reason);
 }
 
