@@ -10,6 +10,8 @@
 //! | DNS rebinding | `browsers`, and `http_auth` in `tests/processes` |
 //! | CVE-2020-15136, CVE-2020-15114, the gateway's peers | There is no proxy. `member_identity` in `tests/processes` covers peers |
 //! | GHSA-6vch-q96h-7gc3 on the native port | `floods` in `tests/processes` |
+//! | GHSA-3wh4-j44w-pg92 with a revocation list | `external` |
+//! | etcd's issue 8256, authentication after a restart | `permissions` |
 
 use std::fs;
 use std::path::Path;
@@ -22,15 +24,16 @@ use quicraft::proto::frame::FrameKind;
 use quicraft::proto::range::{End, KeyRange};
 use quicraft::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Select, Step, Txn};
 use quicraft::wal::{self, Item, RecordContent};
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::matrix::ranges;
-use super::{DENIED, Fixture, Mode, SECRET, call, fails, run_as, succeeds};
-use crate::harness::{WAIT_TIMEOUT, until};
+use super::{DENIED, Fixture, Mode, SECRET, call, fails, run_as, succeeds, tls};
+use crate::harness::web::free_address;
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
 use crate::rng::Rng;
-use crate::rpc::text;
+use crate::rpc::{Connection, text};
 
 /// A random transaction in the form of both ports.
 #[derive(Default)]
@@ -223,6 +226,63 @@ async fn permissions_apply_from_the_first_request_after_a_restart() {
     }
     let mut grpc = fixture.grpc("app").await;
     assert!(call(&mut grpc, "KV/Range", "key: \"in/a\"").await.contains("visible"));
+}
+
+/// etcd's issue 14571. The second node gets the restored state in a snapshot from the first.
+#[tokio::test]
+async fn permissions_survive_a_restore_and_a_snapshot_transfer() {
+    for mode in [Mode::Token, Mode::EtcdUser] {
+        let Fixture { cluster: mut old, .. } = Fixture::start(mode).await;
+        succeeds(&old, "client", "snapshot save backup.snap");
+        old.kill9(0);
+        let mut new = Cluster::without_files(Bootstrap::Tokens, 2, "");
+        std::os::unix::fs::symlink(old.path("app"), new.path("app")).unwrap();
+        for i in 0..2 {
+            let mut flags = if i == 0 {
+                vec![
+                    "--new".to_owned(),
+                    format!("--restore={}", old.path("backup.snap").display()),
+                    format!("--ca-from={}", old.path("certs").display()),
+                ]
+            } else {
+                [new.token().await, vec!["--certs=certs-n2".to_owned()]].concat()
+            };
+            let etcd = free_address();
+            let settings = format!("etcd_listen = \"{etcd}\"\nsegment = \"4MiB\"");
+            flags.extend(new.first_start_flags(i, &settings));
+            new.spawn_with(i, &flags.iter().map(String::as_str).collect::<Vec<_>>());
+
+            // The first request is sent as soon as the port accepts connections.
+            let mut grpc = Connection::from_stream(tls(&new, etcd, "app", "h2").await).await;
+            let request = "key: \"out/secret\" serializable: true";
+            assert!(!call(&mut grpc, "KV/Range", request).await.contains(SECRET), "{mode:?}");
+            new.until_voters(i + 1).await;
+            assert!(call(&mut grpc, "KV/Range", "key: \"in/a\"").await.contains("visible"));
+            assert!(call(&mut grpc, "KV/Range", request).await.contains(DENIED), "{mode:?}");
+            let local = format!("--local --endpoints {}", new.endpoint(i));
+            fails(&new, "app", &format!("get out/secret {local}"), DENIED);
+            assert_eq!(succeeds(&new, "app", &format!("get in/a {local}")), "visible");
+        }
+    }
+}
+
+/// CVE-2020-15115. As in etcd, a password has no minimum length, but a guessed password does not
+/// extend a certificate's role or prefixes. The native port accepts no passwords.
+#[tokio::test]
+async fn a_guessed_password_grants_no_more_than_the_certificate() {
+    let mut fixture = Fixture::start(Mode::TokenAsRoot).await;
+    fixture.admin("Auth/UserChangePassword", "name: \"root\" password: \"1\"").await;
+    let mut grpc = fixture.grpc("app").await;
+    for (password, expected) in [("0", "authentication failed"), ("1", "token")] {
+        let login = format!("name: \"root\" password: \"{password}\"");
+        let response = call(&mut grpc, "Auth/Authenticate", &login).await;
+        assert!(response.contains(expected), "{response}");
+    }
+    for (method, request) in [("KV/Range", "key: \"out/secret\""), ("Auth/AuthDisable", "")] {
+        assert!(call(&mut grpc, method, request).await.contains(DENIED), "{method}");
+    }
+    let guess = json!({"client": "app", "action": "login", "target": "root", "result": "denied"});
+    fixture.cluster.until_audited(guess).await;
 }
 
 /// Appends the contents of all files below `path`, and the WAL entries, which are masked on disk.
