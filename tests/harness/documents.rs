@@ -122,7 +122,8 @@ pub fn without_numbers(line: &str) -> String {
     let mut text = String::new();
     let mut last = ' ';
     for c in line.chars() {
-        let is_number = c.is_ascii_digit() && !last.is_alphabetic();
+        // `#T` precedes the hour of a timestamp.
+        let is_number = c.is_ascii_digit() && (!last.is_alphabetic() || text.ends_with("#T"));
         match is_number {
             true if last == '#' => {}
             true => text.push('#'),

@@ -133,6 +133,7 @@ fn a_write_in_the_first_turn_of_the_first_leader_has_an_author() {
         if cluster.cells[0].running.as_ref().unwrap().0.role() == RoleKind::Leader {
             return true;
         }
+        cluster.cells[0].input.ticks += 1;
         cluster.turn(0);
         false
     });

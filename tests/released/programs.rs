@@ -72,12 +72,13 @@ fn the_examples_use_each_item_of_the_library() {
 
 #[tokio::test]
 async fn programs_of_each_release_compile_and_run() {
-    let mut node = Node::prepare();
-    assert!(node.cluster.node_command(0).arg("--init").status().unwrap().success());
-    node.start().await;
-    let dir = node.cluster.path("");
     let mut seen = BTreeSet::new();
     for release in releases("programs") {
+        // Versions of the same program create the same keys.
+        let mut node = Node::prepare();
+        assert!(node.cluster.node_command(0).arg("--init").status().unwrap().success());
+        node.start().await;
+        let dir = node.cluster.path("");
         for entry in fs::read_dir(release.join("programs")).unwrap() {
             let path = entry.unwrap().path();
             let name = target_of(&path);

@@ -8,7 +8,7 @@ use crate::harness::documents::{
 };
 
 const README: &str = include_str!("../../README.md");
-/// Pages whose transcripts need several machines or an etcd client.
+/// Pages whose transcripts need several machines, or an etcd client (`tests/compat/clients`).
 const TESTED_ELSEWHERE: &[&str] = &["docs/operate.md", "docs/etcd.md"];
 
 /// The path and text of each page, in execution order: the quick start, then all other pages.
@@ -54,9 +54,12 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
 
 #[test]
 fn numbers_are_compared_loosely_and_names_are_not() {
-    for (line, same) in
-        [("a\t1 is 23", "a\t# is #"), ("n1 killed", "n1 killed"), ("x12-7", "x12-#")]
-    {
+    for (line, same) in [
+        ("a\t1 is 23", "a\t# is #"),
+        ("n1 killed", "n1 killed"),
+        ("x12-7", "x12-#"),
+        ("2026-01-31T12:00:09Z", "#-#-#T#:#:#Z"),
+    ] {
         assert_eq!(without_numbers(line), same);
     }
 }
