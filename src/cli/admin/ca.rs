@@ -173,7 +173,7 @@ impl Rotation<'_> {
         pki::trust(certs, &certificate)?;
         eprint_line(format_args!(
             "Clients that enrolled with a token receive the new CA when they renew their \
-             certificates. Copy the updated {} to all other clients, including etcd clients. \
+             certificates (`quicraft cert renew`). Copy the updated {} to all other clients. \
              Next: `quicraft ca use`.",
             certs.join("ca.crt").display()
         ));

@@ -241,8 +241,8 @@ fn restore(args: RestoreArgs) -> Result {
 pub(crate) fn suspension_note(about: &Preview) -> Option<String> {
     let target = &about.users.backup_schedule()?.destination.target;
     Some(format!(
-        "Backups are suspended in the new cluster. To resume them, run `quicraft backup enable \
-         '{target}'`."
+        "Backups are suspended in the new cluster. If it replaces the original cluster, run \
+         `quicraft backup enable '{target}'`."
     ))
 }
 

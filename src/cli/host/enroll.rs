@@ -251,7 +251,7 @@ fn check_data(data: &Path, cluster: &str) -> Result {
 
 fn foreign(dir: &Path) -> Failure {
     let text = format!(
-        "{} belongs to another cluster than the token. Nothing was changed. To join the token's \
+        "{} belongs to another cluster. Nothing was changed. To join the token's \
          cluster, run this command in an empty directory. To start the existing node, run \
          `quicraft node`",
         dir.display()

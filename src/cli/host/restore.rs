@@ -258,7 +258,7 @@ fn copy_ca(from: &Path, certs: &Path, with_signer: bool) -> Result {
     let authorities = read(from, "ca.crt")?;
     if read(certs, "ca.crt").is_ok_and(|known| known != authorities) {
         return Err(Failure::usage(format!(
-            "{} already has another CA than {}: use an empty directory with --certs",
+            "{} already has a different CA from {}: use an empty directory with --certs",
             certs.display(),
             from.display()
         )));
@@ -345,7 +345,7 @@ fn ca_note(about: &Preview, keeps_ca: bool, has_old_ca: bool) -> &'static str {
     } else if has_old_ca && about.cluster == [0; 16] {
         "The cluster accepts the client certificates that its CA has issued."
     } else {
-        "The cluster has another CA than the backup's cluster, so each client needs a new \
+        "The cluster has a different CA from the backup's cluster, so each client needs a new \
          certificate. To keep the old certificates, see \
          `quicraft manual restore.md#keep-the-ca-files`."
     }
