@@ -237,7 +237,7 @@ async fn no_request_fails_during_certificate_renewal_and_ca_rotation() {
         let has = |action: &str, name: &str| {
             table.lines().any(|it| it.contains(action) && it.contains(name))
         };
-        ["ca.add", "ca.use", "ca.drop"].iter().all(|action| has(action, " n3 "))
+        ["ca.add", "ca.use", "ca.drop"].iter().all(|action| has(action, " n2 "))
             && has("cert.renew", " app ")
             && has("cert.renew", "node n2")
     });

@@ -11,9 +11,12 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use quicraft::disk::OsDisk;
+use quicraft::wal::{self, LogIo};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose,
@@ -337,15 +340,12 @@ async fn a_bootstrap_that_was_interrupted_before_its_first_entry_is_repeated() {
     machine.start(line);
     machine.until_ready().await;
     machine.stop(Signal::KILL).await;
-    // Leave only the header of the first segment, as a crash right after its creation does.
-    let _ = fs::remove_file(machine.path("data/membership"));
-    let entries = fs::read_dir(machine.path("data/wal")).unwrap();
-    let mut files: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
-    files.sort();
-    let mut first = fs::read(&files[0]).unwrap();
-    first[4096..].fill(0);
-    fs::write(&files[0], first).unwrap();
-    files[1..].iter().for_each(|path| fs::remove_file(path).unwrap());
+    // Leave a blank WAL, as a crash right after its creation does.
+    let dir = machine.path("data/wal");
+    let _ = fs::remove_file(wal::membership_path(&dir));
+    let identity = wal::identity(&OsDisk, &dir).unwrap();
+    fs::remove_dir_all(&dir).unwrap();
+    drop(wal::open(Arc::new(OsDisk), &dir, identity, wal::Options::new(LogIo::Write)).unwrap());
 
     machine.start(line);
     machine.until_ready().await;
