@@ -170,11 +170,14 @@ impl Inbox {
 
     /// Passes any requests that were withheld for batching to the event loop, and wakes it.
     pub(crate) fn flush(&self) {
-        if let Some(queued) = &mut *self.queued.lock()
+        let mut guard = self.queued.lock();
+        if let Some(queued) = &mut *guard
             && !queued.gathered.is_empty()
             && !queued.is_held()
         {
             queued.admit();
+            // The event loop's thread may preempt this one, and takes the lock first.
+            drop(guard);
             self.notifier.notify_one();
         }
     }
