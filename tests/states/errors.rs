@@ -325,6 +325,8 @@ async fn the_advice_about_tokens_and_their_certificates_works() {
     let deployment = Deployment::start_by(Bootstrap::Tokens, 1, "").await;
     let unknown = deployment.error_of(0, "quicraft token revoke 0123456789abcdef");
     deployment.run_on(0, &suggested(&unknown, "token list"));
+    let typo = deployment.exec(&deployment.node_dir(0), "quicraft client grant an --prefix a/");
+    deployment.run_on(0, &suggested(&String::from_utf8_lossy(&typo.stderr), "client list"));
 
     let pass = deployment.printed_by("quicraft token client ann --role readonly");
     let (address, token) = (deployment.cluster.endpoint(0), pass.rsplit(' ').next().unwrap());

@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::deployment::Deployment;
+use crate::harness::documents::without_numbers;
 use crate::sources::{self, Finding, Report};
 
 /// The expected health of a cluster in one state.
@@ -119,7 +120,14 @@ impl Deployment {
         mismatches.extend(diff_report("quicraft status", &report, state.put, state.findings));
         let dir = self.cluster.path("");
         let shown = self.exec_on_terminal(&format!("quicraft status --endpoints {endpoints}"));
-        for finding in report.findings.iter().filter(|finding| !shown.contains(&finding.text)) {
+        let is_shown = |finding: &&Finding| match &*finding.name {
+            // The lag grows between two commands, because the status pages' tokens are audited.
+            "behind" | "catching_up" => {
+                without_numbers(&shown).contains(&without_numbers(&finding.text))
+            }
+            _ => shown.contains(&finding.text),
+        };
+        for finding in report.findings.iter().filter(|finding| !is_shown(finding)) {
             mismatches
                 .push(format!("quicraft status on a terminal omits {:?}: {shown}", finding.text));
         }
