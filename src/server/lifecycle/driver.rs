@@ -216,8 +216,8 @@ impl Driver {
         self.timing.applying(&self.node);
         self.node.step_out(output);
         self.timing.applied(&self.node, started_ns);
-        self.publish();
         responses.into_iter().for_each(|(responder, response)| responder.respond(response));
+        self.publish();
         self.hold_writes(new_writes, started_ns);
         self.dispatch(output);
         self.report(output);
