@@ -114,6 +114,16 @@ fn below_level_9_no_follower_declines_commit_notices() {
 }
 
 #[test]
+fn below_level_9_a_notice_covers_only_acknowledged_entries() {
+    for (level, is_notified) in [(7, false), (9, true)] {
+        let mut writer = Writer::at_level(Level(level));
+        let [slow, _] = writer.followers;
+        writer.cluster.hang_disk(slow);
+        assert_eq!(notified(&writer.write()).contains(&NodeId(slow as u64 + 1)), is_notified);
+    }
+}
+
+#[test]
 fn an_idle_node_needs_a_turn_only_for_a_heartbeat_or_when_one_is_overdue() {
     let mut writer = Writer::at_level(Level(9));
     while writer.node(writer.leader).ticks_until_due() == 1 {
