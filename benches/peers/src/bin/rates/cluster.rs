@@ -44,7 +44,7 @@ impl Ports {
         self.0 + 10 + node as u16
     }
 
-    fn native(self, node: usize) -> u16 {
+    pub fn native(self, node: usize) -> u16 {
         self.0 + 20 + node as u16
     }
 

@@ -56,13 +56,13 @@ struct Args {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "idle,busy,slow,single,get,put"
+        default_value = "idle,busy,slow,single,get,put,native"
     )]
     rows: Vec<Row>,
     /// Number of rounds
     #[arg(long, default_value_t = 5)]
     rounds: u32,
-    /// Measurement time per row, in milliseconds. The rows single, get and put take half of it
+    /// Measurement time per row, in milliseconds. The rows from single to native take half of it
     #[arg(long, default_value_t = 3000)]
     duration_ms: u64,
     /// Store sizes of the row `pages`
@@ -114,6 +114,8 @@ enum Row {
     Get,
     /// Puts at the leader, 16 at a time on each of 16 connections
     Put,
+    /// Saturated puts and gets of `quicraft bench`, on the native port
+    Native,
     /// Pages of 500 keys with their count, at a follower
     Pages,
     /// etcdctl check perf, which takes 60 seconds
@@ -150,7 +152,11 @@ fn main() -> Result<()> {
         let started = Instant::now();
         // Each round starts with another system, so that none always follows the same one.
         for system in systems.iter().cycle().skip(round as usize - 1).take(systems.len()) {
-            let has_row = |row: &Row| *row <= Row::Single || !matches!(system.kind, Kind::Floor);
+            let has_row = |row: &Row| match system.kind {
+                Kind::Quicraft(_) => true,
+                Kind::Etcd => *row != Row::Native,
+                Kind::Floor => *row <= Row::Single,
+            };
             let rows: Vec<Row> = args.rows.iter().copied().filter(has_row).collect();
             for rows in rows.chunk_by(|_, next| *next <= Row::Put) {
                 let flags = large_flags.as_deref().filter(|_| rows == [Row::Large]).unwrap_or(&[]);
@@ -244,6 +250,7 @@ fn run_row(cluster: &mut Cluster<'_>, row: Row, args: &Args, figures: &mut Figur
         Row::Single => workloads::updates(cluster, None, short, figures),
         Row::Get => workloads::saturated(cluster, false, short, figures),
         Row::Put => workloads::saturated(cluster, true, short, figures),
+        Row::Native => workloads::native(cluster, short, figures),
         Row::Pages => workloads::pages(cluster, args, figures),
         Row::CheckPerf => workloads::check_perf(cluster, args, figures),
         Row::Apiserver => apiserver::run(cluster, args, figures),

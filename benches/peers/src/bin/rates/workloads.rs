@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::client::{Client, Response};
-use crate::cluster::Cluster;
+use crate::cluster::{self, Cluster};
 use crate::etcd::{self, Request};
 use crate::load::{Keys, Tally, Updates, closed_loop, measure};
 use crate::report::{Figures, thousands};
@@ -79,6 +79,33 @@ pub fn saturated(
     figures.start(&format!("Saturated {unit}s"), &run);
     figures.show_rate(unit, &run);
     figures.show_costs(unit, &run)
+}
+
+/// Runs the load of [`saturated`] on the native port, with the binary's own client.
+pub fn native(cluster: &mut Cluster<'_>, duration: Duration, figures: &mut Figures) -> Result<()> {
+    // The puts create the keys for the gets.
+    for unit in ["put", "get"] {
+        let line = format!(
+            "bench {unit} --endpoints=127.0.0.1:{} --clients=256 --conns=16 --keys=1000 \
+             --value-size=256 --duration={}ms --warmup=0s --no-load --keep -o json",
+            cluster.ports.native(cluster.order[0]),
+            duration.as_millis()
+        );
+        let (program, dir) = (cluster.system.program.clone(), cluster.dir.clone());
+        let mut report = serde_json::Value::Null;
+        cluster.wait_for_idle(Duration::ZERO)?;
+        let run = measure(cluster, || {
+            report = cluster::run(&program, &dir, &Vec::from_iter(line.split(' ')))?.parse()?;
+            let errors = report["errors"].as_object().context("no error counts in the report")?;
+            let errors = errors.values().filter_map(serde_json::Value::as_u64).sum();
+            Ok(Tally { errors, ..Tally::default() })
+        })?;
+        let number = |name: &str| report[name].as_f64().context(format!("no {name} in the report"));
+        figures.start(&format!("Saturated native {unit}s"), &run);
+        figures.show_higher(&format!("{unit}s/s"), number("operations_per_second")?);
+        figures.show(&format!("CPU per {unit}, µs"), run.usage.total_us() / number("operations")?);
+    }
+    Ok(())
 }
 
 /// Reads single pages from all over a list, with their counts, at each store size in turn.
