@@ -42,6 +42,11 @@ impl Location {
         self.seeds = contacts.values().map(|it| (it.name.clone(), it.clone())).collect();
     }
 
+    /// The leader's response has its own current address, even if the log does not have it yet.
+    pub(crate) fn learn(&mut self, leader: &Location) {
+        self.seeds.insert(leader.contact.name.clone(), leader.contact.clone());
+    }
+
     /// Updates a configuration as an operator does after a move: only the node's own entry.
     pub(crate) fn configure(
         &self,

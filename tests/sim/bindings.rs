@@ -212,7 +212,8 @@ impl World {
         let mut output = Output::default();
         // Drain the node's pending work first, so that any output is due to the forged message.
         let idle = || Input { now_ms: wall_ms, clock_ms: now_ms, ..Input::default() };
-        process.node.step_in(&mut idle(), &mut output);
+        // A node records its membership with its first Raft event, so pass one without an effect.
+        process.node.step_in(&mut Input { unreachable: vec![NodeId(0)], ..idle() }, &mut output);
         process.work.append(&mut output.log_work);
         self.oracle.clock.check(node, &process.node, &mut process.seen.clock)?;
         let summary = |node: &quicraft::node::Node| {

@@ -25,12 +25,6 @@ use crate::versions;
 use crate::watchers::Watches;
 
 pub(crate) const CLUSTER: [u8; 16] = *b"simulated world.";
-pub(crate) const STORE: store::Options = store::Options {
-    // Small sizes, so that the store splits into several shards.
-    shard_bytes: 8 << 10,
-    chunk_bytes: 4 << 10,
-    ..store::Options::new(32 << 20, 7)
-};
 
 /// A disk size that the WAL fills unless snapshots allow it to be purged.
 pub(crate) const SMALL_DISK_BYTES: u64 = 512 << 10;
@@ -41,6 +35,7 @@ pub(crate) const START_MS: u64 = 1_700_000_000_000;
 pub(crate) struct Host {
     pub(crate) id: usize,
     pub(crate) disk: MemDisk,
+    pub(crate) store_options: store::Options,
     pub(crate) dir: PathBuf,
     /// Incremented on each process start and exit. Events for an earlier epoch are dropped.
     pub(crate) epoch: u64,
@@ -86,6 +81,7 @@ impl Host {
         }
         Host {
             id,
+            store_options: options.store(),
             disk,
             dir: PathBuf::from(format!("n{}", id + 1)),
             epoch: 0,
@@ -303,7 +299,7 @@ impl Host {
                 salt_seed,
                 entries_retained: 8,
             },
-            store: STORE,
+            store: self.store_options,
             raft: Config {
                 id,
                 data: DataId(0),

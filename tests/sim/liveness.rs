@@ -52,6 +52,8 @@ pub(crate) fn options(seed: u64) -> Options {
         joiners: 0,
         watches: 0,
         copies_on_write: false,
+        // As in production, a shard must exceed the 64 KiB that a memory compaction has to free.
+        shard_bytes: 512 << 10,
         net: Net { delay_us: 500, loss: 0, double: 0, replay: 0, distances: Vec::new() },
         protocol: Protocol {
             heartbeat_ticks: 4,

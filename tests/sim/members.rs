@@ -84,6 +84,9 @@ impl World {
                 host.sync_us = self.options.disk.sync_us;
             }
             host.location.join(id, self.oracle.membership());
+            if let Some(leader) = self.leader() {
+                host.location.learn(&self.hosts[leader].location);
+            }
             host.init_learner(&self.options);
             self.options.clock_permille.push(1000);
             self.hosts.push(host);

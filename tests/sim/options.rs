@@ -1,5 +1,6 @@
 //! The simulation parameters derived from a seed, which are printed when the seed fails.
 
+use quicraft::store;
 use quicraft::wal::LogIo;
 
 use crate::host::SMALL_DISK_BYTES;
@@ -25,6 +26,8 @@ pub(crate) struct Options {
     pub(crate) has_small_disks: bool,
     /// Whether disks are copy-on-write, so that every overwrite needs free space.
     pub(crate) copies_on_write: bool,
+    /// The size from which a shard is split.
+    pub(crate) shard_bytes: u64,
     pub(crate) keys: u64,
     /// A client's think time between a response and its next request.
     pub(crate) think_us: u64,
@@ -103,6 +106,12 @@ impl Tuning {
 }
 
 impl Options {
+    /// Small sizes, so that the store splits into several shards and chunks.
+    pub(crate) fn store(&self) -> store::Options {
+        let shard_bytes = self.shard_bytes;
+        store::Options { shard_bytes, chunk_bytes: 4 << 10, ..store::Options::new(32 << 20, 7) }
+    }
+
     pub(crate) fn generate(seed: u64) -> Options {
         let mut options = Options::any(seed);
         if options.has_small_disks {
@@ -184,6 +193,7 @@ impl Options {
             watches: if rng.permille(400) { rng.between(1, 3) as usize } else { 0 },
             has_small_disks: rng.permille(200),
             copies_on_write: rng.permille(250),
+            shard_bytes: 8 << 10,
         }
     }
 }

@@ -7,7 +7,7 @@ use quicraft::store::{self, Outgoing, Pace, Store};
 
 use crate::coverage::Coverage;
 use crate::event::Event;
-use crate::host::{CLUSTER, Host, STORE};
+use crate::host::{CLUSTER, Host};
 use crate::world::World;
 
 impl World {
@@ -50,7 +50,7 @@ impl World {
             }
             let parts = dir.list().ok().and_then(|all| {
                 let (_, path) = all.into_iter().find(|(index, _)| *index == at.index)?;
-                Some(Store::load(&dir, &path, STORE).ok()?.0.shards())
+                Some(Store::load(&dir, &path, self.options.store()).ok()?.0.shards())
             });
             if parts.is_some_and(|parts| parts > 1) {
                 self.coverage.count("snapshot: several shards");
@@ -196,7 +196,7 @@ impl Host {
             return None;
         }
         let sender = NodeId(send.from as u64 + 1);
-        Some(match transfer.install(sender, send.data, &CLUSTER, STORE) {
+        Some(match transfer.install(sender, send.data, &CLUSTER, self.store_options) {
             Ok(received) => {
                 let index = received.at.index;
                 process.input.snapshots_received.push(received);
