@@ -28,14 +28,7 @@ use crate::task;
 pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Result<(), Refusal> {
     let caller = Arc::clone(&stream.caller);
     let service = Arc::clone(&stream.service);
-    let mut attempt = caller.attempt(Action::of_inspect(&request));
-    if matches!(request, Inspect::Facts) {
-        // `quicraft status` requests this from every member, and succeeds if it is denied.
-        attempt.discard();
-    }
-    let checked = caller.check(&[accesses::of_inspect(&request)]);
-    checked.inspect_err(|refusal| attempt.finish_with(Some(refusal)))?;
-    let pending = PendingReply { number, stream: Arc::clone(stream), attempt };
+    let pending = authorize(number, &request, stream)?;
     match request {
         Inspect::Health => {
             reply_later(pending, async move { Ok(Reply::Health(findings(&service.facts().await))) })
@@ -99,6 +92,22 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
         }),
     }
     Ok(())
+}
+
+/// Authorizes a request, and starts its audit record.
+fn authorize(
+    number: u64,
+    request: &Inspect,
+    stream: &Arc<Stream>,
+) -> Result<PendingReply, Refusal> {
+    let mut attempt = stream.caller.attempt(Action::of_inspect(request));
+    if matches!(request, Inspect::Facts) {
+        // `quicraft status` requests this from every member, and succeeds if it is denied.
+        attempt.discard();
+    }
+    let checked = stream.caller.check(&[accesses::of_inspect(request)]);
+    checked.inspect_err(|refusal| attempt.finish_with(Some(refusal)))?;
+    Ok(PendingReply { number, stream: Arc::clone(stream), attempt })
 }
 
 async fn top(
