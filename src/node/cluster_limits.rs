@@ -36,8 +36,9 @@ pub(super) struct ClusterLimits {
     store: Option<(u64, NodeId)>,
     /// The last entry that may have been accepted under a higher store limit.
     limited_after: Index,
-    /// Whether entries of earlier terms, which this leader has yet to apply, may fill the store.
-    has_backlog: bool,
+    /// The size of a new leader's unapplied entries, as long as they include entries of earlier
+    /// terms. No store capacity was reserved for those on this node.
+    backlog_bytes: u64,
     /// The disk headroom that a quorum has, and the member of that quorum with the least.
     disk: Option<(u64, NodeId)>,
     /// Like `disk`, but less what the members need to catch up. Set only on the leader.
@@ -148,9 +149,10 @@ impl Node {
         if max < before {
             self.limits.limited_after = self.raft.last_index();
         }
-        self.limits.has_backlog = self.limits.store.is_some()
-            && !self.has_applied_earlier_terms()
-            && self.store.counted_bytes() + self.raft.log_bytes() > max;
+        // A candidate may become the leader and accept writes within this turn.
+        let is_new = self.raft.role() != RoleKind::Follower && !self.has_applied_earlier_terms();
+        self.limits.backlog_bytes =
+            if is_new { self.raft.bytes_after(self.store.applied_index(), max) } else { 0 };
     }
 
     /// The store size limit of the cluster.
@@ -181,7 +183,10 @@ impl Node {
         }
         let needed = bytes + self.growth.store_bytes * DISK_BYTES_PER_BYTE;
         let is_short = self.limits.disk_after_lag.is_some_and(|headroom| needed >= headroom);
-        if is_short || self.limits.has_backlog { Err(Refusal::BUSY) } else { Ok(()) }
+        let pending = self.limits.backlog_bytes + self.growth.store_bytes;
+        let may_fill = self.limits.backlog_bytes > 0
+            && self.store.counted_bytes() + pending > self.store_bytes_max();
+        if is_short || may_fill { Err(Refusal::BUSY) } else { Ok(()) }
     }
 
     /// Whether a member's disk has space for new data, as far as this node knows.
