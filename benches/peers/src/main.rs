@@ -7,7 +7,8 @@
 //! acknowledging it.
 //!
 //! This program uses each system's client library, and saturates the servers. `src/bin/rates`
-//! measures the etcd API at lower request rates. Both print tables for `docs/performance.md`.
+//! measures the etcd API at lower request rates, and prints the tables of
+//! `docs/performance.md`.
 
 mod footprint;
 mod joining;
