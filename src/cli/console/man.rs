@@ -99,7 +99,9 @@ mod tests {
             assert!(page.contains(".SH EXAMPLES\n.nf\n"), "{page}");
         }
         assert!(first.contains("\\fB74\\fR\n"), "{first}");
-        assert!(read("quicraft-cert-renew.1").contains("\nquicraft cert renew n1\n"));
+        let renew = read("quicraft-cert-renew.1");
+        assert!(renew.contains("\nquicraft cert renew n1\n"), "{renew}");
+        assert!(renew.contains(" of an etcd client\n.fi\n"), "{renew}");
         let mut names = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name());
         assert!(names.all(|name| !name.to_string_lossy().contains("help")));
     }
