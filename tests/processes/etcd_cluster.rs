@@ -124,14 +124,13 @@ impl Member {
         self.entry(new).await.unwrap()
     }
 
-    /// Waits until the node is a voter.
+    /// Waits until the node counts towards the quorum. The etcd API does not show this, because it
+    /// lists a member that was added as a voter as one from the start.
     async fn becomes_voter(&self) {
-        until("the promotion", async || {
-            let is_listed = self.entry(self).await.is_some();
-            let status = self.call("maintenance/status", json!({})).await;
-            (is_listed && status["isLearner"] != true).then_some(())
-        })
-        .await;
+        until("the member's own entry", async || self.entry(self).await).await;
+        let address = (Ipv4Addr::LOCALHOST, self.client_port).into();
+        until("the promotion", async || web::get(address, "/readyz").filter(|it| it.code == 200))
+            .await;
     }
 }
 
@@ -363,6 +362,8 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
     join(&mut second, &first);
     second.becomes_voter().await;
     assert!(second.has("key3").await);
+    // A node may apply an entry before its own fsync, but this write is durable on both voters.
+    second.put("key5").await;
 
     // The first member is lost for good.
     first.child = None;
@@ -370,7 +371,9 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
     second.put("key4").await;
     assert_eq!(second.members().await.len(), 1);
     second.start(&[]);
-    assert!(second.has("key2").await && second.has("key4").await);
+    for key in ["key2", "key3", "key4", "key5"] {
+        assert!(second.has(key).await, "{key}");
+    }
     fs::remove_dir_all(first.path("data")).unwrap();
     second.add(&first, false).await;
     join(&mut first, &second);
