@@ -17,6 +17,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::requests::WRITE_OVERHEAD_BYTES;
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
 use crate::proto::level::RESOURCES;
@@ -151,8 +152,15 @@ impl Node {
         }
         // A candidate may become the leader and accept writes within this turn.
         let is_new = self.raft.role() != RoleKind::Follower && !self.has_applied_earlier_terms();
-        self.limits.backlog_bytes =
-            if is_new { self.raft.bytes_after(self.store.applied_index(), max) } else { 0 };
+        self.limits.backlog_bytes = if is_new { self.estimate_backlog(max) } else { 0 };
+    }
+
+    /// The store size that the unapplied entries add if each is a put. A small key takes more space
+    /// in the store than in the log.
+    fn estimate_backlog(&self, limit: u64) -> u64 {
+        let applied = self.store.applied_index();
+        let entries = self.raft.last_index().0.saturating_sub(applied.0);
+        self.raft.bytes_after(applied, limit) + entries * WRITE_OVERHEAD_BYTES
     }
 
     /// The store size limit of the cluster.
@@ -185,6 +193,7 @@ impl Node {
         let is_short = self.limits.disk_after_lag.is_some_and(|headroom| needed >= headroom);
         let pending = self.limits.backlog_bytes + self.growth.store_bytes;
         let may_fill = self.limits.backlog_bytes > 0
+            && !self.has_applied_earlier_terms()
             && self.store.counted_bytes() + pending > self.store_bytes_max();
         if is_short || may_fill { Err(Refusal::BUSY) } else { Ok(()) }
     }

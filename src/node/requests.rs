@@ -584,4 +584,4 @@ const VISITS_MAX: u64 = 4;
 const VISITS_MIN: u64 = 1 << 20;
 /// The memory that a write needs in addition to its key and value: the skiplist node and its links,
 /// the version record and the index entry.
-const WRITE_OVERHEAD_BYTES: u64 = 256;
+pub(super) const WRITE_OVERHEAD_BYTES: u64 = 256;
