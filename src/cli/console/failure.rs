@@ -368,13 +368,7 @@ fn client_text(error: &Error) -> String {
             "{error}: stay within its prefixes, or ask an administrator to run `quicraft client \
              grant NAME --prefix PREFIX`"
         ),
-        Error::Denied { role } => {
-            let more = if role == "readonly" { "readwrite" } else { "admin" };
-            format!(
-                "{error}: create a client with more permissions with `quicraft cert client NAME \
-                 --role {more}`, and select it with --name NAME"
-            )
-        }
+        Error::Denied { role } => format!("{error}: {}", role_advice(role)),
         Error::OtherCluster { .. } => format!(
             "{error}: remove the wrong cluster's addresses from --endpoints or client.toml; to \
              move a node to the other cluster, run `quicraft node --join HOST:PORT --rejoin` on it"
@@ -410,6 +404,19 @@ fn rows_text(rows: u64, error: &Error) -> String {
         ),
         other => format!("scan failed after {rows} rows: {}", client_text(other)),
     }
+}
+
+/// How to get more permissions than a certificate with this role has.
+fn role_advice(role: &str) -> String {
+    let (more, note) = match role {
+        "node" => ("readwrite", "; managing the cluster requires --role admin instead"),
+        "readonly" => ("readwrite", ""),
+        _ => ("admin", ""),
+    };
+    format!(
+        "create a client with more permissions with `quicraft cert client NAME --role {more}`, and \
+         select it with --name NAME{note}"
+    )
 }
 
 #[cfg(test)]
@@ -471,6 +478,16 @@ mod tests {
         );
         let partial = Failure::Partial("3 keys were removed".to_owned()).with_diagnosis(problem);
         assert_eq!(partial.to_string(), format!("3 keys were removed; {problem}"));
+    }
+
+    #[test]
+    fn a_denial_suggests_admin_only_after_readwrite() {
+        for (role, more) in
+            [("node", "readwrite"), ("readonly", "readwrite"), ("readwrite", "admin")]
+        {
+            let text = client_text(&Error::Denied { role: role.into() });
+            assert!(text.contains(&format!("NAME --role {more}`")), "{text}");
+        }
     }
 
     #[test]
