@@ -148,3 +148,16 @@ async fn errors_repeat_only_the_start_of_a_long_input() {
         assert!(response.head.len() + response.body.len() < 2000, "{}", response.head);
     }
 }
+
+#[tokio::test]
+async fn an_error_repeats_little_of_an_unknown_method() {
+    let server = Server::start_node().await;
+    let mut client = Frames::open(server.address).await;
+    // `POST`, `http`, a path of 4,000 bytes, and the content type.
+    let start = b"\x83\x86\x04\x7f\xa1\x1e/".as_slice();
+    let block = [start, &[b'x'; 3999], b"\x0f\x10\x10application/grpc"].concat();
+    client.send(HEADERS, 5, 1, &block).await;
+    let response = client.next(HEADERS, 1).await;
+    let text = String::from_utf8_lossy(&response);
+    assert!(text.contains("xxx...") && response.len() < 1000, "{text}");
+}

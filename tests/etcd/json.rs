@@ -85,3 +85,12 @@ async fn a_watch_stays_open_and_sends_one_line_per_response() {
         next(&format!("\"value\":\"{value}\"")).await;
     }
 }
+
+#[tokio::test]
+async fn an_error_repeats_little_of_an_invalid_field() {
+    let server = Server::start_node().await;
+    let request = format!("{{\"keys_only\": \"{}\"}}", "x".repeat(10_000));
+    let (head, body) = post(server.address, "/v3/kv/range", &request).await;
+    assert!(head.ends_with("400 Bad Request"), "{head}");
+    assert!(body.contains("xxx...") && body.len() < 1000, "{body}");
+}

@@ -5,7 +5,8 @@ use std::future::pending;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Waker};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -497,6 +498,37 @@ async fn frames_in_flight_to_a_reset_stream_are_ignored() {
         client.send(frame::HEADERS, COMPLETE, stream, b"\0\x01a\x01b").await;
     }
     assert_eq!(client.resets().await, []);
+}
+
+struct WakeCounter(AtomicUsize);
+
+impl Wake for WakeCounter {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+#[tokio::test]
+async fn a_settings_change_wakes_at_most_one_blocked_response() {
+    let wakes = Arc::new(WakeCounter(AtomicUsize::new(0)));
+    let waker = Waker::from(Arc::clone(&wakes));
+    let context = &mut Context::from_waker(&waker);
+    let streams = Streams::new(ample());
+    let mut state = streams.lock();
+    assert!(state.set_initial_window(0).is_ok());
+    let ids = (1..200_u64).step_by(2);
+    for id in ids.clone() {
+        state.open_stream(id, Admission::default(), true, None);
+        assert!(state.poll_send(id, &mut Bytes::from("x"), false, context).is_pending());
+    }
+    assert!(state.set_initial_window(0).is_ok());
+    assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
+    assert!(state.set_initial_window(1).is_ok());
+    // Each response wakes the next one when it has sent its data.
+    for (sent, id) in ids.enumerate() {
+        assert_eq!(wakes.0.load(Ordering::Relaxed), sent + 1);
+        assert!(state.poll_send(id, &mut Bytes::from("x"), false, context).is_ready());
+    }
 }
 
 #[tokio::test]
