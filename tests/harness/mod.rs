@@ -371,7 +371,8 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until all nodes have the same applied index, and checks that their state hashes match.
+    /// Waits until every node has applied, persisted and acknowledged the leader's entire log, and
+    /// checks that the state hashes match.
     pub async fn converge(&mut self) -> Status {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
@@ -381,8 +382,7 @@ impl Cluster {
                     assert_eq!(a.state_hash, b.state_hash, "states differ: {a:?} {b:?}");
                 }
             }
-            let index = all.first().map(|status| status.applied_index);
-            if all.len() == self.len() && all.iter().all(|s| Some(s.applied_index) == index) {
+            if all.len() == self.len() && is_converged(&all) {
                 return all.into_iter().next().unwrap();
             }
             assert!(Instant::now() < deadline, "no convergence within {WAIT_TIMEOUT:?}: {all:#?}");
@@ -413,6 +413,19 @@ impl Drop for Cluster {
             }
         }
     }
+}
+
+/// Equal applied indexes are not sufficient: they are also equal before the first commit, and a
+/// node may apply an entry that only its peers have persisted.
+fn is_converged(all: &[Status]) -> bool {
+    let leader = all.iter().filter(|s| s.role == RoleName::Leader).max_by_key(|s| s.term);
+    let Some(leader) = leader else { return false };
+    let last = leader.last_log_index;
+    all.iter().all(|node| {
+        let peer = leader.peers.iter().find(|peer| peer.id == node.node_id);
+        let is_acknowledged = peer.is_none_or(|peer| peer.match_index >= last);
+        node.applied_index == last && node.durable_index >= last && is_acknowledged
+    })
 }
 
 /// Creates a CA, and issues certificates for `n` nodes and one admin client.
