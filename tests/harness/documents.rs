@@ -117,6 +117,19 @@ pub fn run_until(dir: &Path, line: &str, accept: impl Fn(&str) -> bool) -> Strin
     }
 }
 
+/// Waits until the node with this name has persisted every entry of the cluster's Raft log. Neither
+/// an acknowledged write nor a local read shows that, because its peers can form the quorum.
+pub fn until_durable(dir: &Path, name: &str) {
+    run_until(dir, "quicraft status -o json 2>/dev/null", |status| {
+        let status: serde_json::Value = serde_json::from_str(status).unwrap();
+        let nodes = status["nodes"].as_array().unwrap();
+        let node = nodes.iter().find(|node| node["name"] == name);
+        let durable = node.and_then(|node| node["durable_index"].as_u64());
+        let mut lasts = nodes.iter().map(|node| node["last_log_index"].as_u64());
+        lasts.all(|last| last.is_some() && last <= durable)
+    });
+}
+
 /// Replaces each number with `#`. Digits in a name, such as `n1`, are kept.
 pub fn without_numbers(line: &str) -> String {
     let mut text = String::new();

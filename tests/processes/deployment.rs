@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
-use crate::harness::documents::{blocks, run, run_transcript, run_until, shell};
+use crate::harness::documents::{blocks, run, run_transcript, run_until, shell, until_durable};
 use crate::harness::free_ports;
 
 const OPERATE: &str = include_str!("../../docs/operate.md");
@@ -164,6 +164,7 @@ fn lost_disks_are_recovered_as_documented() {
     // A leader that has served a read has applied all committed writes.
     run_until(dir, "quicraft transfer n3", |_| true);
     run_until(dir, "quicraft get shape", |_| true);
+    until_durable(dir, "n3");
 
     // Quorum is lost permanently, so the third node becomes a new cluster. All nodes are killed
     // first, and the third is then restarted and killed again.

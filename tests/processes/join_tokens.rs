@@ -11,7 +11,7 @@ use std::sync::mpsc::sync_channel;
 use std::thread;
 
 use crate::harness::WAIT_TIMEOUT;
-use crate::harness::documents::{blocks, run, run_until, shell};
+use crate::harness::documents::{blocks, run, run_until, shell, until_durable};
 use crate::namespaces::Namespaces;
 
 const PAGE: &str = include_str!("../../docs/machines.md");
@@ -202,6 +202,7 @@ fn the_first_node_repairs_its_wal_from_nodes_that_joined_later() {
     for key in ["a", "corrupt", "b", "c"] {
         run_until(&admin, &format!("quicraft put {key} value"), |_| true);
     }
+    until_durable(&admin, "n1");
     first.process.kill().unwrap();
     first.process.wait().unwrap();
     let (_, dump) = run(&admin, "quicraft log dump data/n1 -o json");

@@ -103,7 +103,7 @@ async fn a_single_node_is_salvaged(bootstrap: Bootstrap) {
 async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(bootstrap: Bootstrap) {
     const FORCE: &str = "quicraft node --force-new-cluster";
     let mut deployment = with_a_key(bootstrap, 3).await;
-    deployment.until_key_on(2).await;
+    deployment.cluster.converge().await;
     deployment.cluster.kill9(0);
     deployment.cluster.kill9(2);
     let refusal = deployment.error_of(2, FORCE);
