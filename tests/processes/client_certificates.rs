@@ -217,6 +217,9 @@ async fn the_list_has_the_clients_of_all_nodes_and_survives_restarts() {
         ("offline readonly valid", true),
         ("unused readwrite valid", false),
     ];
+    until_listed(&cluster, &expected);
+    // A node that has not applied these records would replicate a later `last_seen`.
+    cluster.converge().await;
     let before = until_listed(&cluster, &expected);
     let table = run_until(&admin, "quicraft client list", |_| true);
     assert!(table.contains("readwrite billing/*") && table.contains("never"), "{table}");
