@@ -8,6 +8,7 @@ mod commands;
 #[path = "../../src/proto/tests/every.rs"]
 mod every;
 mod matrix;
+mod peer_limits;
 
 use std::net::SocketAddr;
 use std::process::Output;

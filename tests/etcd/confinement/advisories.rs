@@ -11,6 +11,7 @@
 //! | CVE-2020-15136, CVE-2020-15114, the gateway's peers | There is no proxy. `member_identity` in `tests/processes` covers peers |
 //! | GHSA-6vch-q96h-7gc3 on the native port | `floods` in `tests/processes` |
 //! | GHSA-3wh4-j44w-pg92 with a revocation list | `external` |
+//! | etcd's PR 22147, the size of a peer's messages | `peer_limits` |
 //! | etcd's issue 8256, authentication after a restart | `permissions` |
 
 use std::fs;
@@ -81,7 +82,7 @@ impl RandomTxn {
     }
 }
 
-/// CVE-2026-33343, and etcd's PRs 22139 and 22147 on limits.
+/// CVE-2026-33343, and etcd's PR 22139 on limits.
 #[tokio::test]
 async fn nested_transactions_are_authorized_and_limited_like_flat_ones() {
     let fixture = Fixture::start(Mode::Token).await;
