@@ -109,6 +109,8 @@ async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(boot
     let refusal = deployment.error_of(2, FORCE);
     assert!(refusal.contains("n2 is reachable"), "{refusal}");
     deployment.cluster.kill9(1);
+    let refusal = deployment.error_of(2, &format!("{FORCE} --data empty"));
+    assert!(refusal.contains("holds no data: force a new cluster on another"), "{refusal}");
     deployment.start_node_with(2, FORCE);
     let on_n3 = format!("--timeout 30s --endpoints {}", deployment.cluster.endpoint(2));
     let put = format!("quicraft put forced yes {on_n3}");

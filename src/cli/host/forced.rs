@@ -2,6 +2,7 @@
 
 use crate::cli::admin::snapshot::{suspension_note, time_text};
 use crate::cli::console::{Failure, Result, eprint_line, keys, with_progress};
+use crate::node;
 use crate::pki::has_signer;
 use crate::server::{self, Forced, OldNodes, Settings};
 
@@ -26,7 +27,8 @@ pub(crate) async fn force_new_cluster(settings: &Settings, old_nodes: OldNodes) 
         )));
     }
     let status = || format!("building a new cluster from {}", settings.data.display());
-    match with_progress(status, || server::force_new_cluster(settings, old_nodes))? {
+    let forced = with_progress(status, || server::force_new_cluster(settings, old_nodes));
+    match forced.map_err(explain)? {
         Some(forced) => report(settings, &forced).iter().for_each(eprint_line),
         None => eprint_line("Completed the interrupted recovery."),
     }
@@ -34,6 +36,14 @@ pub(crate) async fn force_new_cluster(settings: &Settings, old_nodes: OldNodes) 
         eprint_line(how_to_add_nodes(settings));
     }
     Ok(true)
+}
+
+/// Converts an error, replacing the advice to join the cluster, which needs a quorum.
+fn explain(error: server::Error) -> Failure {
+    let server::Error::Data(node::Error::Empty(data)) = &error else { return error.into() };
+    let advice = "force a new cluster on another member, or restore a backup";
+    let text = format!("{} holds no data: {advice}", data.display());
+    Failure::new(Failure::from(error).code(), text)
 }
 
 /// Describes what the new cluster has, and what it may lack.
