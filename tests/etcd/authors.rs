@@ -1,5 +1,6 @@
 //! Revisions that are written through the etcd port have an author on every node.
 
+use quicraft::proto::level::AUTHORS;
 use tokio::net::TcpStream;
 
 use crate::harness::{Cluster, until};
@@ -22,7 +23,11 @@ async fn a_write_through_any_node_records_its_etcd_user() {
     for (i, address) in addresses.iter().enumerate() {
         cluster.spawn_with(i, &["--etcd-listen", &address.to_string(), "--etcd-tls", "off"]);
     }
-    cluster.leader().await;
+    // A write has no author until the leader has raised the feature level.
+    until("the feature level", async || {
+        cluster.statuses().await.iter().any(|it| it.level >= AUTHORS).then_some(())
+    })
+    .await;
     let mut connections = Vec::new();
     for address in addresses {
         until("the etcd port", async || TcpStream::connect(address).await.ok()).await;
