@@ -14,6 +14,7 @@ pub mod floods;
 pub mod isolated_init;
 pub mod joiner;
 pub mod partition;
+pub mod peer_hello;
 pub mod ports;
 pub mod programs;
 pub mod relay;

@@ -155,8 +155,10 @@ async fn an_invalid_request_is_rejected_with_a_reason() {
 async fn garbage_from_a_peer_does_not_affect_the_cluster() {
     let mut cluster = Cluster::start(3).await;
     assert_serving(&cluster, "before").await;
+    cluster.converge().await;
     cluster.kill9(2);
     let mut rng = Rng(2);
+    let mut reasons = String::new();
     for round in 0..60 {
         let to = round % 2;
         let connection = connect(&cluster, to, PortKind::Peer, "n3").await;
@@ -168,14 +170,21 @@ async fn garbage_from_a_peer_does_not_affect_the_cluster() {
             _ => frame(FrameKind::SnapshotChunk, &garbage),
         };
         let mut stream = connection.open_uni().await.unwrap();
-        let _ = stream.write_all(&bytes).await;
-        let _ = stream.finish();
-        let snapshot = frame(FrameKind::Snapshot, &bytes);
-        for reply in exchange(&connection, &snapshot).await {
-            let done: SnapshotDone = decode(&reply.body, "done").unwrap();
-            assert!(!done.installed, "garbage was installed as a snapshot");
+        // The other rounds send the garbage in place of the hello.
+        if round % 5 > 0 {
+            let _ = stream.write_all(&cluster.peer_hello(2, to)).await;
+            for reply in exchange(&connection, &frame(FrameKind::Snapshot, &bytes)).await {
+                let done: SnapshotDone = decode(&reply.body, "done").unwrap();
+                assert!(!done.installed, "garbage was installed as a snapshot");
+            }
         }
-        connection.close(0_u32.into(), b"");
+        // The last frame is always invalid, so the node closes the connection once it has read all.
+        let _ = stream.write_all(&[bytes, frame(FrameKind::Raft, &[])].concat()).await;
+        let _ = stream.finish();
+        reasons += &timeout(WAIT_TIMEOUT, connection.closed()).await.unwrap().to_string();
+    }
+    for reason in ["malformed hello", "malformed message"] {
+        assert!(reasons.contains(reason), "{reasons}");
     }
     assert_serving(&cluster, "after").await;
     cluster.spawn(2);

@@ -3,40 +3,14 @@
 //! The tests send only a frame header and keep the stream open, so a node without the limit would
 //! wait for the body. They retry, because a peer connection can time out on a busy machine.
 
-use quicraft::disk::OsDisk;
 use quicraft::pki::Credentials;
-use quicraft::proto::encode;
-use quicraft::proto::frame::{FrameKind, encode_frame, encode_header};
-use quicraft::proto::handshake::{TailWith, VERSIONS};
-use quicraft::proto::level::Levels;
+use quicraft::proto::frame::{FrameKind, encode_header};
 use quicraft::proto::limits::FRAME_BYTES_MAX;
-use quicraft::proto::peer::PeerHello;
 use quicraft::quic::{PortKind, client_endpoint, dial};
-use quicraft::raft::NodeId;
-use quicraft::wal;
 use quinn::{Connection, SendStream};
 use tokio::time::timeout;
 
 use crate::harness::{Cluster, WAIT_TIMEOUT, until};
-
-/// The frame with which n2 identifies itself to n1.
-fn hello_frame(cluster: &Cluster) -> Vec<u8> {
-    let hello = PeerHello {
-        versions: VERSIONS,
-        from: NodeId(2),
-        data: wal::identity(&OsDisk, &cluster.path("data/n2/wal")).unwrap().data,
-        to: NodeId(1),
-        to_data: None,
-        bootstrap: None,
-        peer_address: cluster.peer_endpoint(1),
-        client_address: cluster.endpoint(1),
-        level: Levels::OWN.highest,
-        tail: TailWith::default(),
-    };
-    let mut bytes = Vec::new();
-    encode_frame(&mut bytes, FrameKind::PeerHello, 0, |body| encode(&hello, body));
-    bytes
-}
 
 /// Connects to n1 as n2, and sends each of `contents` on a separate unidirectional stream.
 async fn connect(cluster: &Cluster, contents: &[&[u8]]) -> Option<(Connection, Vec<SendStream>)> {
@@ -66,7 +40,7 @@ async fn assert_closes(cluster: &Cluster, contents: &[&[u8]], reason: &str) {
 async fn an_oversized_frame_from_a_peer_is_rejected_by_its_header() {
     let mut cluster = Cluster::start(3).await;
     cluster.converge().await;
-    let hello = hello_frame(&cluster);
+    let hello = cluster.peer_hello(1, 0);
     cluster.kill9(1);
 
     let long_hello = encode_header(FrameKind::PeerHello, 0, 1 << 20);
