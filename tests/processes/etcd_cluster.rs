@@ -270,6 +270,11 @@ async fn a_blocked_port_and_another_cluster_are_reported() {
     let first = log.lines().find(|line| line.contains("cannot reach b")).unwrap();
     assert!(first.contains(&format!("open UDP port {port}")), "{first}");
     drop(silent);
+    // A child that another test is spawning holds a copy of the socket until its `exec`. Binding
+    // the port to check would have the same race.
+    let bound = format!(": {:08X}:{port:04X} ", u32::from_ne_bytes(Ipv4Addr::LOCALHOST.octets()));
+    let is_free = || !fs::read_to_string("/proc/net/udp").unwrap().contains(&bound);
+    until("the closed socket", async || is_free().then_some(())).await;
     members[1].start(&[&list, "--initial-cluster-token=other"]);
     for member in &members {
         member.logs("cluster ID mismatch").await;
