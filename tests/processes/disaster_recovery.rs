@@ -13,7 +13,7 @@ use quicraft::pki::Credentials;
 use quicraft::tls::{ServerVerifier, client};
 
 use crate::harness::WAIT_TIMEOUT;
-use crate::harness::documents::{blocks, run, run_until, shell};
+use crate::harness::documents::{blocks, run, run_until, shell, until_durable};
 use crate::harness::joiner::run_until_exit;
 use crate::harness::s3::FakeS3;
 use crate::harness::short_lived::reissue;
@@ -61,6 +61,16 @@ fn three_nodes(machines: &Machines, first: &str) -> Vec<Node> {
     }
     run_until(&machines.machine(1), "quicraft member list", |list| voters(list) == 3);
     nodes
+}
+
+/// Joins `n2`, and waits until its WAL has the cluster's entries and their commit index.
+fn second_node(machines: &Machines, first: &Node) -> Node {
+    let second = machines.start(2, &format!("{} --name n2", first.next));
+    until_durable(&first.dir, "n2");
+    // The commit index is written lazily, with later entries.
+    put(&first.dir, "joined");
+    until_durable(&first.dir, "n2");
+    second
 }
 
 /// Enrolls the client `name` on machine `number`, and returns that machine's directory.
@@ -191,7 +201,7 @@ fn an_old_node_cannot_join_and_a_second_restore_has_higher_revisions() {
     put(&old, "key");
     ok(&old, "quicraft snapshot save ../b.snap --overwrite");
     // The backup does not know this node.
-    let second = machines.start(2, &format!("{} --name n2", first.next));
+    let second = second_node(&machines, &first);
     let mut revision = put(&old, "later");
     drop((first, second));
 
@@ -227,7 +237,7 @@ fn an_old_node_cannot_join_and_a_second_restore_has_higher_revisions() {
 fn an_old_node_that_renews_its_certificate_joins_only_with_a_new_token() {
     let machines = Machines::new();
     let first = machines.start(1, NEW);
-    let second = machines.start(2, &format!("{} --name n2", first.next));
+    let second = second_node(&machines, &first);
     ok(&machines.machine(1), "quicraft snapshot save ../b.snap --overwrite");
     drop((first, second));
     let flags = "--name n3 --restore ../b.snap --ca-from ../2/certs";
