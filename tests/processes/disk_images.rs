@@ -6,6 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::harness::documents::{run, run_until, shell};
 use crate::harness::joiner::run_until_exit;
 use crate::join_tokens::{Machines, Node, voters};
@@ -88,10 +90,22 @@ impl Site {
         assert!(succeeded, "{line}: {output}");
     }
 
+    /// Runs a command on a machine while its node is paused. A copy is then atomic like a disk
+    /// image, whereas a running node renames and writes files while `cp` reads them.
+    fn sh_paused(&self, number: usize, line: &str) {
+        let process = &self.nodes[number - 1].process;
+        kill_process(Pid::from_child(process), Signal::STOP).unwrap();
+        let threads = format!("cat /proc/{}/task/*/stat", process.id());
+        run_until(&self.dir(number), &threads, |all| all.lines().all(|it| it.contains(") T ")));
+        self.sh(number, line);
+        kill_process(Pid::from_child(process), Signal::CONT).unwrap();
+    }
+
     /// Copies the first machine to the machine `number`, and changes its address.
     fn clone_first(&self, number: usize) {
         let net = &self.machines.net;
-        self.sh(number, &format!("cp -a ../1/. . && sed -i 's/{net}.1/{net}.{number}/' node.toml"));
+        self.sh_paused(1, &format!("cp -a . '{}'", self.dir(number).display()));
+        self.sh(number, &format!("sed -i 's/{net}.1/{net}.{number}/' node.toml"));
     }
 
     /// Runs the command that an error suggests, and waits until a new member has replaced the node.
@@ -155,7 +169,7 @@ fn the_first_node_repairs_its_wal_from_nodes_that_joined_and_salvage_keeps_them(
         site.start(1, "quicraft node");
         site.wait_for_key(1, "early");
         site.admin("status --check");
-        assert!(site.dir(1).join("data/membership").exists());
+        run_until(&site.dir(1), "test -e data/membership", |_| true);
     }
     assert!(!site.dir(1).join("data/lost-1").exists(), "n1 should keep its member identity");
 }
@@ -183,7 +197,7 @@ fn a_clone_of_the_first_node_does_not_start_but_the_node_can_move() {
 #[test]
 fn an_image_of_the_first_node_from_before_the_joins_stops_and_rejoins() {
     let mut site = Site::single();
-    site.sh(1, "cp -a data image");
+    site.sh_paused(1, "cp -a data image");
     site.grow();
     site.stop(1);
     site.sh(1, "rm -r data && mv image data");
@@ -197,7 +211,7 @@ fn an_image_of_the_first_node_from_before_the_joins_stops_and_rejoins() {
 #[test]
 fn an_intact_wal_that_lacks_the_recorded_membership_is_not_used() {
     let mut site = Site::single();
-    site.sh(1, "cp -a data/wal image");
+    site.sh_paused(1, "cp -a data/wal image");
     site.grow();
     site.stop(1);
     site.sh(1, "rm -r data/wal && mv image data/wal");
@@ -211,7 +225,7 @@ fn a_follower_restored_from_an_older_image_stops_and_rejoins() {
     // A leader change discards the proof, after which the follower just catches up.
     let error = loop {
         site.admin("transfer n1");
-        site.sh(3, "rm -rf image && cp -a data image");
+        site.sh_paused(3, "rm -rf image && cp -a data image");
         site.admin("put lost v");
         let before = site.term_when_acknowledged();
         site.stop(3);
