@@ -65,6 +65,9 @@ fn nodes_that_moved_one_after_the_other_find_each_other_after_a_restart() {
         run_until(&admin, "quicraft status --check", |_| true);
         run_until(&admin, "quicraft put moved yes", |_| true);
     }
+    // A node lists an address before the Raft log has it. The write commits that log entry.
+    run_until(&nodes[1].dir, &format!("grep -aqF {net}.21:7101 data/db2/membership"), |_| true);
+    run_until(&admin, "quicraft put recorded yes", |_| true);
     nodes.iter_mut().for_each(stop);
     // No configuration file has another node's current address.
     nodes[1..].iter_mut().for_each(start_again);

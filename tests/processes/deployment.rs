@@ -134,7 +134,8 @@ fn three_machines_are_set_up_as_documented() {
     for transcript in [transfer, remove, snapshot] {
         run_transcript(dir, transcript);
     }
-    assert!(!run(dir, "quicraft member list").1.contains("n4"));
+    // The list may come from a follower that lags.
+    run_until(dir, "quicraft member list", |list| !list.contains("n4"));
 
     let new = dir.join("new");
     fs::create_dir(&new).unwrap();

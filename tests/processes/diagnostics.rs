@@ -46,7 +46,12 @@ async fn a_debug_bundle_is_complete_and_contains_no_secrets() {
          slow_request = \"1us\"\n"
     );
     let cluster = Cluster::start_with(1, &extra).await;
-    assert!(cluster.cli(&["put", "customer", "value-of-ann"]).status.success());
+    // Only the last write of a batch is logged, which may be the node's certificate record.
+    until("the key in the slow-request log", async || {
+        assert!(cluster.cli(&["put", "customer", "value-of-ann"]).status.success());
+        cluster.log(0).contains("key=customer ").then_some(())
+    })
+    .await;
     let post = |path: &str, body: &str| {
         let mut stream = TcpStream::connect(etcd).unwrap();
         let length = body.len();
@@ -82,7 +87,6 @@ async fn a_debug_bundle_is_complete_and_contains_no_secrets() {
         let text = files.get(&format!("n1/{name}")).unwrap_or_else(|| panic!("no {name}"));
         assert!(text.contains(needle), "{name} lacks {needle}: {text}");
     }
-    assert!(cluster.log(0).contains("key=customer "), "every request should be logged as slow");
     assert!(files.values().all(|text| !text.contains("customer")), "the bundle contains a key");
     let mut secrets = vec!["value-of-ann", "password-of-root", token];
     let keys = ["ca", "n1", "client"].map(|name| cluster.path(&format!("certs/{name}.key")));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::harness::{Bootstrap, Cluster, test_each_bootstrap};
+use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
 use quicraft::disk::OsDisk;
 use quicraft::proto::command::{Command, Op, Principal, SessionId};
 use quicraft::store::snapshot::Dir;
@@ -43,6 +43,13 @@ async fn a_diverged_node_exits_and_the_cluster_stays_available(bootstrap: Bootst
     for _ in 0..300 {
         write().await;
     }
+    // A lagging node would receive the leader's snapshot, which replaces the forged state.
+    cluster.converge().await;
+    until("a snapshot on every node", async || {
+        let all = cluster.statuses().await;
+        (all.len() == 3 && all.iter().all(|status| status.snapshot_index > 0)).then_some(())
+    })
+    .await;
     let diverged = (cluster.leader().await + 1) % 3;
     cluster.term(diverged).await;
     forge_snapshots(&cluster, diverged);
