@@ -136,7 +136,7 @@ async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member(bootstrap: Boo
         (n3.node_id == 4 && n3.applied_index >= leader.applied_index).then_some(())
     })
     .await;
-    assert!(cluster.log(2).contains("as new member 4"), "{}", cluster.log(2));
+    until("the log line", async || cluster.log(2).contains("as new member 4").then_some(())).await;
     assert!(cluster.path("data/n3/lost-1/wal").is_dir());
     check(&client, 2).await;
     until("the new n3 has replaced the old voter", async || {
@@ -218,7 +218,14 @@ async fn a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_comm
     cluster.kill9(0);
     let first = files(&cluster, 0, "wal").remove(1);
     let before = fs::read(&first).unwrap();
-    corrupt(&first, 8192, 100);
+    // The offsets vary, because the node also writes entries of its own.
+    let dump = cluster.cli(&["log", "dump", "data/n1", "-o", "json"]);
+    let dump = String::from_utf8(dump.stdout).unwrap();
+    let line = dump.lines().find(|line| line.contains("\"k020\"")).unwrap();
+    let line: serde_json::Value = serde_json::from_str(line).unwrap();
+    let offset = line["offset"].as_u64().unwrap();
+    corrupt(&first, offset, 100);
+    let location = format!("offset {offset}:");
     let corrupted = fs::read(&first).unwrap();
     for _ in 0..2 {
         cluster.spawn(0);
@@ -226,7 +233,7 @@ async fn a_single_corrupt_node_refuses_to_start_and_reports_file_offset_and_comm
         let message = cluster.log(0);
         assert_eq!(status.code(), Some(1), "{message}");
         let last = message.lines().last().unwrap();
-        for word in ["0000000000000002.wal", "offset 8", "quicraft log salvage"] {
+        for word in ["0000000000000002.wal", location.as_str(), "quicraft log salvage"] {
             assert!(last.contains(word), "{word}: {last}");
         }
         assert_eq!(fs::read(&first).unwrap(), corrupted, "the segment was modified");
