@@ -78,6 +78,16 @@ fn is_running(pid: &str) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
 }
 
+/// Waits for the watchdog of `JOB`, which `quicraft lock` starts only after the command.
+async fn until_watchdog(pids: &[String]) {
+    let is_watchdog = |process: fs::DirEntry| {
+        let line = fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
+        pids.iter().any(|pid| line.starts_with(&format!("quicraft\0lock-guard\0{pid}\0")))
+    };
+    let exists = || fs::read_dir("/proc").unwrap().flatten().any(is_watchdog);
+    until("the watchdog process", async || exists().then_some(())).await;
+}
+
 /// Makes the holder lose the lock by deleting its key.
 async fn break_lock(client: &Client) {
     client.delete_keys(prefix("job/")).await.unwrap();
@@ -116,6 +126,7 @@ async fn the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended() {
         let pids = lines(&cluster, "pids", PROCESSES).await;
         let lock = lines(&cluster, "lock", 1).await[0].parse().unwrap();
         let lock = Pid::from_raw(lock).unwrap();
+        until_watchdog(&pids).await;
         kill_process(lock, signal).unwrap();
         // The next waiter acquires the lock when the holder's lease expires.
         client.lock("job").await.unwrap().release().await.unwrap();
@@ -137,14 +148,12 @@ async fn the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended() {
 #[tokio::test]
 async fn a_command_stopped_for_missed_keep_alives_reports_a_lost_lock() {
     let cluster = Cluster::start(1).await;
+    let plain = "sh -c 'echo $$ > pids; exec sleep 600'";
     let polite = "sh -c 'trap \"exit 0\" TERM; echo $$ > pids; sleep 600 & wait'";
     // Use two lock names, because the first lock is still held for a while after the node resumes.
-    for (name, command) in [("job", "sleep 600"), ("polite", polite)] {
-        let line =
-            format!("echo > pids; quicraft lock {name} --ttl 2s -- {command}; echo $? > code");
+    for (name, command) in [("job", plain), ("polite", polite)] {
+        let line = format!("quicraft lock {name} --ttl 2s -- {command}; echo $? > code");
         let _shell = Shell::start(&cluster, false, &line);
-        let client = cluster.client().await;
-        until("a lock holder", async || client.leader_of(name).await.unwrap()).await;
         lines(&cluster, "pids", 1).await;
         cluster.pause(0).await;
         assert_eq!(lines(&cluster, "code", 1).await, ["9"], "{command}");
@@ -213,6 +222,7 @@ async fn a_suspended_command_never_resumes_without_its_lock() {
     let line = format!("{QUICRAFT} lock job --ttl 2s -- sh job.sh\n");
     shell.send_keys(&line);
     let pids = lines(&cluster, "pids", PROCESSES).await;
+    until_watchdog(&pids).await;
     shell.send_keys("\x1a");
     let next = client.lock("job").await.unwrap();
     until("the command exits", async || (!pids.iter().any(|pid| is_running(pid))).then_some(()))
@@ -222,10 +232,11 @@ async fn a_suspended_command_never_resumes_without_its_lock() {
     assert!(next.is_held());
     // A command that is resumed before its lease expires runs to completion.
     next.release().await.unwrap();
-    shell.send_keys(&format!("{QUICRAFT} lock job -- sh -c 'echo > started; sleep 1; exit 5'\n"));
+    let job = "echo > started; until [ -e suspended ]; do sleep 0.1; done; exit 5";
+    shell.send_keys(&format!("{QUICRAFT} lock job -- sh -c '{job}'\n"));
     lines(&cluster, "started", 1).await;
     shell.send_keys("\x1a");
-    shell.send_keys("fg; echo $? > second\n");
+    shell.send_keys("echo > suspended; fg; echo $? > second\n");
     assert_eq!(lines(&cluster, "second", 1).await, ["5"]);
     // Suspending also works while `quicraft lock` is still spawning its processes.
     for round in 0..10 {

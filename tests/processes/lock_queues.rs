@@ -29,7 +29,7 @@ fn start(cluster: &Cluster, line: &str) -> Child {
 
 #[tokio::test]
 async fn waiters_survive_a_cluster_pause_without_duplicate_queue_entries() {
-    let cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     let holder = client.with_lock_ttl(LONG).lock("job").await.unwrap();
     let mut waiting = JoinSet::new();
@@ -39,13 +39,25 @@ async fn waiters_survive_a_cluster_pause_without_duplicate_queue_entries() {
     }
     let program = start(&cluster, "elect job me --ttl 2s --timeout 2s -- echo leads");
     until("all waiters are queued", async || (count(&client).await == 5).then_some(())).await;
+    // A waiter retries only once it knows that it is queued. It then watches its predecessor.
+    until("all waiters are watching", async || {
+        let watches: u64 = cluster.statuses().await.iter().map(|node| node.watches).sum();
+        (watches >= 4).then_some(())
+    })
+    .await;
+    let paused_at = client.put("paused", "").await.unwrap();
     for node in 0..3 {
         cluster.pause(node).await;
     }
     // Pause the cluster for much longer than the waiters' lease TTL.
     sleep(3 * SHORT).await;
     (0..3).for_each(|node| cluster.resume(node));
-    until("all waiters are requeued", async || (count(&client).await == 5).then_some(())).await;
+    until("all waiters are requeued", async || {
+        let found = client.txn().then(prefix("job/").get()).commit().await.unwrap();
+        let requeued = found.rows(0).iter().filter(|row| row.create_revision > paused_at).count();
+        (found.rows(0).len() == 5 && requeued == 4).then_some(())
+    })
+    .await;
     assert!(holder.is_held() && waiting.try_join_next().is_none());
     holder.release().await.unwrap();
     timeout(WAIT_TIMEOUT, waiting.join_all()).await.unwrap();
