@@ -17,6 +17,8 @@ async fn the_same_arguments_bootstrap_restart_and_rejoin() {
     client.put("key", "1").await.unwrap();
 
     let follower = (leader + 1) % 3;
+    // Log lines are written asynchronously, so SIGKILL can discard them.
+    wait_for_line(&cluster, follower, "is bootstrapping a new cluster").await;
     cluster.kill9(follower);
     cluster.spawn_with(follower, ARGS);
     cluster.converge().await;
@@ -30,9 +32,9 @@ async fn the_same_arguments_bootstrap_restart_and_rejoin() {
         client.get_local("key", Some(4)).await.ok().flatten()
     })
     .await;
+    wait_for_line(&cluster, follower, "joined the cluster as member 4").await;
     let log = cluster.log(follower);
     assert_eq!(log.matches("is bootstrapping a new cluster").count(), 1, "{log}");
-    assert!(log.contains("joined the cluster as member 4"), "{log}");
 }
 
 #[tokio::test]
@@ -42,6 +44,7 @@ async fn a_node_wiped_during_a_full_outage_rejoins_once_its_peers_are_back() {
     cluster.leader().await;
     cluster.client().await.put("key", "1").await.unwrap();
     cluster.converge().await;
+    wait_for_line(&cluster, 0, "is bootstrapping a new cluster").await;
 
     (0..3).for_each(|i| cluster.kill9(i));
     fs::remove_dir_all(cluster.path("data/n1")).unwrap();

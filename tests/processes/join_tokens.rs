@@ -201,8 +201,9 @@ fn the_first_node_repairs_its_wal_from_nodes_that_joined_later() {
     run_until(&admin, "ls data/n1/snapshots/*.snap", |_| true);
     for key in ["a", "corrupt", "b", "c"] {
         run_until(&admin, &format!("quicraft put {key} value"), |_| true);
+        // Use one fsync per entry, because corruption in the last write can pass for a torn tail.
+        until_durable(&admin, "n1");
     }
-    until_durable(&admin, "n1");
     first.process.kill().unwrap();
     first.process.wait().unwrap();
     let (_, dump) = run(&admin, "quicraft log dump data/n1 -o json");

@@ -5,6 +5,7 @@ use std::fs;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use crate::harness::documents::run_until;
 use crate::harness::joiner::{Joiner, run_until_exit};
 use crate::harness::relay::Relay;
 use crate::harness::{Cluster, WAIT_TIMEOUT, free_ports, until};
@@ -77,6 +78,8 @@ async fn a_missing_join_flag_does_not_bootstrap_a_second_cluster() {
 #[tokio::test]
 async fn init_is_rejected_if_a_configured_peer_already_has_a_cluster() {
     let mut cluster = Cluster::start(2).await;
+    // A node without a leader reports its cluster only if it has committed the bootstrap.
+    cluster.converge().await;
     let n4 = Joiner::prepare(&cluster, "n4");
     let (peer, client) = addresses(&n4);
     add_to_config(&cluster, "n4", (4, "n4"), (&peer, &client));
@@ -94,8 +97,10 @@ async fn init_is_rejected_if_a_configured_peer_already_has_a_cluster() {
 
 #[tokio::test]
 async fn clients_detect_a_second_cluster_whose_node_can_then_join_the_first() {
-    let cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start(3).await;
     cluster.client().await.put("first", "1").await.unwrap();
+    // A node has a cluster fingerprint only once it has committed the bootstrap.
+    cluster.converge().await;
     let mut n4 = Joiner::prepare(&cluster, "n4");
     assert!(n4.command(&["--init"]).status().unwrap().success());
     n4.spawn(&[]);
@@ -205,8 +210,7 @@ async fn a_clone_cannot_replace_a_running_node() {
     for node in 0..3 {
         assert!(cluster.is_running(node));
     }
-    let (code, text) = outcome(&cluster.cli(&["status", "--check"]));
-    assert_eq!(code, Some(0), "{text}");
+    run_until(&cluster.path(""), "quicraft status --check", |_| true);
 }
 
 /// Simulates copying a complete data directory to another machine.
@@ -215,8 +219,11 @@ async fn a_copied_data_directory_cannot_run_as_a_second_node() {
     let mut cluster = Cluster::start(3).await;
     cluster.client().await.put("key", "1").await.unwrap();
     cluster.converge().await;
+    // `cp` fails if the node renames a temporary file during the copy.
+    cluster.pause(2).await;
     let mut copy = Command::new("cp");
     let copied = copy.args(["-r", "data/n3", "data/copy"]).current_dir(cluster.path("")).status();
+    cluster.resume(2);
     assert!(copied.unwrap().success());
     let (client, peer) = free_ports(1)[0];
     let config = fs::read_to_string(cluster.path("n3.toml")).unwrap();
@@ -264,11 +271,12 @@ async fn a_mistyped_address_is_reported_and_changes_nothing() {
     add_to_config(&cluster, "n4", (4, "n4"), (&peer, &wrong));
     n4.spawn(&["--join", &cluster.endpoint(0)]);
     wait_for_voter(&cluster, 2).await;
-    let log = fs::read_to_string(cluster.path("n4.log")).unwrap();
-    assert!(
-        log.contains("cannot reach this node's advertised client address") && log.contains(&wrong),
-        "{log}"
-    );
+    let line = "cannot reach this node's advertised client address";
+    until(line, async || {
+        let log = fs::read_to_string(cluster.path("n4.log")).unwrap();
+        (log.contains(line) && log.contains(&wrong)).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
