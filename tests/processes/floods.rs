@@ -169,7 +169,9 @@ async fn a_client_that_reads_late_gets_every_response() {
         }
     }
     assert_eq!(replies, vec![1; 100]);
-    assert_eq!(frontends(&client).await.held_reads, 0);
+    // The reads of the first stream are resumed independently.
+    let is_drained = async || (frontends(&client).await.held_reads == 0).then_some(());
+    until("no read is blocked", is_drained).await;
 }
 
 #[tokio::test]

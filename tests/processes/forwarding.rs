@@ -78,8 +78,13 @@ async fn pinned_clients_write_exactly_once_across_leader_changes() {
         let leader = cluster.leader().await;
         let to = (leader + 1) % 3;
         let transfer = Manage::Transfer { to: to as u64 + 1 };
-        cluster.client().await.manage(&transfer).await.unwrap();
-        until("the transfer", async || (cluster.leader().await == to).then_some(())).await;
+        let admin = cluster.client().await;
+        until("the transfer", async || {
+            // The leader rejects or aborts a transfer to a follower that is slow at this moment.
+            let _ = admin.manage(&transfer).await;
+            (cluster.leader().await == to).then_some(())
+        })
+        .await;
         load.wait_for_more(300).await;
     }
     for _ in 0..2 {
@@ -108,8 +113,8 @@ async fn pinned_clients_wait_for_a_partitioned_follower() {
         load.wait_for_more(100).await;
         if outage > Duration::from_secs(1) {
             // A pinned client does not fail over, although it knows of healthy nodes.
-            let client = pinned(&cluster, isolated).timeout(Duration::from_secs(1)).connect();
-            let client = client.await.unwrap();
+            let client = pinned(&cluster, isolated).connect().await.unwrap();
+            let client = client.with_timeout(Duration::from_secs(1));
             assert!(client.put("nowhere", "1").await.is_err());
             assert!(client.get("nowhere").await.is_err());
         }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::ExitStatusExt;
@@ -367,7 +367,11 @@ async fn the_service_of_debian_starts_it() {
         machine.start(line);
         let mut message = [0; 4096];
         loop {
-            let length = systemd.recv(&mut message).unwrap();
+            let length = match systemd.recv(&mut message) {
+                // With a read timeout, even another test's SIGCHLD can interrupt the call.
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                received => received.unwrap(),
+            };
             if String::from_utf8_lossy(&message[..length]).contains("READY=1") {
                 break;
             }
