@@ -72,8 +72,8 @@ async fn a_node_that_lost_its_data_cannot_vote_and_must_rejoin() {
     cluster.spawn(b);
     assert_eq!(cluster.exit(a).await.code(), Some(76));
     assert!(cluster.log(a).contains("quicraft node --rejoin"), "{}", cluster.log(a));
-    let log = cluster.log(b);
-    assert!(log.contains("is registered with a different data directory"), "{log}");
+    let rejection = "is registered with a different data directory";
+    until(rejection, async || cluster.log(b).contains(rejection).then_some(())).await;
     cluster.spawn(leader);
     cluster.leader().await;
     for key in 0..5 {
@@ -109,6 +109,8 @@ async fn each_member_in_turn_loses_its_data_and_rejoins(bootstrap: Bootstrap) {
     let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
     cluster.client().await.put("key", "acknowledged").await.unwrap();
     for i in 0..3 {
+        // Complete the last membership change, whose joint quorum may need this node.
+        cluster.converge().await;
         cluster.kill9(i);
         fs::remove_dir_all(cluster.path(&format!("data/n{}", i + 1))).unwrap();
         for flags in [&[][..], &["--init"]] {
@@ -177,8 +179,10 @@ async fn nodes_with_different_member_lists_do_not_bootstrap_together() {
 #[tokio::test]
 async fn bootstrap_waits_for_all_initial_members() {
     let mut cluster = Cluster::prepare(3, "");
-    cluster.spawn(0);
+    // Start n2 first, because n1 logs the missing members only once every 30 seconds.
     cluster.spawn(1);
+    until("n2 is ready", async || cluster.log(1).contains("ready: ").then_some(())).await;
+    cluster.spawn(0);
     until("the missing node is logged", async || {
         cluster.log(0).contains("cannot reach n3 yet").then_some(())
     })
@@ -309,7 +313,9 @@ async fn a_removed_node_is_fenced_on_both_ports_until_it_is_added_again(bootstra
         dial(&endpoint, address.parse().unwrap(), "n1", &credentials, PortKind::Client).await
     };
     let live = dial_client().await.unwrap();
-    assert!(cluster.cli(&["member", "remove", "n4"]).status.success());
+    // A blocking command would stall `live`, which could then see a stateless reset instead of
+    // the close (RFC 9000 10.2).
+    client.manage(&Manage::Remove { id: 4 }).await.unwrap();
     let (code, log) = n4.wait().await;
     assert_eq!(code, Some(76), "{log}");
     let closed = tokio::time::timeout(WAIT_TIMEOUT, live.closed()).await;

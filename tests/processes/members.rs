@@ -31,6 +31,12 @@ pub(crate) async fn wait_for(cluster: &Cluster, name: &str, id: u64, kind: &str)
         .await;
 }
 
+/// Waits until `member list` shows this number of members.
+async fn wait_for_count(cluster: &Cluster, count: usize) {
+    until(&format!("{count} members"), async || (members(cluster).len() == count).then_some(()))
+        .await;
+}
+
 /// Waits until `key` is in the local store of node `id`.
 async fn wait_for_key(cluster: &Cluster, id: u64, key: &str) {
     let client = cluster.client().await;
@@ -66,7 +72,8 @@ async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
     n4.spawn(&["--join", &via, "--rejoin"]);
     wait_for(&cluster, "n4", 5, "voter").await;
     wait_for_key(&cluster, 5, "meanwhile").await;
-    assert_eq!(members(&cluster).len(), 4, "{:?}", members(&cluster));
+    // The old member is listed until the joint membership is committed.
+    wait_for_count(&cluster, 4).await;
 
     // A removed node exits and logs the reason, both immediately and on every restart.
     assert_eq!(text(&cluster.cli(&["member", "remove", "n4"])), "n4 was removed (id 5)");
@@ -77,7 +84,7 @@ async fn a_node_joins_loses_its_data_joins_again_and_is_removed() {
         n4.spawn(&[]);
     }
     client.put("after", "3").await.unwrap();
-    assert_eq!(members(&cluster).len(), 3);
+    wait_for_count(&cluster, 3).await;
 }
 
 #[tokio::test]
@@ -103,6 +110,8 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name() {
     let client = cluster.client().await;
     client.put("k", "1").await.unwrap();
     for name in ["n2", "n3", "n3", "n1"] {
+        // A leader rejects a transfer to a node that has not responded in its term.
+        cluster.converge().await;
         assert_eq!(text(&cluster.cli(&["transfer", name])), format!("{name} is now the leader"));
     }
     let none = cluster.cli(&["transfer", "n9"]);
@@ -113,6 +122,7 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name() {
     );
 
     // With n3 down, removing n2 would leave the cluster without a quorum.
+    cluster.converge().await;
     cluster.kill9(2);
     until("the leader sees n3 as down", async || {
         let statuses = cluster.statuses().await;

@@ -58,6 +58,7 @@ async fn store_max_fits_a_limited_address_space_or_is_rejected() {
     let mut node = shell(&cluster, limit, "node --config n1.toml").stderr(log).spawn().unwrap();
     let put = async || cluster.cli(&["put", "key", "value"]).status.success().then_some(());
     until("a write", put).await;
+    until("the log line", async || cluster.log(0).contains("store_max is").then_some(())).await;
     node.kill().unwrap();
     node.wait().unwrap();
     let log = cluster.log(0);
@@ -95,6 +96,8 @@ async fn quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning() {
     let mut cluster = Cluster::start_with(3, "slow_request = \"0s\"").await;
     let client: Client = cluster.client().await;
     client.put("key", "value").await.unwrap();
+    // n2 must recover the key from its own WAL.
+    cluster.converge().await;
     cluster.kill9(1);
     cluster.kill9(2);
     let lost = "no quorum: 2 of 3 voters are down (n2, n3); writes are blocked";

@@ -69,6 +69,7 @@ async fn a_backup_has_all_acknowledged_writes_and_restores_into_a_new_cluster() 
             number += 1;
         }
     });
+    until("the first write of the load", async || client.get("busy").await.unwrap()).await;
     let before = client.put("last", "before the snapshot").await.unwrap();
     until("the feature level that dates backups", async || {
         let status = cluster.statuses().await;
@@ -203,8 +204,8 @@ async fn concurrent_writes_of_large_values_all_succeed() {
     }
     let written = writes.join_all().await;
     assert!(written.iter().all(Result::is_ok), "{written:?}");
-    text(&cluster.cli(&["export", "long.json"]));
-    text(&cluster.cli(&["import", "long.json"]));
+    text(&cluster.cli(&["export", "long.json", "--timeout", "25s"]));
+    text(&cluster.cli(&["import", "long.json", "--timeout", "25s"]));
     assert_eq!(rows(&client).await.len() as u64, COUNT);
 }
 

@@ -75,5 +75,6 @@ async fn a_node_that_is_too_small_is_told_why_and_joins_once_the_data_fits() {
 
     delete(&client, 40).await;
     wait_for(&cluster, "n2", 2, "voter").await;
-    assert!(log().contains("received the snapshot"), "the log would overfill the store");
+    // Replaying the Raft log would overfill the store.
+    until("a snapshot", async || log().contains("received the snapshot").then_some(())).await;
 }

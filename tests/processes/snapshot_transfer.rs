@@ -16,16 +16,19 @@ const KEYS: u64 = 500;
 async fn start_transfer() -> (Cluster, Client, usize) {
     let mut cluster = Cluster::start_with(3, SLOW).await;
     let client = cluster.client().await;
-    let missing = cluster.converge().await.last_log_index;
+    cluster.converge().await;
     let lagging = (cluster.leader().await + 1) % 3;
     cluster.kill9(lagging);
     cluster.until_inactive(lagging).await;
     for number in 0..KEYS {
         client.put(format!("key {number}"), vec![number as u8; 4096]).await.unwrap();
     }
-    until("snapshots on the other nodes", async || {
+    // A newer snapshot must not replace the one in transfer. One is due about every 125 writes, so
+    // none is pending while fewer than 100 entries follow the newest.
+    until("recent snapshots on the other nodes", async || {
+        client.put("key 0", vec![0_u8; 4096]).await.unwrap();
         let all = cluster.statuses().await;
-        let done = all.iter().filter(|status| status.snapshot_index > missing + KEYS / 2).count();
+        let done = all.iter().filter(|it| it.snapshot_index + 100 > it.last_log_index).count();
         (done == 2).then_some(())
     })
     .await;

@@ -90,16 +90,19 @@ async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(
     (0..3).for_each(|node| cluster.spawn(node));
 
     let lagging = (cluster.leader().await + 1) % 3;
-    let all = cluster.statuses().await;
-    let missing = all.iter().map(|status| status.last_log_index).max().unwrap();
     cluster.kill9(lagging);
     cluster.until_inactive(lagging).await;
-    until("snapshots on the other nodes", async || {
+    // A snapshot purges the Raft log only up to the previous snapshot.
+    for _ in 0..2 {
         let all = cluster.statuses().await;
-        let newer = all.iter().filter(|status| status.snapshot_index > missing + 50);
-        (newer.count() == 2).then_some(())
-    })
-    .await;
+        let missing = all.iter().map(|status| status.last_log_index).max().unwrap();
+        until("snapshots on the other nodes", async || {
+            let all = cluster.statuses().await;
+            let newer = all.iter().filter(|status| status.snapshot_index > missing);
+            (newer.count() == 2).then_some(())
+        })
+        .await;
+    }
     cluster.spawn(lagging);
     until("the snapshot", async || {
         cluster.log(lagging).contains("received the snapshot").then_some(())
