@@ -11,7 +11,9 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use quicraft::client::Client;
+use quicraft::proto::level::Levels;
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value as Json;
 
 use crate::harness::relay::Relay;
 use crate::harness::web::free_address;
@@ -113,6 +115,7 @@ impl Deployment {
             deployment.cluster.until_voters(i + 1).await;
         }
         deployment.make_n1_leader().await;
+        deployment.until_settled(members).await;
         deployment
     }
 
@@ -199,6 +202,7 @@ impl Deployment {
     async fn start_all(mut self) -> Deployment {
         (0..self.cluster.len()).for_each(|i| self.start_node(i));
         self.make_n1_leader().await;
+        self.until_settled(self.cluster.len()).await;
         self
     }
 
@@ -251,6 +255,27 @@ impl Deployment {
         let dir = self.cluster.path("");
         let transfer = || self.exec(&dir, "quicraft transfer n1").status.success();
         until("leadership transfer to n1", async || transfer().then_some(())).await;
+    }
+
+    /// Waits until the cluster consists of this number of voters, all at the highest feature level
+    /// and with the leader's entire log applied and durable. `until_voters` already returns during
+    /// joint consensus, when the loss of one node can still cost the quorum.
+    pub(crate) async fn until_settled(&self, voters: usize) {
+        until("a settled cluster", async || {
+            let status = self.cluster.cli(&["status", "-o", "json"]);
+            let status: Json = serde_json::from_slice(&status.stdout).ok()?;
+            let nodes = status["nodes"].as_array()?;
+            let leader = nodes.iter().find(|node| node["role"] == "leader")?;
+            let last = leader["last_log_index"].as_u64()?;
+            let is_settled = |node: &Json| {
+                node["kind"] == "voter"
+                    && node["level"] == Levels::OWN.highest.0
+                    && node["applied_index"] == last
+                    && node["durable_index"] == last
+            };
+            (nodes.len() == voters && nodes.iter().all(is_settled)).then_some(())
+        })
+        .await;
     }
 
     /// Runs a command line to completion.

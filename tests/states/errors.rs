@@ -68,7 +68,7 @@ async fn a_node_that_lost_its_data_rejoins(bootstrap: Bootstrap) {
         let rejoin = suggested(&deployment.error_of(i, start), "node --rejoin");
         deployment.start_node_with(i, &rejoin);
         deployment.until_key_on(i).await;
-        deployment.cluster.until_voters(3).await;
+        deployment.until_settled(3).await;
     }
 }
 
@@ -356,7 +356,7 @@ async fn a_used_token_is_replaced_and_commands_work_on_every_machine() {
     let flags = deployment.cluster.first_start_flags(2, "").join(" ");
     let token = suggested(&deployment.error_of(2, &format!("{join} {flags}")), "token node");
     deployment.start_node_with(2, &deployment.printed_by(&token));
-    deployment.cluster.until_voters(3).await;
+    deployment.until_settled(3).await;
 
     let laptop = deployment.cluster.path("laptop");
     fs::create_dir(&laptop).unwrap();
