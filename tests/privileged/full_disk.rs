@@ -130,17 +130,27 @@ pub(crate) async fn filled_by_the_wal(log_io: &str) {
 
 /// Makes a follower fall behind while another program fills its disk, so that no snapshot fits.
 pub(crate) async fn no_space_for_snapshot(log_io: &str) {
-    let mut cluster =
-        Cluster::prepare(3, &format!("segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\n{log_io}"));
+    let settings = "segment = \"256KiB\"\nsnapshot_after = \"1MiB\"\nelection_timeout = \"1s\"\n";
+    let mut cluster = Cluster::prepare(3, &format!("{settings}{log_io}"));
     let disk = Mount::under(&cluster, 2, &EXT4);
     (0..3).for_each(|i| cluster.spawn(i));
     cluster.leader().await;
     cluster.converge().await;
     cluster.kill9(2);
+    cluster.until_inactive(2).await;
     let leader = cluster.leader().await;
+    let leader_id = leader as u64 + 1;
     let client = cluster.client().await;
-    for key in 0..200 {
-        client.put(format!("key{key}"), vec![b'v'; 100_000]).await.unwrap();
+    // The leader purges its log only up to the older of two snapshots.
+    for batch in [0..150, 150..200] {
+        let before = client.status(leader_id).await.unwrap().last_log_index;
+        for key in batch {
+            client.put(format!("key{key}"), vec![b'v'; 100_000]).await.unwrap();
+        }
+        until("a new snapshot", async || {
+            client.status(leader_id).await.ok().filter(|status| status.snapshot_index > before)
+        })
+        .await;
     }
     let other = disk.path.join("other-program-data");
     fill(&other);

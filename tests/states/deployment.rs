@@ -340,6 +340,24 @@ impl Deployment {
         self.cluster.client_for(endpoints, timeout).await
     }
 
+    /// Kills n3, and writes `keys` values of 100 kB so that n3 needs a snapshot from the leader n1.
+    /// The last 25% of the values must exceed the longest snapshot interval, 4 × `snapshot_after`.
+    pub(crate) async fn leave_n3_behind(&mut self, client: &Client, keys: usize) {
+        self.cluster.kill9(2);
+        self.cluster.until_inactive(2).await;
+        // The leader purges its log only up to the older of two snapshots.
+        for batch in [0..keys * 3 / 4, keys * 3 / 4..keys] {
+            let before = client.status(1).await.unwrap().last_log_index;
+            for key in batch {
+                client.put(format!("key{key}"), vec![b'v'; 100_000]).await.unwrap();
+            }
+            until("a new snapshot", async || {
+                client.status(1).await.ok().filter(|status| status.snapshot_index > before)
+            })
+            .await;
+        }
+    }
+
     pub(crate) fn relay(&self) -> &Relay {
         self.cluster.relay.as_ref().unwrap()
     }

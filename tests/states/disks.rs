@@ -95,11 +95,7 @@ async fn a_follower_has_no_space_for_the_snapshot(bootstrap: Bootstrap) {
     let client = deployment.client_with_timeout(Duration::from_secs(20)).await;
     write(&client, 1).await.unwrap();
     deployment.cluster.converge().await;
-    deployment.cluster.kill9(2);
-    // Write more than the leader retains in its Raft log for a lagging follower.
-    for key in 0..200 {
-        client.put(format!("key{key}"), vec![b'v'; 100_000]).await.unwrap();
-    }
+    deployment.leave_n3_behind(&client, 200).await;
     deployment.fill(2, 10 << 20);
     deployment.start_node(2);
     let stuck = [

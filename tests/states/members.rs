@@ -1,6 +1,7 @@
 //! Health findings for membership changes, lagging followers and WAL repair.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
@@ -60,10 +61,7 @@ async fn a_follower_lags(bootstrap: Bootstrap) {
     let extra = "segment = \"64KiB\"\nsnapshot_after = \"256KiB\"\ntransfer_rate = \"100KiB\"\n";
     let mut deployment = Deployment::start_by(bootstrap, 3, extra).await;
     let client = deployment.cluster.client().await;
-    deployment.cluster.kill9(2);
-    for key in 0..50 {
-        client.put(format!("key{key}"), vec![b'v'; 100_000]).await.unwrap();
-    }
+    deployment.leave_n3_behind(&client, 50).await;
     deployment.start_node(2);
     let lagging = [
         "catching_up: n3 … and is catching up …",
@@ -73,6 +71,12 @@ async fn a_follower_lags(bootstrap: Bootstrap) {
     deployment
         .expect_state(State { name: "a follower catches up", findings: &lagging, ..HEALTHY })
         .await;
+    // The throttled transfer takes up to 50 s, which exceeds the timeout of `expect_state`.
+    let deadline = Instant::now() + Duration::from_secs(150);
+    while !client.status(3).await.is_ok_and(|status| status.keys >= 50) {
+        assert!(Instant::now() < deadline, "n3 did not catch up");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
     deployment.expect_state(State { name: "the follower has caught up", ..HEALTHY }).await;
     deployment.finish();
 }
