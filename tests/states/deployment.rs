@@ -388,6 +388,7 @@ impl Deployment {
     /// Keeps the disks of these nodes full until the returned guard is dropped.
     pub(crate) fn keep_full(&self, nodes: &[usize]) -> DiskFiller {
         let mut files: Vec<_> = nodes.iter().map(|&i| self.filler_file(i)).collect();
+        files.iter_mut().for_each(fill);
         let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
             while stopped.recv_timeout(FILL_INTERVAL) == Err(RecvTimeoutError::Timeout) {

@@ -185,7 +185,10 @@ async fn a_node_that_lost_acknowledged_entries_rejoins() {
         let leader = deployment.cluster.leader().await;
         let i = (leader + 1) % 3;
         deployment.run_on(i, "rm -rf image");
+        // `cp` fails if the node renames or deletes a file meanwhile.
+        deployment.pause(i).await;
         deployment.run_on(i, "cp -a data image");
+        deployment.resume(i);
         deployment.run_on(leader, "quicraft put lost value --timeout 30s");
         let term = deployment.cluster.converge().await.term;
         deployment.cluster.term(i).await;
@@ -277,9 +280,12 @@ async fn a_certificate_that_lacks_the_etcd_host_is_issued_again() {
     let start = format!("quicraft node --etcd-listen {}", crate::harness::web::free_address());
     deployment.start_node_with(0, &start);
     deployment.cluster.leader().await;
-    let log = deployment.cluster.log(0);
-    let warning = log.lines().find(|line| line.contains("etcd clients will reject")).unwrap();
-    deployment.run_on(0, &suggested(warning, "cert node --host --overwrite"));
+    let warning = until("the warning", async || {
+        let log = deployment.cluster.log(0);
+        log.lines().find(|line| line.contains("etcd clients will reject")).map(str::to_owned)
+    })
+    .await;
+    deployment.run_on(0, &suggested(&warning, "cert node --host --overwrite"));
     let issued = quicraft::pki::Credentials::load(&deployment.node_dir(0).join("certs"), "n1");
     assert!(issued.unwrap().certificate().hosts.contains(&"127.0.0.1".to_owned()));
 }

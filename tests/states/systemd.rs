@@ -1,7 +1,6 @@
 //! Checks that a suggested restart command matches the way in which the cluster was started.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
 
 use crate::deployment::Deployment;
@@ -29,9 +28,11 @@ async fn a_systemd_service_is_restarted_with_systemctl(bootstrap: Bootstrap) {
         ("sudo", "exec \"$@\""),
         ("systemctl", "[ \"$*\" = \"start quicraft\" ] && exec quicraft node"),
     ] {
-        let path = deployment.bin_dir().join(name);
-        fs::write(&path, format!("#!/bin/sh\n{line}\n")).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+        let dir = deployment.bin_dir();
+        fs::write(dir.join("stub"), format!("#!/bin/sh\n{line}\n")).unwrap();
+        // Executing a file that this process wrote fails with ETXTBSY while another thread's child
+        // still holds the inherited descriptor.
+        assert!(deployment.exec(&dir, &format!("install -m 755 stub {name}")).status.success());
     }
     deployment.start_as_suggested(&findings);
     deployment.make_n1_leader().await;
