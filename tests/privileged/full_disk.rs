@@ -26,8 +26,7 @@ impl SingleNode {
         let disk = Mount::under(&cluster, 0, fs_type);
         cluster.spawn(0);
         cluster.leader().await;
-        let endpoints = vec![cluster.endpoint(0)];
-        let client = cluster.client_for(endpoints, Duration::from_secs(2)).await;
+        let client = cluster.client().await;
         SingleNode { cluster, disk, client, keys: Vec::new() }
     }
 
@@ -56,7 +55,8 @@ impl SingleNode {
     fn wal_bytes(&self) -> u64 {
         let files = fs::read_dir(self.disk.path.join("wal")).unwrap().map(|entry| entry.unwrap());
         let segments = files.filter(|file| file.path().extension().is_some_and(|it| it == "wal"));
-        segments.map(|file| file.metadata().unwrap().len()).sum()
+        // The node may purge a segment after it was listed.
+        segments.filter_map(|file| Some(file.metadata().ok()?.len())).sum()
     }
 
     async fn restart(&mut self) {
@@ -91,6 +91,8 @@ pub(crate) async fn filled_by_others(fs_type: &FileSystem, log_io: &str) {
                 .arg(mount_point.join("copy")));
         }
         fill(&node.other_file());
+        // A put may now block instead of being rejected. All later requests are retried.
+        node.client = node.client.with_timeout(Duration::from_secs(2));
         let error = node.fill().await;
         assert!(node.cluster.is_running(0), "{}: {error}", fs_type.name);
         node.expect_all_keys().await;

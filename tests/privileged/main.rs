@@ -131,12 +131,16 @@ async fn power_cuts(log_io: &str) {
 
 /// Fills the leader's disk, then all disks, and frees them again.
 async fn full_leader_disk(log_io: &str) {
-    let mut cluster = Cluster::prepare(3, &format!("segment = \"1MiB\"\n{log_io}"));
+    // The election timeout must exceed a slow fsync, because it also limits the leadership
+    // transfer, which is retried only after a minute.
+    let settings = format!("segment = \"1MiB\"\nelection_timeout = \"2s\"\n{log_io}");
+    let mut cluster = Cluster::prepare(3, &settings);
     let mut disks = Vec::new();
     for i in 0..3 {
         disks.push(Mount::under(&cluster, i, &EXT4));
     }
     (0..3).for_each(|i| cluster.spawn(i));
+    cluster.converge().await;
     let leader = cluster.leader().await;
     let client = cluster.client().await;
     let mut keys = (1..).map(|number| format!("key{number}"));
@@ -203,9 +207,11 @@ async fn writeback_errors(log_io: &str) {
         assert!(acknowledged < 1000, "the device did not fail");
     }
     // The file system may report the error either as a full disk or as a device failure.
+    until("the full-disk log message or the node's exit", async || {
+        (!cluster.is_running(0) || cluster.log(0).contains("is full: ")).then_some(())
+    })
+    .await;
     if cluster.is_running(0) {
-        let is_logged = async || cluster.log(0).contains("is full: ").then_some(());
-        until("the full-disk log message", is_logged).await;
         cluster.kill9(0);
     } else {
         assert!(cluster.log(0).contains("WAL failure, shutting down"), "{}", cluster.log(0));
