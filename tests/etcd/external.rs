@@ -210,6 +210,11 @@ async fn the_common_name_is_the_etcd_user_on_every_node() {
     }
     for address in addresses {
         let mut user = connect(address, &ca.issue(NAME, |_| {})).await;
+        // A follower that has not applied `AuthEnable` would forward the put without a user.
+        until("authentication on this node", async || {
+            call(&mut user, "Auth/AuthStatus", "").await.contains("enabled:true").then_some(())
+        })
+        .await;
         let written = call(&mut user, "KV/Put", PUT).await;
         assert!(written.starts_with("PutResponse"), "{written}");
         assert_eq!(call(&mut user, "KV/Put", "key: \"other\"").await, DENIED);
