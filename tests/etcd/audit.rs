@@ -34,7 +34,7 @@ async fn fails(cluster: &Cluster, line: &str, message: &str) {
 async fn call(connection: &mut Connection, method: &str, request: &str) -> String {
     until(method, async || {
         let response = connection.call(method, request).await.unwrap();
-        (!response.contains("Unavailable")).then_some(response)
+        (!response.starts_with("error 14")).then_some(response)
     })
     .await
 }
