@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
+use tokio::net::TcpStream;
 
 use crate::harness::etcd_dir::{EtcdDir, publish_request, put_request};
 use crate::harness::joiner::run_until_exit;
 use crate::harness::programs::ChildGuard;
-use crate::harness::{QUICRAFT, clear_env};
+use crate::harness::{QUICRAFT, clear_env, until};
 use crate::rpc::call_when_available;
 use crate::server::free_address;
 
@@ -146,6 +147,8 @@ async fn the_last_survivor_of_a_cluster_is_taken_over_by_force() {
     let other = TcpListener::bind(address).unwrap();
     assert!(member.refusal().contains("another member is reachable"));
     drop(other);
+    // A child that another test is spawning holds a copy of the socket until its `exec`.
+    until("the closed listener", async || TcpStream::connect(address).await.err()).await;
     let process = member.start();
     member.expect("Lease/LeaseTimeToLive", "ID: 7 keys: true", r#"keys:["b"]"#).await;
     member.expect("Auth/UserList", "", r#"users:["ann"]"#).await;
