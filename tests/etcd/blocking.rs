@@ -5,6 +5,7 @@ use std::time::Duration;
 use http_body_util::BodyExt;
 use tokio::time::timeout;
 
+use crate::harness::until;
 use crate::rpc::{Connection, ResponseStream, text};
 use crate::server::Server;
 
@@ -164,7 +165,10 @@ async fn a_client_that_stops_waiting_for_a_lock_leaves_the_queue() {
     let count = "key: \"l/2\" count_only: true";
     while !call(&mut client, "KV/Range", count).await.contains("count:1") {}
     waiting.abort();
-    while call(&mut client, "KV/Range", count).await.contains("count:1") {}
+    until("the removal of the waiter", async || {
+        (!call(&mut client, "KV/Range", count).await.contains("count:1")).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]
