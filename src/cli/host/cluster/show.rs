@@ -61,18 +61,3 @@ pub(super) fn format_log_line(line: &str) -> Option<String> {
         _ => Some(line.to_owned()),
     }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn any_path_is_quoted_as_one_shell_word() {
-        for path in ["/srv/certs", "a b", "it's", "$HOME/`id`", "~", ""] {
-            let word = shell_word(Path::new(path));
-            let echo = format!("printf %s {word}");
-            let echoed = std::process::Command::new("sh").args(["-c", &echo]).output().unwrap();
-            assert_eq!(String::from_utf8(echoed.stdout).unwrap(), path, "{word}");
-        }
-    }
-}

@@ -1,10 +1,15 @@
 //! Supervisor tests that need no node processes. End-to-end tests are in `tests/`.
 
 use std::path::Path;
+use std::sync::RwLock;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
 
 use super::*;
 use crate::config::Config;
+
+/// Shared by the tests that close a socket and bind its address again, and held exclusively while a
+/// process is spawned, because the child keeps the sockets of all threads open until its `exec`.
+static SOCKETS: RwLock<()> = RwLock::new(());
 
 /// Arguments for a two-node cluster on recently free ports, above the default port range.
 fn args(dir: &Path) -> ClusterArgs {
@@ -69,7 +74,19 @@ fn lines_are_shown_from_info_upwards() {
 }
 
 #[test]
+fn any_path_is_quoted_as_one_shell_word() {
+    let _exclusive = SOCKETS.write();
+    for path in ["/srv/certs", "a b", "it's", "$HOME/`id`", "~", ""] {
+        let word = show::shell_word(Path::new(path));
+        let echo = format!("printf %s {word}");
+        let echoed = std::process::Command::new("sh").args(["-c", &echo]).output().unwrap();
+        assert_eq!(String::from_utf8(echoed.stdout).unwrap(), path, "{word}");
+    }
+}
+
+#[test]
 fn missing_files_are_created_and_existing_files_are_kept() {
+    let _shared = SOCKETS.read();
     let dir = tempfile::tempdir().unwrap();
     let args = args(dir.path());
     let plan = prepare(&args).unwrap();
@@ -97,6 +114,7 @@ fn missing_files_are_created_and_existing_files_are_kept() {
 
 #[test]
 fn flags_that_contradict_the_existing_cluster_are_rejected() {
+    let _shared = SOCKETS.read();
     let dir = tempfile::tempdir().unwrap();
     let args = args(dir.path());
     prepare(&args).unwrap();
@@ -108,6 +126,7 @@ fn flags_that_contradict_the_existing_cluster_are_rejected() {
 
 #[test]
 fn a_new_cluster_writes_nothing_before_it_has_ports() {
+    let _shared = SOCKETS.read();
     let dir = tempfile::tempdir().unwrap();
     let args = args(dir.path());
     let base = args.base_port.unwrap();
@@ -121,6 +140,7 @@ fn a_new_cluster_writes_nothing_before_it_has_ports() {
 
 #[test]
 fn clusters_pick_free_ports_automatically() {
+    let _shared = SOCKETS.read();
     let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let plans = dirs
         .each_ref()
@@ -137,6 +157,7 @@ fn clusters_pick_free_ports_automatically() {
 
 #[test]
 fn a_cluster_whose_port_is_taken_can_move() {
+    let _shared = SOCKETS.read();
     let dir = tempfile::tempdir().unwrap();
     let args = args(dir.path());
     let old = args.base_port.unwrap();
@@ -164,6 +185,7 @@ fn a_cluster_whose_port_is_taken_can_move() {
 
 #[test]
 fn two_clusters_sharing_a_ca_do_not_overwrite_client_toml() {
+    let _shared = SOCKETS.read();
     let dir = tempfile::tempdir().unwrap();
     let first = args(dir.path());
     let running = prepare(&first).unwrap();
@@ -191,6 +213,7 @@ fn conf(path: &Path, n: u16) -> u16 {
 
 #[test]
 fn a_cluster_from_a_members_file_keeps_those_members() {
+    let _shared = SOCKETS.read();
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("test.conf");
     let other = dir.path().join("other.conf");
@@ -216,6 +239,7 @@ fn a_cluster_from_a_members_file_keeps_those_members() {
 
 #[test]
 fn a_members_file_with_remote_hosts_is_rejected_with_a_hint() {
+    let _shared = SOCKETS.read();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("test.conf");
     let args = ClusterArgs { members_from: Some(path.clone()), ..args(dir.path()) };
@@ -235,6 +259,7 @@ fn a_members_file_with_remote_hosts_is_rejected_with_a_hint() {
 #[test]
 fn only_one_supervisor_can_use_a_directory() {
     use std::os::unix::fs::PermissionsExt;
+    let _shared = SOCKETS.read();
     let dir = tempfile::tempdir().unwrap();
     let control = control::Control::open(dir.path()).unwrap();
     let socket = dir.path().join("cluster.sock");
