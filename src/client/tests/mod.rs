@@ -326,7 +326,10 @@ async fn status_of_all_shows_the_unreachable_too() {
 async fn a_closed_port_is_reported() {
     let cluster = Cluster::start(1);
     let mut options = cluster.options(1);
-    let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    // A socket that is connected to itself reserves its port, which the kernel reports as closed.
+    let reserved = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let free = reserved.local_addr().unwrap().to_string();
+    reserved.connect(&free).unwrap();
     options.endpoints = vec![free.clone()];
     let error = Client::connect(options.clone()).await.unwrap_err();
     let tried = vec![(free.clone(), "nothing is listening".to_owned())];

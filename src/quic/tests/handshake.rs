@@ -181,7 +181,7 @@ async fn certificates_without_their_key_usage_are_refused() {
 async fn closed_ports_and_ports_in_use_are_reported() {
     let cluster = Cluster::new();
     let credentials = cluster.credentials("n1");
-    let closed = std::net::UdpSocket::bind(loopback()).unwrap().local_addr().unwrap();
+    let (closed, _reserved) = closed_port();
     let endpoint = client_endpoint().unwrap();
     let dialled = dial(&endpoint, closed, "n1", &credentials, PortKind::Client).await;
     assert!(matches!(dialled, Err(Error::NothingListening { addr }) if addr == closed));

@@ -81,6 +81,14 @@ fn loopback() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
+/// Reserves a port that the kernel reports as closed, because its socket is connected to itself.
+fn closed_port() -> (SocketAddr, std::net::UdpSocket) {
+    let socket = std::net::UdpSocket::bind(loopback()).unwrap();
+    let addr = socket.local_addr().unwrap();
+    socket.connect(addr).unwrap();
+    (addr, socket)
+}
+
 /// Both ends of a connection.
 struct Pair {
     dialler: Connection,

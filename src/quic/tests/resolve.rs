@@ -85,7 +85,8 @@ async fn dead_addresses_and_hung_lookups_cost_one_stagger_each() {
 
 #[tokio::test]
 async fn the_errors_of_all_addresses_are_reported() {
-    let closed = std::net::UdpSocket::bind(loopback()).unwrap().local_addr().unwrap().port();
+    let (addr, _reserved) = closed_port();
+    let closed = addr.port();
     let endpoint = client_endpoint().unwrap();
     let error = dial_names(&endpoint, &["two.test", "gone.test"], closed).await;
     let error = error.unwrap_err().to_string();
