@@ -1,6 +1,6 @@
 //! Tests of a connected client whose cluster gains members, and whose members move.
 
-use super::fake::Cluster;
+use super::fake::{Cluster, LONG_TIMEOUT};
 use crate::client::Client;
 
 /// Returns a client that connected before node 3 was a member.
@@ -22,7 +22,7 @@ async fn a_request_reaches_a_new_member() {
 #[tokio::test]
 async fn the_status_of_all_nodes_includes_a_new_member() {
     let (_cluster, client) = before_a_join().await;
-    assert_eq!(client.status_all().await.len(), 3);
+    assert_eq!(client.status_within(LONG_TIMEOUT).await.len(), 3);
 }
 
 #[tokio::test]

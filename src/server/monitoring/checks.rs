@@ -194,7 +194,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn concurrent_probes_share_one_result_per_half_second() {
         let cache = ProbeCache::default();
         let probes = Arc::new(AtomicUsize::new(0));
