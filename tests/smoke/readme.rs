@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quicraft::proto::level::Levels;
+
 use crate::harness::documents::{
     START, Supervisor, blocks, run_sample, run_transcript, run_until, without_numbers,
 };
@@ -31,6 +33,13 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
     let dir = tempfile::tempdir().unwrap();
     let mut supervisor = Supervisor::start(dir.path());
     run_until(dir.path(), "quicraft put ready yes", |_| true);
+    // Two nodes suffice for that write, but the quick start kills one. The feature level is raised
+    // only after all three have joined.
+    run_until(dir.path(), "quicraft status -o json 2>/dev/null", |status| {
+        let status: serde_json::Value = serde_json::from_str(status).unwrap();
+        let highest = serde_json::json!(Levels::OWN.highest);
+        status["nodes"].as_array().unwrap().iter().all(|node| node["level"] == highest)
+    });
     transcripts.iter().for_each(|transcript| run_transcript(dir.path(), transcript));
     for (path, page) in &pages() {
         eprintln!("{}", path.display());
