@@ -12,6 +12,10 @@ use std::path::Path;
 
 use crate::client::MemberInfo;
 
+/// How many times the socket table is searched for a port. The kernel resumes each `read` at a line
+/// number, so the file skips a line whenever another socket closes in between.
+const SOCKET_TABLE_READS: usize = 20;
+
 /// Samples CPU time. Holds the name and PID of each node that runs on this machine.
 #[derive(Debug)]
 pub(super) struct CpuSampler {
@@ -82,8 +86,11 @@ fn sockets(address: SocketAddr) -> BTreeSet<u64> {
         IpAddr::V4(_) => "/proc/net/udp",
         IpAddr::V6(_) => "/proc/net/udp6",
     };
-    let text = fs::read_to_string(file).unwrap_or_default();
-    text.lines().filter_map(|line| socket(line, address.port())).collect()
+    let read = |_| -> BTreeSet<u64> {
+        let text = fs::read_to_string(file).unwrap_or_default();
+        text.lines().filter_map(|line| socket(line, address.port())).collect()
+    };
+    (0..SOCKET_TABLE_READS).map(read).find(|inodes| !inodes.is_empty()).unwrap_or_default()
 }
 
 /// Parses the inode from a line of `/proc/net/udp`, if the line's local port is `port`.
@@ -151,6 +158,18 @@ mod tests {
         assert_eq!(here.nodes, [("n1".to_owned(), std::process::id())]);
         let elsewhere = CpuSampler::find(&[member("192.0.2.1:7001".into()), member("no".into())]);
         assert!(elsewhere.nodes.is_empty());
+    }
+
+    #[test]
+    fn sockets_are_found_while_other_sockets_close() {
+        let bind = |_| std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        let open = [(); 8].map(bind);
+        std::thread::scope(|scope| {
+            let closer = scope.spawn(|| (0..10_000).for_each(|_| drop([(); 2].map(bind))));
+            for socket in open.iter().cycle().take_while(|_| !closer.is_finished()) {
+                assert!(!sockets(socket.local_addr().unwrap()).is_empty());
+            }
+        });
     }
 
     #[test]
