@@ -124,11 +124,15 @@ impl Lease {
     /// # Errors
     /// As [`Client::put`]. It is not an error if the lease has already expired.
     pub async fn close(self) -> Result<(), Error> {
-        // A lost lease is revoked in the background when it is dropped.
-        if self.inner.state.borrow().phase != Phase::Held || !self.inner.end() {
+        // A lost lease is revoked in the background when it is dropped, which also covers the
+        // cancellation of this call.
+        if !self.inner.state.send_if_modified(|state| state.advance_to(Phase::Lost)) {
             return Ok(());
         }
-        match self.inner.client.leases().revoke(self.inner.id).await {
+        self.inner.keep_alive_task.abort();
+        let revoked = self.inner.client.leases().revoke(self.inner.id).await;
+        self.inner.end();
+        match revoked {
             Ok(_) | Err(Error::LeaseUnknown) => Ok(()),
             Err(error) => Err(error),
         }

@@ -69,6 +69,21 @@ async fn dropping_the_last_clone_revokes_the_lease() {
 }
 
 #[tokio::test]
+async fn a_canceled_close_still_revokes_the_lease() {
+    let cluster = Cluster::start(1);
+    let client = cluster.client().await;
+    let lease = client.lease(TIMEOUT).await.unwrap();
+    // The second write of a client opens a session first, so one poll does not send the revocation.
+    tokio::select! {
+        biased;
+        closed = lease.close() => panic!("{closed:?}"),
+        () = std::future::ready(()) => {}
+    }
+    client.close().await;
+    assert!(cluster.with(|shared| shared.leases.is_empty()));
+}
+
+#[tokio::test]
 async fn leases_are_granted_beforehand_on_an_older_cluster() {
     let cluster = Cluster::start(1);
     let client = cluster.client().await;
