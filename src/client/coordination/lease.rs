@@ -193,7 +193,9 @@ async fn keep_alive(
     state: Arc<watch::Sender<LeaseState>>,
 ) {
     let client = client.with_timeout(ttl / RENEWALS);
-    let mut pause = ttl / RENEWALS;
+    // The time that the grant took counts toward the TTL.
+    let left = state.borrow().until.saturating_duration_since(Instant::now());
+    let mut pause = left.saturating_sub(ttl - ttl / RENEWALS);
     while state.borrow().is_alive() {
         sleep(pause).await;
         let sent = Instant::now();
