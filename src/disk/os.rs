@@ -109,7 +109,7 @@ impl<M: RealDisk> Disk for M {
                 .map_err(|e| Error::from_io("open", path, e))?;
         match file.try_lock() {
             // The kernel releases the lock with the descriptor, even if the process is killed.
-            Ok(()) => Ok(Box::new(file)),
+            Ok(()) => Ok(Box::new(FileLock(file))),
             Err(fs::TryLockError::WouldBlock) => Err(Error::Locked { path: path.to_owned() }),
             Err(fs::TryLockError::Error(e)) => Err(Error::from_io("lock", path, e)),
         }
@@ -131,6 +131,17 @@ impl<M: RealDisk> Disk for M {
 
     fn announce(&self, bytes: &dyn Fn() -> u64) {
         self.counters().inspect(|counters| counters.announce(bytes()));
+    }
+}
+
+/// A locked file. It is unlocked explicitly, because a child process that another thread is
+/// spawning shares the descriptor until its `exec`.
+#[derive(Debug)]
+pub(super) struct FileLock(pub(super) fs::File);
+
+impl Drop for FileLock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
     }
 }
 

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::os::FileLock;
 use super::os::{self, OsFile};
 use super::{Disk, Error, File, Lock, OsDisk, Result, Space};
 
@@ -87,7 +88,7 @@ impl Disk for ReadDisk {
             Err(error) => return Err(Error::from_io("open", path, error)),
         };
         match file.try_lock_shared() {
-            Ok(()) => Ok(Box::new(file)),
+            Ok(()) => Ok(Box::new(FileLock(file))),
             Err(fs::TryLockError::WouldBlock) => Err(Error::Locked { path: path.to_owned() }),
             Err(fs::TryLockError::Error(error)) => Err(Error::from_io("lock", path, error)),
         }
