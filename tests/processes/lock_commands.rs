@@ -78,16 +78,6 @@ fn is_running(pid: &str) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with('Z'))
 }
 
-/// Waits for the watchdog of `JOB`, which `quicraft lock` starts only after the command.
-async fn until_watchdog(pids: &[String]) {
-    let is_watchdog = |process: fs::DirEntry| {
-        let line = fs::read_to_string(process.path().join("cmdline")).unwrap_or_default();
-        pids.iter().any(|pid| line.starts_with(&format!("quicraft\0lock-guard\0{pid}\0")))
-    };
-    let exists = || fs::read_dir("/proc").unwrap().flatten().any(is_watchdog);
-    until("the watchdog process", async || exists().then_some(())).await;
-}
-
 /// Makes the holder lose the lock by deleting its key.
 async fn break_lock(client: &Client) {
     client.delete_keys(prefix("job/")).await.unwrap();
@@ -126,7 +116,6 @@ async fn the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended() {
         let pids = lines(&cluster, "pids", PROCESSES).await;
         let lock = lines(&cluster, "lock", 1).await[0].parse().unwrap();
         let lock = Pid::from_raw(lock).unwrap();
-        until_watchdog(&pids).await;
         kill_process(lock, signal).unwrap();
         // The next waiter acquires the lock when the holder's lease expires.
         client.lock("job").await.unwrap().release().await.unwrap();
@@ -143,6 +132,17 @@ async fn the_command_is_killed_even_if_quicraft_lock_is_killed_or_suspended() {
         let code = if signal == Signal::KILL { "137" } else { "9" };
         assert_eq!(lines(&cluster, "code", 1).await, [code]);
     }
+}
+
+#[tokio::test]
+async fn a_command_is_supervised_from_its_start() {
+    let cluster = Cluster::start(1).await;
+    let job = "echo $$ >> pids; kill -KILL $PPID; exec sleep 60";
+    let line = format!("for n in $(seq 20); do quicraft lock job$n -- sh -c '{job}'; done");
+    let _shell = Shell::start(&cluster, false, &line);
+    let pids = lines(&cluster, "pids", 20).await;
+    until("the commands exit", async || (!pids.iter().any(|pid| is_running(pid))).then_some(()))
+        .await;
 }
 
 #[tokio::test]
@@ -222,7 +222,6 @@ async fn a_suspended_command_never_resumes_without_its_lock() {
     let line = format!("{QUICRAFT} lock job --ttl 2s -- sh job.sh\n");
     shell.send_keys(&line);
     let pids = lines(&cluster, "pids", PROCESSES).await;
-    until_watchdog(&pids).await;
     shell.send_keys("\x1a");
     let next = client.lock("job").await.unwrap();
     until("the command exits", async || (!pids.iter().any(|pid| is_running(pid))).then_some(()))

@@ -294,6 +294,7 @@ pub(crate) const RESTRICTIONS: &[Restriction] = &[
 /// Files that may contain `unsafe` code.
 pub(crate) const UNSAFE: &[&str] = &[
     "cli/console/command/terminal.rs",
+    "cli/console/command/watchdog.rs",
     "cli/console/signals.rs",
     "disk/signals.rs",
     "disk/map.rs",

@@ -52,39 +52,36 @@ impl ChildCommand {
         variables: &[(&str, Option<OsString>)],
         input: Stdio,
     ) -> Result<ChildCommand> {
-        let terminal = Terminal::save();
-        let mut command = Command::new(&words[0]);
-        command.args(&words[1..]).stdin(input);
-        for (name, value) in variables {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
-        let child = terminal::start(&mut command).map_err(|error| {
-            Failure::usage(format!("cannot start {}: {error}", words[0].to_string_lossy()))
-        })?;
-        let pid = Pid::from_child(&child);
-        Ok(ChildCommand { child, pid, watchdog: None, terminal })
+        ChildCommand::spawn(build_command(words, variables).stdin(input), None)
     }
 
-    /// Starts a command under a lock. All descendants of this process, including daemonized ones,
-    /// are treated as part of the command, so the process must not run any other command.
+    /// Starts a command under a lock that is held until `until`. All descendants of this process,
+    /// including daemonized ones, are treated as part of the command, so the process must not run
+    /// any other command.
     pub(crate) fn start_under_lock(
         words: &[OsString],
         variables: &[(&str, Option<OsString>)],
+        until: Instant,
     ) -> Result<ChildCommand> {
         // Become a subreaper, so that daemonized descendants stay in our process tree.
         let _ = set_child_subreaper(Some(getpid()));
-        let mut running = ChildCommand::start(words, variables, Stdio::inherit())?;
-        match Watchdog::start(running.pid) {
-            Ok(watchdog) => running.watchdog = Some(watchdog),
-            Err(error) => eprint_line(format_args!(
+        let mut command = build_command(words, variables);
+        let watchdog = Watchdog::start(&mut command, until).inspect_err(|error| {
+            eprint_line(format_args!(
                 "cannot start the watchdog process, so the command will keep running if this \
                  process is killed: {error}"
-            )),
-        }
-        Ok(running)
+            ));
+        });
+        ChildCommand::spawn(&mut command, watchdog.ok())
+    }
+
+    fn spawn(command: &mut Command, watchdog: Option<Watchdog>) -> Result<ChildCommand> {
+        let terminal = Terminal::save();
+        let child = terminal::start(command).map_err(|error| {
+            Failure::usage(format!("cannot start {}: {error}", command.get_program().display()))
+        })?;
+        let pid = Pid::from_child(&child);
+        Ok(ChildCommand { child, pid, watchdog, terminal })
     }
 
     /// Notifies the watchdog process that the lock is guaranteed to be held until `until`.
@@ -171,6 +168,18 @@ impl ChildCommand {
             None => processes::tree(&[self.pid]),
         }
     }
+}
+
+fn build_command(words: &[OsString], variables: &[(&str, Option<OsString>)]) -> Command {
+    let mut command = Command::new(&words[0]);
+    command.args(&words[1..]);
+    for (name, value) in variables {
+        match value {
+            Some(value) => command.env(name, value),
+            None => command.env_remove(name),
+        };
+    }
+    command
 }
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

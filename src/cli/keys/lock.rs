@@ -195,7 +195,7 @@ async fn run(lock: &Lock, name: &OsString, args: &HoldArgs, signals: &mut Signal
         ("LOCK_KEY", Some(OsString::from_vec(lock.key().to_vec()))),
         ("LOCK_REVISION", Some(lock.fencing_revision().to_string().into())),
     ];
-    let running = ChildCommand::start_under_lock(&args.command, &variables)?;
+    let running = ChildCommand::start_under_lock(&args.command, &variables, lock.safe_until())?;
     let ended = running.exited();
     let lost = lock.lost();
     tokio::pin!(ended, lost);

@@ -1,15 +1,22 @@
 //! A watchdog process that kills a command running under a lock when `quicraft lock` cannot,
 //! because it has been killed, or stopped by Ctrl-Z or a debugger.
 //!
-//! `quicraft lock` writes the lock's deadline to the watchdog's standard input after each renewal
-//! (8 bytes, little-endian, milliseconds on the monotonic clock), and [`DONE`] once the command has
-//! exited. End of input without [`DONE`] means that `quicraft lock` has died.
+//! The watchdog starts first, so the command never runs unsupervised. It reads little-endian 64-bit
+//! numbers from standard input:
+//!
+//! 1. the lock's deadline, in milliseconds on the monotonic clock;
+//! 2. the command's PID, which that process writes before its `exec`;
+//! 3. a new deadline after each renewal;
+//! 4. [`DONE`], once the command has exited or failed to start.
+//!
+//! End of input without [`DONE`] means that `quicraft lock` has died.
 //!
 //! The watchdog kills the command at the deadline, and sends SIGTERM first if `quicraft lock` has
 //! died. It runs in its own process group, so job-control signals do not reach it. It cannot find
 //! processes that daemonized before `quicraft lock` was killed.
 
 use std::io::{self, stdin};
+use std::os::fd::AsFd;
 use std::os::unix::process::CommandExt;
 use std::process::{ChildStdin, Command, ExitCode, Stdio};
 use std::thread::sleep;
@@ -30,17 +37,26 @@ pub(super) struct Watchdog {
 }
 
 impl Watchdog {
-    /// Starts a watchdog process for the command with this PID.
-    pub(super) fn start(command: Pid) -> io::Result<Watchdog> {
+    /// Starts a watchdog process for `command`, which the caller spawns next, under a lock that
+    /// is held until `until`.
+    pub(super) fn start(command: &mut Command, until: Instant) -> io::Result<Watchdog> {
         // Use /proc/self/exe, because the binary may have been replaced on disk.
         let mut watchdog = Command::new("/proc/self/exe");
-        watchdog.arg0("quicraft").arg(NAME).args([command, getpid()].map(|pid| pid.to_string()));
+        watchdog.arg0("quicraft").arg(NAME).arg(getpid().to_string());
         watchdog.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         let mut process = terminal::start(watchdog.process_group(0))?;
         let pipe = process.stdin.take().expect("the watchdog was spawned with a piped stdin");
         let watchdog = Watchdog { pid: Pid::from_child(&process), pipe };
         // Non-blocking, so that a stopped watchdog cannot block this process.
         ioctl_fionbio(&watchdog.pipe, true)?;
+        watchdog.set_deadline(until);
+        let pipe = watchdog.pipe.as_fd().try_clone_to_owned()?;
+        let send_pid = move || {
+            write(&pipe, &u64::from(std::process::id()).to_le_bytes())?;
+            Ok(())
+        };
+        // SAFETY: the closure calls only `getpid` and `write`, which are async-signal-safe.
+        unsafe { command.pre_exec(send_pid) };
         Ok(watchdog)
     }
 
@@ -66,14 +82,17 @@ impl Drop for Watchdog {
 pub(crate) fn main() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);
     words.next().filter(|word| word == NAME)?;
-    let mut pid = || Pid::from_raw(words.next()?.to_str()?.parse().ok()?);
-    supervise(pid()?, pid()?);
+    supervise(Pid::from_raw(words.next()?.to_str()?.parse().ok()?)?);
     Some(ExitCode::SUCCESS)
 }
 
-/// Supervises `command` until it exits. `lock` is the `quicraft lock` process that started it.
-fn supervise(command: Pid, lock: Pid) {
-    let Some(until_ms) = wait_for_deadline() else { return };
+/// Supervises the command until it exits. `lock` is the `quicraft lock` process that starts it.
+fn supervise(lock: Pid) {
+    let Some(until_ms) = receive() else { return };
+    let Some(command) = receive().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)) else {
+        return;
+    };
+    let Some(until_ms) = wait_for_deadline(until_ms) else { return };
     // Include the descendants of the `quicraft lock` process only while it is still our parent.
     // Once it has died, its PID may have been reused.
     let roots = if getppid() == Some(lock) { &[lock, command][..] } else { &[command] };
@@ -94,23 +113,26 @@ fn supervise(command: Pid, lock: Pid) {
 
 /// Waits until `quicraft lock` dies or the lock expires, and returns the lock's last deadline.
 /// Returns `None` if the command exits first.
-fn wait_for_deadline() -> Option<u64> {
-    // A provisional deadline, until `quicraft lock` sends the real one just after startup.
-    let mut until_ms = now_ms() + TIMEOUT_MS;
+fn wait_for_deadline(mut until_ms: u64) -> Option<u64> {
     loop {
         let left = Duration::from_millis(until_ms.saturating_sub(now_ms())).min(DAY);
         let left = Timespec::try_from(left).expect("a poll timeout of at most one day must fit");
-        let mut bytes = [0; 8];
         match poll(&mut [PollFd::new(&stdin(), PollFlags::IN)], Some(&left)) {
-            Ok(1..) if read(stdin(), &mut bytes) != Ok(bytes.len()) => return Some(until_ms),
-            Ok(1..) => match u64::from_le_bytes(bytes) {
-                DONE => return None,
-                renewed => until_ms = renewed,
+            Ok(1..) => match receive() {
+                None => return Some(until_ms),
+                Some(DONE) => return None,
+                Some(renewed) => until_ms = renewed,
             },
             Ok(0) if now_ms() >= until_ms => return Some(until_ms),
             Ok(0) | Err(_) => {}
         }
     }
+}
+
+/// Reads the next number from standard input. Returns `None` at the end of input.
+fn receive() -> Option<u64> {
+    let mut bytes = [0; 8];
+    (read(stdin(), &mut bytes) == Ok(bytes.len())).then(|| u64::from_le_bytes(bytes))
 }
 
 /// The monotonic clock in milliseconds, which is comparable across processes.
