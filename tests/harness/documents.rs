@@ -9,11 +9,11 @@
 //! healthy cluster, and only the first line of each output must match.
 
 use std::fs;
-use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use super::ports::is_free;
 use super::{IS_OPTIMIZED, QUICRAFT, WAIT_TIMEOUT, clear_env};
 
 pub const START: &str = "cargo run --release -- cluster";
@@ -76,10 +76,7 @@ impl Drop for Supervisor {
 fn base_port() -> u16 {
     // This range does not overlap the ports of other tests.
     for base in (13_000 + (std::process::id() as u16 % 5) * 300..14_800).step_by(300) {
-        let ports = (0..NODES).flat_map(|i| [base + i, base + 100 + i]);
-        let bound: Result<Vec<_>, _> =
-            ports.map(|port| UdpSocket::bind(("127.0.0.1", port))).collect();
-        if bound.is_ok() {
+        if (0..NODES).flat_map(|i| [base + i, base + 100 + i]).all(is_free) {
             return base;
         }
     }

@@ -3,8 +3,11 @@
 //! The ports are below Linux's ephemeral range, which starts at 32768, so a node's port stays free
 //! while the node is down. The tests of `quicraft cluster` use a still lower range.
 
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::fs;
+use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU16, Ordering};
+
+use tokio::net::TcpSocket;
 
 /// Returns a client port and a peer port for each of `n` nodes. All were free when checked.
 pub fn free_ports(n: usize) -> Vec<(u16, u16)> {
@@ -17,11 +20,7 @@ pub fn free_port() -> u16 {
     // Offset by process ID, to avoid the ports of test binaries that run concurrently.
     let offset = (std::process::id() * 500 % u32::from(PORTS)) as u16;
     let next = || FIRST + (offset + ALLOCATED.fetch_add(1, Ordering::Relaxed) % PORTS) % PORTS;
-    let is_free = |port: &u16| {
-        let address = (Ipv4Addr::LOCALHOST, *port);
-        UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok()
-    };
-    (0..PORTS).map(|_| next()).find(is_free).expect("no free port")
+    (0..PORTS).map(|_| next()).find(|&port| is_free(port)).expect("no free port")
 }
 
 /// Finds a base port for `quicraft cluster`: five consecutive ports are currently free at each of
@@ -29,16 +28,29 @@ pub fn free_port() -> u16 {
 pub fn base_port() -> u16 {
     // Tests run concurrently, so each call tries a different range.
     static NEXT_RANGE: AtomicU16 = AtomicU16::new(0);
-    let is_free = |port: u16| {
-        let address = ("127.0.0.1", port);
-        UdpSocket::bind(address).is_ok() && TcpListener::bind(address).is_ok()
-    };
     let start = (std::process::id() % 200) as u16 * 200;
     (0..100)
         // Stay below the range of `free_port`.
         .map(|_| 20_000 + (start + NEXT_RANGE.fetch_add(1, Ordering::Relaxed) * 210) % 7800)
         .find(|&port| (0..5).all(|n| [0, 100, 200].iter().all(|more| is_free(port + n + more))))
         .expect("no free port range")
+}
+
+/// Whether a port is free for UDP and TCP.
+///
+/// The check must not occupy the port, because a child that another thread is spawning keeps a copy
+/// of every socket until its `exec`. With `SO_REUSEADDR`, only a listener occupies a TCP port.
+pub fn is_free(port: u16) -> bool {
+    let tcp = TcpSocket::new_v4().unwrap();
+    tcp.set_reuseaddr(true).unwrap();
+    let suffix = format!(":{port:04X}");
+    let has_port = |table: &str| {
+        let text = fs::read_to_string(table).unwrap_or_default();
+        let mut addresses = text.lines().filter_map(|line| line.split_whitespace().nth(1));
+        addresses.any(|local| local.ends_with(&suffix))
+    };
+    tcp.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
+        && !["/proc/net/udp", "/proc/net/udp6"].into_iter().any(has_port)
 }
 
 const FIRST: u16 = 28_100;

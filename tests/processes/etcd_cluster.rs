@@ -13,7 +13,7 @@ use rcgen::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::harness::ports::free_port;
+use crate::harness::ports::{free_port, is_free};
 use crate::harness::programs::ChildGuard;
 use crate::harness::{QUICRAFT, clear_env, until, web};
 
@@ -270,11 +270,8 @@ async fn a_blocked_port_and_another_cluster_are_reported() {
     let first = log.lines().find(|line| line.contains("cannot reach b")).unwrap();
     assert!(first.contains(&format!("open UDP port {port}")), "{first}");
     drop(silent);
-    // A child that another test is spawning holds a copy of the socket until its `exec`. Binding
-    // the port to check would have the same race.
-    let bound = format!(": {:08X}:{port:04X} ", u32::from_ne_bytes(Ipv4Addr::LOCALHOST.octets()));
-    let is_free = || !fs::read_to_string("/proc/net/udp").unwrap().contains(&bound);
-    until("the closed socket", async || is_free().then_some(())).await;
+    // A child that another test is spawning holds a copy of the socket until its `exec`.
+    until("the closed socket", async || is_free(port).then_some(())).await;
     members[1].start(&[&list, "--initial-cluster-token=other"]);
     for member in &members {
         member.logs("cluster ID mismatch").await;
