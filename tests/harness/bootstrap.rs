@@ -44,7 +44,7 @@ macro_rules! test_each_bootstrap {
 pub(crate) use test_each_bootstrap;
 
 impl Cluster {
-    /// Creates a cluster of `n` voters with `extra` settings, and waits for a leader. In both
+    /// Creates a cluster of `n` voters with `extra` settings, and waits for convergence. In both
     /// cases, the first node has the files `n1.toml` and `data/n1`, and `certs` has the admin
     /// client's certificate and `ca.key`.
     pub async fn start_by(bootstrap: Bootstrap, n: usize, extra: &str) -> Cluster {
@@ -78,7 +78,8 @@ impl Cluster {
                 self.until_voters(i + 1).await;
             }
         }
-        self.leader().await;
+        // `member list` shows a voter before its joint membership is complete.
+        self.converge().await;
     }
 
     /// The certificate directory of the node with this name.

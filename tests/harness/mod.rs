@@ -71,24 +71,25 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts `n` nodes with default settings and waits for a leader.
+    /// Starts `n` nodes with default settings and waits until they converge.
     pub async fn start(n: usize) -> Self {
         Self::start_with(n, "").await
     }
 
-    /// Starts `n` nodes with `extra` settings in each configuration and waits for a leader.
+    /// Starts `n` nodes with `extra` settings in each configuration and waits until they converge.
     pub async fn start_with(n: usize, extra: &str) -> Self {
         for _ in 0..START_ATTEMPTS {
             let mut cluster = Self::prepare(n, extra);
             (0..n).for_each(|i| cluster.spawn(i));
             if cluster.leader_or_exit().await {
+                cluster.converge().await;
                 return cluster;
             }
         }
         panic!("the cluster failed to start in {START_ATTEMPTS} attempts");
     }
 
-    /// Starts `n` nodes whose peer traffic passes through a relay, and waits for a leader.
+    /// Starts `n` nodes whose peer traffic passes through a relay, and waits until they converge.
     pub async fn start_behind_relay(n: usize, extra: &str, delay: Duration) -> Self {
         let mut cluster = Self::prepare_empty(n, extra);
         let peer_ports: Vec<_> = cluster.ports.iter().map(|&(_, peer)| peer).collect();
@@ -98,7 +99,7 @@ impl Cluster {
             assert!(cluster.node_command(i).arg("--init").status().unwrap().success());
             cluster.spawn(i);
         }
-        cluster.leader().await;
+        cluster.converge().await;
         cluster
     }
 

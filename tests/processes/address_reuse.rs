@@ -101,7 +101,6 @@ async fn a_rejoined_node_with_the_same_name_is_not_mistaken_for_the_old_one() {
 #[tokio::test]
 async fn another_member_at_the_address_of_a_stopped_node_is_reported() {
     let mut cluster = Cluster::start(3).await;
-    cluster.converge().await;
     (1..3).for_each(|i| cluster.kill9(i));
     let address = cluster.endpoint(2);
     cluster.spawn_with(1, &["--client-listen", &address]);

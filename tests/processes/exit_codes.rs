@@ -80,7 +80,6 @@ fn an_unavailable_listen_address_is_retryable_and_reported_in_the_log_format() {
 #[tokio::test]
 async fn errors_without_quorum_list_the_voters_that_are_down() {
     let mut cluster = Cluster::start(3).await;
-    cluster.converge().await;
     let leader = cluster.leader().await;
     let others: Vec<_> = (0..3).filter(|i| *i != leader).collect();
     others.iter().for_each(|i| cluster.kill9(*i));
@@ -110,7 +109,6 @@ async fn errors_without_quorum_list_the_voters_that_are_down() {
 #[tokio::test]
 async fn status_check_waits_for_an_election() {
     let mut cluster = Cluster::start(3).await;
-    cluster.converge().await;
     let leader = cluster.leader().await;
     cluster.kill9(leader);
     let (code, error) = run(&cluster, "status --check --timeout 30s");

@@ -61,9 +61,7 @@ async fn export_import_and_undelete_skip_leased_keys_and_report_the_count() {
 
 #[tokio::test]
 async fn a_time_resolves_to_a_revision_or_is_rejected() {
-    let mut cluster = Cluster::start(1).await;
-    // Revision 1 gets no timestamp if a write precedes the leader's first commit.
-    cluster.converge().await;
+    let cluster = Cluster::start(1).await;
     let client = cluster.client().await;
     let written = client.put("k/a", "1").await.unwrap();
     // Even without further writes, the cluster records the time of the latest revision.

@@ -78,8 +78,6 @@ async fn a_missing_join_flag_does_not_bootstrap_a_second_cluster() {
 #[tokio::test]
 async fn init_is_rejected_if_a_configured_peer_already_has_a_cluster() {
     let mut cluster = Cluster::start(2).await;
-    // A node without a leader reports its cluster only if it has committed the bootstrap.
-    cluster.converge().await;
     let n4 = Joiner::prepare(&cluster, "n4");
     let (peer, client) = addresses(&n4);
     add_to_config(&cluster, "n4", (4, "n4"), (&peer, &client));
@@ -176,7 +174,6 @@ async fn a_client_stays_with_its_cluster() {
 #[tokio::test]
 async fn a_clone_cannot_replace_a_running_node() {
     let mut cluster = Cluster::start(3).await;
-    cluster.converge().await;
     let before = members(&cluster).await;
     for node in 0..3 {
         let name = format!("n{}", node + 1);

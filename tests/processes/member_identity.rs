@@ -253,7 +253,6 @@ async fn impersonate(
 async fn a_node_certificate_without_a_member_identity_changes_nothing() {
     // A long election timeout prevents spurious elections on a busy machine.
     let mut cluster = Cluster::start_with(3, "election_timeout = \"3s\"").await;
-    cluster.converge().await;
     let client = cluster.client().await;
     client.put("before", "1").await.unwrap();
     let authority = Authority::load(&cluster.path("certs")).unwrap();

@@ -27,8 +27,6 @@ async fn a_new_cluster_gets_every_acknowledged_write_from_the_last_node(bootstra
     let mut cluster = Cluster::start_by(bootstrap, 3, "").await;
     let client = cluster.client().await;
     let before = client.put("before", "").await.unwrap();
-    // Complete the promotion of n3, whose joint quorum needs n1.
-    cluster.converge().await;
     // With one node down, every acknowledged write is on the disks of both remaining nodes.
     cluster.kill9(0);
     let work = Workload::start(&cluster, 8, 5000, SHORT).await;

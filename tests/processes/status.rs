@@ -17,7 +17,6 @@ fn status(cluster: &Cluster, flags: &[&str]) -> (i32, String, String) {
 #[tokio::test]
 async fn the_exit_code_and_summary_report_which_nodes_are_down() {
     let mut cluster = Cluster::start(3).await;
-    cluster.converge().await;
     let (code, text, error) = status(&cluster, &["--check"]);
     assert_eq!((code, &*error), (0, ""), "{text}");
 

@@ -108,12 +108,10 @@ async fn revision(client: &Client) -> u64 {
 
 #[tokio::test]
 async fn a_watch_reports_all_changes_from_its_start_revision() {
-    let mut cluster = Cluster::start(3).await;
+    let cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     until("a write", async || client.put("a", "0").await.ok()).await;
     let newest = revision(&client).await;
-    // A node that does not know the leader yet rejects a watch.
-    cluster.converge().await;
     let first = connection(&cluster, 1).await;
     let (mut all, from) = WatchStream::subscribe(&first, &PLAIN).await;
     assert_eq!(from, newest + 1);
@@ -236,7 +234,6 @@ async fn a_node_without_a_leader_closes_its_watches() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client().await;
     until("a write", async || client.put("a", "0").await.ok()).await;
-    cluster.converge().await;
     let connection = connection(&cluster, 0).await;
     let (mut stream, _) = WatchStream::subscribe(&connection, &PLAIN).await;
     cluster.kill9(1);

@@ -39,7 +39,6 @@ async fn assert_closes(cluster: &Cluster, contents: &[&[u8]], reason: &str) {
 #[tokio::test]
 async fn an_oversized_frame_from_a_peer_is_rejected_by_its_header() {
     let mut cluster = Cluster::start(3).await;
-    cluster.converge().await;
     let hello = cluster.peer_hello(1, 0);
     cluster.kill9(1);
 
