@@ -151,7 +151,7 @@ async fn the_next_waiter_gets_a_lock_after_an_unlock_or_a_lease_revocation() {
 
 #[tokio::test]
 async fn a_client_that_stops_waiting_for_a_lock_leaves_the_queue() {
-    let server = Server::start().await;
+    let server = Server::start_node().await;
     let mut client = Connection::open(server.address).await;
     for lease in 1..=2 {
         call(&mut client, "Lease/LeaseGrant", &format!("ID: {lease} TTL: 600")).await;
@@ -163,7 +163,9 @@ async fn a_client_that_stops_waiting_for_a_lock_leaves_the_queue() {
         call(&mut next, "Lock/Lock", "name: \"l\" lease: 2").await
     });
     let count = "key: \"l/2\" count_only: true";
-    while !call(&mut client, "KV/Range", count).await.contains("count:1") {}
+    // If a call is canceled before its write returns, its key remains until the lease ends.
+    until("the waiter's watch", async || (server.watches().await > 0).then_some(())).await;
+    assert!(call(&mut client, "KV/Range", count).await.contains("count:1"));
     waiting.abort();
     until("the removal of the waiter", async || {
         (!call(&mut client, "KV/Range", count).await.contains("count:1")).then_some(())

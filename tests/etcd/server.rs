@@ -65,6 +65,12 @@ impl Server {
         nodes[0].status.as_ref().ok().unwrap().doors.reply_bytes
     }
 
+    /// Returns the number of open watches, including those of clients that wait for a lock.
+    pub(crate) async fn watches(&self) -> u64 {
+        let Process::Node(cluster) = &self.process else { unreachable!("not a Quicraft node") };
+        cluster.client().await.status(1).await.unwrap().watches
+    }
+
     /// Returns the node's anonymous resident memory, in bytes.
     pub(crate) fn memory(&self) -> u64 {
         match &self.process {
