@@ -72,11 +72,22 @@ struct PendingRequests {
     /// Why the connection was closed, if it was.
     close_reason: Option<String>,
     next_id: u64,
-    replies: IdMap<oneshot::Sender<Frame>>,
+    replies: IdMap<(Purpose, oneshot::Sender<Frame>)>,
     /// The number of pending requests that have their own QUIC stream (large requests and scans).
     dedicated: usize,
     received_at: Instant,
     progress_at: Instant,
+}
+
+/// What a request on the shared stream is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::client) enum Purpose {
+    /// A request that its caller retries, possibly on another node.
+    Retried,
+    /// A request that is sent only once, to this node, whichever node is the leader.
+    Once,
+    /// A liveness check.
+    Ping,
 }
 
 /// How long a connection with pending requests has received nothing.
@@ -150,25 +161,26 @@ impl Link {
         &self,
         kind: FrameKind,
         encode: &(dyn Fn(&mut Vec<u8>) + Send + Sync),
+        purpose: Purpose,
         is_sent: &mut bool,
     ) -> Result<Frame, ConnectionLost> {
         let _permit = self.request_permits.acquire().await.map_err(|_| self.lost())?;
-        self.exchange(kind, encode, false, is_sent).await
+        self.exchange(kind, encode, purpose, is_sent).await
     }
 
     /// Sends a status request as a liveness check, bypassing the limit on pending requests.
     pub(in crate::client) async fn ping(&self) -> Result<Frame, ConnectionLost> {
-        self.exchange(FrameKind::Status, &|_| (), true, &mut false).await
+        self.exchange(FrameKind::Status, &|_| (), Purpose::Ping, &mut false).await
     }
 
     async fn exchange(
         &self,
         kind: FrameKind,
         encode: &(dyn Fn(&mut Vec<u8>) + Send + Sync),
-        ping: bool,
+        purpose: Purpose,
         is_sent: &mut bool,
     ) -> Result<Frame, ConnectionLost> {
-        let (id, reply) = self.register(ping)?;
+        let (id, reply) = self.register(purpose)?;
         let mut guard = CancelGuard { link: self, id, is_done: false };
         self.push(kind, id, encode).await?;
         *is_sent = true;
@@ -242,11 +254,10 @@ impl Link {
         self.request_added.notify_one();
     }
 
-    /// Aborts all pending requests on the shared stream, so that they are retried on another node.
-    /// The connection stays open.
+    /// Aborts the pending requests on the shared stream that can be retried on another node. The
+    /// connection stays open.
     pub(in crate::client) fn abort_pending(&self) {
-        let abandoned = std::mem::take(&mut self.pending.lock().replies);
-        drop(abandoned);
+        self.pending.lock().replies.retain(|_, (purpose, _)| *purpose == Purpose::Once);
     }
 
     /// Waits until a request is pending. Returns false if the connection has closed.
@@ -290,7 +301,10 @@ impl Link {
         }
     }
 
-    fn register(&self, ping: bool) -> Result<(u64, oneshot::Receiver<Frame>), ConnectionLost> {
+    fn register(
+        &self,
+        purpose: Purpose,
+    ) -> Result<(u64, oneshot::Receiver<Frame>), ConnectionLost> {
         let (sender, receiver) = oneshot::channel();
         let mut pending = self.pending.lock();
         if pending.close_reason.is_some() {
@@ -298,12 +312,13 @@ impl Link {
             return Err(self.lost());
         }
         // Pings get even IDs, so that their replies can be told from replies to callers' requests.
+        let ping = purpose == Purpose::Ping;
         let id = pending.next_id * 2 + u64::from(!ping);
         pending.next_id += 1;
         if !ping {
             self.on_request(&mut pending);
         }
-        pending.replies.insert(id, sender);
+        pending.replies.insert(id, (purpose, sender));
         Ok((id, receiver))
     }
 
@@ -336,7 +351,7 @@ impl Link {
                 pending.progress_at = now;
             }
             // The caller may have canceled the request, so an unknown ID is not an error.
-            if let Some(sender) = pending.replies.remove(&frame.request_id) {
+            if let Some((_, sender)) = pending.replies.remove(&frame.request_id) {
                 let _ = sender.send(frame);
             }
         }

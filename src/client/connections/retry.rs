@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::connection::Link;
+use super::connection::{Link, Purpose};
 use super::dial_error::Target;
 use super::response::{Failure, Replies, Response};
 use super::routes::Routes;
@@ -157,7 +157,7 @@ async fn send(
     );
     let mut is_found = false;
     if !is_long && request.bytes <= LARGE_BYTES {
-        let frame = link.call(kind, request.encode, is_sent).await?;
+        let frame = link.call(kind, request.encode, Purpose::Retried, is_sent).await?;
         match Response::from_frame(&frame)? {
             Response::Large => {
                 // If this is a transaction, it was applied, even if the refetch below is rejected.

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::connection::Link;
+use super::connection::{Link, Purpose};
 use super::response::Response;
 use crate::client::{Error, unexpected};
 use crate::proto::encode;
@@ -17,7 +17,7 @@ pub(in crate::client) async fn send_once(
     what: &str,
 ) -> Result<Response, Error> {
     let unreachable = |cause| Error::Unreachable { tried: vec![(link.address.clone(), cause)] };
-    let called = link.call(kind, &|body| encode(request, body), &mut false).await;
+    let called = link.call(kind, &|body| encode(request, body), Purpose::Once, &mut false).await;
     let frame = called.map_err(|lost| unreachable(lost.reason))?;
     match Response::from_frame(&frame) {
         Ok(Response::Refused(refusal)) => Err(Error::from_refusal(&refusal)

@@ -144,6 +144,24 @@ async fn a_timeout_says_whether_the_write_may_have_happened() {
     assert_eq!(last.2, last.3, "no earlier sequence number is pending");
 }
 
+#[tokio::test]
+async fn a_health_check_stays_with_its_node_when_another_leader_is_found() {
+    let cluster = Cluster::start(2);
+    let client = Client::connect(cluster.options(1)).await.unwrap();
+    cluster.act(1, [Act::Ignore]);
+    cluster.with(|shared| shared.leader = 2);
+    let leader_is_found = async {
+        while client.leader() != Some(2) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        client.get("a").await.unwrap();
+    };
+    tokio::select! {
+        health = client.health() => panic!("the check should still be pending: {health:?}"),
+        () = leader_is_found => {}
+    }
+}
+
 /// Writes with growing timeouts until `may_have_happened` equals `sent`. On a busy machine, a short
 /// timeout may expire before the request is sent, or before its response arrives.
 async fn times_out(client: &Client, sent: bool) {

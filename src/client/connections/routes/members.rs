@@ -12,6 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Routes;
+use crate::client::connections::connection::Purpose;
 use crate::client::connections::dial_error::Target;
 use crate::client::connections::response::Response;
 use crate::proto::encode;
@@ -54,7 +55,10 @@ impl Routes {
             for link in links {
                 responses.spawn(async move {
                     let hello = |body: &mut Vec<u8>| encode(&Hello::OWN, body);
-                    let frame = link.call(FrameKind::Hello, &hello, &mut false).await.ok()?;
+                    let frame = link
+                        .call(FrameKind::Hello, &hello, Purpose::Once, &mut false)
+                        .await
+                        .ok()?;
                     Response::from_frame(&frame).ok()
                 });
             }
