@@ -191,7 +191,9 @@ fn writes_blocked(quorum: &Quorum<'_>) -> Finding {
 /// Findings for reachable members that have no leader while the rest of the cluster has one.
 fn partitioned(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let found = facts.responding().filter_map(|(seen, report)| {
-        let is_apart = report.leaderless_ms.is_some_and(|ms| ms >= LEADERLESS_MS);
+        // The duration is sampled once per second, so it can outlast an election.
+        let is_apart = report.status.leader.is_none()
+            && report.leaderless_ms.is_some_and(|ms| ms >= LEADERLESS_MS);
         if !is_apart || !quorum.accepts_writes() {
             return None;
         }

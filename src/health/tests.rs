@@ -150,6 +150,12 @@ fn a_member_that_peers_reach_is_not_down() {
 }
 
 #[test]
+fn a_member_that_has_just_found_the_leader_is_healthy() {
+    let facts = healthy(3).with(3, |report| report.leaderless_ms = Some(9000));
+    assert_eq!(evaluate(&facts).code(), 0);
+}
+
+#[test]
 fn a_partitioned_member_is_reported_while_writes_succeed() {
     let apart = |report: &mut Report| {
         (report.status.role, report.status.leader) = (RoleName::PreCandidate, None);
