@@ -44,7 +44,7 @@ impl Signals {
             received.map_or(Poll::Pending, Poll::Ready)
         })
         .await;
-        ReceivedSignal { signal, is_from_kernel: IS_FROM_KERNEL.load(Ordering::SeqCst) }
+        ReceivedSignal { signal, is_from_kernel: is_from_kernel() }
     }
 
     /// Discards the signals that arrive within [`SIGNAL_DEBOUNCE`], because a terminal and a
@@ -59,8 +59,12 @@ impl Signals {
     }
 }
 
-/// Whether the most recent signal was sent by the kernel.
 static IS_FROM_KERNEL: AtomicBool = AtomicBool::new(false);
+
+/// Whether the most recent signal was sent by the kernel. Async-signal-safe.
+pub(super) fn is_from_kernel() -> bool {
+    IS_FROM_KERNEL.load(Ordering::SeqCst)
+}
 
 fn listen(number: Number) -> io::Result<Signal> {
     let kind = SignalKind::from_raw(number.as_raw());

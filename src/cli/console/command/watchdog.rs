@@ -29,6 +29,7 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::processes::{send, tree};
 use super::terminal;
+use crate::cli::console::signals;
 
 /// Handle to the watchdog process of a command. Dropping it makes the watchdog exit.
 pub(super) struct Watchdog {
@@ -51,12 +52,17 @@ impl Watchdog {
         ioctl_fionbio(&watchdog.pipe, true)?;
         watchdog.set_deadline(until);
         let pipe = watchdog.pipe.as_fd().try_clone_to_owned()?;
-        let send_pid = move || {
+        let before_exec = move || {
             write(&pipe, &u64::from(std::process::id()).to_le_bytes())?;
+            // A Ctrl-C before this point missed the command, and will not be forwarded to it.
+            if signals::is_from_kernel() {
+                // SAFETY: `_exit` is async-signal-safe and runs no destructors.
+                unsafe { libc::_exit(130) };
+            }
             Ok(())
         };
-        // SAFETY: the closure calls only `getpid` and `write`, which are async-signal-safe.
-        unsafe { command.pre_exec(send_pid) };
+        // SAFETY: the closure calls only async-signal-safe functions, and does not allocate.
+        unsafe { command.pre_exec(before_exec) };
         Ok(watchdog)
     }
 
