@@ -101,9 +101,13 @@ fn supervise(lock: Pid) {
     let Some(until_ms) = wait_for_deadline(until_ms) else { return };
     // Include the descendants of the `quicraft lock` process only while it is still our parent.
     // Once it has died, its PID may have been reused.
-    let roots = if getppid() == Some(lock) { &[lock, command][..] } else { &[command] };
-    let mut left = tree(roots);
-    left.retain(|&pid| pid != lock && pid != getpid());
+    let find = |mut roots: Vec<Pid>| {
+        roots.extend(getppid().filter(|&parent| parent == lock));
+        let mut found = tree(&roots);
+        found.retain(|&pid| pid != lock && pid != getpid());
+        found
+    };
+    let mut left = find(vec![command]);
     if now_ms() < until_ms {
         send(&left, Signal::TERM);
     }
@@ -113,7 +117,7 @@ fn supervise(lock: Pid) {
             send(&left, Signal::KILL);
         }
         sleep(POLL_INTERVAL);
-        left = tree(&left);
+        left = find(left);
     }
 }
 
