@@ -282,11 +282,15 @@ impl Cluster {
         kill_process(Pid::from_child(child), signal).unwrap();
     }
 
-    /// Pauses node `i` with SIGSTOP, and waits until the process has stopped.
+    /// Pauses node `i` with SIGSTOP, and waits until all its threads have stopped.
     pub async fn pause(&self, i: usize) {
         self.signal(i, Signal::STOP);
-        let stat = format!("/proc/{}/stat", self.children[i].as_ref().unwrap().id());
-        let paused = || fs::read_to_string(&stat).map_or(true, |text| text.contains(") T "));
+        let threads = format!("/proc/{}/task", self.pid(i));
+        let is_stopped = |thread: fs::DirEntry| {
+            fs::read_to_string(thread.path().join("stat"))
+                .map_or(true, |text| text.contains(") T "))
+        };
+        let paused = || fs::read_dir(&threads).into_iter().flatten().flatten().all(is_stopped);
         until("a paused process", async || paused().then_some(())).await;
     }
 

@@ -169,7 +169,9 @@ async fn a_slow_etcd_client_is_reported_as_the_cause() {
         sleep(PAUSE).await;
         stream.write_all(tail.as_bytes()).unwrap();
         // Wait for the first byte of the response.
-        stream.peek(&mut [0]).unwrap();
+        while let Err(error) = stream.peek(&mut [0]) {
+            assert_eq!(error.kind(), std::io::ErrorKind::Interrupted);
+        }
         sleep(PAUSE).await;
         let mut reply = Vec::new();
         stream.read_to_end(&mut reply).unwrap();

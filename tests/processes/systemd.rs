@@ -39,7 +39,12 @@ impl Service {
     fn next(&self, timeout: Duration) -> Option<String> {
         let mut message = [0; 4096];
         self.socket.set_read_timeout(Some(timeout)).unwrap();
-        let length = self.socket.recv(&mut message).ok()?;
+        let length = loop {
+            match self.socket.recv(&mut message) {
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                received => break received.ok()?,
+            }
+        };
         Some(String::from_utf8(message[..length].to_vec()).unwrap())
     }
 

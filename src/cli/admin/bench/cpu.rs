@@ -162,7 +162,8 @@ mod tests {
 
     #[test]
     fn sockets_are_found_while_other_sockets_close() {
-        let bind = |_| std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+        // On this address, the sockets cannot take a port that another test is about to bind.
+        let bind = |_| std::net::UdpSocket::bind("127.0.0.2:0").unwrap();
         let open = [(); 8].map(bind);
         std::thread::scope(|scope| {
             let closer = scope.spawn(|| (0..10_000).for_each(|_| drop([(); 2].map(bind))));
