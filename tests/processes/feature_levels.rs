@@ -62,7 +62,7 @@ async fn a_node_exits_if_its_wal_needs_a_newer_version() {
 
 #[tokio::test]
 async fn a_member_below_the_cluster_feature_level_is_rejected() {
-    let mut cluster = Cluster::start(3).await;
+    let cluster = Cluster::start(3).await;
     let data = wal::identity(&OsDisk, &cluster.path("data/n2/wal")).unwrap().data;
     let credentials = Credentials::load(&cluster.path("certs"), "n2").unwrap();
     let address = cluster.peer_endpoint(0).parse().unwrap();
