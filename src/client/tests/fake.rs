@@ -340,7 +340,7 @@ impl Node {
             cluster: "test".into(),
             version: "0".into(),
             role: if leads { RoleName::Leader } else { RoleName::Follower },
-            term: shared.leader,
+            term: if shared.partitioned == Some(self.id) { 0 } else { shared.leader },
             leader: Some(shared.leader),
             commit_index: shared.revision,
             applied_index: shared.revision,

@@ -147,9 +147,9 @@ async fn a_timeout_says_whether_the_write_may_have_happened() {
 #[tokio::test]
 async fn a_health_check_stays_with_its_node_when_another_leader_is_found() {
     let cluster = Cluster::start(2);
-    let client = Client::connect(cluster.options(1)).await.unwrap();
+    let client = cluster.client().await;
     cluster.act(1, [Act::Ignore]);
-    cluster.with(|shared| shared.leader = 2);
+    cluster.with(|shared| (shared.leader, shared.partitioned) = (2, Some(1)));
     let leader_is_found = async {
         while client.leader() != Some(2) {
             tokio::time::sleep(Duration::from_millis(10)).await;

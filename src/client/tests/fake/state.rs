@@ -26,6 +26,8 @@ pub(in crate::client::tests) struct Shared {
     pub(in crate::client::tests) acts: BTreeMap<u64, VecDeque<Act>>,
     /// Nodes that respond only to `Hello`.
     pub(in crate::client::tests) mute: Vec<u64>,
+    /// A node that has missed the latest election, and so reports an older term.
+    pub(in crate::client::tests) partitioned: Option<u64>,
     /// Replies to gets are buffered until there are this many, and then sent in reverse order.
     pub(in crate::client::tests) reverse_batch: usize,
     pub(in crate::client::tests) buffered: Vec<(u64, Vec<u8>)>,
