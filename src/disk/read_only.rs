@@ -8,8 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::os::FileLock;
-use super::os::{self, OsFile};
+use super::os::{self, FileLock, OsFile};
 use super::{Disk, Error, File, Lock, OsDisk, Result, Space};
 
 /// A read-only view of the real file system.
