@@ -11,6 +11,7 @@ use std::time::Duration;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::{Registry, reload};
 
+use super::targets::moved_from;
 use super::{AUDIT_TARGET, Diagnostics};
 use crate::lock::Mutex;
 
@@ -69,6 +70,13 @@ fn with_audit(targets: Targets, configured: LevelFilter) -> Targets {
     }
 }
 
+/// A filter for the targets that start with `target`, with or without the crate's name.
+fn for_target(target: &str, level: LevelFilter) -> Targets {
+    let qualified = format!("quicraft::{target}");
+    let moved = moved_from(target).chain(moved_from(&qualified)).map(|module| (module, level));
+    Targets::new().with_targets(moved).with_target(target, level).with_target(&qualified, level)
+}
+
 impl Diagnostics {
     /// Temporarily sets the log level on behalf of `who`, either for all messages or for targets
     /// that start with `target`. The `quicraft::` prefix may be omitted.
@@ -85,10 +93,7 @@ impl Diagnostics {
         let configured = self.level.configured;
         let targets = match target {
             None => Targets::new().with_default(level),
-            Some(target) => Targets::new()
-                .with_default(configured)
-                .with_target(target, level)
-                .with_target(format!("quicraft::{target}"), level),
+            Some(target) => for_target(target, level).with_default(configured),
         };
         let log_change = || {
             let of = target.map(|target| format!(" for {target}")).unwrap_or_default();
@@ -121,6 +126,13 @@ impl Diagnostics {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_released_target_selects_the_module_that_has_moved() {
+        let filter = for_target("server::setup", LevelFilter::DEBUG);
+        assert!(filter.would_enable("quicraft::server::settings::setup", &tracing::Level::DEBUG));
+        assert!(!filter.would_enable("quicraft::server::settings", &tracing::Level::DEBUG));
+    }
 
     #[test]
     fn only_the_last_change_restores_the_configured_level() {

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::clients::service::{Published, Service};
 use super::health::overview::Overview;
 use super::lifecycle::new_service::InitialState;
 use super::limits::ports::Gates;
+use super::service::{Published, Service};
 use crate::config::Config;
 use crate::disk::MemDisk;
 use crate::node::{Admission, Input, ReadView};

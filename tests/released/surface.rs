@@ -69,7 +69,8 @@ fn log_targets() -> impl Iterator<Item = String> {
         let is_test = module.iter().any(|name| name == "tests");
         let pinned = code.split("const LOG_TARGET: &str = \"").nth(1);
         let pinned = pinned.and_then(|rest| rest.split('"').next()).map(str::to_owned);
-        (logs && !is_test).then(|| pinned.unwrap_or(format!("quicraft::{}", module.join("::"))))
+        let target = pinned.unwrap_or(format!("quicraft::{}", module.join("::")));
+        (logs && !is_test).then(|| quicraft::diagnostics::released_target(&target).to_owned())
     })
 }
 

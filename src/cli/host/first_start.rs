@@ -26,9 +26,6 @@ use crate::proto::client::Refusal;
 use crate::server::{self, Member, Overview, Phase, Settings};
 use crate::task;
 
-/// Log target from earlier releases, kept so that existing log filters still match.
-const LOG_TARGET: &str = "quicraft::cli::machine::first_start";
-
 /// Bootstraps a single-node cluster and returns `true`, or returns `false` if the configuration
 /// file already exists. Fails if the directories belong to another node.
 pub(crate) fn bootstrap(keys: &NodeFlags, host: Option<&str>) -> Result<bool> {
@@ -173,7 +170,6 @@ pub(crate) async fn print_join_command(overview: Arc<Overview>) {
         if crate::diagnostics::is_journal_stream(io::stdout()) {
             // Anyone who can read the journal could use a token to obtain the intermediate CA key.
             return tracing::info!(
-                target: LOG_TARGET,
                 "to add a node, run `quicraft token node` with an admin certificate; join tokens \
                  are not written to the journal"
             );
@@ -181,10 +177,7 @@ pub(crate) async fn print_join_command(overview: Arc<Overview>) {
         let pass = match service.invite(None, None, None).await {
             Ok(pass) => pass,
             Err(Refusal::Invalid { reason }) => {
-                return tracing::warn!(
-                    target: LOG_TARGET,
-                    "cannot create a join token for the next machine: {reason}"
-                );
+                return tracing::warn!("cannot create a join token for the next machine: {reason}");
             }
             // Retry: a new cluster needs a moment before it can commit the token.
             Err(_) => continue,

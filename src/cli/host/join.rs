@@ -22,9 +22,6 @@ use crate::server::{
 };
 use crate::task::LocalBoxed;
 
-/// Log target from earlier releases, kept so that existing log filters still match.
-const LOG_TARGET: &str = "quicraft::cli::machine::join";
-
 /// Joins the cluster via the node at `via` and creates the data directory, unless already a member.
 pub(crate) fn join(
     settings: &Settings,
@@ -47,11 +44,7 @@ pub(crate) fn join(
             return Err(Failure::new(EXIT_DATA_REJECTED, text));
         }
         let Some(node) = server::prepare_join(settings, rejoins, is_foreign)? else {
-            info!(
-                target: LOG_TARGET,
-                "{} is already a member; starting with its existing data",
-                settings.name
-            );
+            info!("{} is already a member; starting with its existing data", settings.name);
             return Ok(());
         };
         if endpoints.is_empty() {
@@ -77,7 +70,7 @@ pub(crate) fn join(
         let admitted = admitted.map_err(refused)?;
         let id = admitted.id;
         server::init_joined(settings, &node, admitted)?;
-        info!(target: LOG_TARGET, "joined the cluster as member {id}");
+        info!("joined the cluster as member {id}");
         Ok(())
     })
 }
@@ -192,7 +185,6 @@ async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]
         let Some(unreached) = problem(PEER_ADDRESS) else {
             if let Some(problem) = problem(CLIENT_ADDRESS) {
                 warn!(
-                    target: LOG_TARGET,
                     "the leader cannot reach this node's advertised client address {problem}. If \
                      clients cannot reach it either, correct `client` in this node's [[members]] \
                      entry"
@@ -209,10 +201,7 @@ async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]
             break Err(Failure::new(1, text));
         }
         if reported.as_ref() != Some(&unreached) {
-            warn!(
-                target: LOG_TARGET,
-                "not yet joined: the leader cannot reach this node at {unreached}"
-            );
+            warn!("not yet joined: the leader cannot reach this node at {unreached}");
             reported = Some(unreached);
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -319,7 +308,6 @@ pub(crate) fn init_or_join(settings: &Settings) -> LocalBoxed<'_, Result> {
             result => result?,
         }
         info!(
-            target: LOG_TARGET,
             "no node has a leader; {} is bootstrapping a new cluster as an initial member",
             settings.name
         );
@@ -478,7 +466,7 @@ async fn retry_until<T>(
             Err(error) => {
                 let text = error.to_string();
                 if reported.as_ref() != Some(&text) {
-                    warn!(target: LOG_TARGET, "not yet joined: {text}");
+                    warn!("not yet joined: {text}");
                     reported = Some(text);
                 }
             }

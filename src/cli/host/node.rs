@@ -37,8 +37,6 @@ use crate::server::{self, OldNodes, Overview, Phase, RunOutcome, Settings};
 use crate::task::{self, LocalBoxed};
 use crate::{api, diagnostics, pki};
 
-/// Log target from earlier releases, kept so that existing log filters still match.
-const LOG_TARGET: &str = "quicraft::cli::machine::node";
 /// Maximum attempts to bind the ports after an in-process restart. The ports stay in use until all
 /// tasks of the previous run have exited, and one may still be installing a large snapshot.
 const PORT_TRIES: u32 = 1200;
@@ -251,8 +249,8 @@ pub(crate) fn launch(
     diagnostics::start(about(config), config.log_format, config.log_level);
     install_sigbus_handler(diagnostics::fatal_line(BUS_ERROR)).map_err(runtime_failure)?;
     let shutdown = stop::shutdown(how.is_supervised).map_err(runtime_failure)?;
-    config.notes.iter().for_each(|note| info!(target: LOG_TARGET, "{note}"));
-    config.warnings.iter().for_each(|warning| warn!(target: LOG_TARGET, "{warning}"));
+    config.notes.iter().for_each(|note| info!("{note}"));
+    config.warnings.iter().for_each(|warning| warn!("{warning}"));
     // Joining and the checks before it connect to other nodes with the certificate.
     server::renew_if_invalid(&config.settings)?;
     let ended = run_with_restarts(&runtime, config, how, prepare, shutdown);
@@ -313,7 +311,7 @@ fn run_with_restarts(
         // Bind the ports before joining, so that health probes get a response meanwhile.
         let overview = Arc::new(Overview::new(start));
         let _notifier = SystemdNotifier::start(&overview).unwrap_or_else(|error| {
-            warn!(target: LOG_TARGET, "cannot send status notifications to systemd: {error}");
+            warn!("cannot send status notifications to systemd: {error}");
             None
         });
         let frontends =

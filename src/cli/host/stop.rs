@@ -24,9 +24,6 @@ use tracing::info;
 use crate::cli::console::{SIGNAL_DEBOUNCE, eprint_line};
 use crate::diagnostics;
 
-/// Log target from earlier releases, kept so that existing log filters still match.
-const LOG_TARGET: &str = "quicraft::cli::machine::stop";
-
 /// The signal that requested the shutdown.
 static RECEIVED: OnceLock<Number> = OnceLock::new();
 
@@ -76,12 +73,12 @@ async fn listen(
         () = stdin_closed(), if on_stdin_end => "its supervisor exited",
     };
     // Log before notifying the node, so that this line precedes the node's final one.
-    info!(target: LOG_TARGET, "stopping after {why}");
+    info!("stopping after {why}");
     let (ack, acked) = oneshot::channel();
     // Ignore the error: the node may be exiting on its own.
     let _ = stop.send(ack);
     if timeout(ACK_TIMEOUT, acked).await.is_err() {
-        info!(target: LOG_TARGET, "stopped before startup had completed");
+        info!("stopped before startup had completed");
         exit_after_timeout(|| process::exit(0));
         diagnostics::finish();
         process::exit(0);

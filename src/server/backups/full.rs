@@ -23,8 +23,8 @@ use crate::proto::client::Refusal;
 use crate::raft::Index;
 use crate::server::Action;
 use crate::server::activity::{clock_ms, wall_clock_ms};
-use crate::server::clients::retry::retry_until;
-use crate::server::clients::snapshot_source::{Error as SourceError, SnapshotReader};
+use crate::server::service::retry::retry_until;
+use crate::server::service::snapshot_source::{Error as SourceError, SnapshotReader};
 use crate::store::snapshot::Label;
 
 /// Takes backups until dropped.

@@ -15,9 +15,6 @@ use crate::health::{Finding, Severity, evaluate};
 use crate::server::Service;
 use crate::text;
 
-/// The log target. It differs from the module path to stay compatible with released versions.
-const LOG_TARGET: &str = "quicraft::server::health::judgement";
-
 /// Evaluates health periodically until dropped. The [`FindingLog`] survives repairs of the node.
 pub(crate) async fn run(service: Arc<Service>, lines: Arc<Mutex<FindingLog>>) {
     let mut ticker = interval(INTERVAL);
@@ -120,7 +117,7 @@ impl Line {
     fn log(&self) {
         match self {
             Line::Raised(Finding { name, text, .. }) => {
-                tracing::warn!(target: LOG_TARGET, finding = %name, "{text}");
+                tracing::warn!(finding = %name, "{text}");
             }
             Line::Resolved { name, members, after_s } => {
                 let mut what = name.replace('_', " ");
@@ -128,7 +125,6 @@ impl Line {
                     what += &format!(" ({})", members.join(", "));
                 }
                 tracing::info!(
-                    target: LOG_TARGET,
                     finding = %name,
                     "resolved after {after_s} s: {what}"
                 );

@@ -13,8 +13,8 @@ use crate::node::{RequestBody, Response};
 use crate::proto::client::{MemberKind, Refusal};
 use crate::proto::report::Start;
 use crate::proto::users::AlarmKind;
-use crate::server::clients::retry::retry_until;
 use crate::server::monitoring::checks::QUORUM_TIMEOUT;
+use crate::server::service::retry::retry_until;
 use crate::server::{Activity, Alarms, CheckInputs, NodeCondition, Phase, Service, Tokens};
 use crate::task;
 

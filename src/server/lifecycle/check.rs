@@ -1,6 +1,6 @@
 //! Checks whether a node could start, without starting it.
 
-use crate::server::setup::{load_credentials, needs_renewal, open_options};
+use crate::server::settings::setup::{load_credentials, needs_renewal, open_options};
 use crate::server::{Error, Settings};
 use crate::tls::External;
 use crate::{node, quic, wal};

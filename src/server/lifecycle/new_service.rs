@@ -9,12 +9,13 @@ use crate::enrollment::Issuer;
 use crate::lock::Mutex;
 use crate::node::Admission;
 use crate::quic::Keyring;
-use crate::server::clients::confinement::AccessRules;
-use crate::server::clients::service::{EnrollmentServices, UiAccess};
-use crate::server::clients::{node_joins, urls};
+use crate::server::admin::node_joins;
 use crate::server::limits::Limits;
 use crate::server::limits::working::WorkingMemory;
 use crate::server::monitoring::Monitoring;
+use crate::server::service::confinement::AccessRules;
+use crate::server::service::urls;
+use crate::server::service::{EnrollmentServices, UiAccess};
 use crate::server::{
     Accounts, Auditor, DialBack, Findings, Gates, Inbox, Membership, Overview, ProbeCache,
     Published, Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs, SnapshotSource,

@@ -19,7 +19,7 @@ use crate::node::{Admission, Node, Opened, Opening, Promise};
 use crate::quic::Keyring;
 use crate::raft::DataId;
 use crate::server::backups;
-use crate::server::clients::{audit, seen_writer, urls};
+use crate::server::credentials::{certificates, hosts};
 use crate::server::health::evaluation;
 use crate::server::limits::ports::Ports;
 use crate::server::members::joining;
@@ -31,11 +31,9 @@ use crate::server::peers::forward::Forwarder;
 use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
 use crate::server::peers::{accept, addresses, intake};
-use crate::server::setup::{open_options, own_member};
-use crate::server::{
-    Error, Gates, JoinFn, Member, Overview, Phase, Published, Service, Settings, certificate_hosts,
-    certificates,
-};
+use crate::server::service::{audit, seen_writer, urls};
+use crate::server::settings::setup::{open_options, own_member};
+use crate::server::{Error, Gates, JoinFn, Member, Overview, Phase, Published, Service, Settings};
 use crate::store::snapshot;
 use crate::task::{self, Boxed};
 use crate::wal::{self, Writer};
@@ -80,7 +78,7 @@ pub async fn run(
         Receiver::new(state.snapshot_dir.clone(), cluster, store_options, limit)
     });
     let former = state.admission.committed().membership.contacts.get(&own);
-    if certificate_hosts::follow(settings, &credentials, former) {
+    if hosts::follow(settings, &credentials, former) {
         (keyring, seen) = certificates::load(settings)?;
     }
     let peer = Some(ports.peer.clone());

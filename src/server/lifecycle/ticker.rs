@@ -8,7 +8,7 @@
 
 use tokio::time::Instant;
 
-use crate::server::setup::TICK;
+use crate::server::settings::setup::TICK;
 
 pub(super) struct Ticker {
     /// The time of the last tick that was counted or skipped.

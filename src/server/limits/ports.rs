@@ -12,7 +12,7 @@ use super::handshakes::Handshakes;
 use crate::pki::Credentials;
 use crate::proto::closing::Closing;
 use crate::quic::{self, EtcdPeers, PortKind};
-use crate::server::setup::etcd_peers;
+use crate::server::settings::setup::etcd_peers;
 use crate::server::{Error, MemoryBudget, Settings};
 
 /// The QUIC endpoints for clients and peers.

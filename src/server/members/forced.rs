@@ -8,16 +8,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::joining::{known_membership, restore_state, set_aside};
-use super::path_probe::PathProbe;
 use super::successor::{OldNodes, plan_successor};
 use crate::disk::{self, Disk, OsDisk, ReadDisk};
 use crate::node::{self, Salvaged, State};
 use crate::proto::address::url_address;
 use crate::proto::command::Revision;
 use crate::raft::{Index, Term};
+use crate::server::admission::path_probe::PathProbe;
 use crate::server::joined;
 use crate::server::member_file::STAGING;
-use crate::server::setup::{load_credentials, open_options};
+use crate::server::settings::setup::{load_credentials, open_options};
 use crate::server::{Error, Settings};
 use crate::store::Recovery;
 use crate::store::snapshot::Preview;

@@ -12,9 +12,9 @@ use crate::proto::address::check_address;
 use crate::proto::client::{ClusterFingerprint, Manage};
 use crate::proto::command::Revision;
 use crate::raft::{Bootstrap, Membership, NodeId};
+use crate::server::admission::{binding, fingerprint_of};
 use crate::server::joined::Joined;
-use crate::server::membership::{binding, fingerprint_of};
-use crate::server::setup::{
+use crate::server::settings::setup::{
     check_writable, generate_data_id, load_credentials, open_options, own_member,
 };
 use crate::server::{Error, KnownMember, Settings, joined};

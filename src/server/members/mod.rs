@@ -4,8 +4,6 @@
 //! `path_probe` tests the network before the node has a certificate. `successor` plans a cluster
 //! that starts from the state of another, and `forced` creates one from a surviving node.
 
-pub(super) mod dial_back;
 pub(super) mod forced;
 pub(super) mod joining;
-pub(super) mod path_probe;
 pub(super) mod successor;

@@ -16,7 +16,7 @@ use crate::pki;
 use crate::proto::command::Revision;
 use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations};
 use crate::raft::NodeId;
-use crate::server::setup::{generate_data_id, load_credentials, own_member};
+use crate::server::settings::setup::{generate_data_id, load_credentials, own_member};
 use crate::server::{Error, Settings};
 use crate::store::Rebase;
 use crate::store::snapshot::Preview;

@@ -22,7 +22,7 @@ use crate::proto::peer::PeerHello;
 use crate::proto::{self, Malformed};
 use crate::quic::{self, EtcdPeers, FrameReader};
 use crate::raft::{Contact, Message, PeerMessage, PeerState};
-use crate::server::membership::{RemotePeer, check_contact};
+use crate::server::admission::{RemotePeer, check_contact};
 use crate::server::{Error, Service};
 use crate::wal::Batch;
 use crate::{task, text};

@@ -26,7 +26,7 @@ use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{LeasePromise, PeerHello};
 use crate::quic::{self, EtcdPeers, FrameWriter, PortKind, Purpose};
 use crate::raft::{DataId, NodeId};
-use crate::server::clients::pulse::Pulse;
+use crate::server::service::pulse::Pulse;
 use crate::server::{Member, Phase, Service};
 use crate::{proto, server, task, text};
 

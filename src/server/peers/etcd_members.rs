@@ -14,8 +14,8 @@ use crate::proto::frame::FrameKind;
 use crate::proto::peer::{StartRequest, StartResponse};
 use crate::quic::{EtcdPeers, Purpose};
 use crate::raft::Contact;
+use crate::server::admission::RemotePeer;
 use crate::server::limits::gate::{Admitted, ConnectionPermit};
-use crate::server::membership::RemotePeer;
 use crate::server::{Service, check_member_name, retry_until};
 use crate::{proto, task, text};
 

@@ -23,7 +23,7 @@ use crate::proto::peer::{
 };
 use crate::proto::{self, Malformed};
 use crate::raft::{Index, Term};
-use crate::server::clients::snapshot_source::blocking;
+use crate::server::service::snapshot_source::blocking;
 use crate::server::{Service, SnapshotReader};
 use crate::store::{Export, snapshot};
 use crate::task;

@@ -29,7 +29,7 @@ use crate::proto::peer::{ForwardKind, ForwardedClient, split_forward};
 use crate::proto::{self, Malformed, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, PushError};
 use crate::raft::NodeId;
-use crate::server::clients::caller::Authentication;
+use crate::server::service::caller::Authentication;
 use crate::server::{Account, Caller, Encoder, RequestBatch, Service};
 
 /// Handles forwarded requests until the stream ends or `is_allowed` no longer authorizes the peer.

@@ -23,8 +23,8 @@ use crate::proto::peer::{
 use crate::proto::{self, Malformed};
 use crate::quic;
 use crate::raft::Index;
-use crate::server::clients::snapshot_source::blocking;
-use crate::server::membership::RemotePeer;
+use crate::server::admission::RemotePeer;
+use crate::server::service::snapshot_source::blocking;
 use crate::server::{self, Direction, Service};
 use crate::store::{self, snapshot};
 use crate::task;

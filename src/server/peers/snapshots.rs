@@ -24,7 +24,7 @@ use crate::proto::peer::{NO_SPACE, SnapshotDone, SnapshotHeader, SnapshotSkip, S
 use crate::proto::{self, Malformed};
 use crate::quic;
 use crate::raft::{Index, NodeId, Term};
-use crate::server::clients::snapshot_source;
+use crate::server::service::snapshot_source;
 use crate::server::{Direction, Service, SnapshotReader, SnapshotSource, Throttle, TransferState};
 use crate::store;
 use crate::task;

@@ -20,7 +20,7 @@ use crate::quic::{self, EtcdPeers, Purpose};
 use crate::raft::{Contact, NodeId};
 use crate::server::joined::Joined;
 use crate::server::members::joining::{self, known_membership};
-use crate::server::setup::{etcd_peers, load_credentials, own_member};
+use crate::server::settings::setup::{etcd_peers, load_credentials, own_member};
 use crate::server::{Error, JoinResponse, KnownMember, MemberFile, Settings};
 use crate::{proto, text};
 

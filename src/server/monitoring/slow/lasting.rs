@@ -20,7 +20,7 @@ use std::time::Duration;
 use crate::metrics::{BUCKETS, Metrics, WalMetrics, bound};
 use crate::node::Node;
 use crate::raft::{NodeId, RoleKind};
-use crate::server::setup::TICK;
+use crate::server::settings::setup::TICK;
 use crate::server::{SlowSyncs, Traffic};
 
 /// Detects and logs sustained causes of slow requests.

@@ -11,9 +11,6 @@ use crate::store::Error;
 use crate::store::image::files::{Dir, SequentialReader};
 use crate::store::image::sections::BLOCK_BYTES;
 
-/// The log target of earlier releases, kept so that existing log filters still match.
-const LOG_TARGET: &str = "quicraft::store::image::shared::stored";
-
 /// One of two independent sets of snapshot data files. Consecutive snapshots use different sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Set {
@@ -175,7 +172,6 @@ impl FileSource {
         match read(set.other()) {
             Ok(done) => {
                 tracing::warn!(
-                    target: LOG_TARGET,
                     %error,
                     "using the second copy of a snapshot file: check the disk"
                 );

@@ -1,11 +1,18 @@
 //! A node's startup settings, produced by `config` and read by the server.
+//!
+//! `memory` derives the limits from the memory budget, and `setup` converts the settings into the
+//! options of the lower layers.
+
+pub(super) mod etcd_url;
+pub(super) mod memory;
+pub(super) mod setup;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::etcd_url::EtcdUrl;
-use super::memory::MemoryBudget;
+use self::etcd_url::EtcdUrl;
+use self::memory::MemoryBudget;
 use crate::pki::Role;
 use crate::tls::TlsPolicy;
 pub use crate::tls::{ExternalFiles, PeerFiles};

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::service::{ClusterView, Service};
+use super::{ClusterView, Service};
 use crate::node::{RequestBody, Response};
 use crate::pki::{Identity, Role};
 use crate::proto::command::Op;
 use crate::proto::limits::URL_BYTES_MAX;
 use crate::proto::users::UsersOp;
-use crate::server::membership::check_contact;
+use crate::server::admission::check_contact;
 use crate::server::{EtcdUrl, Settings};
 
 /// The URLs that this node advertises.

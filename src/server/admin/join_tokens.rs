@@ -7,9 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
-use super::caller::{Caller, invalid};
 use super::certificates::revoked_before;
-use super::service::Service;
 use crate::enrollment::{EnrollResponse, Request, check_clock, name_for};
 use crate::pki::{
     CLOCK_SKEW_MAX, Identity, IdentityKind, JoinKind, Role, check_leaf_name, token_digest,
@@ -23,6 +21,8 @@ use crate::proto::users::{Invitation, Joiner, UsersOp, UsersRefusal};
 use crate::server::Action;
 use crate::server::activity::wall_clock_ms;
 use crate::server::audit::actions::grantee;
+use crate::server::service::Service;
+use crate::server::service::caller::{Caller, invalid};
 
 impl Service {
     /// Creates a join token for a client with this role, or for a node if there is no role. The
@@ -243,7 +243,7 @@ impl Service {
     }
 
     /// The internal identity that redeems join tokens, and writes this node's own records.
-    pub(super) fn registrar(&self) -> Caller {
+    pub(crate) fn registrar(&self) -> Caller {
         let credentials = self.credentials();
         self.caller(Identity::client(&credentials.identity().cluster, "tokens", Role::Admin))
     }

@@ -2,6 +2,12 @@
 //! whether this node is still a member.
 //!
 //! The event-loop driver writes this state, and connection tasks read it.
+//!
+//! `dial_back` verifies a joining node's addresses, and `path_probe` tests the network before the
+//! node has a certificate.
+
+pub(super) mod dial_back;
+pub(super) mod path_probe;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +16,6 @@ use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
 use tokio::sync::watch;
 
-use super::error::Error;
 use crate::lock::Mutex;
 use crate::node::{Admission, PeerRejection};
 use crate::pki::{self, IdentityKind};
@@ -20,6 +25,7 @@ use crate::proto::limits::CONTACT_BYTES_MAX;
 use crate::proto::peer::PeerHello;
 use crate::proto::users::Revocations;
 use crate::raft::{DataId, NodeId, PeerState, Term};
+use crate::server::error::Error;
 use crate::{proto, text};
 
 /// The cluster's members and leader, as seen by connection tasks.

@@ -7,9 +7,6 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
-use super::caller::{Authentication, Caller, invalid};
-use super::retry::retry_until;
-use super::service::Service;
 use crate::auth::{Access, Verb};
 use crate::node::{RequestBody, Response};
 use crate::pki::{IdentityKind, check_name};
@@ -19,7 +16,10 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
 use crate::proto::users::{CertificateOwner, Revocation, UsersOp, revocation_of};
-use crate::server::tokens::{Holder, TTL};
+use crate::server::credentials::ui_tokens::{Holder, TTL};
+use crate::server::service::Service;
+use crate::server::service::caller::{Authentication, Caller, invalid};
+use crate::server::service::retry::retry_until;
 use crate::store::Users;
 use crate::store::snapshot::Label;
 use crate::task;
@@ -73,7 +73,7 @@ impl Service {
 
     /// When this node is due to renew its certificate (Unix milliseconds), if it does so itself.
     pub fn certificate_renewal_ms(&self) -> Option<u64> {
-        crate::server::certificates::renewal_ms(&self.credentials())
+        crate::server::credentials::certificates::renewal_ms(&self.credentials())
     }
 
     /// The label for a backup that is taken now, with the cluster name from the certificate.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aws_lc_rs::rand;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::service::{Service, encode};
+use super::{Service, encode};
 use crate::proto::command::{Command, Op, Outcome};
 use crate::proto::level;
 use crate::proto::users::UsersOp;
@@ -23,7 +23,7 @@ pub(crate) async fn run(service: Arc<Service>) {
 
 impl Service {
     /// Writes the records that are due. After a failure they stay due.
-    pub(super) async fn replicate_certificates(&self) {
+    pub(crate) async fn replicate_certificates(&self) {
         let Some(table) = self.users().map(|users| Arc::clone(&users.certificates)) else { return };
         let (seen, now_ms) = (&self.enrollment.seen, wall_clock_ms());
         seen.refresh(&table, now_ms);

@@ -7,14 +7,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
-use super::joined::{Joined, KnownMember};
-use super::{Error, Member, MemberFile, Settings};
 use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
 use crate::pki::{self, Authority, Credentials, IssueParams};
 use crate::proto::level::Levels;
 use crate::quic::EtcdPeers;
 use crate::raft::{Config, Contact, DataId, NodeId, TICK_MS};
+use crate::server::joined::{Joined, KnownMember};
+use crate::server::{Error, Member, MemberFile, Settings};
 use crate::tls::PeerTls;
 use crate::{store, wal};
 
@@ -22,7 +22,7 @@ use crate::{store, wal};
 ///
 /// # Errors
 /// [`Error::NotAMember`].
-pub(super) fn own_member(settings: &Settings) -> Result<&Member, Error> {
+pub(crate) fn own_member(settings: &Settings) -> Result<&Member, Error> {
     let own = settings.members.iter().find(|member| member.name == settings.name);
     own.ok_or_else(|| Error::NotAMember(settings.name.clone()))
 }
@@ -31,7 +31,7 @@ pub(super) fn own_member(settings: &Settings) -> Result<&Member, Error> {
 ///
 /// # Errors
 /// If the files are unusable or belong to another node.
-pub(super) fn load_credentials(settings: &Settings) -> Result<Credentials, Error> {
+pub(crate) fn load_credentials(settings: &Settings) -> Result<Credentials, Error> {
     if let Some(member) = &settings.etcd_member {
         let MemberFile { cluster, secret, .. } = MemberFile::load(&member.dir)?;
         let identity = pki::Identity::node(&cluster, &settings.name);
@@ -51,7 +51,7 @@ pub(super) fn load_credentials(settings: &Settings) -> Result<Credentials, Error
 ///
 /// # Errors
 /// [`Error::PeerFiles`].
-pub(super) fn etcd_peers(
+pub(crate) fn etcd_peers(
     settings: &Settings,
     credentials: &Credentials,
 ) -> Result<Option<EtcdPeers>, Error> {
@@ -75,7 +75,7 @@ pub fn renew_if_invalid(settings: &Settings) -> Result<(), Error> {
 
 /// Whether the node has the intermediate CA's key, and its certificate has expired or was issued
 /// while the clock was ahead. False if the CA itself is not valid at the current time.
-pub(super) fn needs_renewal(settings: &Settings) -> bool {
+pub(crate) fn needs_renewal(settings: &Settings) -> bool {
     let Settings { certs, name, .. } = settings;
     pki::has_signer(certs)
         && matches!(
@@ -89,7 +89,7 @@ pub(super) fn needs_renewal(settings: &Settings) -> bool {
 ///
 /// # Errors
 /// See [`Authority::renew`].
-pub(super) fn renew(settings: &Settings) -> Result<PathBuf, pki::Error> {
+pub(crate) fn renew(settings: &Settings) -> Result<PathBuf, pki::Error> {
     let terms = IssueParams::now(settings.certificate_life, true);
     Authority::load_signer(&settings.certs)?.renew_with(&settings.name, terms, false)
 }
@@ -98,7 +98,7 @@ pub(super) fn renew(settings: &Settings) -> Result<PathBuf, pki::Error> {
 ///
 /// # Errors
 /// [`Error::ReadOnly`].
-pub(super) fn check_writable(settings: &Settings) -> Result<(), Error> {
+pub(crate) fn check_writable(settings: &Settings) -> Result<(), Error> {
     let data = std::path::absolute(&settings.data).unwrap_or_else(|_| settings.data.clone());
     if disk::is_read_only(&data) { Err(Error::ReadOnly(data)) } else { Ok(()) }
 }
@@ -107,7 +107,7 @@ pub(super) fn check_writable(settings: &Settings) -> Result<(), Error> {
 ///
 /// # Errors
 /// If the member list lacks this node, or the data directory is read-only.
-pub(super) fn open_options(
+pub(crate) fn open_options(
     settings: &Settings,
     credentials: &Credentials,
 ) -> Result<OpenOptions, Error> {
@@ -220,14 +220,14 @@ fn contact(fields: [&String; 3]) -> (String, Contact) {
 ///
 /// # Errors
 /// If the system's random number generator fails.
-pub(super) fn generate_data_id() -> Result<DataId, Error> {
+pub(crate) fn generate_data_id() -> Result<DataId, Error> {
     let mut bytes = [0; 8];
     SystemRandom::new().fill(&mut bytes).map_err(|_| Error::NoRandomness)?;
     Ok(DataId(u64::from_le_bytes(bytes).max(1)))
 }
 
 /// The duration of one Raft tick.
-pub(super) const TICK: Duration = Duration::from_millis(TICK_MS);
+pub(crate) const TICK: Duration = Duration::from_millis(TICK_MS);
 
 /// A snapshot is taken at the latest when the WAL has grown by 1/32 of the disk size. The disk must
 /// hold up to 8 times that much WAL, plus two snapshots and a third being written.

@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::caller::Caller;
-use super::service::Service;
 use crate::pki::Role;
 use crate::proto::certificate_use::{
     CertificateRecord, CertificateState, EXPIRING_CLIENTS_MAX, ExpiringClient,
@@ -20,6 +18,8 @@ use crate::proto::client::Refusal;
 use crate::proto::level;
 use crate::proto::users::{CertificateOwner, Permission, Revocations, revocation_of};
 use crate::server::activity::wall_clock_ms;
+use crate::server::service::Service;
+use crate::server::service::caller::Caller;
 use crate::store::{CertificateTable, Users};
 
 impl Service {

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::retry::retry_until;
-use super::service::Service;
 use crate::enrollment::{JoinPlan, Listeners, NodeRequest, NodeResponse, Step, check_clock};
 use crate::pki::{IdentityKind, token_digest};
 use crate::proto::client::{Manage, MemberInfo, Refusal};
 use crate::proto::users::Invitation;
 use crate::raft::NodeId;
-use crate::server::membership::check_contact;
+use crate::server::admission::check_contact;
+use crate::server::service::Service;
+use crate::server::service::retry::retry_until;
 use crate::server::{EtcdTls, EtcdUrl, Settings};
 use crate::tls::{ExternalFiles, TlsPolicy};
 

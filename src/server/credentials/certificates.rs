@@ -11,17 +11,17 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::setup::{load_credentials, renew};
-use super::{Action, Auditor, Error, Settings};
 use crate::pki::{Certificate, Credentials, Stamp, has_signer};
 use crate::proto::audit::AuditQuota;
 use crate::proto::client::CertificateStatus;
 use crate::proto::users::Revocations;
 use crate::quic::{self, Keyring, PortKind};
+use crate::server::settings::setup::{load_credentials, renew};
+use crate::server::{Action, Auditor, Error, Settings};
 use crate::task::{self, Boxed};
 
 /// Watches the certificate files for changes. `seen` is their state when `keyring` was loaded.
-pub(super) fn watch(
+pub(crate) fn watch(
     settings: &Settings,
     keyring: Keyring,
     seen: Stamp,
@@ -181,7 +181,7 @@ fn warn(credentials: &Credentials) {
 }
 
 /// Certificate expiry information for the `status` response.
-pub(super) fn status(credentials: &Credentials) -> Vec<CertificateStatus> {
+pub(crate) fn status(credentials: &Credentials) -> Vec<CertificateStatus> {
     let each = certificates(credentials).map(|(name, certificate)| {
         let since_1970 = certificate.not_after.duration_since(SystemTime::UNIX_EPOCH);
         CertificateStatus {
@@ -194,7 +194,7 @@ pub(super) fn status(credentials: &Credentials) -> Vec<CertificateStatus> {
 }
 
 /// When the node is due to renew its certificate (Unix milliseconds), if it does so automatically.
-pub(super) fn renewal_ms(credentials: &Credentials) -> Option<u64> {
+pub(crate) fn renewal_ms(credentials: &Credentials) -> Option<u64> {
     let certificate = Some(credentials.certificate()).filter(|it| it.is_auto_renewed())?;
     let since_1970 = certificate.renewal_at().duration_since(SystemTime::UNIX_EPOCH).ok()?;
     u64::try_from(since_1970.as_millis()).ok()
@@ -220,7 +220,7 @@ fn days_left(moment: SystemTime) -> i64 {
 ///
 /// # Errors
 /// See [`load_credentials`].
-pub(super) fn load(settings: &Settings) -> Result<(Keyring, Stamp), Error> {
+pub(crate) fn load(settings: &Settings) -> Result<(Keyring, Stamp), Error> {
     let seen = Stamp::of(&settings.certs, &settings.name);
     Ok((Keyring::new(load_credentials(settings)?), seen))
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::quic;
 use crate::server::Error;
-use crate::server::setup::generate_data_id;
+use crate::server::settings::setup::generate_data_id;
 
 /// A UDP socket that sends and receives probes.
 pub struct PathProbe {

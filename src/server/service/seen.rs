@@ -106,7 +106,7 @@ impl SeenCertificates {
 
     /// Records that this node has issued the first certificate of a PEM chain, as the successor of
     /// `renewed` if that is given.
-    pub(super) fn issued(&self, pem: &str, renewed: Option<&Certificate>) {
+    pub(crate) fn issued(&self, pem: &str, renewed: Option<&Certificate>) {
         let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
         let new = der.and_then(|der| record_of(&Certificate::parse(&der).ok()?));
         let renewed_ms = Some(wall_clock_ms());
@@ -115,7 +115,7 @@ impl SeenCertificates {
     }
 
     /// The records of this node, which may be ahead of the replicated table.
-    pub(super) fn records(
+    pub(crate) fn records(
         &self,
         filter: impl Fn(&CertificateRecord) -> bool,
     ) -> Vec<CertificateRecord> {

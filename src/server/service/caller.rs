@@ -98,7 +98,7 @@ impl Caller {
     }
 
     /// Limits the caller to the accesses of the `readonly` role.
-    pub(super) fn read_only(self) -> Caller {
+    pub(crate) fn read_only(self) -> Caller {
         Caller { principal: auth::Principal::READ_ONLY, ..self }
     }
 
@@ -198,7 +198,7 @@ impl Caller {
     }
 }
 
-pub(super) fn invalid(reason: impl Into<String>) -> Refusal {
+pub(crate) fn invalid(reason: impl Into<String>) -> Refusal {
     Refusal::Invalid { reason: reason.into() }
 }
 

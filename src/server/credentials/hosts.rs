@@ -5,16 +5,16 @@
 
 use std::net::IpAddr;
 
-use super::Settings;
-use super::setup::own_member;
 use crate::pki::{Authority, Credentials, IssueParams, has_signer, node_dns_name};
 use crate::proto::address::{check_address, host_of};
 use crate::raft::Contact;
+use crate::server::Settings;
+use crate::server::settings::setup::own_member;
 
 /// Reissues the node's certificate if it lacks one of the node's hosts, and returns whether it did.
 /// `former` has the node's addresses according to the Raft log. A failure is only logged, because
 /// the node can run with its current certificate.
-pub(super) fn follow(settings: &Settings, current: &Credentials, former: Option<&Contact>) -> bool {
+pub(crate) fn follow(settings: &Settings, current: &Credentials, former: Option<&Contact>) -> bool {
     let Settings { certs, name, certificate_life, .. } = settings;
     let listed = &current.certificate().hosts;
     if settings.etcd_member.is_some() {

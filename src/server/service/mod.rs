@@ -7,6 +7,25 @@
 //! event loop.
 //!
 //! A request reaches the node only if its caller is authorized.
+//!
+//! `caller` identifies the sender and authorizes its requests, `confinement` caches its key ranges,
+//! and `inbox` queues the requests for the next turn. `session_pool` serves clients whose protocol
+//! has no sessions, and `watches` has the state that watches share. `seen` records the use of
+//! certificates, and `seen_writer` replicates the records. `retry` retries a request while the
+//! cluster has no leader.
+
+pub(super) mod audit;
+pub(super) mod caller;
+pub(super) mod confinement;
+pub(super) mod inbox;
+pub(super) mod pulse;
+pub(super) mod retry;
+pub(super) mod seen;
+pub(super) mod seen_writer;
+pub(super) mod session_pool;
+pub(super) mod snapshot_source;
+pub(super) mod urls;
+pub(super) mod watches;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
@@ -15,15 +34,15 @@ use bytes::Bytes;
 use tokio::task::yield_now;
 use tokio::time::{Instant, timeout_at};
 
-use super::caller::{Authentication, Caller, Encoder, RequestBatch, invalid};
-use super::confinement::AccessRules;
-use super::inbox::Inbox;
-use super::pulse::Pulse;
-use super::retry::{Backoff, is_transient, retry_until};
-use super::seen::SeenCertificates;
-use super::session_pool::{SequenceGuard, SessionPool};
-use super::snapshot_source::SnapshotSource;
-use super::watches::{ActiveWatch, Watches};
+use self::caller::{Authentication, Caller, Encoder, RequestBatch, invalid};
+use self::confinement::AccessRules;
+use self::inbox::Inbox;
+use self::pulse::Pulse;
+use self::retry::{Backoff, is_transient, retry_until};
+use self::seen::SeenCertificates;
+use self::session_pool::{SequenceGuard, SessionPool};
+use self::snapshot_source::SnapshotSource;
+use self::watches::{ActiveWatch, Watches};
 use crate::auth::{Access, Verb};
 use crate::disk::{Disk, OsDisk, Space};
 use crate::enrollment::{Issuer, Listeners};
@@ -43,12 +62,13 @@ use crate::proto::range::End;
 use crate::proto::txn::range_is_valid;
 use crate::quic::Keyring;
 use crate::raft::{Index, NodeId};
+use crate::server::credentials::certificates;
 use crate::server::limits::Limits;
 use crate::server::limits::budget::WatchPermit;
 use crate::server::limits::pace::Permit;
 use crate::server::monitoring::Monitoring;
 use crate::server::usage::clients::OpenWatch;
-use crate::server::{Activity, Auditor, DialBack, HttpPort, Membership, Tokens, certificates};
+use crate::server::{Activity, Auditor, DialBack, HttpPort, Membership, Tokens};
 use crate::store::Users;
 use crate::wal::Batch;
 use crate::watch::{Notifier, WatchSpec, Watcher};

@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::caller::{Caller, invalid};
-use super::service::Service;
 use crate::pki::check_name;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
@@ -16,6 +14,8 @@ use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::range::End;
 use crate::proto::users::access::{AccessChange, ClientChange};
 use crate::proto::users::{Permission, ROOT, UsersOp};
+use crate::server::service::Service;
+use crate::server::service::caller::{Caller, invalid};
 use crate::store::Users;
 
 impl Service {

@@ -8,8 +8,8 @@ use aws_lc_rs::rand;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::Service;
 use super::caller::{Caller, Encoder, RequestBatch};
-use super::service::Service;
 use crate::auth::{Access, Verb};
 use crate::enrollment::Request;
 use crate::node::{RequestBody, Responder, Response};

@@ -25,7 +25,7 @@ use crate::proto::closing::Closing;
 use crate::proto::inspect::{CLIENT_ADDRESS, Finding, PEER_ADDRESS};
 use crate::quic::{self, PortKind};
 use crate::server::limits::ports::Ports;
-use crate::server::setup::{generate_data_id, load_credentials};
+use crate::server::settings::setup::{generate_data_id, load_credentials};
 use crate::server::{Error, Gate, Gates, Member, Settings};
 use crate::task;
 

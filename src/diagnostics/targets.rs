@@ -1,0 +1,28 @@
+//! The log targets of modules that have moved since a release.
+//!
+//! Log filters and the `target` field of JSON logs keep the released name. The client library runs
+//! under its user's subscriber, so its modules set their released target themselves.
+
+/// The target that the messages of a module are reported with.
+pub fn released_target(module: &str) -> &str {
+    MOVED.iter().find(|(current, _)| *current == module).map_or(module, |(_, released)| released)
+}
+
+/// The moved modules whose released target starts with `prefix`.
+pub(super) fn moved_from(prefix: &str) -> impl Iterator<Item = &'static str> {
+    MOVED.iter().filter(move |(_, released)| released.starts_with(prefix)).map(|(it, _)| *it)
+}
+
+/// Each module's current path, and its released target.
+const MOVED: &[(&str, &str)] = &[
+    ("quicraft::cli::host::first_start", "quicraft::cli::machine::first_start"),
+    ("quicraft::cli::host::join", "quicraft::cli::machine::join"),
+    ("quicraft::cli::host::node", "quicraft::cli::machine::node"),
+    ("quicraft::cli::host::stop", "quicraft::cli::machine::stop"),
+    ("quicraft::server::credentials::certificates", "quicraft::server::certificates"),
+    ("quicraft::server::credentials::hosts", "quicraft::server::certificate_hosts"),
+    ("quicraft::server::health::evaluation", "quicraft::server::health::judgement"),
+    ("quicraft::server::service::urls", "quicraft::server::clients::urls"),
+    ("quicraft::server::settings::setup", "quicraft::server::setup"),
+    ("quicraft::store::image::shared::file", "quicraft::store::image::shared::stored"),
+];

@@ -1,0 +1,12 @@
+//! The administrative operations of the [`Service`](super::Service).
+//!
+//! `certificates` and `join_tokens` issue credentials, and `node_joins` checks a node before its
+//! token is used up. `grants` changes a client's key ranges, `client_list` reports the clients, and
+//! `du` measures the data.
+
+pub(super) mod certificates;
+mod client_list;
+mod du;
+mod grants;
+mod join_tokens;
+pub(super) mod node_joins;
