@@ -4,7 +4,7 @@ use super::{Access, Verb};
 use crate::proto::backup::BackupRequest;
 use crate::proto::certificates::{AuthorityStep, CertificateRequest};
 use crate::proto::command::{Command, Op};
-use crate::proto::inspect::Inspect;
+use crate::proto::inspect::AdminRequest;
 use crate::proto::lease::LeaseRequest;
 use crate::proto::txn::{NewLease, Select, Step, Txn};
 
@@ -73,26 +73,26 @@ pub fn of_lease(request: &LeaseRequest) -> Access<'static> {
     })
 }
 
-/// Returns the access that an `Inspect` request requires.
-pub fn of_inspect(request: &Inspect) -> Access<'static> {
+/// Returns the access that an `AdminRequest` request requires.
+pub fn of_inspect(request: &AdminRequest) -> Access<'static> {
     Access::all(match request {
-        Inspect::Health
-        | Inspect::Pass
-        | Inspect::Backup(BackupRequest::Identity)
-        | Inspect::Certificates(
+        AdminRequest::Health
+        | AdminRequest::Pass
+        | AdminRequest::Backup(BackupRequest::Identity)
+        | AdminRequest::Certificates(
             CertificateRequest::Renew { .. } | CertificateRequest::Authority(AuthorityStep::Status),
         ) => Verb::Status,
-        Inspect::Metrics | Inspect::Facts | Inspect::Migration => Verb::Monitor,
-        Inspect::LogLevel { .. }
-        | Inspect::Report
-        | Inspect::Audit(_)
-        | Inspect::Invite { .. }
-        | Inspect::Backup(_)
-        | Inspect::Certificates(_) => Verb::Manage,
-        Inspect::DialBack { .. } => Verb::Join,
-        Inspect::Top(_) => Verb::Monitor,
+        AdminRequest::Metrics | AdminRequest::Facts | AdminRequest::Migration => Verb::Monitor,
+        AdminRequest::LogLevel { .. }
+        | AdminRequest::Report
+        | AdminRequest::Audit(_)
+        | AdminRequest::Invite { .. }
+        | AdminRequest::Backup(_)
+        | AdminRequest::Certificates(_) => Verb::Manage,
+        AdminRequest::DialBack { .. } => Verb::Join,
+        AdminRequest::Top(_) => Verb::Monitor,
         // `Service::du` also authorizes a read of the prefix.
-        Inspect::Du(_) => Verb::Status,
+        AdminRequest::Du(_) => Verb::Status,
     })
 }
 

@@ -10,7 +10,7 @@ use super::options::Phase;
 use super::replay::{RecoveryOptions, RecoveryTarget, Replay};
 use super::target::Target;
 use crate::proto::command::{Command, Op, Revision, decode_entry};
-use crate::proto::users::{CertificateOwner, Revocation, UsersOp};
+use crate::proto::users::{CertificateOwner, MetadataOp, Revocation};
 use crate::raft::{EntryKind, Index};
 use crate::store::Store;
 use crate::store::snapshot::SnapshotMeta;
@@ -268,7 +268,9 @@ fn revocation_in(body: &[u8]) -> Option<(CertificateOwner, Revocation)> {
         return None;
     };
     match op {
-        Op::Users(UsersOp::RevokeCertificates { owner, revocation }) => Some((owner, revocation)),
+        Op::Users(MetadataOp::RevokeCertificates { owner, revocation }) => {
+            Some((owner, revocation))
+        }
         _ => None,
     }
 }

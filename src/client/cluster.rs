@@ -21,7 +21,7 @@ use crate::client::{Client, Error, LogLevel, Status, unexpected};
 use crate::proto::client::{Manage, MemberInfo};
 use crate::proto::frame::FrameKind;
 use crate::proto::handshake::Hello;
-use crate::proto::inspect::{Finding, Inspect, Pass};
+use crate::proto::inspect::{AdminRequest, Finding, Pass};
 use crate::task::Boxed;
 
 #[cfg(feature = "server")]
@@ -169,7 +169,7 @@ impl Client {
     ) -> Result<(), Error> {
         let target = target.map(str::to_owned);
         let for_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let request = Inspect::LogLevel { target, level, for_ms };
+        let request = AdminRequest::LogLevel { target, level, for_ms };
         let is_done =
             |response| matches!(response, Response::Managed(id) if id == node_id).then_some(());
         self.inspect(node_id, &request, "a log level change", is_done).await
@@ -183,7 +183,7 @@ impl Client {
     pub async fn report(&self, node_id: u64) -> Result<Vec<(String, Bytes)>, Error> {
         let files =
             |response| if let Response::Report(files) = response { Some(files) } else { None };
-        self.inspect(node_id, &Inspect::Report, "a diagnostics request", files).await
+        self.inspect(node_id, &AdminRequest::Report, "a diagnostics request", files).await
     }
 
     /// Fetches a node's current metrics in the Prometheus text format.
@@ -191,13 +191,14 @@ impl Client {
     /// # Errors
     /// As [`Client::status`].
     pub async fn metrics(&self, node_id: u64) -> Result<Bytes, Error> {
-        self.inspect(node_id, &Inspect::Metrics, "a metrics request", Response::only_file).await
+        self.inspect(node_id, &AdminRequest::Metrics, "a metrics request", Response::only_file)
+            .await
     }
 
     async fn inspect<T>(
         &self,
         node_id: u64,
-        request: &Inspect,
+        request: &AdminRequest,
         what: &str,
         take: impl FnOnce(Response) -> Option<T>,
     ) -> Result<T, Error> {
@@ -293,11 +294,12 @@ impl Client {
             let routes = Arc::clone(&self.inner.routes);
             let limit = self.timeout;
             pending.spawn(async move {
-                let checks = match inspect_once(&routes, &address, &Inspect::Health, limit).await {
-                    Ok((_, Response::Health(checks))) => Ok(checks),
-                    Ok((node_id, _)) => Err(unexpected(node_id, "a health request")),
-                    Err(error) => Err(error),
-                };
+                let checks =
+                    match inspect_once(&routes, &address, &AdminRequest::Health, limit).await {
+                        Ok((_, Response::Health(checks))) => Ok(checks),
+                        Ok((node_id, _)) => Err(unexpected(node_id, "a health request")),
+                        Err(error) => Err(error),
+                    };
                 (index, EndpointHealth { address, checks })
             });
         }
@@ -312,7 +314,7 @@ impl Client {
     /// [`Error::Unreachable`] if the node does not respond; other errors if its version is too old.
     pub async fn facts(&self, endpoint: &str) -> Result<Bytes, Error> {
         let pending =
-            inspect_once(&self.inner.routes, endpoint, &Inspect::Facts, self.timeout).await;
+            inspect_once(&self.inner.routes, endpoint, &AdminRequest::Facts, self.timeout).await;
         let (node_id, response) = pending?;
         response.only_file().ok_or_else(|| unexpected(node_id, "a node state request"))
     }
@@ -322,7 +324,7 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] if the node has no HTTP port, [`Error::Unreachable`] if none responds.
     pub async fn ui_token(&self) -> Result<UiToken, Error> {
-        let (pass, endpoint) = self.request_token(&Inspect::Pass).await?;
+        let (pass, endpoint) = self.request_token(&AdminRequest::Pass).await?;
         let (host, is_remote) = browser_host(&pass.address, &endpoint);
         let scheme = if pass.is_tls { "https" } else { "http" };
         let url = format!("{scheme}://{host}");
@@ -331,7 +333,7 @@ impl Client {
     }
 
     /// Requests a token from each endpoint in turn. Also returns the endpoint that issued it.
-    async fn request_token(&self, request: &Inspect) -> Result<(Pass, String), Error> {
+    async fn request_token(&self, request: &AdminRequest) -> Result<(Pass, String), Error> {
         let mut last = Error::Unreachable { tried: Vec::new() };
         for address in self.inner.routes.endpoints() {
             match inspect_once(&self.inner.routes, &address, request, self.timeout).await {
@@ -362,7 +364,7 @@ async fn survey_member(
         return Ok((status, None));
     }
     // The report is optional: a hung disk may delay it, and older versions do not support it.
-    let facts = send_once(&link, FrameKind::Inspect, &Inspect::Facts, INSPECT);
+    let facts = send_once(&link, FrameKind::Inspect, &AdminRequest::Facts, INSPECT);
     let facts = timeout(FACTS_TIMEOUT, facts).await.ok().and_then(Result::ok);
     Ok((status, facts.and_then(Response::only_file)))
 }
@@ -374,11 +376,11 @@ async fn status_once(link: &Link, member: &MemberInfo) -> Result<Status, Error> 
     }
 }
 
-/// Sends one `Inspect` request to the node at `address`, without retries.
+/// Sends one `AdminRequest` request to the node at `address`, without retries.
 async fn inspect_once(
     routes: &Arc<Routes>,
     address: &str,
-    request: &Inspect,
+    request: &AdminRequest,
     limit: Duration,
 ) -> Result<(u64, Response), Error> {
     let pending = async {
@@ -421,7 +423,7 @@ impl Client {
     /// As [`Client::manage`].
     pub(crate) async fn revoke(&self, owner: CertificateOwner) -> Result<(), Error> {
         let done = |response| matches!(response, Response::Managed(_)).then_some(());
-        let request = Inspect::Certificates(CertificateRequest::Revoke { owner });
+        let request = AdminRequest::Certificates(CertificateRequest::Revoke { owner });
         let what = "a revocation";
         self.request(FrameKind::Inspect, Target::Leader, &request, what, done).await
     }
@@ -431,7 +433,7 @@ impl Client {
     /// # Errors
     /// As [`Client::manage`].
     pub(crate) async fn join_tokens(&self) -> Result<Vec<TokenInfo>, Error> {
-        let request = Inspect::Certificates(CertificateRequest::ListTokens);
+        let request = AdminRequest::Certificates(CertificateRequest::ListTokens);
         self.request(FrameKind::Inspect, Target::Leader, &request, "a token list", json_file).await
     }
 
@@ -440,7 +442,7 @@ impl Client {
     /// # Errors
     /// As [`Client::manage`].
     pub(crate) async fn audit(&self, query: AuditQuery) -> Result<AuditPage, Error> {
-        let request = Inspect::Audit(query);
+        let request = AdminRequest::Audit(query);
         self.request(FrameKind::Inspect, Target::Leader, &request, "an audit query", json_file)
             .await
     }
@@ -453,7 +455,7 @@ impl Client {
         &self,
         request: CertificateRequest,
     ) -> Result<T, Error> {
-        let request = Inspect::Certificates(request);
+        let request = AdminRequest::Certificates(request);
         self.request(FrameKind::Inspect, Target::Leader, &request, INSPECT, json_file).await
     }
 
@@ -463,7 +465,7 @@ impl Client {
     /// As [`Client::manage`].
     pub(crate) async fn revoke_token(&self, id: String) -> Result<(), Error> {
         let done = |response| matches!(response, Response::Managed(_)).then_some(());
-        let request = Inspect::Certificates(CertificateRequest::RevokeToken { id });
+        let request = AdminRequest::Certificates(CertificateRequest::RevokeToken { id });
         self.request(FrameKind::Inspect, Target::Leader, &request, "a revocation", done).await
     }
 
@@ -479,7 +481,7 @@ impl Client {
         for (index, member) in members.iter().enumerate() {
             let client = self.clone();
             let id = member.id;
-            let request = Inspect::Certificates(request.clone());
+            let request = AdminRequest::Certificates(request.clone());
             pending.spawn(async move {
                 let response = timeout(limit, client.inspect(id, &request, INSPECT, json_file));
                 let timed_out = Error::Timeout { may_have_happened: false, last: None };
@@ -501,7 +503,7 @@ impl Client {
         request: BackupRequest,
     ) -> Result<T, Error> {
         let to = member.map_or(Target::Leader, Target::Node);
-        let request = Inspect::Backup(request);
+        let request = AdminRequest::Backup(request);
         self.request(FrameKind::Inspect, to, &request, "a backup request", json_file).await
     }
 
@@ -513,7 +515,7 @@ impl Client {
         let interval = Duration::from_millis(request.interval_ms.into());
         // The node also waits for members that do not respond.
         let client = self.with_timeout(self.timeout + interval + MEMBER_TIMEOUT);
-        let request = Inspect::Top(request);
+        let request = AdminRequest::Top(request);
         client.request(FrameKind::Inspect, Target::Any, &request, "a top request", json_file).await
     }
 
@@ -522,7 +524,7 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub(crate) async fn du(&self, grouping: Grouping) -> Result<Du, Error> {
-        let request = Inspect::Du(grouping);
+        let request = AdminRequest::Du(grouping);
         self.request(FrameKind::Inspect, Target::Any, &request, "a du request", json_file).await
     }
 
@@ -531,7 +533,7 @@ impl Client {
     /// # Errors
     /// As [`Client::status`].
     pub(crate) async fn new_certificate(&self, public_key: Vec<u8>) -> Result<[Bytes; 2], Error> {
-        let request = Inspect::Certificates(CertificateRequest::Renew { public_key });
+        let request = AdminRequest::Certificates(CertificateRequest::Renew { public_key });
         let what = "a certificate renewal request";
         let files = |response| match response {
             Response::Report(files) => {
@@ -543,12 +545,12 @@ impl Client {
         self.request(FrameKind::Inspect, Target::Leader, &request, what, files).await
     }
 
-    /// Has the leader dial the joining node; see [`Inspect::DialBack`]. Returns a finding for each
-    /// of the node's addresses.
+    /// Has the leader dial the joining node; see [`AdminRequest::DialBack`]. Returns a finding for
+    /// each of the node's addresses.
     ///
     /// # Errors
     /// As [`Client::current_members`]; [`Error::Invalid`] if the leader runs an older version.
-    pub(crate) async fn dial_back(&self, request: &Inspect) -> Result<Vec<Finding>, Error> {
+    pub(crate) async fn dial_back(&self, request: &AdminRequest) -> Result<Vec<Finding>, Error> {
         // Ensures that the leader is known and connected, through an endpoint if necessary.
         self.current_members().await?;
         let what = "a dial-back request";
@@ -564,7 +566,7 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] if the node cannot issue certificates, [`Error::Unreachable`] if no node
     /// responds.
-    pub(crate) async fn invite(&self, request: &Inspect) -> Result<Pass, Error> {
+    pub(crate) async fn invite(&self, request: &AdminRequest) -> Result<Pass, Error> {
         Ok(self.request_token(request).await?.0)
     }
 
@@ -591,7 +593,8 @@ impl Client {
     /// As [`Client::get`].
     pub(crate) async fn migration(&self) -> Result<Option<MigrationStatus>, Error> {
         let what = "a migration status request";
-        self.request(FrameKind::Inspect, Target::Leader, &Inspect::Migration, what, json_file).await
+        self.request(FrameKind::Inspect, Target::Leader, &AdminRequest::Migration, what, json_file)
+            .await
     }
 
     /// Applies a step of a migration. The inner error is the store's reason for rejecting it.

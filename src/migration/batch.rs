@@ -4,7 +4,7 @@ use crate::proto::limits::{
     KEY_BYTES_MAX, MIGRATION_BATCH_BYTES_MAX, VALUE_BYTES_CEILING, key_is_valid,
 };
 use crate::proto::migration::Record;
-use crate::store::Users;
+use crate::store::ClusterMetadata;
 use crate::{proto, text};
 
 /// Encoded records that take the target from one revision to the same or a later one.
@@ -74,7 +74,7 @@ impl Batch {
     }
 
     /// Adds a record that replaces the target's users and roles.
-    pub fn replace_users(&mut self, users: &Users) {
+    pub fn replace_users(&mut self, users: &ClusterMetadata) {
         let mut encoded = Vec::new();
         proto::encode(users, &mut encoded);
         self.push(&Record::Users(&encoded));

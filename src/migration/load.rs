@@ -18,7 +18,7 @@ use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::raft::{INDEX_MAX, Term};
 use crate::store::snapshot::{Dir, Label, SnapshotInfo, SnapshotMeta};
-use crate::store::{self, Import, Options, Pace, Store, Users};
+use crate::store::{self, ClusterMetadata, Import, Options, Pace, Store};
 
 /// A summary of the content of an etcd snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -134,7 +134,10 @@ fn leases(database: &Database<'_>, import: &mut Import) -> Result<u64, Error> {
 }
 
 /// Reads what a Quicraft cluster adds to its backups: the label, and its revocations into `users`.
-fn backup_details(database: &Database<'_>, users: &mut Users) -> Result<Option<Label>, Error> {
+fn backup_details(
+    database: &Database<'_>,
+    users: &mut ClusterMetadata,
+) -> Result<Option<Label>, Error> {
     // etcd preserves the bucket, which is outdated once etcd has recorded members in the database.
     if count(database, "members")? > 0 {
         return Ok(None);

@@ -19,13 +19,13 @@ use crate::proto::limits::LEASE_TTL_S_MIN;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::Permission;
 use crate::store::snapshot::Label;
-use crate::store::{Range, Reader, Users, Versioned};
+use crate::store::{ClusterMetadata, Range, Reader, Versioned};
 
 /// A store at one revision, with its readable history, ready to be exported as an etcd snapshot.
 pub struct Snapshot {
     history: History,
     leases: Vec<LeaseInfo>,
-    users: Arc<Users>,
+    users: Arc<ClusterMetadata>,
     label: Option<Label>,
     layout: Layout,
 }
@@ -41,7 +41,7 @@ impl Snapshot {
         reader: Reader,
         at: Revision,
         leases: Vec<LeaseInfo>,
-        users: Arc<Users>,
+        users: Arc<ClusterMetadata>,
     ) -> Snapshot {
         Snapshot::with_label(reader, at, leases, users, None)
     }
@@ -51,7 +51,7 @@ impl Snapshot {
         reader: Reader,
         at: Revision,
         mut leases: Vec<LeaseInfo>,
-        users: Arc<Users>,
+        users: Arc<ClusterMetadata>,
         label: Option<Label>,
     ) -> Snapshot {
         let newest = at.min(reader.latest());

@@ -19,7 +19,7 @@ use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::proto::limits::LEASE_TTL_S_MIN;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
-use crate::proto::users::{CertificateOwner, Permission, Revocation, Secret, UsersOp};
+use crate::proto::users::{CertificateOwner, MetadataOp, Permission, Revocation, Secret};
 use crate::raft::Index;
 use crate::store::snapshot::{Dir, Label};
 use crate::store::{Options, Range, Store};
@@ -160,11 +160,11 @@ fn users_and_roles_are_exported() {
     let role = "reader".to_owned();
     let permission = Permission { reads: true, writes: true, keys: KeyRange::ALL.into() };
     for op in [
-        UsersOp::AddUser { name: name.clone(), password: None },
-        UsersOp::AddUser { name: "bob".to_owned(), password: Some(Secret("hash".to_owned())) },
-        UsersOp::AddRole { name: role.clone() },
-        UsersOp::GrantPermission { role: role.clone(), permission },
-        UsersOp::GrantRole { user: name, role },
+        MetadataOp::AddUser { name: name.clone(), password: None },
+        MetadataOp::AddUser { name: "bob".to_owned(), password: Some(Secret("hash".to_owned())) },
+        MetadataOp::AddRole { name: role.clone() },
+        MetadataOp::GrantPermission { role: role.clone(), permission },
+        MetadataOp::GrantRole { user: name, role },
     ] {
         assert_eq!(apply(&mut store, Op::Users(op)), Outcome::Done);
     }
@@ -229,13 +229,13 @@ fn a_real_etcd_snapshot_is_fully_imported() {
 #[test]
 fn users_roles_and_authentication_survive_a_round_trip() {
     let mut store = Store::new(OPTIONS).unwrap();
-    let user = |name: &str, hash: Option<&str>| UsersOp::AddUser {
+    let user = |name: &str, hash: Option<&str>| MetadataOp::AddUser {
         name: name.to_owned(),
         password: hash.map(|hash| Secret(hash.to_owned())),
     };
     let grant =
-        |user: &str, role: &str| UsersOp::GrantRole { user: user.into(), role: role.into() };
-    let allow = |reads, writes, keys: KeyRange<'_>| UsersOp::GrantPermission {
+        |user: &str, role: &str| MetadataOp::GrantRole { user: user.into(), role: role.into() };
+    let allow = |reads, writes, keys: KeyRange<'_>| MetadataOp::GrantPermission {
         role: "app".to_owned(),
         permission: Permission { reads, writes, keys: keys.into() },
     };
@@ -244,14 +244,14 @@ fn users_roles_and_authentication_survive_a_round_trip() {
     for op in [
         user("root", Some("$2a$10$hash")),
         user("by-certificate", None),
-        UsersOp::AddRole { name: "app".to_owned() },
+        MetadataOp::AddRole { name: "app".to_owned() },
         allow(true, false, KeyRange::key(b"one")),
         allow(false, true, KeyRange::between(b"a", Some(b"b"))),
         allow(true, true, KeyRange::between(b"z", None)),
         grant("root", "root"),
         grant("by-certificate", "app"),
-        UsersOp::Enable,
-        UsersOp::RevokeCertificates { owner, revocation },
+        MetadataOp::Enable,
+        MetadataOp::RevokeCertificates { owner, revocation },
     ] {
         assert_eq!(apply(&mut store, Op::Users(op)), Outcome::Done);
     }

@@ -9,11 +9,11 @@ use super::records::{self, AUTH, ROLES, RolePermission, USERS};
 use crate::bolt::Database;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::{Keys, Permission, ROOT, Secret};
-use crate::store::{User, Users};
+use crate::store::{ClusterMetadata, User};
 
 /// Reads the users with their password hashes, the roles, and whether authentication is enabled.
-pub(super) fn users(database: &Database<'_>) -> Result<Users, Error> {
-    let mut all = Users::default();
+pub(super) fn users(database: &Database<'_>) -> Result<ClusterMetadata, Error> {
+    let mut all = ClusterMetadata::default();
     database.rows(ROLES.as_bytes(), |row| {
         let invalid = || Error::corrupt(row, "a role cannot be decoded");
         let role = records::Role::decode(row.value).map_err(|_| invalid())?;

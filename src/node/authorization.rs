@@ -25,9 +25,9 @@ use crate::proto::command::{Command, Level, Op, Principal, decode_entry};
 use crate::proto::lease::LeaseId;
 use crate::proto::level;
 use crate::proto::users::access::Scope;
-use crate::proto::users::{CertificateOwner, Login, UsersOp, revocation_of};
+use crate::proto::users::{CertificateOwner, Login, MetadataOp, revocation_of};
 use crate::raft::{EntryKind, Index, NodeId, RoleKind, Term};
-use crate::store::Users;
+use crate::store::ClusterMetadata;
 use crate::wal::Batch;
 
 /// The authenticated sender of a request.
@@ -114,40 +114,42 @@ impl Restriction {
             return None;
         };
         match op {
-            UsersOp::RevokeCertificates { owner, revocation } => {
+            MetadataOp::RevokeCertificates { owner, revocation } => {
                 let before_ms = revocation.before_ms;
                 Some(Restriction::Certificates { owner: owner.clone(), before_ms })
             }
-            UsersOp::Enable => Some(Restriction::Authentication),
+            MetadataOp::Enable => Some(Restriction::Authentication),
             // Granting a permission replaces any other on the same range.
-            UsersOp::DeleteUser { .. }
-            | UsersOp::ChangePassword { .. }
-            | UsersOp::RevokeRole { .. }
-            | UsersOp::DeleteRole { .. }
-            | UsersOp::GrantPermission { .. }
-            | UsersOp::RevokePermission { .. } => Some(Restriction::Permissions),
-            UsersOp::ChangeClient(change) => {
+            MetadataOp::DeleteUser { .. }
+            | MetadataOp::ChangePassword { .. }
+            | MetadataOp::RevokeRole { .. }
+            | MetadataOp::DeleteRole { .. }
+            | MetadataOp::GrantPermission { .. }
+            | MetadataOp::RevokePermission { .. } => Some(Restriction::Permissions),
+            MetadataOp::ChangeClient(change) => {
                 Some(Restriction::Confinement(change.names().cloned().collect()))
             }
             // A user's first range confines the certificate with its name.
-            UsersOp::GrantRole { user, .. } => Some(Restriction::Confinement(vec![user.clone()])),
-            UsersOp::Disable
-            | UsersOp::AddUser { .. }
-            | UsersOp::AddRole { .. }
-            | UsersOp::RecordCertificates { .. }
-            | UsersOp::SetAlarm { .. }
-            | UsersOp::AddToken { .. }
-            | UsersOp::SetUrl { .. }
-            | UsersOp::Audit(_)
-            | UsersOp::SetBackupSchedule(_)
-            | UsersOp::Invite { .. }
-            | UsersOp::InviteBy { .. }
-            | UsersOp::RevokeInvitation { .. }
-            | UsersOp::Admit { .. } => None,
+            MetadataOp::GrantRole { user, .. } => {
+                Some(Restriction::Confinement(vec![user.clone()]))
+            }
+            MetadataOp::Disable
+            | MetadataOp::AddUser { .. }
+            | MetadataOp::AddRole { .. }
+            | MetadataOp::RecordCertificates { .. }
+            | MetadataOp::SetAlarm { .. }
+            | MetadataOp::AddToken { .. }
+            | MetadataOp::SetUrl { .. }
+            | MetadataOp::Audit(_)
+            | MetadataOp::SetBackupSchedule(_)
+            | MetadataOp::Invite { .. }
+            | MetadataOp::InviteBy { .. }
+            | MetadataOp::RevokeInvitation { .. }
+            | MetadataOp::Admit { .. } => None,
         }
     }
 
-    fn affects(&self, client: &ClientIdentity, users: &Users) -> bool {
+    fn affects(&self, client: &ClientIdentity, users: &ClusterMetadata) -> bool {
         let name = &client.owner.name;
         let has_user = || client.scope() == Scope::Any && users.users.contains_key(name);
         match self {
@@ -199,13 +201,13 @@ struct PermissionCache {
 }
 
 impl PermissionCache {
-    fn refresh(&mut self, users: &Users) {
+    fn refresh(&mut self, users: &ClusterMetadata) {
         if self.version != users.version() || self.by_user.len() >= CACHED_USERS_MAX {
             *self = PermissionCache { version: users.version(), ..PermissionCache::default() };
         }
     }
 
-    fn of_user(&mut self, users: &Users, name: &str) -> Arc<Permissions> {
+    fn of_user(&mut self, users: &ClusterMetadata, name: &str) -> Arc<Permissions> {
         self.refresh(users);
         if let Some(known) = self.by_user.get(name) {
             return Arc::clone(known);
@@ -216,7 +218,11 @@ impl PermissionCache {
     }
 
     /// The permissions to which the client's certificate is confined.
-    fn confinement(&mut self, users: &Users, client: &ClientIdentity) -> Option<Arc<Permissions>> {
+    fn confinement(
+        &mut self,
+        users: &ClusterMetadata,
+        client: &ClientIdentity,
+    ) -> Option<Arc<Permissions>> {
         if !users.has_restrictions() {
             return None;
         }
@@ -241,7 +247,7 @@ impl Restrictions {
     }
 
     /// Records a command that is about to be proposed.
-    pub(super) fn record(&mut self, command: &Command<'_>, users: &Users) {
+    pub(super) fn record(&mut self, command: &Command<'_>, users: &ClusterMetadata) {
         // Otherwise, the command is applied before any client can be restricted.
         if users.has_restrictions() || !self.pending.is_empty() {
             self.record_attachments(None, command);
@@ -392,7 +398,7 @@ impl Node {
 
 /// Authorizes an etcd user again if the users or roles have changed since the request arrived.
 fn authorize_login<'a>(
-    users: &Users,
+    users: &ClusterMetadata,
     login: &Login,
     accesses: impl FnOnce() -> Vec<Access<'a>>,
 ) -> Result<(), Refusal> {
@@ -416,7 +422,7 @@ fn authorize_login<'a>(
 }
 
 /// The effective permissions of an etcd user.
-pub fn permissions_of(users: &Users, name: &str) -> Permissions {
+pub fn permissions_of(users: &ClusterMetadata, name: &str) -> Permissions {
     if users.is_root(name) {
         Permissions::root()
     } else {

@@ -11,7 +11,7 @@ use super::{ClientIdentity, Node, ReadView, Responder, Response};
 use crate::proto::command::Outcome;
 use crate::proto::lease::LeaseRequest;
 use crate::raft::{Event, Index, ReadId};
-use crate::store::Users;
+use crate::store::ClusterMetadata;
 
 /// A linearizable read that waits for its read index to be confirmed and applied.
 #[derive(Debug)]
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// The etcd users and roles.
-    pub fn users(&self) -> &Arc<Users> {
+    pub fn users(&self) -> &Arc<ClusterMetadata> {
         self.store.users()
     }
 

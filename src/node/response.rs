@@ -16,7 +16,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Outcome, Revision};
 use crate::proto::lease::LeaseReply;
 use crate::raft::{Index, NodeId};
-use crate::store::{Export, Reader, Users};
+use crate::store::{ClusterMetadata, Export, Reader};
 use crate::wal::Batch;
 
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub struct ReadView {
     /// The revision of the view, which is the newest that its reads may return.
     pub at: Revision,
     /// The etcd users and roles at that revision.
-    pub users: Arc<Users>,
+    pub users: Arc<ClusterMetadata>,
 }
 
 impl ReadView {

@@ -411,12 +411,12 @@ pub enum Reply<'a> {
         #[serde(borrow)]
         changes: Vec<Change<'a>>,
     },
-    /// The reply to [`Inspect::Health`](super::inspect::Inspect::Health).
+    /// The reply to [`AdminRequest::Health`](super::inspect::AdminRequest::Health).
     Health(Vec<Finding>),
-    /// The reply to [`Inspect::Pass`](super::inspect::Inspect::Pass).
+    /// The reply to [`AdminRequest::Pass`](super::inspect::AdminRequest::Pass).
     Pass(Pass),
-    /// The reply to [`Inspect::Report`](super::inspect::Inspect::Report) and
-    /// [`Inspect::Metrics`](super::inspect::Inspect::Metrics).
+    /// The reply to [`AdminRequest::Report`](super::inspect::AdminRequest::Report) and
+    /// [`AdminRequest::Metrics`](super::inspect::AdminRequest::Metrics).
     Report(Vec<ReportFile<'a>>),
     /// Like [`Reply::Changes`], for a watch with [`WatchOption::Stamps`].
     StampedChanges {

@@ -17,7 +17,7 @@ use super::author::{AUTHOR_BYTES_MAX, EntryStamp};
 use super::lease::LeaseId;
 use super::migration::{MigrationOp, MigrationRefusal, Runner};
 use super::txn::Txn;
-use super::users::{UsersOp, UsersRefusal};
+use super::users::{MetadataOp, UsersRefusal};
 use super::{Malformed, decode};
 
 /// The owner of a command: a client or node, identified by name regardless of its role, or the
@@ -263,7 +263,7 @@ pub enum Op<'a> {
         revision: u64,
     },
     /// Changes users and roles.
-    Users(UsersOp),
+    Users(MetadataOp),
     /// Revokes a lease only if no keys are attached to it.
     RevokeUnused {
         /// The lease to revoke.

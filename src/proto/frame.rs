@@ -56,7 +56,7 @@ pub enum FrameKind {
     Lease = 13,
     /// [`super::client::Watch`], on its own stream. Many [`FrameKind::Reply`] frames follow.
     Watch = 14,
-    /// [`super::inspect::Inspect`].
+    /// [`super::inspect::AdminRequest`].
     Inspect = 15,
     /// A message of the consensus protocol, see [`super::peer`].
     Raft = 16,

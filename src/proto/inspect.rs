@@ -13,7 +13,7 @@ use super::usage::{Grouping, TopRequest};
 /// A request that one specific node handles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Inspect {
+pub enum AdminRequest {
     /// Checks whether the node is ready to serve clients.
     Health,
     /// Requests a temporary UI token, which lets a browser read from the node.
@@ -33,7 +33,7 @@ pub enum Inspect {
     /// Requests the node's current metrics, as a report of one file.
     Metrics,
     /// Checks whether the node can reach a joining node at its advertised addresses. The reply is
-    /// as for [`Inspect::Health`], with one finding per address.
+    /// as for [`AdminRequest::Health`], with one finding per address.
     DialBack {
         /// The name of the joining node.
         name: String,
@@ -47,8 +47,8 @@ pub enum Inspect {
     /// Requests the node's view of itself and the other members, as a report of one file that
     /// contains a [`Report`](super::report::Report) as JSON.
     Facts,
-    /// Creates a join token (admin only). The reply is as for [`Inspect::Pass`], with the address
-    /// at which the token can be redeemed.
+    /// Creates a join token (admin only). The reply is as for [`AdminRequest::Pass`], with the
+    /// address at which the token can be redeemed.
     Invite {
         /// The name to issue the certificate for. `None` lets a node use any free name.
         name: Option<String>,

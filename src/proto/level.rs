@@ -9,7 +9,7 @@
 //! and stops there.
 
 use super::command::{Command, Level, Op};
-use super::users::UsersOp;
+use super::users::MetadataOp;
 
 /// The first feature level at which large values are stored separately from their keys.
 pub const EXTENTS: Level = Level(4);
@@ -84,13 +84,17 @@ pub fn needed(command: &Command<'_>) -> Level {
             | Op::RevokeLease { .. }
             | Op::Compact { .. } => Level(1),
             Op::Users(
-                UsersOp::RevokeCertificates { .. } | UsersOp::Invite { .. } | UsersOp::Admit { .. },
+                MetadataOp::RevokeCertificates { .. }
+                | MetadataOp::Invite { .. }
+                | MetadataOp::Admit { .. },
             ) => Level(3),
-            Op::Users(UsersOp::InviteBy { .. } | UsersOp::RevokeInvitation { .. }) => AUTHORIZATION,
-            Op::Users(UsersOp::RecordCertificates { .. }) => CERTIFICATE_USE,
-            Op::Users(UsersOp::SetBackupSchedule(_)) => BACKUPS,
-            Op::Users(UsersOp::Audit(_)) => AUDIT,
-            Op::Users(UsersOp::ChangeClient(_)) => CONFINEMENT,
+            Op::Users(MetadataOp::InviteBy { .. } | MetadataOp::RevokeInvitation { .. }) => {
+                AUTHORIZATION
+            }
+            Op::Users(MetadataOp::RecordCertificates { .. }) => CERTIFICATE_USE,
+            Op::Users(MetadataOp::SetBackupSchedule(_)) => BACKUPS,
+            Op::Users(MetadataOp::Audit(_)) => AUDIT,
+            Op::Users(MetadataOp::ChangeClient(_)) => CONFINEMENT,
             Op::Users(_) => Level(1),
             Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),

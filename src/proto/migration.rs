@@ -127,7 +127,7 @@ pub enum Phase {
     },
 }
 
-/// The reply to [`Inspect::Migration`](super::inspect::Inspect::Migration).
+/// The reply to [`AdminRequest::Migration`](super::inspect::AdminRequest::Migration).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MigrationStatus {
     /// The etcd cluster ID of the source.

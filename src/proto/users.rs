@@ -22,7 +22,7 @@ pub const ROOT: &str = "root";
 
 /// A change to the access control state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum UsersOp {
+pub enum MetadataOp {
     /// Enables etcd authentication.
     Enable,
     /// Disables etcd authentication.
@@ -116,7 +116,7 @@ pub enum UsersOp {
     Invite {
         /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
-        /// What the token grants. Boxed, like `joiner` below, to keep every [`UsersOp`] and
+        /// What the token grants. Boxed, like `joiner` below, to keep every [`MetadataOp`] and
         /// therefore every command small.
         invitation: Box<Invitation>,
     },
@@ -129,7 +129,7 @@ pub enum UsersOp {
         /// The current time in Unix milliseconds.
         now_ms: u64,
     },
-    /// Like [`UsersOp::Invite`], for a token that is revoked together with its creator.
+    /// Like [`MetadataOp::Invite`], for a token that is revoked together with its creator.
     InviteBy {
         /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
@@ -185,22 +185,22 @@ pub struct Joiner {
 /// All join tokens, by the digests of their secrets.
 pub type Invitations = BTreeMap<[u8; 32], Invitation>;
 
-impl UsersOp {
+impl MetadataOp {
     /// Whether the operation may change a user's permissions.
     pub fn changes_permissions(&self) -> bool {
         !matches!(
             self,
-            UsersOp::SetAlarm { .. }
-                | UsersOp::RecordCertificates { .. }
-                | UsersOp::SetUrl { .. }
-                | UsersOp::SetBackupSchedule(_)
-                | UsersOp::AddToken { .. }
-                | UsersOp::Audit(_)
-                | UsersOp::RevokeCertificates { .. }
-                | UsersOp::Invite { .. }
-                | UsersOp::Admit { .. }
-                | UsersOp::InviteBy { .. }
-                | UsersOp::RevokeInvitation { .. }
+            MetadataOp::SetAlarm { .. }
+                | MetadataOp::RecordCertificates { .. }
+                | MetadataOp::SetUrl { .. }
+                | MetadataOp::SetBackupSchedule(_)
+                | MetadataOp::AddToken { .. }
+                | MetadataOp::Audit(_)
+                | MetadataOp::RevokeCertificates { .. }
+                | MetadataOp::Invite { .. }
+                | MetadataOp::Admit { .. }
+                | MetadataOp::InviteBy { .. }
+                | MetadataOp::RevokeInvitation { .. }
         )
     }
 }
@@ -286,7 +286,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Why a [`UsersOp`] was rejected.
+/// Why a [`MetadataOp`] was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum UsersRefusal {

@@ -61,7 +61,7 @@ pub use self::state::range_view::RangeView;
 pub use self::state::select::Rows;
 use self::state::session::{Sessions, WriteId};
 pub use self::state::txn::{StepResult, StepView, TxnOutcome, TxnPath};
-pub use self::state::users::{User, Users};
+pub use self::state::users::{ClusterMetadata, User};
 use self::state::write::WriteContext;
 use crate::proto::author::EntryStamp;
 use crate::proto::command::{Command, Level, Outcome, Principal, Revision};
@@ -102,7 +102,7 @@ pub struct Store {
     sessions: Sessions,
     once: DedupTable,
     leases: Leases,
-    users: Arc<Users>,
+    users: Arc<ClusterMetadata>,
     history: History,
     last_stamp: LastStamp,
     level: Level,
@@ -368,7 +368,7 @@ impl Store {
         self.leases.after(id)
     }
 
-    pub fn users(&self) -> &Arc<Users> {
+    pub fn users(&self) -> &Arc<ClusterMetadata> {
         &self.users
     }
 

@@ -5,7 +5,7 @@ use quicraft::backup::{RecoveryOptions, Segment};
 use quicraft::proto::command::{Command, Op, Revision};
 use quicraft::proto::lease::LeaseId;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
-use quicraft::proto::users::{CertificateOwner, Revocation, UsersOp};
+use quicraft::proto::users::{CertificateOwner, MetadataOp, Revocation};
 use quicraft::raft::{EntryKind, Index, Term};
 use quicraft::store;
 use quicraft::wal::BatchBuilder;
@@ -35,7 +35,7 @@ fn every_revision_and_time_is_recovered_with_its_leases_and_users() {
             cluster.now_ms += 700;
             match step % 4 {
                 0 => put_with_lease(&mut cluster, &step.to_be_bytes(), step),
-                1 => cluster.write(Op::Users(UsersOp::AddRole { name: format!("role-{step}") })),
+                1 => cluster.write(Op::Users(MetadataOp::AddRole { name: format!("role-{step}") })),
                 _ => {}
             }
             cluster.put_some(1);
@@ -245,7 +245,7 @@ fn revocations_after_a_backup_are_found_beyond_a_gap() {
     storage.delete(&storage.find(".seg")[0]);
     let owner = CertificateOwner { is_node: false, name: "app".to_owned() };
     let revocation = Revocation { before_ms: 1, until_ms: 2 };
-    cluster.write(Op::Users(UsersOp::RevokeCertificates { owner: owner.clone(), revocation }));
+    cluster.write(Op::Users(MetadataOp::RevokeCertificates { owner: owner.clone(), revocation }));
     cluster.put_archived(1, &target);
     assert_eq!(target.revocations_after(&backup).unwrap(), [(owner, revocation)]);
 }

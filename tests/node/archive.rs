@@ -6,7 +6,7 @@ use quicraft::node::{ArchiveHold, Node};
 use quicraft::proto::backup::Schedule;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
-use quicraft::proto::users::UsersOp;
+use quicraft::proto::users::MetadataOp;
 use quicraft::raft::Index;
 
 use crate::cluster::Cluster;
@@ -25,7 +25,7 @@ struct Archived {
 
 fn set_schedule(id: u64, is_enabled: bool) -> Command<'static> {
     let schedule = Schedule { is_enabled, interval_s: 60, ..Schedule::default() };
-    let op = Op::Users(UsersOp::SetBackupSchedule(Box::new(schedule)));
+    let op = Op::Users(MetadataOp::SetBackupSchedule(Box::new(schedule)));
     Command::WriteOnce { id, since_index: 0, op }
 }
 

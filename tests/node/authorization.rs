@@ -14,7 +14,7 @@ use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 use quicraft::proto::users::access::{AccessChange, ClientChange};
 use quicraft::proto::users::{
-    CertificateOwner, Invitation, Login, Permission, ROOT, Revocation, UsersOp,
+    CertificateOwner, Invitation, Login, MetadataOp, Permission, ROOT, Revocation,
 };
 use quicraft::raft::NodeId;
 
@@ -38,9 +38,9 @@ fn ann(issued_ms: u64) -> ClientIdentity {
     }
 }
 
-fn revoke_ann() -> UsersOp {
+fn revoke_ann() -> MetadataOp {
     let revocation = Revocation { before_ms: 100, until_ms: u64::MAX };
-    UsersOp::RevokeCertificates { owner: ann(0).owner, revocation }
+    MetadataOp::RevokeCertificates { owner: ann(0).owner, revocation }
 }
 
 fn is_applied(response: &Response) -> bool {
@@ -68,11 +68,11 @@ impl Cluster {
         self.send(node, RequestBody::Write { client: Arc::new(client), command: command.into() })
     }
 
-    fn send_change(&mut self, node: usize, op: UsersOp) -> u64 {
+    fn send_change(&mut self, node: usize, op: MetadataOp) -> u64 {
         self.send_op(node, (*ClientIdentity::unrestricted(Principal(1))).clone(), Op::Users(op))
     }
 
-    fn change(&mut self, node: usize, op: UsersOp) {
+    fn change(&mut self, node: usize, op: MetadataOp) {
         let request = self.send_change(node, op);
         assert_eq!(self.wait(node, request), Response::Outcome(Outcome::Done));
     }
@@ -142,12 +142,12 @@ fn an_etcd_user_is_authorized_against_the_users_of_the_leader() {
     let (root, app) = (|| ROOT.to_owned(), || "app".to_owned());
     let permission = Permission { reads: true, writes: true, keys: KeyRange::ALL.into() };
     for op in [
-        UsersOp::AddUser { name: root(), password: None },
-        UsersOp::GrantRole { user: root(), role: root() },
-        UsersOp::AddUser { name: app(), password: None },
-        UsersOp::AddRole { name: app() },
-        UsersOp::GrantPermission { role: app(), permission },
-        UsersOp::GrantRole { user: app(), role: app() },
+        MetadataOp::AddUser { name: root(), password: None },
+        MetadataOp::GrantRole { user: root(), role: root() },
+        MetadataOp::AddUser { name: app(), password: None },
+        MetadataOp::AddRole { name: app() },
+        MetadataOp::GrantPermission { role: app(), permission },
+        MetadataOp::GrantRole { user: app(), role: app() },
     ] {
         cluster.change(leader, op);
     }
@@ -157,20 +157,24 @@ fn an_etcd_user_is_authorized_against_the_users_of_the_leader() {
         ..ann(0)
     };
     assert!(is_applied(&cluster.put_as(leader, anonymous.clone())));
-    cluster.change(leader, UsersOp::Enable);
+    cluster.change(leader, MetadataOp::Enable);
     assert_eq!(cluster.put_as(leader, anonymous), denied(Refusal::ROLE_UNAUTHENTICATED));
     assert_eq!(cluster.put_as(leader, user(Some([1; 32]))), denied(Refusal::ROLE_UNAUTHENTICATED));
     assert!(is_applied(&cluster.put_as(leader, user(None))), "unrelated changes do not matter");
-    cluster.send_change(leader, UsersOp::RevokeRole { user: app(), role: app() });
+    cluster.send_change(leader, MetadataOp::RevokeRole { user: app(), role: app() });
     assert_eq!(cluster.put_as(leader, user(None)), BUSY);
     cluster.run(5);
     assert_eq!(cluster.put_as(leader, user(None)), denied("admin"));
     assert!(is_applied(&cluster.put_as(leader, ann(0))), "a native client");
 }
 
-fn confine_ann(change: fn(Vec<Permission>) -> AccessChange, prefix: &[u8]) -> UsersOp {
+fn confine_ann(change: fn(Vec<Permission>) -> AccessChange, prefix: &[u8]) -> MetadataOp {
     let change = change(vec![Permission::of_prefix(prefix, true, true)]);
-    UsersOp::ChangeClient(Box::new(ClientChange { name: "ann".to_owned(), external: None, change }))
+    MetadataOp::ChangeClient(Box::new(ClientChange {
+        name: "ann".to_owned(),
+        external: None,
+        change,
+    }))
 }
 
 #[test]
@@ -193,7 +197,7 @@ fn a_confinement_takes_effect_when_it_is_appended() {
     assert_eq!(cluster.wait(leader, confirmation), denied(Refusal::ROLE_CONFINED));
     cluster.change(leader, confine_ann(AccessChange::Grant, b"k"));
     assert!(is_applied(&cluster.put_as(leader, ann(0))));
-    cluster.send_change(leader, UsersOp::DeleteUser { name: "ann".to_owned() });
+    cluster.send_change(leader, MetadataOp::DeleteUser { name: "ann".to_owned() });
     let other = cluster.send_op(leader, bob, Op::Put { key: b"k", value: b"v" });
     assert_eq!(cluster.put_as(leader, ann(0)), BUSY);
     assert!(is_applied(&cluster.wait(leader, other)));
@@ -236,7 +240,7 @@ fn a_snapshot_keeps_the_creator_of_a_join_token() {
     let leader = start(&mut cluster);
     let invitation = Box::new(Invitation { until_ms: 1, ..Invitation::default() });
     let creator = Box::new(ann(0).owner);
-    cluster.change(leader, UsersOp::InviteBy { digest: [1; 32], invitation, creator });
+    cluster.change(leader, MetadataOp::InviteBy { digest: [1; 32], invitation, creator });
     let created = cluster.status(leader).applied_index;
     while cluster.status(leader).snapshot_index < created {
         assert!(is_applied(&cluster.put_as(leader, ann(0))));

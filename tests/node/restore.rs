@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quicraft::disk::{Disk, MemDisk};
 use quicraft::node::{self, Error, NewCluster, OpenOptions, Opening, State};
 use quicraft::proto::command::{Command, Op, Principal, Revision, SessionId};
-use quicraft::proto::users::{ALL_NODES, CertificateOwner, Revocation, UsersOp, revocation_of};
+use quicraft::proto::users::{ALL_NODES, CertificateOwner, MetadataOp, Revocation, revocation_of};
 use quicraft::raft::{Index, Term};
 use quicraft::store::snapshot::{Dir, Label, SnapshotMeta};
 use quicraft::store::{Options, Pace, Rebase, Store};
@@ -88,7 +88,7 @@ fn a_directory_with_data_is_not_restored_into() {
 /// A store with a revoked client, a revoked node, a join token and a logged-in user.
 fn store_with_credentials() -> Store {
     let mut store = Store::new(Options::new(1 << 20, 1)).unwrap();
-    let revoke = |is_node| UsersOp::RevokeCertificates {
+    let revoke = |is_node| MetadataOp::RevokeCertificates {
         owner: CertificateOwner { is_node, name: "eve".to_owned() },
         revocation: Revocation { before_ms: 5, until_ms: u64::MAX },
     };
@@ -96,11 +96,11 @@ fn store_with_credentials() -> Store {
     let ops = [
         revoke(false),
         revoke(true),
-        UsersOp::Invite { digest: [1; 32], invitation: Box::default() },
-        UsersOp::AddUser { name: root(), password: None },
-        UsersOp::GrantRole { user: root(), role: root() },
-        UsersOp::Enable,
-        UsersOp::AddToken { user: root(), digest: [2; 32] },
+        MetadataOp::Invite { digest: [1; 32], invitation: Box::default() },
+        MetadataOp::AddUser { name: root(), password: None },
+        MetadataOp::GrantRole { user: root(), role: root() },
+        MetadataOp::Enable,
+        MetadataOp::AddToken { user: root(), digest: [2; 32] },
     ];
     store.apply(Index(1), Principal::CLUSTER, &Command::Clock { now_ms: 1000 });
     for (id, op) in (2..).zip(ops) {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use quicraft::proto::command::{Op, Outcome};
 use quicraft::proto::limits::INVITATION_MS;
-use quicraft::proto::users::{Invitation, Joiner, UsersOp};
+use quicraft::proto::users::{Invitation, Joiner, MetadataOp};
 
 use crate::coverage::Coverage;
 use crate::history::{Invocation, OpResult};
@@ -38,14 +38,18 @@ impl JoinWorkload {
         let op = match rng.below(4) {
             0 => {
                 let until_ms = now_ms + INVITATION_MS;
-                UsersOp::Invite {
+                MetadataOp::Invite {
                     digest,
                     invitation: Box::new(Invitation { until_ms, ..Default::default() }),
                 }
             }
             _ => {
                 let name = format!("n{}", 1 + rng.below(NAMES));
-                UsersOp::Admit { digest, joiner: Box::new(Joiner { key: self.key, name }), now_ms }
+                MetadataOp::Admit {
+                    digest,
+                    joiner: Box::new(Joiner { key: self.key, name }),
+                    now_ms,
+                }
             }
         };
         NextOp::write(&Op::Users(op))
@@ -57,7 +61,7 @@ impl JoinWorkload {
         else {
             return;
         };
-        if let Op::Users(UsersOp::Admit { digest, joiner, .. }) = op.op() {
+        if let Op::Users(MetadataOp::Admit { digest, joiner, .. }) = op.op() {
             match outcome {
                 Outcome::Done => {
                     coverage.count("joiner: admitted");

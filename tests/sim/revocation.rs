@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quicraft::node::{ClientIdentity, Origin, RequestBody};
 use quicraft::proto;
 use quicraft::proto::command::{Command, Op, Principal};
-use quicraft::proto::users::{CertificateOwner, Login, Revocation, UsersOp};
+use quicraft::proto::users::{CertificateOwner, Login, MetadataOp, Revocation};
 
 use crate::coverage::Coverage;
 use crate::hostile::HOSTILE;
@@ -50,7 +50,7 @@ impl RevocationLog {
             }
         }
         if let Command::WriteOnce { id, op: Op::Users(op), .. } = command
-            && let UsersOp::RevokeCertificates { revocation, .. } = op
+            && let MetadataOp::RevokeCertificates { revocation, .. } = op
             && model.written(*id, 0).is_some()
             && revocation.before_ms > self.valid_from
         {
@@ -70,7 +70,7 @@ impl World {
         let newest = self.oracle.revocations.valid_from;
         if let Some(leader) = self.leader().filter(|_| self.rng.permille(200)) {
             let revocation = Revocation { before_ms: newest + 1, until_ms: u64::MAX };
-            let op = Op::Users(UsersOp::RevokeCertificates { owner: owner(), revocation });
+            let op = Op::Users(MetadataOp::RevokeCertificates { owner: owner(), revocation });
             return self.write_through(leader, ClientIdentity::unrestricted(ADMINISTRATOR), op);
         }
         let at = self.rng.below(self.hosts.len() as u64) as usize;

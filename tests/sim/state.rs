@@ -11,7 +11,7 @@ use quicraft::proto::lease::LeaseId;
 use quicraft::proto::limits::{INVITATION_MS, INVITATIONS_MAX, LEASE_TTL_S_MAX, LEASE_TTL_S_MIN};
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step};
-use quicraft::proto::users::{Joiner, UsersOp, UsersRefusal};
+use quicraft::proto::users::{Joiner, MetadataOp, UsersRefusal};
 use quicraft::store;
 
 use crate::steps::StepOutput;
@@ -133,9 +133,9 @@ impl State {
     }
 
     /// Applies the creation or redemption of a join token.
-    fn enrol(&mut self, op: &UsersOp) -> Outcome {
+    fn enrol(&mut self, op: &MetadataOp) -> Outcome {
         let refusal = match op {
-            UsersOp::Invite { digest, invitation } => {
+            MetadataOp::Invite { digest, invitation } => {
                 let until_ms = invitation.until_ms;
                 self.tokens.retain(|_, (end_ms, _)| *end_ms + INVITATION_MS > until_ms);
                 if self.tokens.len() >= INVITATIONS_MAX {
@@ -144,7 +144,7 @@ impl State {
                 self.tokens.entry(*digest).or_insert((until_ms, None));
                 return Outcome::Done;
             }
-            UsersOp::Admit { digest, joiner, now_ms } => {
+            MetadataOp::Admit { digest, joiner, now_ms } => {
                 let mut others = self.tokens.iter().filter(|(other, _)| *other != digest);
                 let has_name = |user: &Joiner| user.name == joiner.name;
                 let is_taken = others.any(|(_, (_, user))| user.as_ref().is_some_and(has_name));
@@ -162,7 +162,7 @@ impl State {
                 }
             }
             // The oracle tracks revocations, and they concern no token.
-            UsersOp::RevokeCertificates { .. } => return Outcome::Done,
+            MetadataOp::RevokeCertificates { .. } => return Outcome::Done,
             other => panic!("no simulated client sends this: {other:?}"),
         };
         Outcome::UsersRefused(refusal)

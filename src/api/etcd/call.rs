@@ -18,9 +18,9 @@ use crate::proto::client::Consistency;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::txn::{Select, Step, Txn};
 use crate::proto::usage::Load;
-use crate::proto::users::{AlarmKind, UsersOp};
+use crate::proto::users::{AlarmKind, MetadataOp};
 use crate::server::{Caller, Service, retry_until};
-use crate::store::{TxnOutcome, Users};
+use crate::store::{ClusterMetadata, TxnOutcome};
 
 /// The context of one etcd request.
 #[derive(Clone)]
@@ -204,7 +204,8 @@ impl Call {
             | Op::RevokeUnused { .. }
             | Op::Compact { .. } => false,
         };
-        let has = |users: &Users, kind| users.alarms.iter().any(|alarm| alarm.kind == kind);
+        let has =
+            |users: &ClusterMetadata, kind| users.alarms.iter().any(|alarm| alarm.kind == kind);
         match self.service().users() {
             Some(users) if has(&users, AlarmKind::Corrupt) => Err(errors::CORRUPT.into()),
             Some(users) if adds && has(&users, AlarmKind::NoSpace) => Err(errors::NO_SPACE.into()),
@@ -260,7 +261,7 @@ impl Call {
     }
 
     /// Returns etcd's users and roles, including every acknowledged change to them.
-    pub(super) async fn users(&self) -> Result<Arc<Users>> {
+    pub(super) async fn users(&self) -> Result<Arc<ClusterMetadata>> {
         self.catch_up_all().await?;
         self.service().users().ok_or_else(|| errors::NO_LEADER.into())
     }
@@ -312,7 +313,7 @@ impl Call {
     }
 
     /// Checks that the given auth state still grants the permissions that the call started with.
-    fn check_auth(&self, users: &Users) -> Result<()> {
+    fn check_auth(&self, users: &ClusterMetadata) -> Result<()> {
         let is_same = match &self.user {
             _ if !users.is_enabled => true,
             Ok(Some(user)) if users.revision == user.auth_revision => true,
@@ -338,7 +339,7 @@ impl Call {
     }
 
     /// Applies a change to users or roles, and returns them once this node has applied it.
-    pub(super) async fn change_users(&self, op: UsersOp) -> Result<Arc<Users>> {
+    pub(super) async fn change_users(&self, op: MetadataOp) -> Result<Arc<ClusterMetadata>> {
         match self.apply(&Op::Users(op)).await? {
             Outcome::Done => self.users().await,
             outcome => Err(errors::of_outcome(outcome)),

@@ -16,7 +16,7 @@ use crate::auth::Permissions;
 use crate::node::permissions_of;
 use crate::pki::token_digest;
 use crate::proto::users::Login;
-use crate::store::Users;
+use crate::store::ClusterMetadata;
 
 /// Gives the call its user's permissions. If authentication fails, [`Call::user`] holds the error.
 pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
@@ -54,7 +54,7 @@ pub(super) async fn authenticate(call: &mut Call, headers: &HeaderMap) {
 async fn find(
     call: &Call,
     headers: &HeaderMap,
-    users: Result<Arc<Users>>,
+    users: Result<Arc<ClusterMetadata>>,
 ) -> Result<(User, Permissions)> {
     let mut users = users?;
     let token = token(headers).map(|token| (token, token_digest(token)));

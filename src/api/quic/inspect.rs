@@ -1,4 +1,4 @@
-//! Handles `Inspect` requests: node diagnostics, tokens and certificate operations.
+//! Handles `AdminRequest` requests: node diagnostics, tokens and certificate operations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::node::ReadView;
 use crate::pki::{JoinToken, token_digest};
 use crate::proto::certificates::{AuthorityStep, CertificateRequest, token_id};
 use crate::proto::client::{Consistency, Refusal, Reply};
-use crate::proto::inspect::{Finding, Inspect, ReportFile};
+use crate::proto::inspect::{AdminRequest, Finding, ReportFile};
 use crate::proto::limits::WAIT_MAX;
 use crate::proto::migration::MigrationStatus;
 use crate::proto::report::Question;
@@ -21,26 +21,30 @@ use crate::proto::usage::{Grouping, TopRequest};
 use crate::server::{Action, Attempt, Caller, Check, CheckInputs, Service, check_joining};
 use crate::task;
 
-/// Handles an `Inspect` request. The reply may be sent later by a spawned task.
+/// Handles an `AdminRequest` request. The reply may be sent later by a spawned task.
 ///
 /// # Errors
 /// The rejection to send to the client.
-pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Result<(), Refusal> {
+pub(super) fn respond(
+    number: u64,
+    request: AdminRequest,
+    stream: &Arc<Stream>,
+) -> Result<(), Refusal> {
     let caller = Arc::clone(&stream.caller);
     let service = Arc::clone(&stream.service);
     let pending = authorize(number, &request, stream)?;
     match request {
-        Inspect::Health => {
+        AdminRequest::Health => {
             reply_later(pending, async move { Ok(Reply::Health(findings(&service.facts().await))) })
         }
-        Inspect::Pass => reply_later(pending, async move {
+        AdminRequest::Pass => reply_later(pending, async move {
             service.confirm_access_if_possible(&caller).await?;
             service.issue_ui_token(&caller).map(Reply::Pass)
         }),
-        Inspect::Invite { name, role } => reply_later(pending, async move {
+        AdminRequest::Invite { name, role } => reply_later(pending, async move {
             service.invite(Some(&caller), name, role.as_deref()).await.map(Reply::Pass)
         }),
-        Inspect::LogLevel { target, level, for_ms } => reply_later(pending, async move {
+        AdminRequest::LogLevel { target, level, for_ms } => reply_later(pending, async move {
             service.confirm_access_if_possible(&caller).await?;
             let time = Duration::from_millis(for_ms).min(WAIT_MAX);
             let level = level.to_string().parse().expect("tracing must parse every log level");
@@ -49,7 +53,7 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
             changed.map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
             Ok(Reply::Managed { id: service.node_id() })
         }),
-        Inspect::DialBack { name, peer_address: peer, client_address: client, nonce } => {
+        AdminRequest::DialBack { name, peer_address: peer, client_address: client, nonce } => {
             let who = &caller.identity.who;
             let checked = check_joining(&name, [&peer, &client], who);
             checked.map_err(|reason| Refusal::Invalid { reason })?;
@@ -60,34 +64,34 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
                 found.map(Reply::Health).ok_or(Refusal::BUSY)
             });
         }
-        Inspect::Metrics => {
+        AdminRequest::Metrics => {
             let page = move || metrics::native(&service.activity, Some(&service)).render(None);
             let file =
                 |text: String| BundleFile { name: "metrics.txt", content: text.into_bytes() };
             send_later(pending, blocking(move || Ok(vec![file(page().text)])));
         }
-        Inspect::Facts => {
+        AdminRequest::Facts => {
             let report = move || service.report(Question::default());
             send_later(pending, blocking(move || Ok(vec![json("facts.json", &report())])));
         }
-        Inspect::Migration => send_later(pending, async move {
+        AdminRequest::Migration => send_later(pending, async move {
             let view = service.read(&caller, &[], Consistency::Linearizable).await?;
             Ok(vec![json("migration.json", &migration_status(&view))])
         }),
-        Inspect::Audit(query) => send_later(pending, async move {
+        AdminRequest::Audit(query) => send_later(pending, async move {
             Ok(vec![json("audit.json", &service.read_audit(&caller, &query).await?)])
         }),
-        Inspect::Report => {
+        AdminRequest::Report => {
             send_later(pending, async move {
                 let diagnostics = own_diagnostics()?;
                 service.confirm_access_if_possible(&caller).await?;
                 blocking(move || diagnostics.report().ok_or(Refusal::BUSY)).await
             });
         }
-        Inspect::Top(request) => send_later(pending, top(service, caller, request)),
-        Inspect::Du(grouping) => send_later(pending, du(service, caller, grouping)),
-        Inspect::Certificates(request) => respond_to_certificates(pending, request),
-        Inspect::Backup(request) => send_later(pending, async move {
+        AdminRequest::Top(request) => send_later(pending, top(service, caller, request)),
+        AdminRequest::Du(grouping) => send_later(pending, du(service, caller, grouping)),
+        AdminRequest::Certificates(request) => respond_to_certificates(pending, request),
+        AdminRequest::Backup(request) => send_later(pending, async move {
             Ok(vec![json("backup.json", &service.manage_backups(&caller, request).await?)])
         }),
     }
@@ -97,11 +101,11 @@ pub(super) fn respond(number: u64, request: Inspect, stream: &Arc<Stream>) -> Re
 /// Authorizes a request, and starts its audit record.
 fn authorize(
     number: u64,
-    request: &Inspect,
+    request: &AdminRequest,
     stream: &Arc<Stream>,
 ) -> Result<PendingReply, Refusal> {
     let mut attempt = stream.caller.attempt(Action::of_inspect(request));
-    if matches!(request, Inspect::Facts) {
+    if matches!(request, AdminRequest::Facts) {
         // `quicraft status` requests this from every member, and succeeds if it is denied.
         attempt.discard();
     }

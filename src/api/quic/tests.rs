@@ -16,7 +16,7 @@ use crate::proto::client::{Consistency, Get, Scan, ScanMode};
 use crate::proto::command::{Command, Op, Outcome, Principal, SessionId};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::txn::Filter;
-use crate::proto::users::UsersOp;
+use crate::proto::users::MetadataOp;
 use crate::proto::{self, STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
 use crate::quic::{FrameWriter, Keyring, Progress, WriterDriver};
 use crate::raft::Index;
@@ -128,7 +128,7 @@ fn open_session(request_id: u64) -> Frame {
 #[tokio::test]
 async fn an_administrator_cannot_write_a_join_token_directly() {
     let (frontend, _certs) = Frontend::new();
-    let op = Op::Users(UsersOp::Invite { digest: [1; 32], invitation: Box::default() });
+    let op = Op::Users(MetadataOp::Invite { digest: [1; 32], invitation: Box::default() });
     let mut body = Vec::new();
     proto::encode(&Command::WriteOnce { id: 1, since_index: 0, op }, &mut body);
     let mut stream = frontend.open(true);

@@ -14,7 +14,7 @@ use crate::cli::console::{
 use crate::client::Client;
 use crate::pki::{JoinToken, Role, token_digest};
 use crate::proto::certificates::{TokenInfo, token_id};
-use crate::proto::inspect::{Inspect, Pass};
+use crate::proto::inspect::{AdminRequest, Pass};
 use crate::proto::users::Permission;
 use crate::proto::users::access::AccessChange;
 
@@ -67,7 +67,7 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
         return Err(Failure::usage("an administrator cannot be confined: omit --role admin"));
     }
     let is_read_only = role == Some(Role::ReadOnly.to_string());
-    let pass = client.invite(&Inspect::Invite { name, role }).await?;
+    let pass = client.invite(&AdminRequest::Invite { name, role }).await?;
     // The token stays secret until the client is confined.
     if let Some((name, granted)) = granted {
         let ranges = change(client, &name, AccessChange::Grant(granted)).await;

@@ -15,7 +15,7 @@ use crate::client::{Client, Error as ClientError, Manage, Options};
 use crate::disk::OsDisk;
 use crate::node;
 use crate::proto::address::check_address;
-use crate::proto::inspect::{CLIENT_ADDRESS, Finding, Inspect, PEER_ADDRESS};
+use crate::proto::inspect::{AdminRequest, CLIENT_ADDRESS, Finding, PEER_ADDRESS};
 use crate::server::{
     self, JoinFuture, JoinListener, JoinResponse, KnownMember, Member, Overview, PathError,
     PathProbe, Phase, Settings,
@@ -158,7 +158,7 @@ pub(super) async fn reach_peers(
 /// because a new DNS name may not resolve immediately.
 async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]) -> Result {
     let listener = JoinListener::open(settings).await?;
-    let request = Inspect::DialBack {
+    let request = AdminRequest::DialBack {
         name: own.name.clone(),
         peer_address: own.peer_address.clone(),
         client_address: own.client_address.clone(),

@@ -14,7 +14,7 @@ use super::send_once::send_once;
 use crate::pki::{self, Credentials};
 use crate::proto::certificates::CertificateRequest;
 use crate::proto::frame::FrameKind;
-use crate::proto::inspect::Inspect;
+use crate::proto::inspect::AdminRequest;
 use crate::quic::Keyring;
 
 /// Renews the certificate whenever it is due, for the lifetime of the connection.
@@ -50,7 +50,7 @@ async fn renew(
         // Another connection or process has already renewed the certificate.
         return Ok(());
     }
-    let request = Inspect::Certificates(CertificateRequest::Renew { public_key });
+    let request = AdminRequest::Certificates(CertificateRequest::Renew { public_key });
     let what = "a certificate renewal request";
     let response = send_once(link, FrameKind::Inspect, &request, what).await;
     let response = response.map_err(|error| error.to_string())?;

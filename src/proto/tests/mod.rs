@@ -13,7 +13,7 @@ use super::client::{Consistency, Get, Manage, Meta, Query, Reply, Scan, Watch};
 use super::command::{Command, Op, Outcome, SessionId};
 use super::frame::{FrameKind, encode_frame};
 use super::handshake::{Hello, TailWith, VERSIONS, Versions};
-use super::inspect::Inspect;
+use super::inspect::AdminRequest;
 use super::lease::{LeaseId, LeaseRequest};
 use super::peer::{
     FetchEntries, FetchKeys, Fetched, FetchedKeys, ForwardKind, ForwardedClient, PeerHello,
@@ -86,7 +86,7 @@ fn golden(kind: FrameKind) -> String {
         }
         FrameKind::Reply => frames::<Reply<'_>>(kind),
         FrameKind::Manage => frames::<Manage>(kind),
-        FrameKind::Inspect => frames::<Inspect>(kind),
+        FrameKind::Inspect => frames::<AdminRequest>(kind),
         FrameKind::Raft => frames::<Message>(kind),
         FrameKind::Snapshot => frames::<SnapshotHeader>(kind),
         FrameKind::SnapshotChunk => {

@@ -15,12 +15,12 @@ use crate::proto::certificates::{Authorities, AuthorityStep, KnownOwners, Revoke
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
-use crate::proto::users::{CertificateOwner, Revocation, UsersOp, revocation_of};
+use crate::proto::users::{CertificateOwner, MetadataOp, Revocation, revocation_of};
 use crate::server::credentials::ui_tokens::{Holder, TTL};
 use crate::server::service::Service;
 use crate::server::service::caller::{Authentication, Caller, invalid};
 use crate::server::service::retry::retry_until;
-use crate::store::Users;
+use crate::store::ClusterMetadata;
 use crate::store::snapshot::Label;
 use crate::task;
 
@@ -185,7 +185,7 @@ impl Service {
             let before_ms = milliseconds(SystemTime::now()).max(known.max(seen).unwrap_or(0));
             let owner = owner.clone();
             let revocation = Revocation { before_ms, until_ms };
-            let op = Op::Users(UsersOp::RevokeCertificates { owner, revocation });
+            let op = Op::Users(MetadataOp::RevokeCertificates { owner, revocation });
             let outcome = self.apply(caller, &op, Instant::now() + TIMEOUT).await?;
             if matches!(outcome, Outcome::UsersRefused(_)) {
                 return Err(invalid(
@@ -254,7 +254,7 @@ impl StreamGrant {
 }
 
 /// The revocation cutoff for `who`: its certificates issued before this time are invalid.
-pub(super) fn revoked_before(users: &Users, who: &IdentityKind) -> Option<SystemTime> {
+pub(super) fn revoked_before(users: &ClusterMetadata, who: &IdentityKind) -> Option<SystemTime> {
     let (is_node, name) = match who {
         IdentityKind::Node { name } => (true, name),
         IdentityKind::Client { name, .. } => (false, name),

@@ -20,7 +20,7 @@ use crate::proto::users::{CertificateOwner, Permission, Revocations, revocation_
 use crate::server::activity::wall_clock_ms;
 use crate::server::service::Service;
 use crate::server::service::caller::Caller;
-use crate::store::{CertificateTable, Users};
+use crate::store::{CertificateTable, ClusterMetadata};
 
 impl Service {
     /// Lists the clients in the replicated table, by name. The caller must already be authorized.
@@ -69,7 +69,7 @@ impl Service {
 }
 
 /// The ranges to which the holder of a certificate is confined.
-fn permissions(users: &Users, record: &CertificateRecord) -> Option<Vec<Permission>> {
+fn permissions(users: &ClusterMetadata, record: &CertificateRecord) -> Option<Vec<Permission>> {
     let is_admin = record.role == Some(Role::Admin.to_string());
     // With authentication, the common name of an external certificate selects an etcd user.
     let user = record.common_name.as_deref().filter(|_| users.is_enabled);

@@ -13,10 +13,10 @@ use crate::proto::command::{Op, Outcome};
 use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::range::End;
 use crate::proto::users::access::{AccessChange, ClientChange};
-use crate::proto::users::{Permission, ROOT, UsersOp};
+use crate::proto::users::{MetadataOp, Permission, ROOT};
 use crate::server::service::Service;
 use crate::server::service::caller::{Caller, invalid};
-use crate::store::Users;
+use crate::store::ClusterMetadata;
 
 impl Service {
     /// Applies the change, if there is one, and returns the ranges to which the client is confined
@@ -41,7 +41,7 @@ impl Service {
             #[cfg(not(feature = "etcd"))]
             let external = None;
             let change = Box::new(ClientChange { name: name.clone(), external, change });
-            let op = Op::Users(UsersOp::ChangeClient(change));
+            let op = Op::Users(MetadataOp::ChangeClient(change));
             match self.apply(caller, &op, until).await? {
                 Outcome::Done => {}
                 Outcome::MigrationRefused(refusal) => return Err(invalid(refusal.to_string())),
@@ -54,7 +54,12 @@ impl Service {
 }
 
 /// Checks that `admin` may apply `change` to the client `name`, and that it has its usual effect.
-fn check(users: &Users, admin: &str, name: &str, change: &AccessChange) -> Result<(), String> {
+fn check(
+    users: &ClusterMetadata,
+    admin: &str,
+    name: &str,
+    change: &AccessChange,
+) -> Result<(), String> {
     if name == ROOT {
         return Err("the name root is reserved for etcd's root user".to_owned());
     }

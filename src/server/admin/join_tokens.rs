@@ -17,7 +17,7 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
 use crate::proto::limits::INVITATION_MS;
-use crate::proto::users::{Invitation, Joiner, UsersOp, UsersRefusal};
+use crate::proto::users::{Invitation, Joiner, MetadataOp, UsersRefusal};
 use crate::server::Action;
 use crate::server::activity::wall_clock_ms;
 use crate::server::audit::actions::grantee;
@@ -88,11 +88,12 @@ impl Service {
         let credentials = self.credentials();
         let creator = Box::new(creator.map_or(credentials.identity(), |it| &it.identity).owner());
         let invitation = Box::new(invitation);
-        let op = UsersOp::InviteBy { digest, invitation: invitation.clone(), creator };
+        let op = MetadataOp::InviteBy { digest, invitation: invitation.clone(), creator };
         match self.apply(writer, &Op::Users(op), until).await {
             // A leader of an older version cannot decode the command, and rejects it as invalid.
             Err(Refusal::LevelTooLow { .. } | Refusal::Invalid { .. }) => {
-                self.apply(writer, &Op::Users(UsersOp::Invite { digest, invitation }), until).await
+                self.apply(writer, &Op::Users(MetadataOp::Invite { digest, invitation }), until)
+                    .await
             }
             applied => applied,
         }
@@ -152,7 +153,7 @@ impl Service {
                     "{name} has already used the token: revoke its certificate with {command}"
                 )));
             }
-            let op = Op::Users(UsersOp::RevokeInvitation { digest: *digest });
+            let op = Op::Users(MetadataOp::RevokeInvitation { digest: *digest });
             // If the token was redeemed or revoked meanwhile, the next iteration reports which.
             if self.apply(caller, &op, until).await? == Outcome::Done {
                 return Ok(());
@@ -221,7 +222,7 @@ impl Service {
                 None => {
                     let name = name_for(known, request, is_taken)?;
                     let joiner = Box::new(Joiner { key, name: name.clone() });
-                    let op = UsersOp::Admit { digest, joiner, now_ms: wall_clock_ms() };
+                    let op = MetadataOp::Admit { digest, joiner, now_ms: wall_clock_ms() };
                     match self.apply(&registrar, &Op::Users(op), until).await {
                         Ok(Outcome::UsersRefused(
                             UsersRefusal::NameTaken | UsersRefusal::InvitationTaken,

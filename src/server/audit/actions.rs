@@ -12,7 +12,7 @@ use crate::proto::backup::BackupRequest;
 use crate::proto::certificates::{AuthorityStep, CertificateRequest};
 use crate::proto::client::{Manage, MemberInfo};
 use crate::proto::command::Op;
-use crate::proto::inspect::Inspect;
+use crate::proto::inspect::AdminRequest;
 use crate::proto::migration::MigrationOp;
 use crate::proto::users::access::AccessChange;
 
@@ -118,27 +118,28 @@ impl Action {
     }
 
     /// The action of a request to one node.
-    pub fn of_inspect(request: &Inspect) -> Action {
+    pub fn of_inspect(request: &AdminRequest) -> Action {
         match request {
-            Inspect::Health | Inspect::Metrics | Inspect::Facts | Inspect::Migration => {
-                Action::query("status")
-            }
-            Inspect::DialBack { .. } => Action::query("member.check"),
-            Inspect::Top(_) => Action::query("top"),
-            Inspect::Du(_) => Action::query("du"),
-            Inspect::Audit(_) => Action::query("audit.read"),
-            Inspect::Pass => Action::new(AuditQuota::Credential, "ui-token.create", ""),
-            Inspect::Report => Action::new(AuditQuota::Download, "diagnostics.download", ""),
-            Inspect::LogLevel { target, level, for_ms } => {
+            AdminRequest::Health
+            | AdminRequest::Metrics
+            | AdminRequest::Facts
+            | AdminRequest::Migration => Action::query("status"),
+            AdminRequest::DialBack { .. } => Action::query("member.check"),
+            AdminRequest::Top(_) => Action::query("top"),
+            AdminRequest::Du(_) => Action::query("du"),
+            AdminRequest::Audit(_) => Action::query("audit.read"),
+            AdminRequest::Pass => Action::new(AuditQuota::Credential, "ui-token.create", ""),
+            AdminRequest::Report => Action::new(AuditQuota::Download, "diagnostics.download", ""),
+            AdminRequest::LogLevel { target, level, for_ms } => {
                 let of = target.as_ref().map(|target| format!("{target}=")).unwrap_or_default();
                 let time = humantime::format_duration(Duration::from_millis(*for_ms));
                 Action::change("log-level.set", format!("{of}{level} for {time}"))
             }
-            Inspect::Invite { name, role } => {
+            AdminRequest::Invite { name, role } => {
                 Action::change("token.create", grantee(name.as_deref(), role.as_deref()))
             }
-            Inspect::Certificates(request) => of_certificates(request),
-            Inspect::Backup(request) => of_backup(request),
+            AdminRequest::Certificates(request) => of_certificates(request),
+            AdminRequest::Backup(request) => of_backup(request),
         }
     }
 }
@@ -225,12 +226,14 @@ mod tests {
 
     #[test]
     fn secrets_in_invalid_arguments_are_omitted() {
-        let backup = |target: &str| Inspect::Backup(BackupRequest::Prepare(target.to_owned()));
+        let backup = |target: &str| AdminRequest::Backup(BackupRequest::Prepare(target.to_owned()));
         for request in [
             backup("s3://key:SECRET@bucket/prod"),
             backup("s3://bucket/prod?secret_key=SECRET"),
             backup("s3://bucket/prod?endpoint=https://key:SECRET@host"),
-            Inspect::Certificates(CertificateRequest::RevokeToken { id: "qcc_SECRET".to_owned() }),
+            AdminRequest::Certificates(CertificateRequest::RevokeToken {
+                id: "qcc_SECRET".to_owned(),
+            }),
         ] {
             assert_eq!(Action::of_inspect(&request).target, "", "{request:?}");
         }

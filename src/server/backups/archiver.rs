@@ -14,7 +14,7 @@ use crate::node::{CommittedEntries, RequestBody, Response};
 use crate::proto::audit::AuditQuota;
 use crate::proto::backup::{ArchivedRange, VerifiedBackup};
 use crate::proto::command::{Command, Op, decode_entry};
-use crate::proto::users::UsersOp;
+use crate::proto::users::MetadataOp;
 use crate::raft::{EntryKind, Index};
 use crate::server::activity::{clock_ms, wall_clock_ms};
 use crate::wal::Batch;
@@ -234,7 +234,7 @@ fn has_changes(batches: &[Batch]) -> bool {
 fn is_change(command: &Command<'_>) -> bool {
     match command {
         // Otherwise the record of each backup would make the next backup due.
-        Command::WriteOnce { op: Op::Users(UsersOp::Audit(records)), .. } => {
+        Command::WriteOnce { op: Op::Users(MetadataOp::Audit(records)), .. } => {
             records.iter().any(|record| record.quota == AuditQuota::Change)
         }
         Command::Write { .. } | Command::WriteOnce { .. } | Command::ExpireLeases { .. } => true,

@@ -18,7 +18,7 @@ use crate::proto::backup::{
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::level;
-use crate::proto::users::UsersOp;
+use crate::proto::users::MetadataOp;
 use crate::server::{Caller, Service};
 
 impl Service {
@@ -111,7 +111,7 @@ impl Service {
     }
 
     async fn set_schedule(&self, caller: &Caller, schedule: Schedule) -> Result<(), Refusal> {
-        let op = Op::Users(UsersOp::SetBackupSchedule(Box::new(schedule)));
+        let op = Op::Users(MetadataOp::SetBackupSchedule(Box::new(schedule)));
         if self.apply(caller, &op, Instant::now() + TIMEOUT).await? != Outcome::Done {
             return Err(invalid("the backup schedule is invalid".to_owned()));
         }

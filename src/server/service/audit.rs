@@ -18,7 +18,7 @@ use crate::proto::audit::{AuditPage, AuditQuery, AuditQuota, AuditRecord, AuditR
 use crate::proto::certificates::token_id;
 use crate::proto::client::{Consistency, Manage, Refusal};
 use crate::proto::command::{Command, Op, Outcome};
-use crate::proto::users::UsersOp;
+use crate::proto::users::MetadataOp;
 use crate::proto::{self, level};
 use crate::raft::NodeId;
 use crate::server::audit::actions::grantee;
@@ -182,7 +182,7 @@ impl Service {
 
     /// Writes the records to the Raft log, retrying until they are applied.
     async fn replicate_audit(&self, caller: &Caller, records: Vec<AuditRecord>) {
-        let op = Op::Users(UsersOp::Audit(records));
+        let op = Op::Users(MetadataOp::Audit(records));
         let mut command = self.encode_once(&op);
         loop {
             let mut batch = RequestBatch::default();

@@ -14,20 +14,20 @@ use crate::auth::Permissions;
 use crate::lock::Mutex;
 use crate::node::permissions_of;
 use crate::proto::users::access::Scope;
-use crate::store::Users;
+use crate::store::ClusterMetadata;
 
 /// The newest users and roles that this node has applied.
 #[derive(Default)]
 pub(crate) struct AccessRules {
-    /// [`Users::version`] of `users`, or 0 before the first update.
+    /// [`ClusterMetadata::version`] of `users`, or 0 before the first update.
     version: AtomicU64,
-    users: Mutex<Arc<Users>>,
+    users: Mutex<Arc<ClusterMetadata>>,
     is_leader: AtomicBool,
 }
 
 impl AccessRules {
     /// Adopts these users if their permissions are newer, and returns whether they were.
-    pub(crate) fn update(&self, users: &Arc<Users>) -> bool {
+    pub(crate) fn update(&self, users: &Arc<ClusterMetadata>) -> bool {
         let is_newer = || users.version() > self.version.load(Ordering::Acquire);
         if !is_newer() {
             return false;

@@ -69,7 +69,7 @@ use crate::server::limits::pace::Permit;
 use crate::server::monitoring::Monitoring;
 use crate::server::usage::clients::OpenWatch;
 use crate::server::{Activity, Auditor, DialBack, HttpPort, Membership, Tokens};
-use crate::store::Users;
+use crate::store::ClusterMetadata;
 use crate::wal::Batch;
 use crate::watch::{Notifier, WatchSpec, Watcher};
 
@@ -334,7 +334,7 @@ impl Service {
     }
 
     /// The etcd API's users; `None` during a WAL repair.
-    pub fn users(&self) -> Option<Arc<Users>> {
+    pub fn users(&self) -> Option<Arc<ClusterMetadata>> {
         self.published().users.clone()
     }
 
@@ -592,7 +592,7 @@ pub(crate) struct Published {
     /// The read view for local reads; `None` during a WAL repair.
     pub(crate) view: Option<ReadView>,
     /// The etcd API's users; `None` during a WAL repair.
-    pub(crate) users: Option<Arc<Users>>,
+    pub(crate) users: Option<Arc<ClusterMetadata>>,
     pub(crate) stats: Stats,
     /// The followers that this leader has found to have lost acknowledged entries.
     pub(crate) lost_followers: Vec<NodeId>,

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{Service, encode};
 use crate::proto::command::{Command, Op, Outcome};
 use crate::proto::level;
-use crate::proto::users::UsersOp;
+use crate::proto::users::MetadataOp;
 use crate::server::activity::wall_clock_ms;
 
 /// Keeps the replicated table up to date. Runs until dropped.
@@ -38,7 +38,7 @@ impl Service {
             return;
         }
         // Use no session, because it would make an idle leader write clock entries for an hour.
-        let op = Op::Users(UsersOp::RecordCertificates { records: records.clone(), now_ms });
+        let op = Op::Users(MetadataOp::RecordCertificates { records: records.clone(), now_ms });
         let command = encode(&Command::WriteOnce { id: u64::from_le_bytes(id), since_index, op });
         let registrar = self.registrar();
         let written = self.write_with_retry(&registrar, command, Instant::now() + TIMEOUT).await;

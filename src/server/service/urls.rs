@@ -14,7 +14,7 @@ use crate::node::{RequestBody, Response};
 use crate::pki::{Identity, Role};
 use crate::proto::command::Op;
 use crate::proto::limits::URL_BYTES_MAX;
-use crate::proto::users::UsersOp;
+use crate::proto::users::MetadataOp;
 use crate::server::admission::check_contact;
 use crate::server::{EtcdUrl, Settings};
 
@@ -94,7 +94,7 @@ impl Service {
     }
 
     /// Returns an operation that corrects one outdated replicated URL, if there is one.
-    fn outdated_url(&self) -> Option<UsersOp> {
+    fn outdated_url(&self) -> Option<MetadataOp> {
         let users = self.users()?;
         let ClusterView { members, leader, .. } = self.cluster_view();
         let members: Vec<u64> = members.iter().map(|member| self.url_key(member.id)).collect();
@@ -102,11 +102,11 @@ impl Service {
         let own = self.url_key(id);
         let url = join(&self.etcd_urls);
         if members.contains(&own) && users.urls.get(&own) != url.as_ref() {
-            return Some(UsersOp::SetUrl { member: own, url });
+            return Some(MetadataOp::SetUrl { member: own, url });
         }
         let mut former = users.urls.keys().filter(|number| !members.contains(number));
         let former = former.next().filter(|_| leader == Some(id))?;
-        Some(UsersOp::SetUrl { member: *former, url: None })
+        Some(MetadataOp::SetUrl { member: *former, url: None })
     }
 
     /// A member's key in the URL table. A cluster restored from a snapshot uses different keys than

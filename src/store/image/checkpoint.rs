@@ -23,7 +23,7 @@ use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
 use crate::store::state::once::DedupTable;
 use crate::store::state::session::Sessions;
-use crate::store::{Error, Store, Users};
+use crate::store::{ClusterMetadata, Error, Store};
 
 /// A point-in-time view of the store after one log entry.
 pub struct Checkpoint {
@@ -31,7 +31,7 @@ pub struct Checkpoint {
     sessions: Sessions,
     once: DedupTable,
     leases: Leases,
-    users: Arc<Users>,
+    users: Arc<ClusterMetadata>,
     history: History,
     stamps: FrozenStamps,
     level: Level,

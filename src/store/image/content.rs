@@ -25,7 +25,7 @@ use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
 use crate::store::state::once::DedupTable;
 use crate::store::state::session::Sessions;
-use crate::store::{AuditLog, Error, Users};
+use crate::store::{AuditLog, ClusterMetadata, Error};
 
 /// Everything that is written to a snapshot.
 pub(super) struct Image {
@@ -178,7 +178,7 @@ pub(crate) fn state(
     sessions: &Sessions,
     once: &DedupTable,
     leases: &Leases,
-    users: &Users,
+    users: &ClusterMetadata,
     history: &History,
 ) -> Vec<SectionData> {
     let mut state = Vec::new();
@@ -191,7 +191,7 @@ pub(crate) fn state(
         state.push((Tag::LEASES, leases.encode()));
     }
     state.extend(leases.encode_implicit().map(|main| (Tag::IMPLICIT_LEASES, main)));
-    if *users != Users::default() {
+    if *users != ClusterMetadata::default() {
         state.push((Tag::USERS, encode(users)));
     }
     state.extend(users.migration.as_ref().map(|migration| (Tag::MIGRATION, encode(migration))));

@@ -25,7 +25,7 @@ use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
 use crate::store::state::once::DedupTable;
 use crate::store::state::session::Sessions;
-use crate::store::{Error, Options, Store, Users};
+use crate::store::{ClusterMetadata, Error, Options, Store};
 
 impl Store {
     /// Loads a store from a snapshot, verifying every byte.
@@ -294,7 +294,7 @@ impl LoadedSnapshot {
             Some(leases) => Leases::decode(leases, self.section(Tag::IMPLICIT_LEASES))?,
             None => Leases::default(),
         };
-        let mut users = Users::decode(
+        let mut users = ClusterMetadata::decode(
             self.section(Tag::USERS),
             self.section(Tag::ENROLLMENT),
             self.section(Tag::TOKEN_CREATORS),

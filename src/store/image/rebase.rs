@@ -16,7 +16,7 @@ use super::shared::file::{FileSource, in_parallel};
 use super::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::Revision;
 use crate::proto::users::{ALL_NODES, Revocations};
-use crate::store::{Error, Recovery, Store, Users};
+use crate::store::{ClusterMetadata, Error, Recovery, Store};
 
 /// How the initial state of a new cluster differs from the state that it is restored from. Join
 /// tokens are always dropped.
@@ -48,7 +48,7 @@ impl Rebase {
         }
     }
 
-    fn change_users(&self, users: &mut Users) {
+    fn change_users(&self, users: &mut ClusterMetadata) {
         let mut revocations = Revocations::clone(&users.enrollment.revocations);
         if !self.keeps_ca {
             revocations.clear();

@@ -28,7 +28,7 @@ use super::shared::file::{FileSource, in_parallel};
 use crate::proto::command::{Level, Revision};
 use crate::raft::{Index, Term};
 pub use crate::store::meta::{MEMBERSHIP_BYTES_MAX, SnapshotMeta};
-use crate::store::{Error, Options, Store, Users};
+use crate::store::{ClusterMetadata, Error, Options, Store};
 
 /// A description of a newly written snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub struct Preview {
     /// The replicated time in Unix milliseconds; 0 if it is unknown.
     pub time_ms: u64,
     pub label: Option<Label>,
-    pub users: Arc<Users>,
+    pub users: Arc<ClusterMetadata>,
 }
 
 impl Dir {

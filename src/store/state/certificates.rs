@@ -61,7 +61,8 @@ impl CertificateTable {
         }
     }
 
-    /// Applies [`UsersOp::RecordCertificates`](crate::proto::users::UsersOp::RecordCertificates).
+    /// Applies
+    /// [`MetadataOp::RecordCertificates`](crate::proto::users::MetadataOp::RecordCertificates).
     pub(super) fn record(
         &mut self,
         records: &[CertificateRecord],

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::proto::limits::{INVITATION_MS, INVITATIONS_MAX, REVOCATIONS_MAX};
 use crate::proto::users::{
-    CertificateOwner, Invitation, Invitations, Joiner, Revocation, Revocations, UsersOp,
+    CertificateOwner, Invitation, Invitations, Joiner, MetadataOp, Revocation, Revocations,
     UsersRefusal,
 };
 
@@ -24,15 +24,15 @@ pub struct Enrollment {
 }
 
 impl Enrollment {
-    pub(super) fn change(&mut self, op: &UsersOp) -> Result<(), UsersRefusal> {
+    pub(super) fn change(&mut self, op: &MetadataOp) -> Result<(), UsersRefusal> {
         let changed = self.apply(op);
         self.creators.retain(|digest, _| self.invitations.contains_key(digest));
         changed
     }
 
-    fn apply(&mut self, op: &UsersOp) -> Result<(), UsersRefusal> {
+    fn apply(&mut self, op: &MetadataOp) -> Result<(), UsersRefusal> {
         match op {
-            UsersOp::RevokeCertificates { owner, revocation } => {
+            MetadataOp::RevokeCertificates { owner, revocation } => {
                 // Drop the join tokens for the owner and by the owner, with which it could obtain a
                 // new certificate. A redeemed token is included, because its joiner may retry.
                 self.invitations.retain(|digest, _| self.creators.get(digest) != Some(owner));
@@ -44,15 +44,15 @@ impl Enrollment {
                 });
                 add_revocation(Arc::make_mut(&mut self.revocations), owner, *revocation)
             }
-            UsersOp::Invite { digest, invitation } => {
+            MetadataOp::Invite { digest, invitation } => {
                 add_invitation(&mut self.invitations, *digest, invitation)
             }
-            UsersOp::InviteBy { digest, invitation, creator } => {
+            MetadataOp::InviteBy { digest, invitation, creator } => {
                 add_invitation(&mut self.invitations, *digest, invitation)?;
                 self.creators.entry(*digest).or_insert_with(|| (**creator).clone());
                 Ok(())
             }
-            UsersOp::RevokeInvitation { digest } => match self.invitations.get(digest) {
+            MetadataOp::RevokeInvitation { digest } => match self.invitations.get(digest) {
                 None => Err(UsersRefusal::InvitationUnknown),
                 Some(Invitation { joiner: Some(_), .. }) => Err(UsersRefusal::InvitationTaken),
                 Some(_) => {
@@ -60,7 +60,7 @@ impl Enrollment {
                     Ok(())
                 }
             },
-            UsersOp::Admit { digest, joiner, now_ms } => {
+            MetadataOp::Admit { digest, joiner, now_ms } => {
                 redeem(&mut self.invitations, digest, joiner, *now_ms)
             }
             _ => Err(UsersRefusal::Invalid),
@@ -183,20 +183,25 @@ mod tests {
         {
             let invitation = Box::new(Invitation { until_ms: 9, ..Invitation::default() });
             let creator = Box::new(owner(is_node, name));
-            state.change(&UsersOp::InviteBy { digest: [token; 32], invitation, creator }).unwrap();
+            state
+                .change(&MetadataOp::InviteBy { digest: [token; 32], invitation, creator })
+                .unwrap();
         }
         let joiner = Box::new(Joiner { key: [0; 32], name: "n2".to_owned() });
-        state.change(&UsersOp::Admit { digest: [2; 32], joiner, now_ms: 1 }).unwrap();
+        state.change(&MetadataOp::Admit { digest: [2; 32], joiner, now_ms: 1 }).unwrap();
         for (token, outcome) in [
             (2, Err(UsersRefusal::InvitationTaken)),
             (4, Ok(())),
             (4, Err(UsersRefusal::InvitationUnknown)),
         ] {
-            assert_eq!(state.change(&UsersOp::RevokeInvitation { digest: [token; 32] }), outcome);
+            assert_eq!(
+                state.change(&MetadataOp::RevokeInvitation { digest: [token; 32] }),
+                outcome
+            );
         }
         let revocation = Revocation { before_ms: 1, until_ms: 2 };
         let owner = owner(false, "ann");
-        state.change(&UsersOp::RevokeCertificates { owner, revocation }).unwrap();
+        state.change(&MetadataOp::RevokeCertificates { owner, revocation }).unwrap();
         assert_eq!(state.invitations.keys().collect::<Vec<_>>(), [&[3; 32]], "the node's token");
         assert_eq!(state.creators.len(), 1);
     }

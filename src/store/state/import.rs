@@ -20,13 +20,13 @@ use crate::raft::{INDEX_MAX, Index};
 use crate::store::keys::keyspace::Keyspace;
 use crate::store::keys::reader::{Range, Row};
 use crate::store::keys::versions::VersionHeader;
-use crate::store::{Error, Options, Store, Users};
+use crate::store::{ClusterMetadata, Error, Options, Store};
 
 /// A builder for a store with imported data.
 pub struct Import {
     space: Keyspace,
     leases: Leases,
-    users: Users,
+    users: ClusterMetadata,
     /// The revision of the last imported change.
     newest: Revision,
     options: Options,
@@ -42,11 +42,11 @@ impl Import {
         let leases = Leases::default();
         let newest = Revision::default();
         let space = Keyspace::new(options.arena_bytes, options.hash_seed, newest)?;
-        Ok(Import { space, leases, users: Users::default(), newest, options })
+        Ok(Import { space, leases, users: ClusterMetadata::default(), newest, options })
     }
 
     /// Sets the users and roles.
-    pub fn users(&mut self, users: Users) {
+    pub fn users(&mut self, users: ClusterMetadata) {
         self.users = users;
     }
 

@@ -14,7 +14,7 @@ use serde_bytes::ByteBuf;
 
 use super::authors;
 use super::migration::Migration;
-use super::users::Users;
+use super::users::ClusterMetadata;
 use super::write::WriteContext;
 use crate::proto::author::Author;
 use crate::proto::command::{Outcome, Revision};
@@ -222,9 +222,9 @@ impl WriteContext<'_> {
     }
 }
 
-/// Decodes users and roles, and checks that they satisfy the invariants of [`Users`].
-fn decode_users(encoded: &[u8]) -> Option<Users> {
-    let users: Users = crate::proto::decode(encoded, "users").ok()?;
+/// Decodes users and roles, and checks that they satisfy the invariants of [`ClusterMetadata`].
+fn decode_users(encoded: &[u8]) -> Option<ClusterMetadata> {
+    let users: ClusterMetadata = crate::proto::decode(encoded, "users").ok()?;
     let is_valid = users.users.len() <= USERS_MAX
         && users.roles.len() <= ROLES_MAX
         && users.revision < INDEX_MAX

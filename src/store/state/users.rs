@@ -1,12 +1,12 @@
 //! Replicated etcd authentication state: users, roles, permissions and auth tokens.
 //!
-//! [`Users::apply`] changes a copy-on-write [`Users`], which readers share without a lock.
-//! Passwords and token expiry are checked by the frontends.
+//! [`ClusterMetadata::apply`] changes a copy-on-write [`ClusterMetadata`], which readers share
+//! without a lock. Passwords and token expiry are checked by the frontends.
 //!
 //! # Invariants
 //!
-//! - Every permission change increments [`Users::revision`], so a frontend can detect that an
-//!   earlier authorization is stale.
+//! - Every permission change increments [`ClusterMetadata::revision`], so a frontend can detect
+//!   that an earlier authorization is stale.
 //! - While authentication is enabled, the root user exists and has the root role.
 
 mod confinement;
@@ -27,11 +27,11 @@ use crate::proto::command::Outcome;
 use crate::proto::limits::{
     ALARMS_MAX, PERMISSIONS_MAX, ROLES_MAX, TOKENS_MAX, URL_BYTES_MAX, URLS_MAX, USERS_MAX,
 };
-use crate::proto::users::{Alarm, Permission, ROOT, Secret, UsersOp, UsersRefusal};
+use crate::proto::users::{Alarm, MetadataOp, Permission, ROOT, Secret, UsersRefusal};
 
 /// The users, roles and auth tokens, and other small cluster-wide tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Users {
+pub struct ClusterMetadata {
     /// Whether authentication is enabled.
     pub is_enabled: bool,
     /// The auth revision. It starts at 1 and is incremented by each permission change.
@@ -41,7 +41,7 @@ pub struct Users {
     pub roles: BTreeMap<String, Vec<Permission>>,
     /// The alarms that clients have raised.
     pub alarms: BTreeSet<Alarm>,
-    /// Each member's etcd client URL, keyed by the member ID given in [`UsersOp::SetUrl`].
+    /// Each member's etcd client URL, keyed by the member ID given in [`MetadataOp::SetUrl`].
     pub urls: BTreeMap<u64, String>,
     /// The auth tokens, bucketed by the first byte of their digest. A login copies only one bucket
     /// and shares the rest with readers of the previous state.
@@ -62,7 +62,8 @@ pub struct Users {
     /// The confined clients, which snapshots store in a separate section.
     #[serde(skip)]
     pub confinements: Arc<Confinements>,
-    /// The audit log, which snapshots store in a separate section. Copies of `Users` share it.
+    /// The audit log, which snapshots store in a separate section. Copies of `ClusterMetadata`
+    /// share it.
     #[serde(skip)]
     pub audit: Arc<AuditLog>,
 }
@@ -86,9 +87,9 @@ impl User {
     }
 }
 
-impl Default for Users {
-    fn default() -> Users {
-        Users {
+impl Default for ClusterMetadata {
+    fn default() -> ClusterMetadata {
+        ClusterMetadata {
             is_enabled: false,
             revision: 1,
             users: BTreeMap::new(),
@@ -107,23 +108,24 @@ impl Default for Users {
     }
 }
 
-impl Users {
+impl ClusterMetadata {
     /// Decodes the user and enrollment sections of a snapshot. A missing section means empty state.
     pub(crate) fn decode(
         users: Option<&[u8]>,
         enrollment: Option<&[u8]>,
         creators: Option<&[u8]>,
         backup: Option<&[u8]>,
-    ) -> Option<Users> {
-        let users: Users = users.map_or(Some(Users::default()), decode_exact)?;
+    ) -> Option<ClusterMetadata> {
+        let users: ClusterMetadata =
+            users.map_or(Some(ClusterMetadata::default()), decode_exact)?;
         let enrollment = enrollment.map_or(Some(Enrollment::default()), decode_exact)?;
         let creators = creators.map_or(Some(BTreeMap::new()), decode_exact)?;
         let backup = backup.map_or(Some(None), |bytes| decode_exact(bytes).map(Some))?;
-        Some(Users { enrollment: Enrollment { creators, ..enrollment }, backup, ..users })
+        Some(ClusterMetadata { enrollment: Enrollment { creators, ..enrollment }, backup, ..users })
     }
 
     /// Applies an operation, and increments the auth revision if permissions changed.
-    pub(crate) fn apply(&mut self, op: &UsersOp) -> Outcome {
+    pub(crate) fn apply(&mut self, op: &MetadataOp) -> Outcome {
         match self.change(op) {
             Ok(has_changed) => {
                 self.revision += u64::from(has_changed);
@@ -140,7 +142,7 @@ impl Users {
     }
 
     /// Replaces the users and roles with those of another cluster, and revokes all auth tokens.
-    pub(super) fn replace_accounts(&mut self, other: Users) {
+    pub(super) fn replace_accounts(&mut self, other: ClusterMetadata) {
         (self.is_enabled, self.users, self.roles) = (other.is_enabled, other.users, other.roles);
         self.revision = other.revision.max(self.revision + 1);
         self.tokens.clear();
@@ -172,28 +174,28 @@ impl Users {
     }
 
     /// Applies an operation and returns whether any permission changed.
-    fn change(&mut self, op: &UsersOp) -> Result<bool, UsersRefusal> {
+    fn change(&mut self, op: &MetadataOp) -> Result<bool, UsersRefusal> {
         match op {
-            UsersOp::Enable => return self.enable().map(|()| false),
-            UsersOp::Disable => {
+            MetadataOp::Enable => return self.enable().map(|()| false),
+            MetadataOp::Disable => {
                 self.tokens.clear();
                 return Ok(std::mem::take(&mut self.is_enabled));
             }
-            UsersOp::AddUser { name, password } => {
+            MetadataOp::AddUser { name, password } => {
                 let capacity = check_capacity(self.users.len(), USERS_MAX);
                 let user = User { password: password.clone(), roles: BTreeSet::new() };
                 add(&mut self.users, name, user, capacity, UsersRefusal::UserExists)?;
             }
-            UsersOp::DeleteUser { name } => {
+            MetadataOp::DeleteUser { name } => {
                 self.check_lockout(name == ROOT)?;
                 self.users.remove(name).ok_or(UsersRefusal::UserUnknown)?;
                 self.revoke_tokens(name);
             }
-            UsersOp::ChangePassword { name, password } => {
+            MetadataOp::ChangePassword { name, password } => {
                 self.user(name)?.change_password(password);
                 self.revoke_tokens(name);
             }
-            UsersOp::GrantRole { user, role } => {
+            MetadataOp::GrantRole { user, role } => {
                 let is_known = role == ROOT || self.roles.contains_key(role);
                 let user = self.user(user)?;
                 if !is_known {
@@ -201,41 +203,41 @@ impl Users {
                 }
                 return Ok(user.roles.insert(role.clone()));
             }
-            UsersOp::RevokeRole { user, role } => {
+            MetadataOp::RevokeRole { user, role } => {
                 self.check_lockout(user == ROOT && role == ROOT)?;
                 if !self.user(user)?.roles.remove(role) {
                     return Err(UsersRefusal::RoleNotGranted);
                 }
             }
-            UsersOp::AddRole { name } => {
+            MetadataOp::AddRole { name } => {
                 let capacity = check_capacity(self.roles.len(), ROLES_MAX);
                 add(&mut self.roles, name, Vec::new(), capacity, UsersRefusal::RoleExists)?;
             }
-            UsersOp::DeleteRole { name } => {
+            MetadataOp::DeleteRole { name } => {
                 self.check_lockout(name == ROOT)?;
                 self.roles.remove(name).ok_or(UsersRefusal::RoleUnknown)?;
                 self.users.values_mut().for_each(|user| _ = user.roles.remove(name));
             }
-            UsersOp::GrantPermission { role, permission } => self.grant(role, permission)?,
-            UsersOp::RevokePermission { role, keys } => {
+            MetadataOp::GrantPermission { role, permission } => self.grant(role, permission)?,
+            MetadataOp::RevokePermission { role, keys } => {
                 let permissions = self.role(role)?;
                 let index = permissions.binary_search_by(|it| it.keys.cmp(keys));
                 permissions.remove(index.map_err(|_| UsersRefusal::PermissionNotGranted)?);
             }
-            UsersOp::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on)?,
-            UsersOp::RecordCertificates { records, now_ms } => {
+            MetadataOp::SetAlarm { alarm, is_on } => self.set_alarm(*alarm, *is_on)?,
+            MetadataOp::RecordCertificates { records, now_ms } => {
                 Arc::make_mut(&mut self.certificates).record(records, *now_ms)?;
             }
-            UsersOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
-            UsersOp::SetBackupSchedule(schedule) => self.set_backup(schedule)?,
-            UsersOp::Audit(records) => Arc::make_mut(&mut self.audit).append(records)?,
-            UsersOp::ChangeClient(change) => self.change_client(change)?,
-            UsersOp::AddToken { user, digest } => self.add_token(user, *digest)?,
-            UsersOp::RevokeCertificates { .. }
-            | UsersOp::Invite { .. }
-            | UsersOp::InviteBy { .. }
-            | UsersOp::RevokeInvitation { .. }
-            | UsersOp::Admit { .. } => self.enrollment.change(op)?,
+            MetadataOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
+            MetadataOp::SetBackupSchedule(schedule) => self.set_backup(schedule)?,
+            MetadataOp::Audit(records) => Arc::make_mut(&mut self.audit).append(records)?,
+            MetadataOp::ChangeClient(change) => self.change_client(change)?,
+            MetadataOp::AddToken { user, digest } => self.add_token(user, *digest)?,
+            MetadataOp::RevokeCertificates { .. }
+            | MetadataOp::Invite { .. }
+            | MetadataOp::InviteBy { .. }
+            | MetadataOp::RevokeInvitation { .. }
+            | MetadataOp::Admit { .. } => self.enrollment.change(op)?,
         }
         Ok(op.changes_permissions())
     }
@@ -367,12 +369,12 @@ mod tests {
     use super::*;
     use crate::proto::range::KeyRange;
 
-    fn add_user(name: &str) -> UsersOp {
-        UsersOp::AddUser { name: name.to_owned(), password: None }
+    fn add_user(name: &str) -> MetadataOp {
+        MetadataOp::AddUser { name: name.to_owned(), password: None }
     }
 
-    fn grant(user: &str, role: &str) -> UsersOp {
-        UsersOp::GrantRole { user: user.to_owned(), role: role.to_owned() }
+    fn grant(user: &str, role: &str) -> MetadataOp {
+        MetadataOp::GrantRole { user: user.to_owned(), role: role.to_owned() }
     }
 
     fn refused(refusal: UsersRefusal) -> Outcome {
@@ -381,17 +383,17 @@ mod tests {
 
     #[test]
     fn root_cannot_be_removed_while_auth_is_enabled() {
-        let mut users = Users::default();
-        assert_eq!(users.apply(&UsersOp::Enable), refused(UsersRefusal::RootUserMissing));
+        let mut users = ClusterMetadata::default();
+        assert_eq!(users.apply(&MetadataOp::Enable), refused(UsersRefusal::RootUserMissing));
         assert_eq!(users.apply(&add_user(ROOT)), Outcome::Done);
-        assert_eq!(users.apply(&UsersOp::Enable), refused(UsersRefusal::RootRoleMissing));
+        assert_eq!(users.apply(&MetadataOp::Enable), refused(UsersRefusal::RootRoleMissing));
         assert_eq!(users.apply(&grant(ROOT, ROOT)), Outcome::Done, "the root role is built in");
-        assert_eq!(users.apply(&UsersOp::Enable), Outcome::Done);
+        assert_eq!(users.apply(&MetadataOp::Enable), Outcome::Done);
         let name = ROOT.to_owned();
         for op in [
-            UsersOp::DeleteUser { name: name.clone() },
-            UsersOp::DeleteRole { name: name.clone() },
-            UsersOp::RevokeRole { user: name.clone(), role: name },
+            MetadataOp::DeleteUser { name: name.clone() },
+            MetadataOp::DeleteRole { name: name.clone() },
+            MetadataOp::RevokeRole { user: name.clone(), role: name },
         ] {
             assert_eq!(users.apply(&op), refused(UsersRefusal::Invalid), "{op:?}");
         }
@@ -400,21 +402,21 @@ mod tests {
 
     #[test]
     fn only_permission_changes_increment_the_auth_revision() {
-        let mut users = Users::default();
+        let mut users = ClusterMetadata::default();
         let role = "reader".to_owned();
         let keys = KeyRange::between(b"a", Some(b"b")).into();
         let permission = Permission { reads: true, writes: false, keys };
-        let grant_keys = UsersOp::GrantPermission { role: role.clone(), permission };
+        let grant_keys = MetadataOp::GrantPermission { role: role.clone(), permission };
         for (op, revision) in [
             (add_user(ROOT), 2),
             (grant(ROOT, ROOT), 3),
             (grant(ROOT, ROOT), 3),
-            (UsersOp::AddRole { name: role.clone() }, 4),
+            (MetadataOp::AddRole { name: role.clone() }, 4),
             (grant_keys, 5),
-            (UsersOp::Enable, 5),
-            (UsersOp::AddToken { user: ROOT.to_owned(), digest: [7; 32] }, 5),
-            (UsersOp::SetUrl { member: 1, url: Some("http://a:1".to_owned()) }, 5),
-            (UsersOp::Disable, 6),
+            (MetadataOp::Enable, 5),
+            (MetadataOp::AddToken { user: ROOT.to_owned(), digest: [7; 32] }, 5),
+            (MetadataOp::SetUrl { member: 1, url: Some("http://a:1".to_owned()) }, 5),
+            (MetadataOp::Disable, 6),
         ] {
             assert_eq!(users.apply(&op), Outcome::Done, "{op:?}");
             assert_eq!(users.revision, revision, "{op:?}");
@@ -424,8 +426,8 @@ mod tests {
 
     #[test]
     fn urls_are_limited_in_number_and_length() {
-        let mut users = Users::default();
-        let set = |member, bytes| UsersOp::SetUrl { member, url: Some("u".repeat(bytes)) };
+        let mut users = ClusterMetadata::default();
+        let set = |member, bytes| MetadataOp::SetUrl { member, url: Some("u".repeat(bytes)) };
         assert_eq!(users.apply(&set(0, URL_BYTES_MAX + 1)), refused(UsersRefusal::Invalid));
         for member in 0..URLS_MAX as u64 {
             assert_eq!(users.apply(&set(member, URL_BYTES_MAX)), Outcome::Done);
@@ -436,11 +438,11 @@ mod tests {
 
     #[test]
     fn a_login_copies_few_of_the_other_tokens() {
-        let mut users = Users::default();
-        for op in [add_user(ROOT), grant(ROOT, ROOT), UsersOp::Enable] {
+        let mut users = ClusterMetadata::default();
+        for op in [add_user(ROOT), grant(ROOT, ROOT), MetadataOp::Enable] {
             assert_eq!(users.apply(&op), Outcome::Done);
         }
-        let log_in = |digest| UsersOp::AddToken { user: ROOT.to_owned(), digest };
+        let log_in = |digest| MetadataOp::AddToken { user: ROOT.to_owned(), digest };
         users.apply(&log_in([1; 32]));
         let before = users.clone();
         users.apply(&log_in([2; 32]));
@@ -450,16 +452,16 @@ mod tests {
 
     #[test]
     fn a_password_change_revokes_only_that_users_tokens() {
-        let mut users = Users::default();
-        for op in [add_user(ROOT), grant(ROOT, ROOT), add_user("eve"), UsersOp::Enable] {
+        let mut users = ClusterMetadata::default();
+        for op in [add_user(ROOT), grant(ROOT, ROOT), add_user("eve"), MetadataOp::Enable] {
             assert_eq!(users.apply(&op), Outcome::Done);
         }
         for (user, digest) in [(ROOT, [1; 32]), ("eve", [2; 32])] {
-            users.apply(&UsersOp::AddToken { user: user.to_owned(), digest });
+            users.apply(&MetadataOp::AddToken { user: user.to_owned(), digest });
         }
         let name = "eve".to_owned();
         let password = Secret("hash".to_owned());
-        users.apply(&UsersOp::ChangePassword { name, password });
+        users.apply(&MetadataOp::ChangePassword { name, password });
         assert_eq!((users.user_of(&[1; 32]), users.user_of(&[2; 32])), (Some(ROOT), None));
         // A certificate-only user cannot be given a password.
         assert_eq!(users.users["eve"].password, None);

@@ -10,7 +10,7 @@ use super::authors;
 use super::history::History;
 use super::leases::Leases;
 use super::txn::TxnPath;
-use super::users::Users;
+use super::users::ClusterMetadata;
 use crate::proto::author::Author;
 use crate::proto::command::{Level, Op, Outcome, Revision};
 use crate::proto::lease::LeaseId;
@@ -27,7 +27,7 @@ use crate::store::keys::stamps::RawStamp;
 pub(crate) struct WriteContext<'s> {
     pub(crate) space: &'s mut Keyspace,
     pub(crate) leases: &'s mut Leases,
-    pub(crate) users: &'s mut Arc<Users>,
+    pub(crate) users: &'s mut Arc<ClusterMetadata>,
     pub(crate) history: &'s mut History,
     pub(crate) revision: &'s mut Revision,
     /// The author and time of the entry.

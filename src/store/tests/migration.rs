@@ -11,10 +11,10 @@ use crate::proto::migration::MigrationRefusal::{
     self, Finished, Invalid, NotEmpty, OtherSource, OutOfOrder, ReadOnly, Superseded,
 };
 use crate::proto::migration::{MigrationOp, Record, Runner};
-use crate::proto::users::UsersOp;
+use crate::proto::users::MetadataOp;
 use crate::raft::Term;
 use crate::store::snapshot::{Dir, SnapshotMeta};
-use crate::store::{Pace, Store, Users};
+use crate::store::{ClusterMetadata, Pace, Store};
 
 const RUNNER: Runner = Runner { id: 1, attempt: 0 };
 const BEGIN: MigrationOp<'static> = MigrationOp::Begin { source: 9 };
@@ -55,7 +55,7 @@ fn only_an_empty_store_can_become_a_target() {
     let writes = [
         Op::Put { key: b"k", value: b"" },
         Op::GrantLease { id: LeaseId(1), ttl_s: 5 },
-        Op::Users(UsersOp::AddRole { name: "role".to_owned() }),
+        Op::Users(MetadataOp::AddRole { name: "role".to_owned() }),
     ];
     for write in writes {
         let mut client = Client::new();
@@ -98,7 +98,7 @@ fn only_the_latest_runner_can_continue() {
 
 #[test]
 fn an_invalid_batch_changes_nothing() {
-    let mut without_root = Users::default();
+    let mut without_root = ClusterMetadata::default();
     without_root.is_enabled = true;
     let mut users = Vec::new();
     encode(&without_root, &mut users);

@@ -16,7 +16,7 @@ use quicraft::proto::client::{
 use quicraft::proto::command::{Command, Op};
 use quicraft::proto::frame::FrameKind;
 use quicraft::proto::handshake::Hello;
-use quicraft::proto::inspect::Inspect;
+use quicraft::proto::inspect::AdminRequest;
 use quicraft::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{
@@ -165,7 +165,7 @@ async fn check_frame(native: &Native, kind: FrameKind) {
                 "Certificates(Renew",
                 "Certificates(Authority(Status))",
             ];
-            for request in every::<Inspect>() {
+            for request in every::<AdminRequest>() {
                 let is_denied = native.send(kind, &request).await.is_denied();
                 assert_eq!(is_denied, !is_one_of(&request, &allowed), "{request:?}");
             }

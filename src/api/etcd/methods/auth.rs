@@ -14,10 +14,10 @@ use crate::api::etcd::tokens;
 use crate::auth::Verb;
 use crate::pki::token_digest;
 use crate::proto::range::{End, KeyRange};
-use crate::proto::users::{Keys, Login, Permission, ROOT, Secret, UsersOp};
+use crate::proto::users::{Keys, Login, MetadataOp, Permission, ROOT, Secret};
 
 pub(crate) async fn enable(call: Call, _: pb::AuthEnableRequest) -> Result<pb::AuthEnableResponse> {
-    call.change_users(UsersOp::Enable).await?;
+    call.change_users(MetadataOp::Enable).await?;
     Ok(pb::AuthEnableResponse { header: Some(call.shared.current_header()) })
 }
 
@@ -25,7 +25,7 @@ pub(crate) async fn disable(
     call: Call,
     _: pb::AuthDisableRequest,
 ) -> Result<pb::AuthDisableResponse> {
-    call.change_users(UsersOp::Disable).await?;
+    call.change_users(MetadataOp::Disable).await?;
     Ok(pb::AuthDisableResponse { header: Some(call.shared.current_header()) })
 }
 
@@ -61,8 +61,10 @@ pub(crate) async fn authenticate(
     call.service().confirm_certificate(&certified).await.map_err(errors::of_read)?;
     let token = tokens::generate()?;
     let digest = token_digest(&token);
-    let users =
-        call.as_frontend().change_users(UsersOp::AddToken { user: name.clone(), digest }).await?;
+    let users = call
+        .as_frontend()
+        .change_users(MetadataOp::AddToken { user: name.clone(), digest })
+        .await?;
     // The password may have been changed while it was being verified.
     if users.users.get(&name).and_then(|user| user.password.clone()) != hash {
         return Err(errors::WRONG_PASSWORD.into());
@@ -84,7 +86,7 @@ pub(crate) async fn user_add(
         Some(options) if options.no_password => None,
         _ => Some(hash_password(&call, password, &hashed_password).await?),
     };
-    call.change_users(UsersOp::AddUser { name, password }).await?;
+    call.change_users(MetadataOp::AddUser { name, password }).await?;
     Ok(pb::AuthUserAddResponse { header: Some(call.shared.current_header()) })
 }
 
@@ -119,7 +121,7 @@ pub(crate) async fn user_delete(
     call: Call,
     request: pb::AuthUserDeleteRequest,
 ) -> Result<pb::AuthUserDeleteResponse> {
-    call.change_users(UsersOp::DeleteUser { name: request.name }).await?;
+    call.change_users(MetadataOp::DeleteUser { name: request.name }).await?;
     Ok(pb::AuthUserDeleteResponse { header: Some(call.shared.current_header()) })
 }
 
@@ -130,7 +132,7 @@ pub(crate) async fn change_password(
     call.authorize(Verb::Manage)?;
     let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request;
     let password = hash_password(&call, password, &hashed_password).await?;
-    call.change_users(UsersOp::ChangePassword { name, password }).await?;
+    call.change_users(MetadataOp::ChangePassword { name, password }).await?;
     Ok(pb::AuthUserChangePasswordResponse { header: Some(call.shared.current_header()) })
 }
 
@@ -139,7 +141,7 @@ pub(crate) async fn grant_role(
     request: pb::AuthUserGrantRoleRequest,
 ) -> Result<pb::AuthUserGrantRoleResponse> {
     let pb::AuthUserGrantRoleRequest { user, role } = request;
-    call.change_users(UsersOp::GrantRole { user, role }).await?;
+    call.change_users(MetadataOp::GrantRole { user, role }).await?;
     Ok(pb::AuthUserGrantRoleResponse { header: Some(call.shared.current_header()) })
 }
 
@@ -148,7 +150,7 @@ pub(crate) async fn revoke_role(
     request: pb::AuthUserRevokeRoleRequest,
 ) -> Result<pb::AuthUserRevokeRoleResponse> {
     let pb::AuthUserRevokeRoleRequest { name: user, role } = request;
-    call.change_users(UsersOp::RevokeRole { user, role }).await?;
+    call.change_users(MetadataOp::RevokeRole { user, role }).await?;
     Ok(pb::AuthUserRevokeRoleResponse { header: Some(call.shared.current_header()) })
 }
 
@@ -169,7 +171,7 @@ pub(crate) async fn role_add(
     if request.name.is_empty() {
         return Err(errors::ROLE_EMPTY.into());
     }
-    call.change_users(UsersOp::AddRole { name: request.name }).await?;
+    call.change_users(MetadataOp::AddRole { name: request.name }).await?;
     Ok(pb::AuthRoleAddResponse { header: Some(call.shared.current_header()) })
 }
 
@@ -210,7 +212,7 @@ pub(crate) async fn role_delete(
     call: Call,
     request: pb::AuthRoleDeleteRequest,
 ) -> Result<pb::AuthRoleDeleteResponse> {
-    call.change_users(UsersOp::DeleteRole { name: request.role }).await?;
+    call.change_users(MetadataOp::DeleteRole { name: request.role }).await?;
     Ok(pb::AuthRoleDeleteResponse { header: Some(call.shared.current_header()) })
 }
 
@@ -225,7 +227,7 @@ pub(crate) async fn grant_permission(
         permission::Type::Readwrite => (true, true),
     };
     let permission = Permission { reads, writes, keys: keys(&given.key, &given.range_end) };
-    call.change_users(UsersOp::GrantPermission { role: request.name, permission }).await?;
+    call.change_users(MetadataOp::GrantPermission { role: request.name, permission }).await?;
     Ok(pb::AuthRoleGrantPermissionResponse { header: Some(call.shared.current_header()) })
 }
 
@@ -234,7 +236,7 @@ pub(crate) async fn revoke_permission(
     request: pb::AuthRoleRevokePermissionRequest,
 ) -> Result<pb::AuthRoleRevokePermissionResponse> {
     let keys = keys(&request.key, &request.range_end);
-    call.change_users(UsersOp::RevokePermission { role: request.role, keys }).await?;
+    call.change_users(MetadataOp::RevokePermission { role: request.role, keys }).await?;
     Ok(pb::AuthRoleRevokePermissionResponse { header: Some(call.shared.current_header()) })
 }
 

@@ -23,7 +23,7 @@ use crate::migration::Snapshot;
 use crate::node::ReadView;
 use crate::proto::client::{Manage, Refusal};
 use crate::proto::command::Revision;
-use crate::proto::users::{Alarm, AlarmKind, UsersOp};
+use crate::proto::users::{Alarm, AlarmKind, MetadataOp};
 use crate::server::{Action, Attempt, Reservation, retry_until};
 use crate::store::Range;
 
@@ -82,7 +82,7 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
     };
     let alarm = Alarm { member: member_id, kind };
     let was_on = call.users().await?.alarms.contains(&alarm);
-    call.change_users(UsersOp::SetAlarm { alarm, is_on }).await?;
+    call.change_users(MetadataOp::SetAlarm { alarm, is_on }).await?;
     let touched = (is_on || was_on).then_some(describe(&alarm));
     Ok(respond(touched.into_iter().collect()))
 }

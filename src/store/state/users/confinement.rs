@@ -15,11 +15,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Users;
+use super::ClusterMetadata;
 use crate::proto::command::Outcome;
 use crate::proto::limits::{PERMISSIONS_MAX, ROLES_MAX, USERS_MAX};
 use crate::proto::users::access::{AccessChange, ClientChange, Scope};
-use crate::proto::users::{Permission, ROOT, UsersOp, UsersRefusal};
+use crate::proto::users::{MetadataOp, Permission, ROOT, UsersRefusal};
 
 /// The records of confined clients, by the name in their certificates.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,9 +53,10 @@ impl Confinements {
     }
 }
 
-impl Users {
+impl ClusterMetadata {
     /// A number that increases whenever the permissions of any client may have changed. Unlike
-    /// [`Users::revision`], which follows etcd, it also increases when authentication is enabled.
+    /// [`ClusterMetadata::revision`], which follows etcd, it also increases when authentication is
+    /// enabled.
     pub fn version(&self) -> u64 {
         2 * self.revision + u64::from(self.is_enabled)
     }
@@ -95,14 +96,14 @@ impl Users {
         self.permissions_of(user).next().is_some()
     }
 
-    /// Like [`Users::apply`], but also records the users that lose their last range.
-    pub(crate) fn apply_and_record(&mut self, op: &UsersOp) -> Outcome {
+    /// Like [`ClusterMetadata::apply`], but also records the users that lose their last range.
+    pub(crate) fn apply_and_record(&mut self, op: &MetadataOp) -> Outcome {
         let mut affected: Vec<String> = match op {
             _ if !self.is_enabled => Vec::new(),
-            UsersOp::DeleteUser { name: user } | UsersOp::RevokeRole { user, .. } => {
+            MetadataOp::DeleteUser { name: user } | MetadataOp::RevokeRole { user, .. } => {
                 vec![user.clone()]
             }
-            UsersOp::DeleteRole { name: role } | UsersOp::RevokePermission { role, .. } => {
+            MetadataOp::DeleteRole { name: role } | MetadataOp::RevokePermission { role, .. } => {
                 let holders = self.users.iter().filter(|(_, user)| user.roles.contains(role));
                 holders.map(|(name, _)| name.clone()).collect()
             }
@@ -200,12 +201,16 @@ const RECORD_BYTES: usize = 192;
 mod tests {
     use super::*;
 
-    fn change(change: AccessChange) -> UsersOp {
+    fn change(change: AccessChange) -> MetadataOp {
         let external = Some("app--0123456789ab".to_owned());
-        UsersOp::ChangeClient(Box::new(ClientChange { name: "app".to_owned(), external, change }))
+        MetadataOp::ChangeClient(Box::new(ClientChange {
+            name: "app".to_owned(),
+            external,
+            change,
+        }))
     }
 
-    fn apply_all(users: &mut Users, ops: impl IntoIterator<Item = UsersOp>) {
+    fn apply_all(users: &mut ClusterMetadata, ops: impl IntoIterator<Item = MetadataOp>) {
         for op in ops {
             assert_eq!(users.apply_and_record(&op), Outcome::Done, "{op:?}");
         }
@@ -216,20 +221,20 @@ mod tests {
     }
 
     /// The ways in which `etcdctl` takes the only range from the user `app`.
-    fn removals() -> [UsersOp; 4] {
+    fn removals() -> [MetadataOp; 4] {
         let app = || "app".to_owned();
         [
-            UsersOp::RevokePermission { role: app(), keys: prefix().keys },
-            UsersOp::RevokeRole { user: app(), role: app() },
-            UsersOp::DeleteRole { name: app() },
-            UsersOp::DeleteUser { name: app() },
+            MetadataOp::RevokePermission { role: app(), keys: prefix().keys },
+            MetadataOp::RevokeRole { user: app(), role: app() },
+            MetadataOp::DeleteRole { name: app() },
+            MetadataOp::DeleteUser { name: app() },
         ]
     }
 
     #[test]
     fn only_a_reset_ends_a_confinement() {
         for removal in removals().into_iter().chain([change(AccessChange::Deny(vec![prefix()]))]) {
-            let mut users = Users::default();
+            let mut users = ClusterMetadata::default();
             apply_all(&mut users, [change(AccessChange::Grant(vec![prefix()]))]);
             assert_eq!(users.ranges_of_client("app--0123456789ab", true), Some(vec![prefix()]));
             let granted = users.revision;
@@ -246,20 +251,20 @@ mod tests {
     fn an_etcd_user_binds_its_certificate_only_while_authentication_is_enabled() {
         let (app, root) = (|| "app".to_owned(), || ROOT.to_owned());
         for removal in removals() {
-            let mut users = Users::default();
+            let mut users = ClusterMetadata::default();
             let setup = [
-                UsersOp::AddUser { name: root(), password: None },
-                UsersOp::GrantRole { user: root(), role: root() },
-                UsersOp::AddUser { name: "idle".to_owned(), password: None },
-                UsersOp::AddUser { name: app(), password: None },
-                UsersOp::AddRole { name: app() },
-                UsersOp::GrantPermission { role: app(), permission: prefix() },
-                UsersOp::GrantRole { user: app(), role: app() },
+                MetadataOp::AddUser { name: root(), password: None },
+                MetadataOp::GrantRole { user: root(), role: root() },
+                MetadataOp::AddUser { name: "idle".to_owned(), password: None },
+                MetadataOp::AddUser { name: app(), password: None },
+                MetadataOp::AddRole { name: app() },
+                MetadataOp::GrantPermission { role: app(), permission: prefix() },
+                MetadataOp::GrantRole { user: app(), role: app() },
             ];
             apply_all(&mut users, setup);
             assert_eq!(users.ranges_of_client("app", false), None);
             let disabled = users.version();
-            apply_all(&mut users, [UsersOp::Enable]);
+            apply_all(&mut users, [MetadataOp::Enable]);
             assert!(users.version() > disabled);
             assert_eq!(users.ranges_of_client("app", false), Some(vec![prefix()]));
             for (name, is_admin) in [("app", true), ("idle", false), ("other", false)] {
@@ -267,17 +272,17 @@ mod tests {
             }
             apply_all(&mut users, [removal.clone()]);
             assert_eq!(users.ranges_of_client("app", false), Some(Vec::new()), "{removal:?}");
-            apply_all(&mut users, [UsersOp::Disable]);
+            apply_all(&mut users, [MetadataOp::Disable]);
             assert_eq!(users.ranges_of_client("app", false), None);
         }
     }
 
     #[test]
     fn a_rejected_change_leaves_nothing_behind() {
-        let mut users = Users::default();
+        let mut users = ClusterMetadata::default();
         let numbered = |n: usize| Permission::of_prefix(n.to_string().as_bytes(), true, true);
         let many = change(AccessChange::Grant((0..=PERMISSIONS_MAX).map(numbered).collect()));
         assert_eq!(users.apply(&many), Outcome::UsersRefused(UsersRefusal::Full));
-        assert_eq!(users, Users::default());
+        assert_eq!(users, ClusterMetadata::default());
     }
 }
