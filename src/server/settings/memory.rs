@@ -180,7 +180,7 @@ mod tests {
 
     #[test]
     fn the_manual_has_the_limits_of_typical_budgets() {
-        let manual = include_str!("../../docs/limits.md");
+        let manual = include_str!("../../../docs/limits.md");
         let row = |name: &str, of: fn(&MemoryBudget) -> u64| {
             let line = manual.lines().find(|line| line.starts_with(&format!("| {name} |")));
             let cells = line.unwrap().replace(',', "");
