@@ -9,6 +9,7 @@ pub mod audit;
 pub mod backups;
 pub mod bootstrap;
 pub mod documents;
+pub mod drop_in;
 pub mod etcd_dir;
 pub mod floods;
 pub mod isolated_init;

@@ -67,6 +67,41 @@ pub(crate) fn check_clients(node: &Node) {
     }
 }
 
+/// Enrolls the client `confined-GROUP`, which may write `GROUP/ann` and read `GROUP/bob`.
+pub(crate) fn add_grants(node: &Node, group: &str) {
+    let issued = node.run(&format!("token client confined-{group} --prefix {group}/ann"));
+    let issued: Json = serde_json::from_str(&issued).unwrap();
+    let token = issued["token"].as_str().unwrap();
+    node.run_plain(&format!("login {} --token {token}", node.cluster.endpoint(0)));
+    node.run(&format!("client grant confined-{group} --read-prefix {group}/bob"));
+    assert_denied(node, &format!("get {group}/once --name confined-{group}"));
+}
+
+/// Checks that the confined clients of a release have neither lost nor gained permissions.
+pub(crate) fn check_grants(node: &Node) {
+    for group in ["one", "two"] {
+        node.run(&format!("put {group}/ann owner --name confined-{group}"));
+        node.run(&format!("get {group}/bob --name confined-{group}"));
+        assert_denied(node, &format!("put {group}/bob owner --name confined-{group}"));
+        assert_denied(node, &format!("get {group}/once --name confined-{group}"));
+    }
+}
+
+fn assert_denied(node: &Node, command: &str) {
+    let output = node.cluster.cli(&command.split(' ').collect::<Vec<_>>());
+    let message = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && message.contains("denied"), "{command}: {message}");
+}
+
+/// Checks that the audit log starts with the records in `file`.
+pub(crate) async fn check_audit(node: &Node, file: &Path) {
+    let mut current = node.cluster.audit(&[]).await.into_iter();
+    for recorded in read_lines(file) {
+        let current = current.next().unwrap_or_default();
+        assert!(is_compatible(&recorded, &current), "{recorded}\nbut got {current}");
+    }
+}
+
 /// Adds the root user and a user with read permission on some keys, then enables etcd auth.
 pub(crate) fn add_users(node: &Node) {
     for (path, body) in [
@@ -109,12 +144,11 @@ impl Expected {
     }
 
     pub(crate) fn read(path: &Path) -> Expected {
-        let text = fs::read_to_string(path).unwrap();
-        Expected(text.lines().map(|line| serde_json::from_str(line).unwrap()).collect())
+        Expected(read_lines(path))
     }
 
     pub(crate) fn write(&self, path: &Path) {
-        fs::write(path, self.0.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
+        write_lines(path, &self.0);
     }
 
     /// Checks that replaying the WAL produces the same state hash as in its release. Otherwise old
@@ -155,6 +189,15 @@ impl Expected {
     }
 }
 
+pub(crate) fn read_lines(path: &Path) -> Vec<Json> {
+    let text = fs::read_to_string(path).unwrap();
+    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+pub(crate) fn write_lines(path: &Path, lines: &[Json]) {
+    fs::write(path, lines.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
+}
+
 /// Parses JSON Lines output into an array.
 fn rows(output: &str) -> Json {
     output.lines().map(|line| serde_json::from_str::<Json>(line).unwrap()).collect()
@@ -162,7 +205,7 @@ fn rows(output: &str) -> Json {
 
 /// A restore discards the history and skips revisions.
 fn depends_on_revision(command: &str) -> bool {
-    command.contains("--rev") || command.contains("--count")
+    command.contains("--rev") || command.contains("--count") || command.starts_with("history")
 }
 
 fn login(node: &Node) -> String {
@@ -196,6 +239,8 @@ const CLI_QUERIES: &[&str] = &[
     "scan --rev 18",
     "get one/ann --rev 3",
     "scan --prefix two/ --rev 2425",
+    "history --prefix one/",
+    "history --prefix two/",
 ];
 /// The paths and bodies of requests to the etcd JSON gateway.
 const ETCD_QUERIES: &[(&str, &str)] = &[

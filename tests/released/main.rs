@@ -7,6 +7,9 @@
 //! | `data`, `certs` | the directories of a node that was killed |
 //! | `node.toml` | the configuration that `quicraft node --new` generated, if it created the node |
 //! | `backup.snap` | a backup from `quicraft snapshot save` |
+//! | `backups` | the node's backup target: a full backup, and the archive of all later writes |
+//! | `audit.jsonl` | the node's audit log |
+//! | `etcd-created`, `etcd-taken-over` | data directories of `quicraft etcd`, and their content |
 //! | `expected.jsonl` | the node's responses to queries about its data |
 //! | `surface.txt` | commands, flags, settings, JSON fields, metrics, library items … |
 //! | `protocol.txt` | the encoded bytes of frames and commands |
@@ -15,7 +18,7 @@
 //! The certificates expire in December 2036.
 //!
 //! `cargo test --test released -- --ignored freeze` records the current version, in a directory
-//! named after the version or after the variable `RELEASE`.
+//! named after the version or after the variable `RELEASE`. `ETCD` is the path of etcd's binary.
 //!
 //! To break a line of `surface.txt` or `protocol.txt` deliberately, add an entry to `breaks.txt`:
 //! the old line, ` => `, and what users should do instead.
@@ -23,6 +26,7 @@
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
 mod data;
+mod drop_in;
 #[path = "../harness/files.rs"]
 mod files;
 #[path = "../harness/mod.rs"]
@@ -38,7 +42,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use aws_lc_rs::digest::{Context, SHA256};
-use data::{Expected, add_bulk_keys, add_clients, add_users, check_clients, fill};
+use data::{
+    Expected, add_bulk_keys, add_clients, add_grants, add_users, check_audit, check_clients,
+    check_grants, fill, write_lines,
+};
 use node::{Node, copy};
 
 /// Returns the directory of each release that contains `file`.
@@ -103,7 +110,45 @@ async fn the_data_of_each_release_can_be_upgraded() {
         if is_bootstrapped(&release) {
             check_clients(&node);
         }
+        if release.join("audit.jsonl").exists() {
+            check_audit(&node, &release.join("audit.jsonl")).await;
+            check_grants(&node);
+        }
     }
+}
+
+#[tokio::test]
+async fn the_backup_target_of_each_release_can_be_restored() {
+    for release in releases("backups") {
+        let node = restore_target(&release.join("backups")).await;
+        Expected::read(&release.join("expected.jsonl")).check(&node, true);
+    }
+}
+
+#[tokio::test]
+async fn an_upgraded_node_continues_the_archive_of_its_release() {
+    for release in releases("backups") {
+        let mut node = prepare_upgrade(&release);
+        copy(&release.join("data"), &node.cluster.path("data/n1"));
+        copy(&release.join("backups"), &node.cluster.path("backups"));
+        node.start().await;
+        node.run("put upgraded yes");
+        node.cluster.until_archived().await;
+        let keys = node.run("export - --leased");
+        assert!(node.cluster.term(0).await.success());
+        let restored = restore_target(&node.cluster.path("backups")).await;
+        assert!(restored.run("export - --leased") == keys, "{}", release.display());
+    }
+}
+
+/// Verifies a copy of a backup target, and starts a new cluster with its latest state.
+async fn restore_target(target: &Path) -> Node {
+    let mut node = Node::prepare();
+    copy(target, &node.cluster.path("backups"));
+    node.run("backup verify backups");
+    node.restore("backups");
+    node.start().await;
+    node
 }
 
 #[tokio::test]
@@ -188,7 +233,13 @@ async fn populated_node() -> Node {
     let node = Node::bootstrap().await;
     fill(&node, "one");
     add_clients(&node, "one");
+    add_grants(&node, "one");
+    // The path is replicated, and must remain valid for a copy of the node in another directory.
+    fs::create_dir(node.cluster.path("backups")).unwrap();
+    node.cluster.backup(&["enable", "/proc/self/cwd/backups"]).await;
+    node.cluster.until_backups("a backup", |status| status["last_backup"].is_object()).await;
     add_bulk_keys(&node);
+    node.cluster.until_archived().await;
     // The node keeps these snapshots, and purges the WAL that the older one covers. Later changes
     // are only in the WAL.
     node.run("snapshot save first.snap");
@@ -196,7 +247,9 @@ async fn populated_node() -> Node {
     node.run("snapshot save second.snap");
     fill(&node, "two");
     add_clients(&node, "two");
+    add_grants(&node, "two");
     add_users(&node);
+    node.cluster.until_archived().await;
     node
 }
 
@@ -205,9 +258,14 @@ async fn populated_node() -> Node {
 #[ignore = "writes to the source tree"]
 async fn freeze() {
     let name = std::env::var("RELEASE").unwrap_or(env!("CARGO_PKG_VERSION").to_owned());
+    let etcd = std::env::var_os("ETCD").expect("set ETCD to the path of the etcd binary");
     let release = Path::new(ROOT).join(name);
     fs::create_dir(&release).expect("this release is already recorded");
     let mut node = populated_node().await;
+    // The first use of the queries causes background writes, which must precede the recording.
+    Expected::record(&node);
+    node.cluster.until_archived().await;
+    write_lines(&release.join("audit.jsonl"), &node.cluster.audit(&[]).await);
     let mut expected = Expected::record(&node);
     node.cluster.kill9(0);
     expected.check_state(&node.cluster.path("data/n1"));
@@ -215,6 +273,7 @@ async fn freeze() {
     expected.write(&release.join("expected.jsonl"));
     copy(&node.cluster.path("data/n1"), &release.join("data"));
     copy(&node.cluster.path("certs"), &release.join("certs"));
+    copy(&node.cluster.path("backups"), &release.join("backups"));
     fs::copy(node.cluster.path("node.toml"), release.join("node.toml")).unwrap();
 
     node.start().await;
@@ -225,6 +284,7 @@ async fn freeze() {
     fs::write(release.join("surface.txt"), surface).unwrap();
     fs::copy(PROTOCOL, release.join("protocol.txt")).unwrap();
     programs::freeze(&release);
+    drop_in::freeze(&release, Path::new(&etcd)).await;
     let digests = Path::new(ROOT).join("digests.txt");
     let lines = fs::read_to_string(&digests).unwrap_or_default() + &digest_line(&release);
     fs::write(digests, lines).unwrap();

@@ -83,18 +83,18 @@ pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String>
     released.lines().filter(|line| !is_provided(line)).map(str::to_owned).collect()
 }
 
-/// Returns the JSON fields that `docs/commands.md` does not document.
+/// Returns the JSON fields that neither `docs/commands.md` nor `docs/audit.md` documents.
 pub(crate) fn undocumented(current: &BTreeSet<String>) -> BTreeSet<&str> {
-    let page = include_str!("../../docs/commands.md");
+    let page = concat!(include_str!("../../docs/commands.md"), include_str!("../../docs/audit.md"));
     let paths = current.iter().filter_map(|line| line.strip_prefix("json ")?.rsplit_once(": ."));
     let names = paths.map(|(_, path)| match path.strip_suffix(".p99.9") {
         Some(_) => "p99.9",
         None => path.rsplit('.').next().unwrap_or(path),
     });
+    let is_documented =
+        |name: &str| ['`', '"'].iter().any(|quote| page.contains(&format!("{quote}{name}{quote}")));
     // `n1` is a node name used as an object key, not a field name.
-    names
-        .filter(|name| !page.contains(&format!("`{name}`")) && !["b64", "n1"].contains(name))
-        .collect()
+    names.filter(|name| !is_documented(name) && !["b64", "n1"].contains(name)).collect()
 }
 
 fn commands(command: &Command, path: &str, lines: &mut BTreeSet<String>) {
@@ -178,6 +178,13 @@ const JSON_COMMANDS: &[&str] = &[
     "member list",
     "token node",
     "token client app",
+    "token list",
+    "client list",
+    "audit",
+    "history one/ann",
+    "backup status",
+    "backup list",
+    "backup verify",
     "lease list",
     "log dump stopped --bodies",
     "log verify stopped",
