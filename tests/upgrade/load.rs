@@ -10,7 +10,6 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::task::{JoinHandle, spawn_blocking};
 
-use crate::harness::workload::rows;
 use crate::harness::{Cluster, WAIT_TIMEOUT, clear_env, until};
 use crate::rpc::Connection;
 
@@ -31,20 +30,28 @@ struct Worker {
 }
 
 impl Load {
-    /// Starts the clients. The command-line client uses the cluster's current binary throughout.
-    pub(crate) async fn start(cluster: &Cluster, etcd: &[SocketAddr]) -> Load {
+    /// Starts one etcd client for each node.
+    pub(crate) async fn start_etcd(addresses: &[SocketAddr]) -> Load {
         let mut load = Load::default();
+        for (i, &address) in addresses.iter().enumerate() {
+            let connection = Arc::new(Mutex::new(connect(address).await));
+            load.etcd.push((address, Arc::clone(&connection)));
+            load.spawn(&format!("etcd-n{}", i + 1), move |key| grpc(Arc::clone(&connection), key));
+        }
+        load
+    }
+
+    /// Starts all clients. The command-line client uses the cluster's current binary throughout.
+    pub(crate) async fn start(cluster: &Cluster, etcd: &[SocketAddr]) -> Load {
+        let mut load = Load::start_etcd(etcd).await;
         let client = cluster.client().await;
         load.spawn("leader", move |key| native(client.clone(), key));
-        for (i, &address) in etcd.iter().enumerate() {
+        for i in 0..cluster.len() {
             // A pinned client writes through its node, and waits for it during its restart.
             let builder = Client::builder().endpoints([cluster.endpoint(i)]).pinned();
             let builder = builder.certs(cluster.path("certs"), "client").timeout(WAIT_TIMEOUT);
             let client = builder.connect().await.unwrap();
             load.spawn(&format!("native-n{}", i + 1), move |key| native(client.clone(), key));
-            let connection = Arc::new(Mutex::new(connect(address).await));
-            load.etcd.push((address, Arc::clone(&connection)));
-            load.spawn(&format!("etcd-n{}", i + 1), move |key| grpc(Arc::clone(&connection), key));
         }
         let (binary, dir) = (cluster.binary.clone(), cluster.path(""));
         load.spawn("previous-cli", move |key| {
@@ -99,17 +106,20 @@ impl Load {
         *connection = connect(*address).await;
     }
 
-    /// Stops the clients, and checks that all their writes exist. Returns a summary.
-    pub(crate) async fn finish(self, cluster: &Cluster) -> String {
+    /// Stops the clients, and checks that every node has all their writes. Returns a summary.
+    pub(crate) async fn finish(self) -> String {
         self.stop.store(true, Ordering::Relaxed);
-        let client = cluster.client().await;
         let mut summary = Vec::new();
         for Worker { name, rounds, task } in self.workers {
             task.await.unwrap();
             let rounds = rounds.load(Ordering::Relaxed);
-            let found = rows(&client, &format!("{name}/")).await;
-            for key in (0..rounds).map(|round| format!("{name}/{round}")) {
-                assert_eq!(found.get(key.as_bytes()), Some(&value(&key).into_bytes()), "{key}");
+            for (_, connection) in &self.etcd {
+                let mut connection = connection.lock().await;
+                for key in (0..rounds).map(|round| format!("{name}/{round}")) {
+                    let found =
+                        connection.call("KV/Range", &format!("key: {key:?}")).await.unwrap();
+                    assert!(found.contains(&format!("value:{:?}", value(&key))), "{key}: {found}");
+                }
             }
             summary.push(format!("{name} {rounds}"));
         }

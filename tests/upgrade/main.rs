@@ -18,7 +18,9 @@ use std::path::PathBuf;
 
 use quicraft::proto::command::Level;
 use quicraft::proto::level::Levels;
+use rustix::process::Signal;
 
+use crate::harness::drop_in::DropIn;
 use crate::harness::web::free_address;
 use crate::harness::{Bootstrap, Cluster, QUICRAFT, until};
 use crate::load::Load;
@@ -31,6 +33,31 @@ async fn a_hand_configured_cluster_is_upgraded_under_load() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_created_with_tokens_is_upgraded_under_load() {
     upgrade(Bootstrap::Tokens).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_with_etcds_flags_is_upgraded_under_load() {
+    let mut members = DropIn::cluster::<3>();
+    members.iter_mut().for_each(|member| member.start(previous_binary()));
+    for member in &members {
+        member.put("started", "yes").await;
+    }
+    let load = Load::start_etcd(&members.each_ref().map(|member| member.client)).await;
+    load.until_progress().await;
+
+    for (i, member) in members.iter_mut().enumerate() {
+        let ids = member.ids().await;
+        load.drain(i, async {
+            member.stop(Signal::TERM).await;
+            member.start(QUICRAFT);
+            assert_eq!(member.ids().await, ids);
+        })
+        .await;
+        load.until_progress().await;
+    }
+
+    load.until_progress().await;
+    println!("etcd's flags: {}", load.finish().await);
 }
 
 async fn upgrade(bootstrap: Bootstrap) {
@@ -65,7 +92,7 @@ async fn upgrade(bootstrap: Bootstrap) {
 
     until_level(&mut cluster, Levels::OWN.highest).await;
     load.until_progress().await;
-    let requests = load.finish(&cluster).await;
+    let requests = load.finish().await;
     cluster.converge().await;
     println!("{bootstrap:?}: level {supported} to {}, {requests}", Levels::OWN.highest);
 }
@@ -81,12 +108,16 @@ async fn restart(cluster: &mut Cluster, load: &Load, node: usize) {
     load.until_progress().await;
 }
 
+fn previous_binary() -> PathBuf {
+    let path = std::env::var_os("PREVIOUS_BINARY").expect("PREVIOUS_BINARY is not set");
+    PathBuf::from(path).canonicalize().unwrap()
+}
+
 /// Starts three nodes of the previous release. Also returns the addresses of their etcd ports.
 async fn start_previous_release(bootstrap: Bootstrap) -> (Cluster, [SocketAddr; 3]) {
-    let previous = std::env::var_os("PREVIOUS_BINARY").expect("PREVIOUS_BINARY is not set");
     let extra = "etcd_tls = \"off\"\nsegment = \"256KiB\"\nsnapshot_after = \"512KiB\"\n";
     let mut cluster = Cluster::without_files(bootstrap, 3, extra);
-    cluster.binary = PathBuf::from(previous).canonicalize().unwrap();
+    cluster.binary = previous_binary();
     cluster.create().await;
     let etcd = [free_address(), free_address(), free_address()];
     for (i, address) in etcd.iter().enumerate() {
