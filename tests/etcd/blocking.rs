@@ -163,7 +163,6 @@ async fn a_client_that_stops_waiting_for_a_lock_leaves_the_queue() {
         call(&mut next, "Lock/Lock", "name: \"l\" lease: 2").await
     });
     let count = "key: \"l/2\" count_only: true";
-    // If a call is canceled before its write returns, its key remains until the lease ends.
     until("the waiter's watch", async || (server.watches().await > 0).then_some(())).await;
     assert!(call(&mut client, "KV/Range", count).await.contains("count:1"));
     waiting.abort();

@@ -1,8 +1,10 @@
 //! Wait queues of locks and elections: cluster outages, unrelated keys under the lock's prefix, and
 //! messages that identify the current holder.
 
+use std::future::poll_fn;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
+use std::task::Poll;
 use std::time::Duration;
 
 use quicraft::client::{Client, Error, prefix};
@@ -149,4 +151,26 @@ async fn waiting_and_rejected_clients_report_the_lock_holder() {
     client.delete(row.key).await.unwrap();
     assert!(waiting.wait().unwrap().success());
     assert_eq!(holder.wait_with_output().unwrap().status.code(), Some(9));
+}
+
+#[tokio::test]
+async fn a_lock_call_that_is_dropped_at_any_step_leaves_no_key() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await.with_lock_ttl(Duration::from_secs(3600));
+    for polls in 1.. {
+        let mut lock = Box::pin(client.lock("job"));
+        let mut left = polls;
+        let is_acquired = poll_fn(|context| {
+            left -= 1;
+            let is_ready = lock.as_mut().poll(context).is_ready();
+            if is_ready || left == 0 { Poll::Ready(is_ready) } else { Poll::Pending }
+        })
+        .await;
+        drop(lock);
+        client.put("later", "").await.unwrap();
+        until("the cleanup", async || (count(&client).await == 0).then_some(())).await;
+        if is_acquired {
+            break;
+        }
+    }
 }

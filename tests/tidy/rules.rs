@@ -161,6 +161,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "keys.rs",
             "passwords.rs",
             "certificates.rs",
+            "waiters.rs",
             "wire",
             "shared.rs",
             "long_reads.rs",

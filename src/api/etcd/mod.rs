@@ -28,6 +28,7 @@ mod methods;
 mod passwords;
 mod shared;
 mod tokens;
+mod waiters;
 mod wire;
 
 use std::io;

@@ -7,6 +7,7 @@ use super::certificates::ClientCertificates;
 use super::messages::etcdserverpb::ResponseHeader;
 use super::passwords::Passwords;
 use super::tokens::Tokens;
+use super::waiters::Waiters;
 use crate::api::etcd_ids::{cluster_id, member_id};
 use crate::api::http::Site;
 use crate::api::tls::Acceptors;
@@ -29,6 +30,7 @@ pub(super) struct Shared {
     pub(super) calls: Arc<Calls>,
     pub(super) tokens: Tokens,
     pub(super) passwords: Passwords,
+    pub(super) waiters: Waiters,
     /// The interval between progress notifications on an idle watch.
     pub(super) progress: Duration,
     /// The admin identity with which the etcd frontend performs its own internal operations.
@@ -56,6 +58,7 @@ impl Shared {
             calls: Arc::clone(service.metrics.calls.get_or_init(calls)),
             tokens: Tokens::new(settings.etcd.token_ttl),
             passwords: Passwords::new(),
+            waiters: Waiters::new(settings.memory.pending_write_bytes()),
             progress: settings.etcd.progress,
             frontend: Arc::new(service.caller(Identity::client(&name, FRONTEND_NAME, Role::Admin))),
             service,

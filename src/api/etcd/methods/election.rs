@@ -21,15 +21,11 @@ pub(crate) async fn campaign(
 ) -> Result<pb::CampaignResponse> {
     let pb::CampaignRequest { name, lease, value } = request;
     loop {
-        let mut entry = QueueEntry::enqueue(&call, &name, lease, &value).await?;
+        let mut entry = QueueEntry::enqueue(&call, &name, lease, Some(&value)).await?;
         let key = entry.key.clone();
         let rev = entry.created.0 as i64;
         let lease_of_key = entry.lease;
         let leader = pb::LeaderKey { name: name.clone(), key, rev, lease: lease_of_key };
-        if entry.value != value {
-            // This lease is already campaigning with a different value, so update the value.
-            write_value(&call, &leader, &value).await?;
-        }
         match entry.wait_until_first().await? {
             Some(at) => {
                 let header = Some(call.shared.header(at));

@@ -11,7 +11,7 @@ use crate::proto::command::Op;
 pub(crate) async fn lock(call: Call, request: pb::LockRequest) -> Result<pb::LockResponse> {
     call.count_request(&request.name, true, &request);
     loop {
-        let mut entry = QueueEntry::enqueue(&call, &request.name, request.lease, b"").await?;
+        let mut entry = QueueEntry::enqueue(&call, &request.name, request.lease, None).await?;
         match entry.wait_until_first().await? {
             Some(at) => {
                 let header = Some(call.shared.header(at));

@@ -1,13 +1,22 @@
 //! The wait queue behind locks and elections. Clients are ordered by their keys' create revision.
 //!
 //! Key names and ordering match those of the etcd client libraries ([`Queue`]), so all clients
-//! share one queue. A client that cancels its request is removed from the queue.
+//! share one queue.
+//!
+//! # Invariants
+//!
+//! - A call that is canceled or fails deletes its key, even if the key's write commits later.
+//! - That delete never releases a lock that the client has acquired by retrying with the same
+//!   lease, on any node: the retry rewrites the key, and the delete applies only to an unmodified
+//!   key.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::sleep;
+use scopeguard::ScopeGuard;
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::watch::event;
 use super::{Call, Result, errors, keys, lease, pb};
@@ -21,6 +30,7 @@ use crate::proto::queue::Queue;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Txn};
 use crate::store::{Range, Reader, Row};
+use crate::task::Boxed;
 
 /// A client's entry in the queue of a lock or an election.
 pub(crate) struct QueueEntry {
@@ -32,22 +42,23 @@ pub(crate) struct QueueEntry {
     has_new_lease: bool,
     /// The create revision of the entry's key.
     pub(crate) created: Revision,
-    /// The value of the entry's key.
-    pub(crate) value: Bytes,
+    /// The revision that last modified the entry's key, as far as this call knows.
+    modified: Revision,
     /// The revision at which this client's key in the queue was created, or found to exist.
     at: Revision,
-    /// Whether the client is still waiting, in which case dropping the entry deletes its key.
+    /// Whether dropping the entry deletes its key. Never set if the client may hold the lock.
     is_waiting: bool,
 }
 
 impl QueueEntry {
-    /// Appends an entry to the queue, or finds the one that the lease already has. If `lease` is 0,
-    /// creates a lease, which the client must keep alive once it is first in the queue.
+    /// Appends an entry to the queue, or adopts the one that the lease already has. If `lease` is
+    /// 0, creates a lease, which the client must keep alive once it is first in the queue. Only the
+    /// entries of an election have a `value`.
     pub(crate) async fn enqueue(
         call: &Call,
         name: &[u8],
         lease: i64,
-        value: &[u8],
+        value: Option<&[u8]>,
     ) -> Result<QueueEntry> {
         let queue = Queue::of(name);
         // Whether the client has to wait depends on all keys of the queue.
@@ -56,29 +67,54 @@ impl QueueEntry {
         call.caller.authorize(&accesses).map_err(errors::of_read)?;
         let has_new_lease = lease == 0;
         let lease = lease_or_new(call, lease).await?;
-        let id = LeaseId(lease as u64);
-        let key = queue.waiter_key(id);
+        let key = Bytes::from(queue.waiter_key(LeaseId(lease as u64)));
         keys::check(&key)?;
-        let value = NewValue::Set(value);
-        let lease_of_key = NewLease::Attach(id);
-        let put = Step::Put { key: &key, value, lease: lease_of_key, previous: false };
-        let (_, reader, at) = write_if(call, &key, Revision(0), put).await?;
-        let row = reader.row(&key, at).ok_or(errors::LEASE_UNKNOWN)?;
-        let created = row.create_revision;
-        let value = Bytes::copy_from_slice(row.value);
-        let call = call.clone();
-        let key = key.clone().into();
-        Ok(QueueEntry {
-            call,
-            queue,
-            key,
-            lease,
-            has_new_lease,
-            created,
-            value,
-            at,
-            is_waiting: true,
-        })
+        loop {
+            let entry = QueueEntry {
+                call: call.clone(),
+                queue: queue.clone(),
+                key: key.clone(),
+                lease,
+                has_new_lease,
+                created: Revision(0),
+                modified: Revision(0),
+                at: Revision(0),
+                is_waiting: false,
+            };
+            let bytes = key.len() + value.map_or(0, <[u8]>::len);
+            let create = Box::pin(entry.create(value.map(<[u8]>::to_vec)));
+            let (mut entry, needs_rewrite) = complete_if_canceled(call, bytes, create).await?;
+            if !needs_rewrite || entry.rewrite(value).await? {
+                return Ok(entry);
+            }
+        }
+    }
+
+    /// Creates the key unless it exists. Also returns whether the key must be rewritten, because it
+    /// has another value or a canceled call may be about to delete it.
+    async fn create(mut self, value: Option<Vec<u8>>) -> Result<(QueueEntry, bool)> {
+        let put = self.put(NewValue::Set(value.as_deref().unwrap_or_default()));
+        let call = with_cleanup_deadline(&self.call);
+        let (is_new, reader, at) = write_if(&call, &self.key, Revision(0), put).await?;
+        let row = reader.row(&self.key, at).ok_or(errors::LEASE_UNKNOWN)?;
+        (self.created, self.modified, self.at) = (row.create_revision, row.revision, at);
+        self.is_waiting = is_new;
+        let has_value = value.is_none_or(|value| value == row.value);
+        let is_settled = is_new || has_value && call.shared.waiters.was_granted(self.created);
+        Ok((self, !is_settled))
+    }
+
+    /// Rewrites an existing key, which keeps its position. Returns `false` if it has been deleted.
+    async fn rewrite(&mut self, value: Option<&[u8]>) -> Result<bool> {
+        let put = self.put(value.map_or(NewValue::Keep, NewValue::Set));
+        let (exists, _, at) = write_if(&self.call, &self.key, self.created, put).await?;
+        self.modified = at;
+        Ok(exists)
+    }
+
+    fn put<'a>(&'a self, value: NewValue<'a>) -> Step<'a> {
+        let lease = NewLease::Attach(LeaseId(self.lease as u64));
+        Step::Put { key: &self.key, value, lease, previous: false }
     }
 
     /// Waits until the entry is first in the queue, and returns a revision at which it is first.
@@ -86,10 +122,12 @@ impl QueueEntry {
     pub(crate) async fn wait_until_first(&mut self) -> Result<Option<Revision>> {
         let call = self.call.clone();
         let lease = self.has_new_lease.then_some(self.lease);
-        tokio::select! {
-            first = self.wait() => first,
+        let first = tokio::select! {
+            first = self.wait() => first?,
             never = renew_lease(&call, lease) => match never {},
-        }
+        };
+        self.is_waiting = false;
+        Ok(first.inspect(|_| call.shared.waiters.record_grant(self.created)))
     }
 
     async fn wait(&mut self) -> Result<Option<Revision>> {
@@ -101,18 +139,17 @@ impl QueueEntry {
             let at = view.at;
             let Some(before) = self.predecessor(&view.reader, at) else { break };
             drop(view);
+            self.is_waiting = true;
             let keys = KeyRange::key(&before);
             let mut end = subscribe(&self.call, keys, at.next(), ChangeKinds::Deletes).await?;
             next_events(&self.call, &mut end).await?;
             has_waited = true;
         }
         if !has_waited {
-            self.is_waiting = false;
             return Ok(Some(self.at));
         }
         let view = self.call.with_new_deadline().read_view(&[], false).await?;
         let own = view.reader.row(&self.key, view.at);
-        self.is_waiting = false;
         Ok(own.filter(|own| own.create_revision == self.created).map(|_| view.at))
     }
 
@@ -126,18 +163,51 @@ impl QueueEntry {
 
 impl Drop for QueueEntry {
     fn drop(&mut self) {
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        let Ok(runtime) = Handle::try_current() else { return };
         if self.is_waiting {
-            let call = self.call.with_new_deadline();
+            let permit = self.call.shared.waiters.reserve_cleanup(self.key.len());
+            let call = match permit {
+                Some(_) => with_cleanup_deadline(&self.call),
+                None => self.call.with_new_deadline(),
+            };
             let key = self.key.clone();
-            let created = self.created;
+            let unchanged = Operand::Revision(self.modified.0);
             runtime.spawn(async move {
                 let delete = Step::Delete { keys: KeyRange::key(&key), previous: false };
                 // If the delete fails, the key is removed when its lease expires.
-                let _ = write_if(&call, &key, created, delete).await;
+                let _ = write_if_equal(&call, &key, unchanged, delete).await;
+                drop(permit);
             });
         }
     }
+}
+
+/// Awaits a write of this size until the call's deadline. If the call is canceled or times out
+/// first, the write may still commit, so a task completes it and drops its result.
+async fn complete_if_canceled<T: 'static>(
+    call: &Call,
+    bytes: usize,
+    write: Boxed<'static, Result<T>>,
+) -> Result<T> {
+    let mut write = scopeguard::guard(write, |write| {
+        if let Ok(runtime) = Handle::try_current()
+            && let Some(permit) = call.shared.waiters.reserve_cleanup(bytes)
+        {
+            runtime.spawn(async move {
+                let result = write.await;
+                // Dropping the result may need the same memory.
+                drop((permit, result));
+            });
+        }
+    });
+    let result = timeout_at(call.deadline, &mut *write).await;
+    let result = result.map_err(|_| errors::UNKNOWN_OUTCOME)?;
+    drop(ScopeGuard::into_inner(write));
+    result
+}
+
+fn with_cleanup_deadline(call: &Call) -> Call {
+    Call { deadline: Instant::now() + CLEANUP_TIMEOUT, ..call.clone() }
 }
 
 /// Returns all entries of a queue, in key order.
@@ -180,7 +250,15 @@ pub(crate) async fn write_if(
     created: Revision,
     step: Step<'_>,
 ) -> Result<(bool, Reader, Revision)> {
-    let operand = Operand::CreateRevision(created.0);
+    write_if_equal(call, key, Operand::CreateRevision(created.0), step).await
+}
+
+async fn write_if_equal(
+    call: &Call,
+    key: &[u8],
+    operand: Operand<'_>,
+    step: Step<'_>,
+) -> Result<(bool, Reader, Revision)> {
     let compare = Compare { keys: KeyRange::key(key), relation: Relation::Equal, operand };
     let condition = Step::If { compares: vec![compare], then: 1, otherwise: 0 };
     let txn = Txn { steps: vec![condition, step] };
@@ -229,5 +307,7 @@ pub(crate) async fn next_events(call: &Call, keys: &mut Subscription) -> Result<
 
 /// The TTL of a lease that the server creates for a client, in seconds.
 const LEASE_TTL_S: i64 = 60;
+/// How long the cleanup of a canceled call waits for a quorum. Leases do not expire without one.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often a waiting call checks whether the cluster has a leader again.
 const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
