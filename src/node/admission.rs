@@ -43,8 +43,9 @@ pub enum PeerRejection {
          data, start it with --rejoin; a copied or recreated directory must not replace it"
     )]
     OtherData,
-    /// The peer joined this node's cluster later than this node's data was written.
-    #[error("it joined a cluster of which this data directory is an outdated copy")]
+    /// The peer joined this node's cluster, but this node's data is older or was bootstrapped
+    /// again.
+    #[error("the dialed node has lost the data of their cluster")]
     Outgrown,
     /// The nodes belong to different clusters.
     #[error("it was bootstrapped with {theirs}; this node was bootstrapped with {own}")]
@@ -145,6 +146,45 @@ impl Admission {
         all.into_iter().flatten().filter_map(move |it| Some(&*it.contacts.get(&id)?.peer_address))
     }
 
+    /// The data directory that is bound to a member, if a known membership has one.
+    pub fn data_of(&self, id: NodeId) -> Option<DataId> {
+        self.roster().membership_of(id)?.data.get(&id).copied()
+    }
+
+    /// Whether a committed membership belongs to another cluster with the same initial members. A
+    /// cluster never binds one member ID to two data directories.
+    pub fn is_foreign(&self, theirs: &Membership) -> bool {
+        let mut own = self.committed.membership.data.iter();
+        own.any(|(id, data)| theirs.data.get(id).is_some_and(|bound| bound != data))
+    }
+
+    /// Whether this node started an empty cluster alone, and has never added a member. Only such a
+    /// cluster can come about without an operator's decision.
+    pub fn is_solo_bootstrap(&self) -> bool {
+        let Membership { bootstrap, last_id, .. } = &self.latest;
+        !bootstrap.has_origin()
+            && bootstrap.members.keys().eq([&self.own])
+            && *last_id == self.own.0
+    }
+
+    /// Whether the sender proves that this node bootstrapped again after losing its data: the
+    /// sender's cluster grew from the same bootstrap, or it has been restored or forced since and
+    /// expects another data directory here. The sender has this node's CA or cluster name.
+    pub fn is_wiped(&self, hello: &PeerHello) -> bool {
+        let Some(theirs) = &hello.bootstrap else { return false };
+        let has_grown = *theirs == self.latest.bootstrap && hello.from > self.own;
+        let expects_other_data = hello.to_data.is_some_and(|data| data != self.data);
+        self.is_solo_bootstrap() && (has_grown || theirs.has_origin() && expects_other_data)
+    }
+
+    /// Like [`Admission::is_wiped`], for a sender with another cluster name. A cluster that took
+    /// over etcd's data is not named after the flags of its members, but lists them by name.
+    pub fn is_wiped_after_takeover(&self, hello: &PeerHello) -> bool {
+        let is_own = |name: &String| self.name_of(self.own) == Some(name);
+        let lists_this_node = |it: &Bootstrap| it.has_origin() && it.members.values().any(is_own);
+        hello.bootstrap.as_ref().is_some_and(lists_this_node) && self.is_wiped(hello)
+    }
+
     /// Whether a member is a learner that is promoted as soon as it has caught up.
     pub fn is_future_voter(&self, id: NodeId) -> bool {
         self.latest.learners.get(&id).is_some_and(|learner| !learner.manual)
@@ -162,9 +202,8 @@ impl Admission {
     /// Why the peer is rejected.
     pub fn authorize(&self, hello: &PeerHello, name: &str) -> Result<PeerState, PeerRejection> {
         let state = self.roster().peer_state(hello.from, hello.data);
-        if self.is_fenced(name) {
-            let is_gone = state == PeerState::Removed;
-            return Err(if is_gone { PeerRejection::Removed } else { PeerRejection::Fenced });
+        if self.is_wiped(hello) {
+            return Err(PeerRejection::Outgrown);
         }
         if let (Some(own), Some(theirs)) = (self.bootstrap(), &hello.bootstrap)
             && own != theirs
@@ -173,10 +212,16 @@ impl Admission {
             let own = own.to_string();
             return Err(PeerRejection::BootstrapMismatch { theirs, own });
         }
+        let is_other_directory = hello.to_data.is_some_and(|data| data != self.data);
+        if self.is_fenced(name) {
+            // A peer that binds this member ID to another directory belongs to another cluster.
+            let is_foreign = hello.to == self.own && is_other_directory;
+            let is_gone = state == PeerState::Removed && !is_foreign;
+            return Err(if is_gone { PeerRejection::Removed } else { PeerRejection::Fenced });
+        }
         if hello.to == NodeId(0) {
             return Ok(PeerState::Unknown);
         }
-        let is_other_directory = hello.to_data.is_some_and(|data| data != self.data);
         if hello.to != self.own || hello.from == self.own || is_other_directory {
             return Err(PeerRejection::Misdirected);
         }
@@ -354,6 +399,55 @@ mod tests {
         assert_eq!(admission.authorize(&earlier, "n2"), Err(PeerRejection::Misdirected));
         let now = PeerHello { to_data: Some(DataId(1)), ..hello(2, 1) };
         assert_eq!(admission.authorize(&now, "n2"), Ok(PeerState::Voter));
+    }
+
+    fn first_member(membership: &Membership) -> Admission {
+        Admission::of_members(NodeId(1), DataId(9), membership)
+    }
+
+    #[test]
+    fn a_former_cluster_stops_only_a_node_that_started_empty_and_stayed_alone() {
+        let solo = bootstrap(&["n1"]);
+        let restored = |names| Bootstrap { origin: [7; 16], ..bootstrap(names) };
+        let from = |theirs: &Bootstrap, to, data: Option<u64>| PeerHello {
+            bootstrap: Some(theirs.clone()),
+            to_data: data.map(DataId),
+            ..hello(3, to)
+        };
+        let stops = |own: &Membership, hello: &PeerHello| {
+            first_member(own).authorize(hello, "n3") == Err(PeerRejection::Outgrown)
+        };
+        let wiped = Membership::initial(solo.clone());
+        let grown = Membership { last_id: 2, ..wiped.clone() };
+        let forced = Membership::initial(restored(&["n1"]));
+        for (why, hello) in [
+            ("a link", from(&solo, 1, Some(1))),
+            ("a reservation", from(&solo, 4, None)),
+            ("a membership query", from(&solo, 0, None)),
+            ("a restored cluster", from(&restored(&["n2"]), 2, Some(1))),
+        ] {
+            assert!(stops(&wiped, &hello), "{why}");
+            assert!(!stops(&grown, &hello) && !stops(&forced, &hello), "{why}");
+        }
+        let names = ["n1", "n2", "n3"];
+        assert!(!stops(&wiped, &from(&restored(&names), 1, None)), "it has never run");
+        assert!(!stops(&wiped, &from(&bootstrap(&names), 1, Some(1))), "another member list");
+        let renamed = |it| first_member(&wiped).is_wiped_after_takeover(&from(&it, 1, Some(1)));
+        assert!(renamed(restored(&names)));
+        assert!(!renamed(restored(&["n2"])) && !renamed(solo));
+    }
+
+    #[test]
+    fn a_removal_does_not_apply_to_a_namesake_in_another_cluster() {
+        let recreated = PeerHello { to_data: Some(DataId(7)), ..hello(3, 1) };
+        let forced = PeerHello { bootstrap: Some(bootstrap(&["n3"])), ..hello(3, 1) };
+        for hello in [recreated, forced] {
+            assert_ne!(admission().authorize(&hello, "n3").unwrap_err(), PeerRejection::Removed);
+        }
+        let mut theirs = Membership::of([2, 4].map(NodeId));
+        assert!(!admission().is_foreign(&theirs));
+        theirs.data.insert(NodeId(2), DataId(7));
+        assert!(admission().is_foreign(&theirs));
     }
 
     #[test]

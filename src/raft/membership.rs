@@ -50,6 +50,11 @@ impl Bootstrap {
     pub fn of(members: impl IntoIterator<Item = (NodeId, String)>) -> Bootstrap {
         Bootstrap { members: members.into_iter().collect(), origin: [0; 16] }
     }
+
+    /// Whether the cluster started with the data of another one.
+    pub fn has_origin(&self) -> bool {
+        self.origin != [0; 16]
+    }
 }
 
 impl fmt::Display for Bootstrap {
@@ -58,7 +63,7 @@ impl fmt::Display for Bootstrap {
             let comma = if position == 0 { "" } else { ", " };
             write!(f, "{comma}{name} (id {})", id.0)?;
         }
-        if self.origin != [0; 16] {
+        if self.has_origin() {
             write!(f, ", from the snapshot ")?;
             self.origin.iter().take(8).try_for_each(|byte| write!(f, "{byte:02x}"))?;
         }

@@ -73,11 +73,11 @@ pub enum Error {
          replace it with a new member"
     )]
     LostEntries { by: String, index: Index },
-    /// The node is the only voter according to its data, but other nodes have joined since.
+    /// The node is the only voter according to its data, but other nodes have joined its cluster.
     #[error(
-        "this data directory is a copy or disk image from before {by} joined the cluster, and must \
-         not form a second cluster. Run `quicraft node --join {at} --rejoin` to replace it with a \
-         new member"
+        "this data directory was emptied, or is a copy or disk image from before {by} joined the \
+         cluster, and must not form a second cluster. Run `quicraft node --join {at} --rejoin` to \
+         move its data aside and replace it with a new member"
     )]
     Outgrown {
         by: String,

@@ -209,6 +209,19 @@ fn an_image_of_the_first_node_from_before_the_joins_stops_and_rejoins() {
 }
 
 #[test]
+fn a_first_node_that_bootstraps_again_stops_and_rejoins() {
+    let mut site = Site::three();
+    site.stop(1);
+    site.sh(1, "rm -r data && mv certs/client.toml saved && quicraft node --init");
+    site.sh(1, "mv saved certs/client.toml");
+    let error = site.fails(1, 76);
+    assert!(error.contains("was emptied"), "{error}");
+    site.fails(1, 76);
+    site.rejoin(1, &error);
+    assert!(site.dir(1).join("data/lost-1/wal").exists());
+}
+
+#[test]
 fn an_intact_wal_that_lacks_the_recorded_membership_is_not_used() {
     let mut site = Site::single();
     site.sh_paused(1, "cp -a data/wal image");

@@ -2,7 +2,8 @@
 //! another CA, and membership changes through the etcd API.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, UdpSocket};
+use std::io::{Read, Write};
+use std::net::{Ipv4Addr, Shutdown, TcpStream, UdpSocket};
 use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
 
@@ -10,6 +11,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
     IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -71,11 +73,7 @@ impl Member {
 
     /// Calls the JSON gateway until it succeeds, or fails for a reason other than unavailability.
     async fn try_call(&self, path: &str, request: Value) -> Result<Value, String> {
-        let body = request.to_string();
-        let request = format!(
-            "POST /v3/{path} HTTP/1.0\r\nhost: localhost\r\ncontent-length: {}\r\n\r\n{body}",
-            body.len()
-        );
+        let request = post(path, &request);
         until(path, async || {
             let response = web::send((Ipv4Addr::LOCALHOST, self.client_port).into(), &request)?;
             match response.code {
@@ -140,6 +138,12 @@ impl Drop for Member {
             eprintln!("--- {}\n{}", self.name, self.log());
         }
     }
+}
+
+fn post(path: &str, request: &Value) -> String {
+    let body = request.to_string();
+    let bytes = body.len();
+    format!("POST /v3/{path} HTTP/1.0\r\nhost: localhost\r\ncontent-length: {bytes}\r\n\r\n{body}")
 }
 
 fn initial_cluster<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
@@ -380,6 +384,142 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
     second.add(&first, false).await;
     join(&mut first, &second);
     assert!(first.has("key4").await);
+}
+
+/// Bootstraps `first` alone, and adds `second`.
+async fn grow(first: &mut Member, second: &mut Member) {
+    first.start(&[]);
+    first.add(second, false).await;
+    join(second, first);
+    second.becomes_voter().await;
+    second.put("kept").await;
+}
+
+impl Member {
+    fn wipe(&mut self) {
+        self.child = None;
+        fs::remove_dir_all(self.path("data")).unwrap();
+    }
+
+    async fn is_rejected(&mut self) {
+        assert_eq!(self.exit().await.code(), Some(1));
+        self.logs("etcdctl member add").await;
+    }
+
+    fn pid(&self) -> Pid {
+        Pid::from_child(&self.child.as_ref().unwrap().0)
+    }
+
+    fn pending_writes(&self) -> Option<u64> {
+        let page = web::get((Ipv4Addr::LOCALHOST, self.client_port).into(), "/metrics")?.body;
+        page.lines().find_map(|it| it.strip_prefix("etcd_server_proposals_pending ")?.parse().ok())
+    }
+
+    /// Starts a call while there is no quorum, and returns once its write is pending.
+    async fn start_call(&self, path: &str, request: Value) -> TcpStream {
+        let before = self.pending_writes();
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.client_port)).unwrap();
+        stream.write_all(post(path, &request).as_bytes()).unwrap();
+        until("the write", async || (self.pending_writes() > before).then_some(())).await;
+        stream
+    }
+}
+
+#[tokio::test]
+async fn a_wiped_first_member_stops_and_keeps_its_writes_until_it_is_forced() {
+    let [mut first, mut second] = ["a", "b"].map(|name| Member::new(name, "http"));
+    grow(&mut first, &mut second).await;
+    second.child = None;
+    first.wipe();
+    first.start(&[]);
+    first.put("late").await;
+    second.start(&[]);
+    first.is_rejected().await;
+    second.child = None;
+    first.start(&[]);
+    first.is_rejected().await;
+
+    first.start(&["--force-new-cluster"]);
+    second.start(&[]);
+    first.logs("it was bootstrapped with").await;
+    assert!(first.has("late").await);
+}
+
+#[tokio::test]
+async fn a_wiped_first_member_that_was_removed_stops_and_can_be_added_again() {
+    let ca = Ca::new();
+    let [mut first, mut second] = ["a", "b"].map(|name| ca.member(name));
+    grow(&mut first, &mut second).await;
+    let id = second.entry(&first).await.unwrap()["ID"].clone();
+    second.change("remove", json!({"ID": id}), "not found").await;
+    first.exit().await;
+    second.start(&[]);
+    first.wipe();
+    first.start(&[]);
+    first.is_rejected().await;
+    first.wipe();
+    second.add(&first, false).await;
+    join(&mut first, &second);
+    assert!(first.has("kept").await);
+}
+
+#[tokio::test]
+async fn a_member_of_a_former_cluster_does_not_stop_a_recreated_one() {
+    let [mut first, mut stale] = ["a", "b"].map(|name| Member::new(name, "http"));
+    grow(&mut first, &mut stale).await;
+    let id = stale.entry(&first).await.unwrap()["ID"].clone();
+    stale.change("remove", json!({"ID": id}), "not found").await;
+    first.exit().await;
+    stale.child = None;
+    first.wipe();
+    first.start(&[]);
+    first.add(&stale, true).await;
+    stale.start(&[]);
+    first.logs("it was removed from the cluster").await;
+    first.put("anew").await;
+    assert!(stale.has("kept").await && !stale.has("anew").await);
+}
+
+#[tokio::test]
+async fn a_lock_or_campaign_that_is_canceled_during_its_write_deletes_only_its_own_key() {
+    let [mut leader, mut follower] = ["a", "b"].map(|name| Member::new(name, "http"));
+    // The leader must not step down while the follower is paused.
+    leader.flags.push("--election-timeout=30000".to_owned());
+    grow(&mut follower, &mut leader).await;
+    let id = leader.entry(&leader).await.unwrap()["ID"].clone();
+    until("the leadership transfer", async || {
+        let _ = follower.try_call("maintenance/transfer-leadership", json!({"targetID": id})).await;
+        (leader.call("maintenance/status", json!({})).await["leader"] == id).then_some(())
+    })
+    .await;
+    leader.call("lease/grant", json!({"ID": 7, "TTL": 600})).await;
+    let request = |name: &str| json!({"name": name, "lease": 7});
+    let cancel = async |path: &str, name: &str| {
+        let mut stream = leader.start_call(path, request(name)).await;
+        stream.shutdown(Shutdown::Write).unwrap();
+        assert_eq!(stream.read(&mut [0]).unwrap(), 0, "the server should drop the call");
+    };
+    leader.call("lock/lock", request("held")).await;
+    until("an idle leader", async || leader.pending_writes().filter(|&it| it == 0)).await;
+    kill_process(follower.pid(), Signal::STOP).unwrap();
+    waitpid(Some(follower.pid()), WaitOptions::UNTRACED).unwrap();
+    cancel("lock/lock", "held").await;
+    cancel("lock/lock", "redo").await;
+    let mut retry = leader.start_call("lock/lock", request("redo")).await;
+    cancel("lock/lock", "lock").await;
+    cancel("lock/lock", "lock").await;
+    cancel("election/campaign", "vote").await;
+    kill_process(follower.pid(), Signal::CONT).unwrap();
+    let mut response = String::new();
+    retry.read_to_string(&mut response).unwrap();
+    assert_eq!(web::parse(&response).unwrap().code, 200, "{response}");
+    leader.put("done").await;
+    // "Lzc=" is the Base64 encoding of "/7".
+    let has_key = async |name: &str| leader.has(&format!("{name}Lzc=")).await;
+    for name in ["lock", "vote"] {
+        until("the cleanup", async || (!has_key(name).await).then_some(())).await;
+    }
+    assert!(has_key("held").await && has_key("redo").await);
 }
 
 #[tokio::test]

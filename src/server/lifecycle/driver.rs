@@ -23,6 +23,7 @@ use crate::server::activity::wall_clock_ms;
 use crate::server::monitoring::slow::lasting::SustainedCauses;
 use crate::server::monitoring::syncs::LogSyncs;
 use crate::server::monitoring::timing::Timing;
+use crate::server::peers::first_member::FirstMemberProbe;
 use crate::server::peers::forward::Forwarder;
 use crate::server::peers::links::Links;
 use crate::server::peers::{discovery, snapshots};
@@ -45,6 +46,7 @@ pub(crate) struct Driver {
     /// The membership version last applied to the peer links and to connection admission.
     pub(crate) members: Option<MembersVersion>,
     pub(crate) leaderless: Leaderless,
+    pub(crate) first_member: FirstMemberProbe,
     pub(crate) notices: Notices,
     pub(crate) timing: Timing,
     pub(crate) syncs: LogSyncs,
@@ -231,6 +233,7 @@ impl Driver {
             &monitoring.slow_syncs,
         );
         self.check_leaderless();
+        self.first_member.poll(&self.node, self.links.context(), input.clock_ms);
         self.check_consistency(output)?;
         if std::mem::take(&mut output.has_more_work) {
             self.service.inbox.notifier.notify_one();

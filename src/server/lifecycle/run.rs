@@ -104,6 +104,7 @@ pub async fn run(
             let Opened { node, writer, notes, promise } = *opened;
             notes.iter().for_each(|note| tracing::warn!("{note}"));
             background.spawn(Box::pin(shorten_promise(promise)));
+            wait_for_former_cluster(settings, Admission::of(&node)).await;
             let driver =
                 driver(node, writer, settings, Arc::clone(&service), links, cluster, started)?;
             let ended = driver.run(audit::close_after(&service, shutdown)).await;
@@ -127,6 +128,15 @@ pub async fn run(
 fn accept_peers(ports: &Ports, receiver: Option<Receiver>, service: Arc<Service>) {
     let peers = accept::PeerListener { receiver, service, etcd_peers: ports.etcd_peers.clone() };
     task::spawn(Arc::new(peers).accept(ports.peer.clone()));
+}
+
+/// Delays the first start of a single member with peer certificates, so that a cluster whose data
+/// it has lost can stop it before it serves a request. Test servers have no peer certificates.
+async fn wait_for_former_cluster(settings: &Settings, admission: Admission) {
+    let has_certificates = settings.etcd_member.as_ref().is_some_and(|it| it.peer_files.is_some());
+    if has_certificates && admission.is_solo_bootstrap() && !admission.is_bound() {
+        sleep(FORMER_CLUSTER_WAIT).await;
+    }
 }
 
 /// The state for a new [`Service`], and the duration of the node's lease promise in milliseconds.
@@ -180,7 +190,7 @@ fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<RunOutcome, E
     }
 }
 
-/// Prevents further use of a data directory that another node has proved to be an old copy. That
+/// Prevents further use of a data directory that another node has proved to be outdated. That
 /// node may be unreachable at the next start.
 fn maybe_mark_outdated(ended: &Result<(), Error>, settings: &Settings, data: DataId) {
     let endpoint = match ended {
@@ -247,6 +257,7 @@ fn driver(
         leader: None,
         members: None,
         leaderless: Leaderless::new(timeout),
+        first_member: Default::default(),
         notices: Notices::new(settings, started, last),
         timing,
         syncs: LogSyncs::default(),
@@ -267,4 +278,6 @@ async fn housekeeping(service: Arc<Service>) {
     }
 }
 
+/// Exceeds the time in which a peer replaces a dead connection, or probes a removed first member.
+const FORMER_CLUSTER_WAIT: Duration = Duration::from_secs(2);
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);

@@ -20,7 +20,7 @@ use crate::proto::handshake::{VERSIONS, Versions};
 use crate::proto::limits::{CONTACT_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::proto::peer::PeerHello;
 use crate::proto::{self, Malformed};
-use crate::quic::{self, EtcdPeers, FrameReader};
+use crate::quic::{self, EtcdPeers, FrameReader, Purpose};
 use crate::raft::{Contact, Message, PeerMessage, PeerState};
 use crate::server::admission::{RemotePeer, check_contact};
 use crate::server::{Error, Service};
@@ -44,9 +44,9 @@ impl PeerListener {
             let listener = Arc::clone(&self);
             task::spawn(async move {
                 if let Some(peers) = &listener.etcd_peers {
-                    let accepted = etcd_members::accept(admitted, peers, &listener.service).await;
+                    let accepted = admitted.accept_by_address().await;
                     let Some((connection, _permit)) = accepted else { return };
-                    return listener.serve_connection(connection, None).await;
+                    return listener.serve_etcd_peer(connection, peers).await;
                 }
                 let Some((connection, identity, _permit)) = admitted.accept().await else { return };
                 match identity.who {
@@ -58,6 +58,36 @@ impl PeerListener {
                 }
             });
         }
+    }
+
+    /// Serves a connection to a node that `quicraft etcd` started.
+    async fn serve_etcd_peer(self: &Arc<Self>, connection: Connection, peers: &EtcdPeers) {
+        match peers.purpose_of(&connection) {
+            Some(Purpose::Member) => {
+                task::spawn(peers.clone().close_when_invalid(connection.clone()));
+                self.serve_connection(connection, None).await;
+            }
+            Some(Purpose::Start) => {
+                etcd_members::serve_start(&connection, peers, &self.service).await;
+            }
+            None => {
+                let admission = || self.service.membership.admission.borrow().clone();
+                if admission().is_solo_bootstrap()
+                    && let Ok(Ok((hello, ..))) =
+                        timeout(HELLO_TIMEOUT, read_hello(&connection)).await
+                    && admission().is_wiped_after_takeover(&hello)
+                {
+                    self.on_outgrown(connection.remote_address().to_string(), &hello);
+                }
+                etcd_members::refuse_other_cluster(&connection, &self.service);
+            }
+        }
+    }
+
+    /// Stops this node, because the node `by` belongs to the cluster whose data it has lost.
+    fn on_outgrown(&self, by: String, hello: &PeerHello) {
+        let at = text::sanitize_fragment(&hello.client_address);
+        self.service.membership.shut_down(Error::Outgrown { by, at });
     }
 
     /// Waits for the peer's hello, then serves the connection while the peer remains a member.
@@ -156,8 +186,7 @@ impl PeerListener {
         let RemotePeer { hello: PeerHello { from, .. }, name, .. } = peer;
         let text = format!("rejected node {name}, which claims ID {}: {rejection}", from.0);
         if *rejection == PeerRejection::Outgrown {
-            let at = text::sanitize_fragment(&peer.hello.client_address);
-            self.service.membership.shut_down(Error::Outgrown { by: name.clone(), at });
+            self.on_outgrown(name.clone(), &peer.hello);
         }
         if *rejection == PeerRejection::Misdirected {
             // The peer has an outdated member list, and retries until it gets a newer one.

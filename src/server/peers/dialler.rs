@@ -13,7 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quinn::{Connection, ConnectionError, Endpoint};
+use quinn::{ApplicationClose, Connection, ConnectionError, Endpoint};
 use tokio::time::{sleep, timeout};
 
 use crate::health::Unreachable;
@@ -86,6 +86,8 @@ pub(crate) struct Established {
     pub(crate) connection: Connection,
     pub(crate) control: FrameWriter,
     pub(crate) append: FrameWriter,
+    /// Whether the hello specified the peer's data directory.
+    is_bound: bool,
 }
 
 /// The reason a peer is unreachable.
@@ -138,7 +140,7 @@ impl Dialler {
                     has_stopped = false;
                     self.report(&mut reported, format!("connected to {name}"));
                     let since = Instant::now();
-                    let connection = up.connection.clone();
+                    let (connection, is_bound) = (up.connection.clone(), up.is_bound);
                     self.set(Some(up));
                     service.inbox.update(|input| input.has_connected = true);
                     let reason = tokio::select! {
@@ -154,16 +156,7 @@ impl Dialler {
                     self.set(None);
                     if let ConnectionError::ApplicationClosed(closed) = &reason {
                         has_stopped = closed.error_code == Closing::Stopping.into();
-                        let by = name.clone();
-                        if closed.error_code == Closing::Removed.into() {
-                            service.membership.shut_down(server::Error::Removed { by });
-                        } else if closed.error_code == Closing::OtherData.into() {
-                            service.membership.shut_down(server::Error::Superseded { by });
-                        } else if closed.error_code == Closing::TooOld.into() {
-                            let why =
-                                text::sanitize_fragment(&String::from_utf8_lossy(&closed.reason));
-                            service.membership.shut_down(server::Error::TooOld { by, why });
-                        }
+                        self.maybe_shut_down(closed, is_bound);
                     }
                     // Reset the backoff only after a stable connection, so that a peer that
                     // disconnects immediately is logged once and does not cause a busy loop.
@@ -190,6 +183,24 @@ impl Dialler {
             }
             sleep(jittered(wait)).await;
             wait = (wait * 2).min(BACKOFF_MAX);
+        }
+    }
+
+    /// Stops this node if the peer has rejected it permanently. Any node may be listening at the
+    /// address of a member that is not bound to a data directory, including one of a former
+    /// cluster.
+    fn maybe_shut_down(&self, closed: &ApplicationClose, is_peer_bound: bool) {
+        let membership = &self.context.service.membership;
+        let by = self.name.clone();
+        if closed.error_code == Closing::Removed.into() {
+            if is_peer_bound || !membership.admission.borrow().is_bound() {
+                membership.shut_down(server::Error::Removed { by });
+            }
+        } else if closed.error_code == Closing::OtherData.into() {
+            membership.shut_down(server::Error::Superseded { by });
+        } else if closed.error_code == Closing::TooOld.into() {
+            let why = text::sanitize_fragment(&String::from_utf8_lossy(&closed.reason));
+            membership.shut_down(server::Error::TooOld { by, why });
         }
     }
 
@@ -271,14 +282,16 @@ impl Dialler {
         }
         let connection = self.context.dial(&self.name, &addresses).await?;
         let control = open(&connection, CONTROL_PRIORITY, CONTROL_BYTES_MAX).await?;
-        let hello = self.context.hello(self.to, self.data);
+        // The peer may have been bound to its data directory since the link was created.
+        let bound = || self.context.service.membership.admission.borrow().data_of(self.to);
+        let hello = self.context.hello(self.to, self.data.or_else(bound));
         let sent = control.push(|buffer| {
             encode_frame(buffer, FrameKind::PeerHello, 0, |body| proto::encode(&hello, body));
         });
         sent.map_err(|_| quic::Error::Truncated)?;
         let append = open(&connection, APPEND_PRIORITY, APPEND_BYTES_MAX).await?;
         self.context.service.monitoring.traffic.opened(self.to, &connection);
-        Ok(Established { connection, control, append })
+        Ok(Established { connection, control, append, is_bound: hello.to_data.is_some() })
     }
 }
 

@@ -55,7 +55,9 @@ fn apply(service: &Service, name: &str, members: MembershipAt) {
     let own = admission.own();
     let data = admission.data();
     let membership = &members.membership;
-    if membership.is_removed(own) {
+    if admission.is_bound() && admission.is_foreign(membership) {
+        tracing::debug!("ignoring the members of {name}, which belongs to another cluster");
+    } else if membership.is_removed(own) {
         service.membership.shut_down(Error::Removed { by: name.to_owned() });
     } else if membership.data.get(&own).is_some_and(|bound| *bound != data) {
         service.membership.shut_down(Error::Superseded { by: name.to_owned() });

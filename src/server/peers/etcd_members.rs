@@ -12,37 +12,24 @@ use crate::proto::client::{Manage, MemberInfo, Refusal};
 use crate::proto::closing::Closing;
 use crate::proto::frame::FrameKind;
 use crate::proto::peer::{StartRequest, StartResponse};
-use crate::quic::{EtcdPeers, Purpose};
+use crate::quic::EtcdPeers;
 use crate::raft::Contact;
 use crate::server::admission::RemotePeer;
-use crate::server::limits::gate::{Admitted, ConnectionPermit};
 use crate::server::{Service, check_member_name, retry_until};
-use crate::{proto, task, text};
+use crate::{proto, text};
 
-/// Completes the handshake, and returns the connection if a member of this cluster may be on it.
-pub(super) async fn accept(
-    admitted: Admitted,
-    peers: &EtcdPeers,
-    service: &Service,
-) -> Option<(Connection, ConnectionPermit)> {
-    let (connection, permit) = admitted.accept_by_address().await?;
-    match peers.purpose_of(&connection) {
-        Some(Purpose::Member) => {
-            task::spawn(peers.clone().close_when_invalid(connection.clone()));
-            return Some((connection, permit));
-        }
-        Some(Purpose::Start) => {
-            // On timeout, the node sends its request again.
-            let _ = timeout(2 * JOIN_TIMEOUT, respond(&connection, peers, service)).await;
-            connection.close(Closing::Done.into(), b"answered");
-        }
-        None => {
-            let why = "cluster ID mismatch: the members were bootstrapped with a different \
-                       --initial-cluster or --initial-cluster-token";
-            refuse(&connection, Closing::BootstrapMismatch, why, service);
-        }
-    }
-    None
+/// Responds to the one request of a starting node.
+pub(super) async fn serve_start(connection: &Connection, peers: &EtcdPeers, service: &Service) {
+    // On timeout, the node sends its request again.
+    let _ = timeout(2 * JOIN_TIMEOUT, respond(connection, peers, service)).await;
+    connection.close(Closing::Done.into(), b"answered");
+}
+
+/// Closes a connection from a cluster with another name.
+pub(super) fn refuse_other_cluster(connection: &Connection, service: &Service) {
+    let why = "cluster ID mismatch: the members were bootstrapped with a different \
+               --initial-cluster or --initial-cluster-token";
+    refuse(connection, Closing::BootstrapMismatch, why, service);
 }
 
 /// Closes the connection and returns `false`, unless its certificate is valid for the member.

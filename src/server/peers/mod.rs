@@ -7,6 +7,7 @@
 //! (`reports`). `addresses` verifies advertised addresses, and `streams` has the stream helpers.
 //! Under `quicraft etcd`, `etcd_members` admits connections, and `start` sends the requests of a
 //! node that is not running as a member yet. `top` measures the load on all members.
+//! `first_member` keeps a removed first member from serving a second cluster.
 
 pub(super) mod accept;
 pub(super) mod addresses;
@@ -14,6 +15,7 @@ pub(super) mod dialler;
 pub(super) mod discovery;
 mod etcd_members;
 pub(super) mod fetch;
+pub(super) mod first_member;
 pub(super) mod forward;
 mod forwarded;
 pub(super) mod intake;
