@@ -301,10 +301,10 @@ impl Node {
                 let page = leases.by_ref().take(LEASE_PAGE_MAX).collect();
                 LeaseReply::Leases { leases: page, more: leases.next().is_some() }
             }
-            LeaseRequest::RevisionAt { time_ms } => {
-                let found = self.store.revision_at(time_ms).max(self.store.oldest());
-                LeaseReply::Revision(found.0)
-            }
+            LeaseRequest::RevisionAt { time_ms } => match self.revision_at(time_ms) {
+                Ok(reply) => reply,
+                Err(refusal) => return responder.refuse(refusal),
+            },
             LeaseRequest::Ago { ms } => {
                 let now_ms = self.log_time.now();
                 let start_ms = self.store.history_start_ms();

@@ -1,10 +1,14 @@
-//! Stamps the leader's new log entries with their author and its wall-clock time.
+//! Stamps the leader's new log entries with their author and its wall-clock time, and finds
+//! revisions by that time.
 
 use super::{ClientIdentity, Node};
 use crate::proto::author::{Author, EntryStamp};
+use crate::proto::client::Refusal;
 use crate::proto::command::Command;
+use crate::proto::lease::LeaseReply;
 use crate::proto::users::Login;
 use crate::proto::{encode, level};
+use crate::store::RevisionAtTime;
 
 impl ClientIdentity {
     /// The author of this client's changes.
@@ -29,6 +33,26 @@ pub(super) struct Stamper<'a> {
 }
 
 impl Node {
+    /// The reply to a request for the revision that was current at a wall-clock time.
+    pub(super) fn revision_at(&self, time_ms: u64) -> Result<LeaseReply, Refusal> {
+        let oldest = self.store.oldest().0;
+        let exact =
+            |revision, now_ms| LeaseReply::Then { revision, oldest, oldest_ago_ms: 0, now_ms };
+        match self.store.revision_by_stamps(time_ms) {
+            RevisionAtTime::Exact(revision) => Ok(exact(Some(revision.0), time_ms)),
+            RevisionAtTime::Compacted { oldest_ms } => Ok(exact(None, oldest_ms)),
+            RevisionAtTime::Unknown => {
+                Ok(LeaseReply::Revision(self.store.revision_at(time_ms).0.max(oldest)))
+            }
+            RevisionAtTime::Ambiguous(first, second) => Err(Refusal::Invalid {
+                reason: format!(
+                    "the cluster's clock was set back, so that time occurred twice: specify \
+                     revision {first} or {second} instead"
+                ),
+            }),
+        }
+    }
+
     /// The stamper for the client entries that follow the leader's `own` commands.
     ///
     /// An older node stops at the entry that raises the level. Stamps may therefore follow that

@@ -57,8 +57,9 @@ pub enum LeaseRequest {
         /// Pagination cursor: only leases after this one are listed.
         after: LeaseId,
     },
-    /// Requests the revision that was current at a given time. A time before the retained history
-    /// yields the oldest readable revision.
+    /// Requests the revision that was current at a given time. If the stamps of the revisions
+    /// determine it, the reply is [`LeaseReply::Then`], whose `now_ms` is the requested time or
+    /// the later start of the history. Otherwise the reply is an estimate.
     RevisionAt {
         /// The time in Unix milliseconds.
         time_ms: u64,
@@ -92,8 +93,8 @@ pub enum LeaseReply {
         /// Whether more leases follow.
         more: bool,
     },
-    /// The reply to [`LeaseRequest::RevisionAt`]: the newest revision known to date from that time
-    /// or earlier, or else the oldest readable revision.
+    /// The estimate for [`LeaseRequest::RevisionAt`]: the newest revision known to date from that
+    /// time or earlier, or else the oldest readable revision.
     Revision(u64),
     /// The reply to [`LeaseRequest::Ago`].
     Then {

@@ -47,6 +47,7 @@ use self::keys::keyspace::Keyspace;
 pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
 pub use self::keys::sizes::SizeCursor;
 use self::keys::stamps::RawStamp;
+pub(crate) use self::keys::stamps::RevisionAtTime;
 use self::keys::tree::Tree;
 pub use self::state::audit::{AuditLog, Recovery};
 use self::state::authors::{FrozenStamps, LastStamp};
@@ -305,6 +306,16 @@ impl Store {
     /// revision if there is none.
     pub fn revision_at(&self, time_ms: u64) -> Revision {
         self.history.at_time(time_ms)
+    }
+
+    /// Like [`Store::revision_at`], but exact, and by the wall clock instead of log time.
+    pub(crate) fn revision_by_stamps(&self, time_ms: u64) -> RevisionAtTime {
+        self.space.stamps.revision_at(time_ms, self.oldest().0, self.revision.0)
+    }
+
+    /// The wall-clock time of the last stamped entry; 0 if there is none.
+    pub(crate) fn last_stamp_ms(&self) -> u64 {
+        self.last_stamp.time_ms
     }
 
     /// The time (Unix milliseconds) from which history is available: that of the earliest recorded

@@ -84,9 +84,13 @@ async fn a_time_resolves_to_a_revision_or_is_rejected() {
     assert_eq!(code, Some(2));
     assert!(error.contains(&format!("{oldest} is UTC")), "{error}");
 
-    client.compact(client.put("k/b", "").await.unwrap()).await.unwrap();
+    let last = client.put("k/b", "").await.unwrap();
+    client.compact(last).await.unwrap();
     let compacted = client.revision_ago(known.elapsed()).await;
-    assert!(matches!(compacted, Err(Error::BeforeHistory { oldest: 4, .. })), "{compacted:?}");
+    assert!(
+        matches!(compacted, Err(Error::BeforeHistory { oldest, .. }) if oldest == last),
+        "{compacted:?}"
+    );
 }
 
 /// The inputs imitate files written by `jq`, `consul`, `etcdctl` and Windows tools.

@@ -24,15 +24,23 @@ pub struct Leases<'c> {
 }
 
 impl Client {
-    /// Returns the latest revision known to have been written at or before `time`. The result is
-    /// accurate to a few seconds.
+    /// Returns the latest revision that was written at or before `time`, by the times that the
+    /// history shows. For revisions without a time, the result is accurate to a few seconds.
     ///
     /// # Errors
-    /// [`Error::BeforeHistory`] if `time` is before the retained history. [`Error::Invalid`] while
-    /// cluster time lags this machine's clock because the cluster was down
-    /// ([`Client::revision_ago`] is not affected). Otherwise as [`Client::get`].
+    /// [`Error::BeforeHistory`] if `time` is before the retained history. [`Error::Invalid`] if
+    /// `time` occurred twice because a clock was set back, or cannot be estimated because the
+    /// cluster was down ([`Client::revision_ago`] is not affected). Otherwise as [`Client::get`].
     pub async fn revision_at(&self, time: SystemTime) -> Result<Revision, Error> {
-        self.revision_of(SystemTime::now().duration_since(time).unwrap_or_default(), true).await
+        let request = LeaseRequest::RevisionAt { time_ms: unix_ms(time) };
+        match self.leases().query(request, Some).await? {
+            LeaseReply::Then { revision: Some(revision), .. } => Ok(revision),
+            LeaseReply::Then { revision: None, oldest, now_ms: start_ms, .. } => {
+                let ago_ms = unix_ms(SystemTime::now()).saturating_sub(start_ms);
+                Err(Error::BeforeHistory { oldest, ago: Duration::from_millis(ago_ms) })
+            }
+            _ => self.revision_of(time.elapsed().unwrap_or_default(), true).await,
+        }
     }
 
     /// Returns the revision that was current `ago` in the past, not counting cluster downtime.

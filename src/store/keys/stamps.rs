@@ -333,6 +333,58 @@ impl StampLog {
     }
 }
 
+/// The revision that was current at a wall-clock time, according to the stamps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RevisionAtTime {
+    Exact(Revision),
+    /// A clock was set back, so each of these revisions was current at that time.
+    Ambiguous(Revision, Revision),
+    /// The oldest readable revision has a later time.
+    Compacted {
+        oldest_ms: u64,
+    },
+    /// The revision in question has no time.
+    Unknown,
+}
+
+impl StampWriter {
+    /// Finds the last revision in `oldest..=newest` that is stamped at or before `time_ms`. Decodes
+    /// only the first record of the chunks that are not next to that time.
+    pub(crate) fn revision_at(&self, time_ms: u64, oldest: u64, newest: u64) -> RevisionAtTime {
+        let mut chunks = self.chunks();
+        chunks.drain(..chunks.partition_point(|chunk| chunk.first <= oldest).saturating_sub(1));
+        let starts_later = |chunk: &Arc<Chunk>| {
+            Decoder::new(chunk).next().is_some_and(|(_, stamp)| stamp.time_ms > time_ms)
+        };
+        let first = chunks.iter().position(starts_later).unwrap_or(chunks.len()).saturating_sub(1);
+        let last = chunks.iter().rposition(|chunk| !starts_later(chunk)).unwrap_or(0);
+        let records = chunks.iter().enumerate().flat_map(|(at, chunk)| {
+            Decoder::new(chunk).take(if at == first || at == last { usize::MAX } else { 1 })
+        });
+        let records = records.map(|(from, stamp)| (from, stamp.time_ms));
+        let (mut previous_ms, mut oldest_ms, mut found) = (0, 0, RevisionAtTime::Unknown);
+        for (from, stamp_ms) in records.filter(|it| it.0 <= newest).chain([(newest + 1, 0)]) {
+            if from <= oldest {
+                oldest_ms = stamp_ms;
+            } else if (stamp_ms > time_ms || from > newest) && (1..=time_ms).contains(&previous_ms)
+            {
+                let revision = Revision(from - 1);
+                if let RevisionAtTime::Exact(earlier) = found {
+                    return RevisionAtTime::Ambiguous(earlier, revision);
+                }
+                found = RevisionAtTime::Exact(revision);
+            }
+            previous_ms = stamp_ms;
+        }
+        match found {
+            RevisionAtTime::Unknown if oldest_ms > time_ms => {
+                RevisionAtTime::Compacted { oldest_ms }
+            }
+            found => found,
+        }
+    }
+}
+
 /// The maximum size of a chunk, which a lookup decodes in about 0.1 ms.
 const CHUNK_BYTES: usize = 32 << 10;
 /// The maximum number of authors in a chunk.
@@ -343,3 +395,28 @@ const RECORD_BYTES_MAX: usize = 2 + 2 * 10 + 1 + AUTHOR_BYTES_MAX;
 const CHUNK_OVERHEAD_BYTES: usize = 80;
 
 const _: () = assert!(AUTHOR_BYTES_MAX <= u8::MAX as usize);
+
+#[cfg(test)]
+mod tests {
+    use super::RevisionAtTime::{Ambiguous, Compacted, Exact, Unknown};
+    use super::*;
+
+    #[test]
+    fn a_time_resolves_to_one_revision_unless_a_clock_was_set_back() {
+        let mut writer = StampWriter::new();
+        for revision in 2..=40_000 {
+            let time_ms = 10 * if revision <= 30_000 { revision } else { revision - 100 };
+            writer.record(Revision(revision), RawStamp { time_ms, author: b"a" });
+        }
+        let at = |time_ms, oldest| writer.revision_at(time_ms, oldest, 40_000);
+        let boundary = writer.chunks()[1].first;
+        for revision in [2, 500, boundary - 1, boundary] {
+            assert_eq!(at(revision * 10, 1), Exact(Revision(revision)));
+            assert_eq!(at(revision * 10 + 9, revision), Exact(Revision(revision)));
+        }
+        assert_eq!(at(u64::MAX, 1), Exact(Revision(40_000)));
+        assert_eq!(at(299_500, 1), Ambiguous(Revision(29_950), Revision(30_050)));
+        assert_eq!(at(19, 1), Unknown);
+        assert_eq!(at(19, boundary + 5), Compacted { oldest_ms: boundary * 10 + 50 });
+    }
+}

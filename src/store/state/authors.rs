@@ -15,7 +15,7 @@ use crate::store::keys::stamps::{Chunk, RawStamp, StampWriter};
 /// The time and author that the log has stated last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastStamp {
-    time_ms: u64,
+    pub(crate) time_ms: u64,
     author: Vec<u8>,
 }
 
