@@ -4,19 +4,21 @@
 //! hold only committed entries, so any intact segment that contains an entry is as good as another.
 
 use std::iter::Peekable;
-use std::ops::{ControlFlow, RangeInclusive};
+use std::ops::ControlFlow;
 
 use super::error::Error;
 use super::names::{SegmentName, Timeline, nonce};
+use super::pack::PackReader;
 use super::segment::{SEGMENT_BYTES_MAX, Segment};
-use super::target::Target;
+use super::target::{Object, Target};
 use crate::raft::Index;
 
-/// A segment in a listing.
+/// A segment or a pack in a listing.
 #[derive(Clone, Copy)]
-struct StoredSegment {
-    name: SegmentName,
-    bytes: u64,
+pub(super) struct StoredSegment {
+    pub(super) name: SegmentName,
+    pub(super) bytes: u64,
+    pub(super) modified_ms: u64,
 }
 
 /// The point at which a run of consecutive archived entries ends.
@@ -25,17 +27,21 @@ pub(super) struct RunEnd {
     pub(super) next: Index,
     /// The first entry after the gap, if the archive is known to extend beyond the run.
     pub(super) resume: Option<Index>,
-    /// The errors of the corrupt segments that should have continued the run.
+    /// The errors of the corrupt or unreadable objects that should have continued the run.
     pub(super) corrupt: Vec<Error>,
 }
 
 impl RunEnd {
+    fn at(next: Index) -> RunEnd {
+        RunEnd { next, resume: None, corrupt: Vec::new() }
+    }
+
     fn resume_at(&mut self, index: Index) {
         self.resume = Some(self.resume.map_or(index, |resume| resume.min(index)));
     }
 }
 
-/// A function that receives a segment and its stored size, and decides whether to continue.
+/// A function that receives a segment and its encoded size, and decides whether to continue.
 pub(super) type Visitor<'a> = &'a mut dyn FnMut(&Segment, u64) -> Result<ControlFlow<()>, Error>;
 
 impl Target {
@@ -50,8 +56,8 @@ impl Target {
         let content = segment.encode(timeline.id);
         assert!(content.len() as u64 <= SEGMENT_BYTES_MAX, "segment of {} bytes", content.len());
         let (first, last) = (segment.first_index(), segment.last_index());
-        let name = SegmentName { first, last, nonce: nonce() };
-        self.put_verified(&format!("{}/{name}", timeline.log_dir()), &content)
+        let name = SegmentName { first, last, nonce: nonce(), is_pack: false };
+        self.put_verified(&name.key(timeline), &content)
     }
 
     /// The last entry of the newest intact segment, after which archiving continues.
@@ -59,60 +65,15 @@ impl Target {
     /// # Errors
     /// If the target cannot be read.
     pub fn archived_through(&self, timeline: &Timeline) -> Result<Option<Index>, Error> {
-        Ok(self.last_segment(timeline)?.map(|segment| segment.last_index()))
-    }
-
-    /// The ranges of archived entries according to the segments' names, in ascending order.
-    /// Segments that end before `from` are not listed.
-    ///
-    /// # Errors
-    /// If the target cannot be listed.
-    pub fn archived_ranges(
-        &self,
-        timeline: &Timeline,
-        from: Index,
-    ) -> Result<Vec<RangeInclusive<Index>>, Error> {
-        let mut ranges: Vec<RangeInclusive<Index>> = Vec::new();
-        for stored in self.segments(timeline, from) {
-            let SegmentName { mut first, last, .. } = stored?.name;
-            while let Some(joined) = ranges.pop_if(|range| range.end().next() >= first) {
-                first = first.min(*joined.start());
-            }
-            ranges.push(first..=last);
-        }
-        Ok(ranges)
-    }
-
-    /// Whether the archive has reached the last of `entries`, but lacks some of them.
-    pub(super) fn has_gap(
-        &self,
-        timeline: &Timeline,
-        entries: RangeInclusive<Index>,
-    ) -> Result<bool, Error> {
-        let (mut next, last) = entries.into_inner();
-        for stored in self.segments(timeline, next) {
-            let name = stored?.name;
-            if name.first <= next {
-                next = name.last.next();
-            }
-            if name.last >= last {
-                return Ok(next <= last);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Reads the newest intact segment.
-    pub(super) fn last_segment(&self, timeline: &Timeline) -> Result<Option<Segment>, Error> {
         // The whole archive takes long to list, and it normally ends after a recent backup.
         let recent = self.backup_names(timeline)?.into_iter().rev().take(2).map(|name| name.index);
         for from in recent.chain([Index(0)]) {
             let listed = self.segments(timeline, from).collect::<Result<Vec<_>, _>>()?;
             // A node may have been killed before it could detect that its upload was corrupt.
             for stored in listed.iter().rev() {
-                match self.read_segment(timeline, stored.name) {
-                    Err(error) if error.is_lost() => {}
-                    read => return read.map(Some),
+                match self.verify_object(timeline, stored.name) {
+                    Err(error) if error.affects_one_object() => {}
+                    verified => return verified.map(|()| Some(stored.name.last)),
                 }
             }
         }
@@ -127,27 +88,57 @@ impl Target {
         from: Index,
         visit: Visitor<'_>,
     ) -> Result<Option<RunEnd>, Error> {
-        let mut end = RunEnd { next: from, resume: None, corrupt: Vec::new() };
+        let mut end = self.read_listed(timeline, from, visit)?;
+        // A concurrent merge deletes listed segments, so a gap counts only if a new listing has it.
+        while let Some(gap) = end.as_ref().and_then(|end| end.resume.and(Some(end.next))) {
+            end = self.read_listed(timeline, gap, visit)?;
+            if end.as_ref().is_some_and(|end| end.next == gap) {
+                break;
+            }
+        }
+        Ok(end)
+    }
+
+    /// Like [`Target::read_run`], for the objects in one listing.
+    fn read_listed(
+        &self,
+        timeline: &Timeline,
+        from: Index,
+        visit: Visitor<'_>,
+    ) -> Result<Option<RunEnd>, Error> {
+        let mut end = RunEnd::at(from);
         let mut listed = self.segments(timeline, from).peekable();
         while listed.peek().is_some() {
             self.options.check_cancelled()?;
             let group = next_group(&mut listed)?;
             let segments = self.read_group(timeline, &group, end.next);
-            for (StoredSegment { name, bytes }, segment) in group.into_iter().zip(segments) {
-                match segment.filter(|_| name.first <= end.next) {
-                    _ if name.last < end.next => {}
-                    None => end.resume_at(name.first),
-                    Some(Err(error)) if error.is_lost() => {
+            for (StoredSegment { name, bytes, .. }, segment) in group.into_iter().zip(segments) {
+                if name.first > end.next {
+                    end.resume_at(name.first);
+                }
+                if !(name.first..=name.last).contains(&end.next) {
+                    continue;
+                }
+                let mut advance = |segment: &Segment, bytes| {
+                    if segment.last_index() < end.next {
+                        return Ok(ControlFlow::Continue(()));
+                    }
+                    end = RunEnd::at(segment.last_index().next());
+                    visit(segment, bytes)
+                };
+                let read = match segment {
+                    Some(segment) => segment.and_then(|segment| advance(&segment, bytes)),
+                    None => self.read_pack(timeline, name, &mut advance),
+                };
+                match read {
+                    Ok(ControlFlow::Break(())) => return Ok(None),
+                    Ok(ControlFlow::Continue(())) => {}
+                    Err(error) if !error.affects_one_object() => return Err(error),
+                    // Only the trailer of a pack is corrupt.
+                    Err(_) if end.next > name.last => {}
+                    Err(error) => {
                         end.resume_at(name.last.next());
                         end.corrupt.push(error);
-                    }
-                    Some(segment) => {
-                        if visit(&segment?, bytes)?.is_break() {
-                            return Ok(None);
-                        }
-                        // Segments are listed by their last entry, so this one supersedes all
-                        // segments that were skipped.
-                        end = RunEnd { next: name.last.next(), resume: None, corrupt: Vec::new() };
                     }
                 }
             }
@@ -155,7 +146,8 @@ impl Target {
         Ok(Some(end))
     }
 
-    /// Concurrently reads the segments of a group that may continue a run at `next`.
+    /// Concurrently reads the segments of a group that may continue a run at `next`. Packs are
+    /// streamed instead.
     fn read_group(
         &self,
         timeline: &Timeline,
@@ -165,18 +157,54 @@ impl Target {
         std::thread::scope(|scope| {
             let mut threads = Vec::new();
             for &StoredSegment { name, .. } in group {
-                threads.push((name.first <= next).then(|| {
+                let is_reachable = name.first <= next;
+                if is_reachable {
                     next = next.max(name.last.next());
-                    scope.spawn(move || self.read_segment(timeline, name))
-                }));
+                }
+                let read = move || self.read_segment(timeline, name);
+                threads.push((is_reachable && !name.is_pack).then(|| scope.spawn(read)));
             }
             let results = threads.into_iter().map(|thread| thread.map(|thread| thread.join()));
             results.map(|read| read.map(|read| read.expect("reading does not panic"))).collect()
         })
     }
 
-    fn read_segment(&self, timeline: &Timeline, name: SegmentName) -> Result<Segment, Error> {
-        let key = format!("{}/{name}", timeline.log_dir());
+    /// Reads a segment or a pack, and verifies every byte.
+    pub(super) fn verify_object(
+        &self,
+        timeline: &Timeline,
+        name: SegmentName,
+    ) -> Result<(), Error> {
+        if name.is_pack {
+            self.read_pack(timeline, name, &mut |_, _| Ok(ControlFlow::Continue(()))).map(drop)
+        } else {
+            self.read_segment(timeline, name).map(drop)
+        }
+    }
+
+    fn read_pack(
+        &self,
+        timeline: &Timeline,
+        name: SegmentName,
+        visit: Visitor<'_>,
+    ) -> Result<ControlFlow<()>, Error> {
+        let key = name.key(timeline);
+        let mut pack = PackReader::new(self.backend.open(&key)?, name, self.url(&key));
+        while let Some((segment, bytes)) = pack.next_segment(timeline.id)? {
+            self.options.check_cancelled()?;
+            if visit(&segment, bytes)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+
+    pub(super) fn read_segment(
+        &self,
+        timeline: &Timeline,
+        name: SegmentName,
+    ) -> Result<Segment, Error> {
+        let key = name.key(timeline);
         let content = self.backend.get(&key, SEGMENT_BYTES_MAX)?;
         let segment = Segment::decode(content, timeline.id, &self.url(&key))?;
         if (segment.first_index(), segment.last_index()) != (name.first, name.last) {
@@ -185,15 +213,15 @@ impl Target {
         Ok(segment)
     }
 
-    /// Lists the segments that end at or after `from`, in the order of their last entries.
-    fn segments(
+    /// Lists the objects that end at or after `from`, in the order of their last entries.
+    pub(super) fn segments(
         &self,
         timeline: &Timeline,
         from: Index,
     ) -> impl Iterator<Item = Result<StoredSegment, Error>> {
         self.objects(timeline.log_dir(), SegmentName::lower_bound(from)).filter_map(|object| {
-            let stored = object.map(|object| {
-                Some(StoredSegment { name: SegmentName::parse(&object.name)?, bytes: object.bytes })
+            let stored = object.map(|Object { name, bytes, modified_ms }| {
+                Some(StoredSegment { name: SegmentName::parse(&name)?, bytes, modified_ms })
             });
             stored.transpose()
         })

@@ -17,8 +17,11 @@ use crate::store::snapshot::{self, Header};
 pub struct Listing {
     /// The verified backups, oldest first.
     pub backups: Vec<Backup>,
-    /// The backups whose manifest is corrupt, or whose snapshot is missing or has the wrong size.
+    /// The backups whose manifest is corrupt or unreadable, or whose snapshot is missing or has the
+    /// wrong size.
     pub corrupt: Vec<Error>,
+    /// The backups among them that may be intact.
+    pub(super) unreadable: Vec<BackupName>,
 }
 
 impl Target {
@@ -73,26 +76,24 @@ impl Target {
     /// # Errors
     /// If the target cannot be read.
     pub fn backups(&self, timeline: &Timeline) -> Result<Listing, Error> {
-        self.listing(timeline, &self.backup_objects(timeline)?)
+        let objects = self.backup_objects(timeline)?;
+        self.listing(timeline, &objects, &manifest_names(&objects))
     }
 
-    /// Whether the timeline has the backup with this index and time, or a later one. Only lists
-    /// the backups, so it does not detect corruption.
+    /// The index of the oldest backup, and the newest backup that [`Target::backups`] would list.
+    /// Reads no older manifest.
     ///
     /// # Errors
-    /// If the target cannot be listed.
-    pub fn has_backup(
-        &self,
-        timeline: &Timeline,
-        index: Index,
-        time_ms: u64,
-    ) -> Result<bool, Error> {
+    /// If the target cannot be read.
+    pub fn backup_span(&self, timeline: &Timeline) -> Result<Option<(Index, Backup)>, Error> {
         let objects = self.backup_objects(timeline)?;
-        Ok(manifest_names(&objects).iter().any(|name| {
-            let snapshot = format!("{name}{SNAPSHOT_SUFFIX}");
-            (name.index, name.time_ms) >= (index, time_ms)
-                && objects.iter().any(|object| object.name == snapshot)
-        }))
+        let names = manifest_names(&objects);
+        for name in names.iter().rev() {
+            if let Some(newest) = self.listing(timeline, &objects, &[*name])?.backups.pop() {
+                return Ok(Some((names[0].index, newest)));
+            }
+        }
+        Ok(None)
     }
 
     /// The location of a backup's snapshot.
@@ -139,15 +140,17 @@ impl Target {
         &self,
         timeline: &Timeline,
         objects: &[Object],
+        names: &[BackupName],
     ) -> Result<Listing, Error> {
         let sizes: BTreeMap<_, _> = objects.iter().map(|it| (it.name.as_str(), it.bytes)).collect();
         let mut listing = Listing::default();
-        for name in manifest_names(objects) {
+        for &name in names {
             let backup = match self.manifest(timeline, &name) {
                 Ok(backup) => backup,
                 // Another node has pruned the backup in the meantime.
                 Err(Error::Missing { .. }) => continue,
-                Err(error) if error.is_lost() => {
+                Err(error) if error.affects_one_object() => {
+                    listing.unreadable.extend((!error.is_lost()).then_some(name));
                     listing.corrupt.push(error);
                     continue;
                 }

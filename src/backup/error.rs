@@ -1,11 +1,11 @@
 //! The error type of backup targets and point-in-time recovery.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::proto::command::Revision;
 use crate::raft::Index;
-use crate::store;
+use crate::{disk, store};
 
 /// A failure to access a backup target or to recover from it. No message contains credentials.
 #[derive(Debug, thiserror::Error)]
@@ -27,6 +27,11 @@ pub enum Error {
     Directory { op: &'static str, path: PathBuf, source: io::Error },
     #[error("cannot {op} {url}: {reason}")]
     Request { op: &'static str, url: String, reason: String },
+    /// The target is available, but denies access to this object or has moved it to cold storage.
+    #[error("cannot read {url}: {reason}")]
+    Unreadable { url: String, reason: String },
+    #[error("cannot write {url}: {reason}; free some space, or retain fewer backups")]
+    Full { url: String, reason: String },
     #[error("{url} is missing")]
     Missing { url: String },
     #[error("{url} is corrupt: {reason}")]
@@ -100,6 +105,30 @@ impl Error {
         matches!(self, Error::Missing { .. } | Error::Corrupt { .. })
     }
 
+    /// Whether the error concerns one object rather than the target, so that others can be used.
+    pub fn affects_one_object(&self) -> bool {
+        self.is_lost() || matches!(self, Error::Unreadable { .. })
+    }
+
+    /// Classifies a failure to read the object at `url`.
+    pub(super) fn of_read(url: String, error: io::Error) -> Error {
+        let error = match error.downcast::<Error>() {
+            Ok(error) => return error,
+            Err(error) => error,
+        };
+        let (kind, reason) = (error.kind(), error.to_string());
+        match kind {
+            io::ErrorKind::NotFound => Error::Missing { url },
+            io::ErrorKind::PermissionDenied => {
+                Error::Unreadable { url, reason: reason + remedy(&error) }
+            }
+            _ if disk::Error::from_io("read", Path::new(&url), error).is_data_loss() => {
+                Error::Corrupt { url, reason }
+            }
+            _ => Error::Request { op: "read", url, reason },
+        }
+    }
+
     pub(super) fn corrupt(url: String, reason: impl Into<String>) -> Error {
         Error::Corrupt { url, reason: reason.into() }
     }
@@ -111,9 +140,6 @@ impl Error {
 
 fn remedy(source: &io::Error) -> &'static str {
     match source.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            "; free some space, or retain fewer backups"
-        }
         io::ErrorKind::ReadOnlyFilesystem => {
             "; under systemd, add the directory to the unit's ReadWritePaths="
         }

@@ -2,7 +2,8 @@
 //!
 //! A [`Target`] holds one [`Timeline`] per cluster. A timeline consists of full [`Backup`]s and of
 //! [`Segment`]s of committed log entries. [`Target::recover`] loads a backup and replays the
-//! segments that follow it. `docs/format.md` describes the objects.
+//! segments that follow it. Older segments are merged into compressed *packs*.
+//! `docs/format.md` describes the objects.
 //!
 //! Every operation blocks, and reads no clock: the caller supplies a thread and the time.
 //!
@@ -17,19 +18,24 @@
 
 mod archive;
 mod catalog;
+mod coverage;
 mod error;
 mod location;
 mod manifest;
+mod merge;
 mod names;
 mod options;
+mod pack;
 mod recovery;
 mod replay;
 mod retention;
 mod segment;
+mod selection;
 mod target;
 mod verification;
 
 pub use self::catalog::Listing;
+pub use self::coverage::Scrub;
 pub use self::error::Error;
 pub use self::location::Location;
 pub use self::manifest::Backup;
@@ -41,6 +47,3 @@ pub use self::retention::{Pruned, Retention};
 pub use self::segment::{Mark, Segment};
 pub use self::target::Target;
 pub use self::verification::Verification;
-
-/// The approximate memory needed to upload one backup and read it back.
-pub const MEMORY_BYTES: u64 = 12 << 20;

@@ -6,6 +6,8 @@
 //! | `CLUSTER.ID/backups/TIME-rREVISION-iINDEX-NONCE.snap` | a backup |
 //! | `CLUSTER.ID/backups/TIME-rREVISION-iINDEX-NONCE.json` | its manifest |
 //! | `CLUSTER.ID/log/LAST-FIRST-NONCE.seg` | the log entries `FIRST..=LAST` |
+//! | `CLUSTER.ID/log/LAST-FIRST-NONCE.pack` | the merged segments with these entries |
+//! | `CLUSTER.ID/log/NAME.corrupt` | marks the segment or pack `NAME` as corrupt |
 //!
 //! Segment names start with the last index, so that one listing from an index onward finds every
 //! segment that contains or follows that index. Only names in their canonical form are parsed.
@@ -85,22 +87,29 @@ impl fmt::Display for BackupName {
     }
 }
 
-/// The name of a segment, including its suffix.
+/// The name of a segment or a pack, including its suffix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentName {
     pub(super) first: Index,
     pub(super) last: Index,
     pub(super) nonce: u64,
+    pub(super) is_pack: bool,
 }
 
 impl SegmentName {
     pub(super) fn parse(name: &str) -> Option<SegmentName> {
-        let (last, rest) = name.strip_suffix(".seg")?.split_once('-')?;
+        let (stem, suffix) = name.rsplit_once('.')?;
+        let (last, rest) = stem.split_once('-')?;
         let (first, nonce) = rest.split_once('-')?;
         let nonce = u64::from_str_radix(nonce, 16).ok()?;
-        let parsed = SegmentName { first: parse_index(first)?, last: parse_index(last)?, nonce };
+        let (first, last) = (parse_index(first)?, parse_index(last)?);
+        let parsed = SegmentName { first, last, nonce, is_pack: suffix == "pack" };
         let is_range = parsed.first.0 > 0 && parsed.first <= parsed.last;
         (is_range && parsed.to_string() == name).then_some(parsed)
+    }
+
+    pub(super) fn key(&self, timeline: &Timeline) -> String {
+        format!("{}/{self}", timeline.log_dir())
     }
 
     /// A string that sorts just before the names of the segments that end at or after `index`.
@@ -111,7 +120,8 @@ impl SegmentName {
 
 impl fmt::Display for SegmentName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:020}-{:020}-{:016x}.seg", self.last.0, self.first.0, self.nonce)
+        let suffix = if self.is_pack { "pack" } else { "seg" };
+        write!(f, "{:020}-{:020}-{:016x}.{suffix}", self.last.0, self.first.0, self.nonce)
     }
 }
 
@@ -136,6 +146,8 @@ pub(super) const SNAPSHOT_SUFFIX: &str = ".snap";
 pub(super) const MANIFEST_SUFFIX: &str = ".json";
 /// The suffix of the object by which all nodes recognize the same timeline directory.
 pub(super) const MARKER_SUFFIX: &str = ".marker";
+/// Appended to the name of a corrupt segment or pack, for an object that shows it in listings.
+pub(super) const CORRUPT_SUFFIX: &str = ".corrupt";
 /// The suffix of a temporary object that tests write access to the target.
 pub(super) const PROBE_SUFFIX: &str = ".probe";
 /// The suffix of an object that holds the ID of an unfinished S3 multipart upload.

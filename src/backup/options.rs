@@ -16,6 +16,10 @@ pub struct Options {
     pub on_progress: Arc<dyn Fn(Progress) + Send + Sync>,
     /// How long an S3 request may go without a response, in addition to the time to send its body.
     pub timeout: Duration,
+    /// How long an S3 request is retried after throttling, timeouts and server errors.
+    pub retry_timeout: Duration,
+    /// The most names that one scan of a directory returns. A larger directory is scanned again.
+    pub names_max: usize,
     /// The `AWS_*` environment variables; by default, read from this process.
     pub env: Vec<(String, String)>,
 }
@@ -29,6 +33,8 @@ impl Default for Options {
             cancel: Arc::default(),
             on_progress: Arc::new(|_| ()),
             timeout: TIMEOUT,
+            retry_timeout: RETRY_TIMEOUT,
+            names_max: NAMES_MAX,
             env: env.collect(),
         }
     }
@@ -73,3 +79,7 @@ impl fmt::Display for Phase {
 }
 
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// A retry repeats the request's signature, and temporary credentials may expire after 5 minutes.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(240);
+/// Six months of segments that were never merged.
+const NAMES_MAX: usize = 8 << 20;

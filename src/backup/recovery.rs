@@ -1,13 +1,14 @@
-//! Point-in-time recovery: selects a timeline and a backup, and replays the archive on the backup.
+//! Point-in-time recovery: selects a backup, and replays the archive on it.
 
 use std::ops::ControlFlow;
 
 use super::archive::RunEnd;
 use super::error::Error;
 use super::manifest::Backup;
-use super::names::{BackupName, Timeline, format_time};
+use super::names::{BackupName, format_time};
 use super::options::Phase;
 use super::replay::{RecoveryOptions, RecoveryTarget, Replay};
+use super::selection::History;
 use super::target::Target;
 use crate::proto::command::{Command, Op, Revision, decode_entry};
 use crate::proto::users::{CertificateOwner, MetadataOp, Revocation};
@@ -32,33 +33,11 @@ pub struct Recovered {
     pub warnings: Vec<String>,
 }
 
-/// A timeline that has backups.
-struct History {
-    timeline: Timeline,
-    /// At least one backup, oldest first.
-    backups: Vec<BackupName>,
-}
-
-impl History {
-    fn newest(&self) -> &BackupName {
-        self.backups.last().expect("a history has a backup")
-    }
-
-    /// The backups from which `target` can be reached, newest first.
-    fn before(&self, target: RecoveryTarget) -> impl Iterator<Item = &BackupName> {
-        self.backups.iter().rev().filter(move |name| match target {
-            RecoveryTarget::Latest => true,
-            RecoveryTarget::Time(time_ms) => name.time_ms <= time_ms,
-            RecoveryTarget::Revision(revision) => name.revision <= revision,
-        })
-    }
-}
-
 impl Target {
     /// Builds the store as of `target` from the newest intact backup before it and the archive.
     ///
     /// # Errors
-    /// If the target cannot be read, holds several unrelated clusters, or lacks any log entry that
+    /// If the target cannot be read, holds several candidate clusters, or lacks any log entry that
     /// is needed. The error names the nearest states that can be recovered.
     pub fn recover(
         &self,
@@ -74,7 +53,7 @@ impl Target {
             });
         }
         let histories = self.histories()?;
-        let history = self.select_history(&histories, target)?;
+        let (history, ambiguity) = self.select_history(&histories, target)?;
         let mut warnings = Vec::new();
         let (backup, mut replay) = self.load(history, target, options, &mut warnings)?;
         if !replay.has_reached_revision() {
@@ -83,16 +62,30 @@ impl Target {
                 self.read_run(&history.timeline, backup.index.next(), &mut |segment, bytes| {
                     done += bytes;
                     self.options.report(Phase::Replay, done, 0);
-                    replay.apply_segment(segment)
-                })?;
-            if let Some(end) = end {
-                self.check_end(history, target, &replay, &end, &mut warnings)?;
+                    replay.on_segment(segment)
+                });
+            // Nothing after the recovery time is needed, so it may be unreadable.
+            if !replay.has_reached_time()
+                && let Some(end) = end?
+            {
+                // The target may be in the time between this cluster and its successor.
+                ambiguity.filter(|_| end.resume.is_none()).map_or(Ok(()), Err)?;
+                if target != RecoveryTarget::Time(backup.time_ms) {
+                    self.check_end(history, target, &replay, &end, &mut warnings)?;
+                }
             }
         }
+        warnings.extend(replay.uncertainty.map(|reason| {
+            let revision = replay.store.revision();
+            format!(
+                "{target} is uncertain: {reason}. Restoring revision {revision}; to choose \
+                 another, use --revision"
+            )
+        }));
         let Replay { store, meta, time_ms, .. } = replay;
         let namesakes =
             histories.iter().filter(|it| it.timeline.cluster == history.timeline.cluster);
-        let revisions = namesakes.map(|history| history.newest().revision);
+        let revisions = namesakes.filter_map(|history| Some(history.backups.last()?.revision));
         let highest_revision = revisions.fold(store.revision(), Revision::max);
         let replayed = meta.index.0 - backup.index.0;
         Ok(Recovered { store, meta, backup, replayed, time_ms, highest_revision, warnings })
@@ -121,70 +114,6 @@ impl Target {
         Ok(revocations)
     }
 
-    /// All timelines that have backups, in the order of their oldest backups.
-    fn histories(&self) -> Result<Vec<History>, Error> {
-        let mut histories = Vec::new();
-        for timeline in self.all_timelines()? {
-            let backups = match self.backup_names(&timeline) {
-                // Another cluster's backups may belong to another user.
-                Err(_) if !self.is_selected(&timeline) => continue,
-                backups => backups?,
-            };
-            if !backups.is_empty() {
-                histories.push(History { timeline, backups });
-            }
-        }
-        histories.sort_by_key(|history| history.backups[0].time_ms);
-        Ok(histories)
-    }
-
-    /// Selects the only timeline, or the one that contains `target` if each cluster replaced the
-    /// previous one.
-    fn select_history<'a>(
-        &self,
-        all: &'a [History],
-        target: RecoveryTarget,
-    ) -> Result<&'a History, Error> {
-        let histories: Vec<_> = all.iter().filter(|it| self.is_selected(&it.timeline)).collect();
-        let url = match &self.selected {
-            Some(timeline) => self.url(&timeline.to_string()),
-            None => self.location.to_string(),
-        };
-        let Some(&oldest) = histories.first() else { return Err(Error::NoBackups { url }) };
-        for pair in histories.windows(2) {
-            if !self.has_replaced(pair[1], pair[0])? {
-                let choices = histories.iter().map(|history| self.describe(history)).collect();
-                return Err(Error::SeveralClusters { url, choices });
-            }
-        }
-        let found = histories.into_iter().rfind(|history| history.before(target).next().is_some());
-        found.ok_or_else(|| Error::BeforeFirstBackup {
-            requested: target.to_string(),
-            url,
-            time: format_time(oldest.backups[0].time_ms),
-            revision: oldest.backups[0].revision,
-        })
-    }
-
-    /// Whether `new` was restored from `old`, and `old` has written nothing since. A cluster that
-    /// was restored for a test, next to the original, does not replace it.
-    fn has_replaced(&self, new: &History, old: &History) -> Result<bool, Error> {
-        let backups = self.backups(&new.timeline)?.backups;
-        if !backups.iter().any(|backup| backup.parent == Some(old.timeline.id)) {
-            return Ok(false);
-        }
-        let archived_ms = self.last_segment(&old.timeline)?.map_or(0, |segment| segment.time_ms);
-        Ok(archived_ms.max(old.newest().time_ms) <= new.backups[0].time_ms)
-    }
-
-    fn describe(&self, history: &History) -> String {
-        let BackupName { time_ms, revision, .. } = history.newest();
-        let url = self.url(&history.timeline.to_string());
-        // The URL is meant to be pasted into a shell, and may contain `?`, `&` or spaces.
-        let url = url.replace('\'', r"'\''");
-        format!("\n  '{url}'  (newest backup: {}, revision {revision})", format_time(*time_ms))
-    }
-
     /// Loads the newest intact backup before `target`, with a warning for each corrupt one.
     fn load(
         &self,
@@ -194,6 +123,10 @@ impl Target {
         warnings: &mut Vec<String>,
     ) -> Result<(Backup, Replay), Error> {
         let mut corrupt = Vec::new();
+        let url = self.url(&history.timeline.to_string());
+        let Some(mut earliest) = history.backups.first().copied() else {
+            return Err(Error::NoBackups { url });
+        };
         for name in history.before(target) {
             let loaded = self.manifest(&history.timeline, name).and_then(|backup| {
                 // Up to 1/9 of a snapshot consists of patches, which need no memory of their own.
@@ -207,17 +140,26 @@ impl Target {
                 Ok((backup, loaded))
             });
             match loaded {
+                // The time of a backup is by the uploader's clock, which may be behind the
+                // leader's.
+                Ok((_, (store, _))) if target.is_before(store.last_stamp_ms()) => {
+                    earliest = BackupName { time_ms: store.last_stamp_ms(), ..*name };
+                }
                 Ok((backup, loaded)) => {
                     let time = format_time(backup.time_ms);
                     let explain = |error| format!("{error}; using the backup from {time} instead");
                     warnings.extend(corrupt.into_iter().map(explain));
-                    let url = self.url(&history.timeline.to_string());
                     let replay = Replay::new(loaded, backup.time_ms, target, *options, url);
                     return Ok((backup, replay));
                 }
-                Err(error) if error.is_lost() => corrupt.push(error.to_string()),
+                Err(error) if error.affects_one_object() => corrupt.push(error.to_string()),
                 Err(error) => return Err(error),
             }
+        }
+        if corrupt.is_empty() {
+            let (time, revision) = (format_time(earliest.time_ms), earliest.revision);
+            let requested = target.to_string();
+            return Err(Error::BeforeFirstBackup { requested, url, time, revision });
         }
         Err(Error::NoIntactBackup(corrupt.join("; ")))
     }
@@ -231,14 +173,15 @@ impl Target {
         end: &RunEnd,
         warnings: &mut Vec<String>,
     ) -> Result<(), Error> {
-        if target == RecoveryTarget::Time(replay.time_ms) {
-            return Ok(());
-        }
         let url = self.url(&history.timeline.to_string());
         let (requested, time) = (target.to_string(), format_time(replay.time_ms));
         let revision = replay.store.revision();
         let mut later = history.backups.iter().filter(|name| name.index >= end.next).peekable();
-        let after_backup = later.peek().map(|name| name.index.next());
+        // An idle cluster does not archive the entries between its last write and a backup.
+        let is_idle = matches!(target, RecoveryTarget::Time(_))
+            && end.resume.is_none()
+            && history.backups.last().is_some_and(|newest| newest.revision == revision);
+        let after_backup = later.peek().filter(|_| !is_idle).map(|name| name.index.next());
         if let Some(resume) = end.resume.into_iter().chain(after_backup).min() {
             let gap = Error::Gap { url, first: end.next, last: Index(resume.0 - 1) };
             let errors = end.corrupt.iter().chain([&gap]).map(Error::to_string);
@@ -250,6 +193,7 @@ impl Target {
         }
         match target {
             RecoveryTarget::Latest => {}
+            RecoveryTarget::Time(time_ms) if time_ms == replay.time_ms => {}
             RecoveryTarget::Time(_) => warnings.push(format!(
                 "the archive ends at {time}, before the requested time: either the cluster was \
                  idle, or later writes were not archived"

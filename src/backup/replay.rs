@@ -2,14 +2,13 @@
 //!
 //! # The time of an entry
 //!
-//! Log time cannot be compared with a recovery time, because it stands still while the cluster is
-//! down. Replay uses an upper bound on the wall-clock time at which an entry was proposed, and
-//! stops at the first entry whose bound is after the recovery time. A write that started later is
-//! therefore never included.
+//! The time of a write is the stamp that its leader gave it, which `quicraft history` shows. Replay
+//! stops before the first write that is stamped after the recovery time. It warns if that point is
+//! uncertain:
 //!
-//! The bound is normally the segment's next mark. A node that lagged or restarted has seen entries
-//! late, so the bound is tightened with the `Clock` entries of the same term: one leader proposed
-//! them by one monotonic clock, at least once per second of writes.
+//! - A write from before feature level 9 has no stamp, only the time by which it was archived.
+//! - If a clock was set back, a time can occur twice. Replay looks for this in the backup's history
+//!   and in the segments that follow the stop.
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -17,11 +16,11 @@ use std::ops::ControlFlow;
 use super::error::Error;
 use super::names::format_time;
 use super::segment::Segment;
-use crate::proto::command::{Command, Revision, decode_stamped_entry};
-use crate::proto::level::Levels;
-use crate::raft::{EntryKind, Term};
+use crate::proto::command::{Command, Op, Revision, decode_stamped_entry};
+use crate::proto::level::{self, Levels};
+use crate::raft::EntryKind;
 use crate::store::snapshot::SnapshotMeta;
-use crate::store::{self, Pace, Store};
+use crate::store::{self, Pace, RevisionAtTime, Store};
 use crate::wal::EntryMeta;
 
 /// The state to recover.
@@ -31,6 +30,13 @@ pub enum RecoveryTarget {
     /// The state at a wall-clock time in Unix milliseconds.
     Time(u64),
     Revision(Revision),
+}
+
+impl RecoveryTarget {
+    /// Whether the target is a time that excludes a write at `time_ms`.
+    pub(super) fn is_before(self, time_ms: u64) -> bool {
+        matches!(self, RecoveryTarget::Time(last_ms) if last_ms < time_ms)
+    }
 }
 
 impl fmt::Display for RecoveryTarget {
@@ -67,20 +73,12 @@ pub(super) struct Replay {
     options: RecoveryOptions,
     /// The timeline's location, for error messages.
     url: String,
-    clock: Option<ClockEntry>,
+    /// Why the recovered state may not be the one at the recovery time.
+    pub(super) uncertainty: Option<&'static str>,
+    /// Once the recovery time is reached, how much more of the archive is searched for that time.
+    lookahead_bytes: Option<usize>,
     /// The store size at which the next memory compaction is due.
     compact_at_bytes: u64,
-}
-
-/// The last `Clock` entry.
-#[derive(Clone, Copy)]
-struct ClockEntry {
-    term: Term,
-    log_ms: u64,
-    /// An upper bound on the wall-clock time at which the entry was proposed.
-    wall_ms: u64,
-    /// The log time of the last `Clock` entry whose bound came from a mark.
-    calibrated_ms: u64,
 }
 
 impl Replay {
@@ -92,8 +90,19 @@ impl Replay {
         options: RecoveryOptions,
         url: String,
     ) -> Replay {
-        let mut replay =
-            Replay { store, meta, time_ms, target, options, url, clock: None, compact_at_bytes: 0 };
+        let is_ambiguous = matches!(target, RecoveryTarget::Time(time_ms)
+            if matches!(store.revision_by_stamps(time_ms), RevisionAtTime::Ambiguous(..)));
+        let mut replay = Replay {
+            store,
+            meta,
+            time_ms,
+            target,
+            options,
+            url,
+            uncertainty: is_ambiguous.then_some(CLOCK_SET_BACK),
+            lookahead_bytes: None,
+            compact_at_bytes: 0,
+        };
         replay.schedule_compaction();
         replay
     }
@@ -103,8 +112,36 @@ impl Replay {
         matches!(self.target, RecoveryTarget::Revision(last) if self.store.revision() >= last)
     }
 
+    /// Whether the target is a time, and a write after that time has been found.
+    pub(super) fn has_reached_time(&self) -> bool {
+        self.lookahead_bytes.is_some()
+    }
+
+    /// Processes the next segment. Breaks if no further segment is needed.
+    pub(super) fn on_segment(&mut self, segment: &Segment) -> Result<ControlFlow<()>, Error> {
+        if !self.has_reached_time() && self.apply_segment(segment)?.is_continue() {
+            return Ok(ControlFlow::Continue(()));
+        }
+        let RecoveryTarget::Time(last_ms) = self.target else { return Ok(ControlFlow::Break(())) };
+        let mut bytes = 0;
+        for (entry, body) in segment.batches.iter().flat_map(|batch| batch.borrowed()) {
+            bytes += body.len();
+            if entry.index > self.store.applied_index()
+                && entry.kind == EntryKind::Command
+                && let Ok((_, _, Some(stamp))) = decode_stamped_entry(body)
+                && stamp.time_ms.is_some_and(|time_ms| time_ms <= last_ms)
+            {
+                self.uncertainty.get_or_insert(CLOCK_SET_BACK);
+            }
+        }
+        let left = self.lookahead_bytes.get_or_insert(LOOKAHEAD_BYTES);
+        *left = left.saturating_sub(bytes.max(LOOKAHEAD_BYTES / LOOKAHEAD_SEGMENTS));
+        let is_done = *left == 0 || self.uncertainty.is_some();
+        Ok(if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+
     /// Applies the entries of a segment that follow the applied index. Breaks at the target.
-    pub(super) fn apply_segment(&mut self, segment: &Segment) -> Result<ControlFlow<()>, Error> {
+    fn apply_segment(&mut self, segment: &Segment) -> Result<ControlFlow<()>, Error> {
         for (entry, body) in segment.batches.iter().flat_map(|batch| batch.borrowed()) {
             if entry.index <= self.store.applied_index() {
                 continue;
@@ -134,12 +171,16 @@ impl Replay {
     ) -> Result<ControlFlow<()>, Error> {
         assert_eq!(entry.index, self.store.applied_index().next(), "replay skips no entry");
         let decoded = (entry.kind == EntryKind::Command).then(|| decode_stamped_entry(body));
-        let log_ms = match decoded {
-            Some(Ok((_, Command::Clock { now_ms }, _))) => Some(now_ms),
-            _ => None,
+        // A stamp without a time has the time of the previous stamp.
+        let (time_ms, uncertainty) = match &decoded {
+            Some(Ok((_, _, Some(stamp)))) => (stamp.time_ms.unwrap_or(0), None),
+            Some(Ok((_, command, None))) if self.needs_time(command) => {
+                (marked_ms, Some(NO_STAMPS))
+            }
+            _ => (0, None),
         };
-        let time_ms = self.entry_time(entry.term, log_ms, marked_ms);
-        if matches!(self.target, RecoveryTarget::Time(last_ms) if time_ms > last_ms) {
+        if self.target.is_before(time_ms) {
+            self.uncertainty = self.uncertainty.or(uncertainty);
             return Ok(ControlFlow::Break(()));
         }
         match decoded {
@@ -158,24 +199,14 @@ impl Replay {
         Ok(ControlFlow::Continue(()))
     }
 
-    /// An upper bound on the time at which an entry was proposed. `log_ms` is the time in a `Clock`
-    /// entry, and `marked_ms` is the time by which the archiving node had seen the entry.
-    fn entry_time(&mut self, term: Term, log_ms: Option<u64>, marked_ms: u64) -> u64 {
-        let last = self.clock.filter(|last| last.term == term);
-        let Some(log_ms) = log_ms else {
-            let next_clock_ms = |last: ClockEntry| last.wall_ms.saturating_add(CLOCK_INTERVAL_MS);
-            return last.map_or(marked_ms, |last| marked_ms.min(next_clock_ms(last)));
-        };
-        let last = last.filter(|last| log_ms.abs_diff(last.calibrated_ms) <= EXTRAPOLATION_MS_MAX);
-        // Log time runs at least 7/8 as fast as the leader's monotonic clock.
-        let extrapolated = last.map(|last| {
-            let elapsed_ms = (log_ms.saturating_sub(last.log_ms) * 8).div_ceil(7);
-            ClockEntry { log_ms, wall_ms: last.wall_ms.saturating_add(elapsed_ms), ..last }
-        });
-        let marked = ClockEntry { term, log_ms, wall_ms: marked_ms, calibrated_ms: log_ms };
-        self.clock
-            .insert(extrapolated.filter(|it| it.wall_ms < marked_ms).unwrap_or(marked))
-            .wall_ms
+    /// Whether a command without a stamp may be a client's change, rather than the cluster's own.
+    fn needs_time(&self, command: &Command<'_>) -> bool {
+        match command {
+            Command::Write { op, .. } | Command::WriteOnce { op, .. } => {
+                self.store.level() < level::AUTHORS || !matches!(op, Op::Users(_))
+            }
+            command => matches!(command, Command::ExpireLeases { .. }),
+        }
     }
 
     /// Drops the leases that would take an expiry beyond the target revision. Each expired lease
@@ -224,11 +255,12 @@ impl Replay {
     }
 }
 
-/// A leader proposes a `Clock` entry before any write that is this long after the previous one.
-const CLOCK_INTERVAL_MS: u64 = 1000;
-/// How far log time is trusted without a mark, which limits the effect of a wall-clock step or a
-/// suspended leader.
-const EXTRAPOLATION_MS_MAX: u64 = 30_000;
+const NO_STAMPS: &str =
+    "an older version did not record the times of its writes, so earlier writes may be missing";
+const CLOCK_SET_BACK: &str = "the cluster's clock was set back, so that time occurred twice";
+/// The limits of the search for a clock that was set back: 5 minutes of continuous writes.
+const LOOKAHEAD_SEGMENTS: usize = 150;
+const LOOKAHEAD_BYTES: usize = 64 << 20;
 const GROWTH_BYTES_MIN: u64 = 32 << 20;
 /// More than the splits, merges and compactions that all shards of a store can need.
 const COMPACTIONS_PER_ROUND_MAX: u64 = 256;

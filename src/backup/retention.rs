@@ -6,12 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use super::catalog::manifest_names;
+use super::catalog::{Listing, manifest_names};
 use super::error::Error;
-use super::manifest::Backup;
 use super::names::{
-    BackupName, MANIFEST_SUFFIX, PROBE_SUFFIX, SNAPSHOT_SUFFIX, SegmentName, Timeline,
-    UPLOAD_SUFFIX, format_time,
+    BackupName, CORRUPT_SUFFIX, MANIFEST_SUFFIX, PROBE_SUFFIX, SNAPSHOT_SUFFIX, SegmentName,
+    Timeline, UPLOAD_SUFFIX, format_time,
 };
 use super::target::{Object, Target};
 use crate::raft::Index;
@@ -31,8 +30,8 @@ impl Default for Retention {
 }
 
 impl Retention {
-    /// The positions of the backups to retain, given all backups from oldest to newest.
-    fn select(self, backups: &[Backup]) -> BTreeSet<usize> {
+    /// The backups to retain, given all backups from oldest to newest.
+    fn select(self, backups: &[BackupName]) -> BTreeSet<BackupName> {
         let mut retained: BTreeSet<usize> =
             (0..backups.len()).rev().take(NEWEST_RETAINED).collect();
         let rules =
@@ -45,7 +44,7 @@ impl Retention {
                 (0..backups.len()).filter(|at| periods.insert(period(at))).collect();
             retained.extend(firsts.into_iter().rev().take(count as usize));
         }
-        retained
+        retained.into_iter().map(|at| backups[at]).collect()
     }
 }
 
@@ -103,20 +102,31 @@ impl Target {
         }
     }
 
-    /// Adds to the selection each backup of the retained hours that follows a gap in the archive,
-    /// because no earlier backup can replace it.
+    /// Adds to the selection the backups that follow a gap in the archive, because no earlier
+    /// backup can replace them: those of the retained hours, and those from which the archive
+    /// continues.
     fn retained(
         &self,
         timeline: &Timeline,
         retention: Retention,
-        backups: &[Backup],
-    ) -> Result<BTreeSet<usize>, Error> {
+        backups: &[BackupName],
+    ) -> Result<BTreeSet<BackupName>, Error> {
         let mut retained = retention.select(backups);
         let hours = Retention { daily: 0, monthly: 0, ..retention }.select(backups);
-        for at in hours.first().map_or(0, |first| first + 1)..backups.len() {
-            let entries = backups[at - 1].index.next()..=backups[at].index;
-            if !retained.contains(&at) && self.has_gap(timeline, entries)? {
-                retained.insert(at);
+        let is_candidate = |name| Some(name) > retained.first() && !retained.contains(name);
+        let pairs: Vec<_> = backups.windows(2).filter(|pair| is_candidate(&pair[1])).collect();
+        let Some(first) = pairs.first() else { return Ok(retained) };
+        let ranges = self.archived_ranges(timeline, first[0].index)?;
+        let reach = |backup: BackupName| {
+            let range = ranges.iter().find(|range| range.contains(&backup.index.next()));
+            range.map_or(backup.index, |range| *range.end())
+        };
+        let end = ranges.last().map_or(Index(0), |range| *range.end());
+        for pair in pairs {
+            let backup = pair[1];
+            let is_recent = Some(&backup) > hours.first() && backup.index <= end;
+            if reach(pair[0]) < backup.index && (is_recent || reach(backup) > backup.index) {
+                retained.insert(backup);
             }
         }
         Ok(retained)
@@ -129,18 +139,24 @@ impl Target {
         now_ms: u64,
     ) -> Result<Expired, Error> {
         let objects = self.backup_objects(timeline)?;
-        let backups = self.listing(timeline, &objects)?.backups;
-        let retained = self.retained(timeline, retention, &backups)?;
-        let oldest = retained.first().map_or(Index(0), |at| backups[*at].index);
-        let newest = backups.last().map(|backup| backup.index);
-        let dir = timeline.backups_dir();
         let names = manifest_names(&objects);
+        let Listing { backups, unreadable, .. } = self.listing(timeline, &objects, &names)?;
+        let mut backups: Vec<_> =
+            backups.iter().filter_map(|backup| BackupName::parse(&backup.name)).collect();
+        let newest = backups.last().map(|backup| backup.index);
+        let mut retained = self.retained(timeline, retention, &backups)?;
+        // A backup in cold storage is retained as usual, but does not replace a readable one.
+        if !unreadable.is_empty() {
+            backups.extend(unreadable);
+            backups.sort();
+            retained.extend(self.retained(timeline, retention, &backups)?);
+        }
+        let oldest = retained.first().map_or(Index(0), |backup| backup.index);
+        let dir = timeline.backups_dir();
         let mut expired = Expired::default();
         for name in &names {
-            let text = name.to_string();
             // A corrupt backup is kept for inspection until all retained backups are newer.
-            let position = backups.iter().position(|backup| backup.name == text);
-            if position.map_or(name.index < oldest, |at| !retained.contains(&at)) {
+            if !retained.contains(name) && (backups.contains(name) || name.index < oldest) {
                 expired.manifests.push(format!("{dir}/{name}{MANIFEST_SUFFIX}"));
                 expired.snapshots.push(format!("{dir}/{name}{SNAPSHOT_SUFFIX}"));
             }
@@ -159,9 +175,9 @@ impl Target {
         for object in self.objects(dir.clone(), String::new()).take(SEGMENTS_MAX) {
             let object = object?;
             let key = format!("{dir}/{}", object.name);
-            match SegmentName::parse(&object.name) {
+            match SegmentName::parse(object.name.trim_end_matches(CORRUPT_SUFFIX)) {
                 // The segment with the backup's own entry remains, to show where the archive ends.
-                Some(name) if name.last >= oldest => break,
+                Some(name) if name.last >= oldest => {}
                 Some(_) => expired.segments.push(key),
                 None if is_temporary(&object.name) && is_stale(&object) => {
                     expired.leftovers.push(key);

@@ -26,7 +26,8 @@ pub struct Segment {
     pub batches: Vec<Batch>,
     /// A time by which all entries were committed.
     pub time_ms: u64,
-    /// Earlier times for individual entries, in ascending order of index.
+    /// Earlier times for individual entries, in ascending order of index. Only entries without a
+    /// stamp need them, and only earlier versions have written them.
     pub marks: Vec<Mark>,
     /// The store's state hash after the last entry, if known. Recovery compares it.
     pub state_hash: Option<u64>,

@@ -1,6 +1,6 @@
 //! Verifies every backup and the whole archive of a timeline.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use super::error::Error;
 use super::names::Timeline;
@@ -17,29 +17,47 @@ pub struct Verification {
     pub segments: usize,
     /// The total size of the intact backups and segments.
     pub bytes: u64,
-    /// The corrupt and missing objects, and the gaps in the archive ([`Error::Gap`]).
+    /// The corrupt, unreadable and missing objects, and the open gaps ([`Error::Gap`]).
     pub problems: Vec<Error>,
+    /// The gaps that a later intact backup has closed. No new backup would restore their entries.
+    pub closed_gaps: Vec<Error>,
+    /// The log entries at which the state can be recovered, in ascending order.
+    pub restorable: Vec<RangeInclusive<Index>>,
+    /// Whether the latest state cannot be recovered, or the newest backup is not intact.
+    pub needs_backup: bool,
 }
 
 impl Target {
     /// Reads all backups, and all segments after the oldest backup. A corrupt segment is not a
-    /// problem if other segments contain its entries.
+    /// problem if other segments contain its entries. `through` is the last entry that the cluster
+    /// has archived, without which the loss of the last segments cannot be detected.
     ///
     /// # Errors
     /// If the target cannot be read.
-    pub fn verify(&self, timeline: &Timeline) -> Result<Verification, Error> {
+    pub fn verify(
+        &self,
+        timeline: &Timeline,
+        through: Option<Index>,
+    ) -> Result<Verification, Error> {
+        let newest = self.backup_names(timeline)?.last().map(|name| name.index);
         let listing = self.backups(timeline)?;
         let mut result = Verification { problems: listing.corrupt, ..Verification::default() };
+        let mut intact = Vec::new();
         for backup in &listing.backups {
             match self.verify_backup(backup) {
                 Ok(()) => {
-                    result.backups += 1;
+                    intact.push(backup.index);
                     result.bytes += backup.bytes;
                 }
-                Err(error) if error.is_lost() => result.problems.push(error),
+                // The cluster has pruned the backup in the meantime.
+                Err(Error::Missing { .. }) if !self.backups(timeline)?.backups.contains(backup) => {
+                }
+                Err(error) if error.affects_one_object() => result.problems.push(error),
                 Err(error) => return Err(error),
             }
         }
+        result.backups = intact.len();
+        result.needs_backup = intact.is_empty() || intact.last() < newest.as_ref();
         let url = self.url(&timeline.to_string());
         let mut from = listing.backups.first().map(|oldest| oldest.index.next());
         if from.is_none() {
@@ -54,12 +72,24 @@ impl Target {
             })?;
             let end = end.expect("the visitor never stops");
             result.problems.extend(end.corrupt);
-            if let Some(resume) = end.resume {
-                let (first, last) = (end.next, Index(resume.0 - 1));
-                result.problems.push(Error::Gap { url: url.clone(), first, last });
-                from = Some(resume);
+            let last = Index(end.next.0 - 1);
+            let base = intact.iter().find(|index| (first..=end.next).contains(&index.next()));
+            result.restorable.extend(base.map(|base| *base..=last));
+            let lost_end = through.filter(|through| *through > last).map(Index::next);
+            let Some(resume) = end.resume.or(lost_end) else { break };
+            let gap = Error::Gap { url: url.clone(), first: end.next, last: Index(resume.0 - 1) };
+            if intact.last().is_some_and(|index| index.next() >= resume) {
+                result.closed_gaps.push(gap);
+            } else {
+                result.problems.push(gap);
+                result.needs_backup = true;
             }
+            from = end.resume;
         }
+        intact.dedup();
+        intact.retain(|index| !result.restorable.iter().any(|range| range.contains(index)));
+        result.restorable.extend(intact.into_iter().map(|index| index..=index));
+        result.restorable.sort_by_key(|range| *range.start());
         Ok(result)
     }
 }

@@ -167,7 +167,7 @@ pub fn main() -> ExitCode {
                 Err(failure) => Err(failure),
             },
             Command::Log(command) => host::log::run(&command),
-            Command::Backup(command) => admin::backup::run(command),
+            Command::Backup(command) => admin::backup::run(command, &matches),
             Command::Snapshot(command) => admin::snapshot::run(command),
             Command::Manual(args) => console::manual::run(&args),
             Command::Completion { shell } => completion(shell),

@@ -69,7 +69,7 @@ impl<'a> BackupReports<'a> {
 
     /// The newest range of archived entries that any member knows.
     pub fn archive(&self) -> Option<ArchivedRange> {
-        self.reports().filter_map(|report| report.archive).max()
+        self.reports().filter_map(|report| report.archive).reduce(ArchivedRange::combine)
     }
 
     /// The newest verified backup that any member knows.

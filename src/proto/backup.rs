@@ -91,6 +91,10 @@ pub struct BackupIdentity {
     pub lineage: Lineage,
     /// The target of the cluster's schedule, even if the schedule is disabled or suspended.
     pub target: Option<String>,
+    /// The interval in seconds and the retention of that schedule.
+    pub settings: Option<(u64, Retention)>,
+    /// Why this node could not archive the last writes when it last disabled the schedule.
+    pub disable_error: Option<String>,
 }
 
 /// A node's view of the scheduled backups, as part of its JSON status report.
@@ -127,7 +131,7 @@ pub struct BackupReport {
     pub target_error: Option<String>,
     /// Why the node's last full backup failed.
     pub backup_error: Option<String>,
-    /// Why the node could not delete expired backups.
+    /// Why the node could not delete expired backups or merge segments.
     pub prune_error: Option<String>,
 }
 
@@ -139,6 +143,13 @@ pub struct ArchivedRange {
     pub last: u64,
     /// The index that precedes the range. Replaying it needs a full backup at or after this index.
     pub after: u64,
+}
+
+impl ArchivedRange {
+    /// Combines two views of the archive. A gap in either view remains a gap.
+    pub fn combine(self, other: ArchivedRange) -> ArchivedRange {
+        ArchivedRange { last: self.last.max(other.last), after: self.after.max(other.after) }
+    }
 }
 
 /// A full backup that was read back from the target. A later backup compares as greater.

@@ -37,6 +37,8 @@ pub const LABELS: Level = Level(8);
 pub const CERTIFICATE_USE: Level = Level(9);
 /// The first level with a replicated backup schedule.
 pub const BACKUPS: Level = Level(8);
+/// The level from which segments of the backup archive are merged into packs.
+pub const PACKS: Level = Level(10);
 /// The first level at which a client can be confined to key ranges on every port.
 pub const CONFINEMENT: Level = Level(9);
 /// The first level with a replicated audit log.

@@ -39,9 +39,10 @@ pub(crate) struct Cluster {
     pub(crate) store: Store,
     pub(crate) now_ms: u64,
     pub(crate) term: Term,
+    pub(crate) has_stamps: bool,
     /// Each entry's term, body and commit time, and the state hash after it.
     log: Vec<(Term, Vec<u8>, u64, u64)>,
-    archived: u64,
+    pub(crate) archived: u64,
 }
 
 impl Cluster {
@@ -52,6 +53,7 @@ impl Cluster {
             store: Store::new(RECOVERY.store).unwrap(),
             now_ms: START_MS,
             term: Term(1),
+            has_stamps: true,
             log: Vec::new(),
             archived: 0,
         };
@@ -70,6 +72,7 @@ impl Cluster {
     }
 
     pub(crate) fn apply(&mut self, command: &Command<'_>) {
+        self.now_ms += 10;
         let owner = if command.is_internal() { Principal::CLUSTER } else { Principal(7) };
         let mut body = owner.to_bytes().to_vec();
         quicraft::proto::encode(command, &mut body);
@@ -77,10 +80,9 @@ impl Cluster {
         let name = format!("client-{}", self.index() % 3);
         quicraft::proto::encode(&Author::of_client(&name, true, None), &mut author);
         let stamp = EntryStamp { time_ms: Some(self.now_ms), author: Some(&author) };
-        let stamp = matches!(command, Command::Write { .. }).then_some(stamp);
+        let stamp = (self.has_stamps && matches!(command, Command::Write { .. })).then_some(stamp);
         stamp.iter().for_each(|stamp| quicraft::proto::encode(stamp, &mut body));
         self.store.apply_stamped(self.store.applied_index().next(), owner, command, stamp);
-        self.now_ms += 10;
         self.log.push((self.term, body, self.now_ms, self.store.state_hash()));
     }
 
@@ -150,6 +152,12 @@ impl Cluster {
         self.archive(target).unwrap();
     }
 
+    /// Merges all segments but the last.
+    pub(crate) fn merge(&self, target: &Target) -> Result<(), Error> {
+        let merged = target.merge(&self.timeline, &mut Index(0), LATER_MS, &|| false);
+        merged.map(|flow| assert!(flow.is_break()))
+    }
+
     /// Checks that the target restores exactly the current state.
     #[track_caller]
     pub(crate) fn assert_recoverable(&self, target: &Target) -> Recovered {
@@ -187,7 +195,9 @@ pub(crate) fn assert_contains(text: impl ToString, part: &str) {
 
 /// Opens a target with the given environment instead of the process environment.
 pub(crate) fn open(location: &str, env: Vec<(String, String)>) -> Target {
-    Target::open(&location.parse().unwrap(), Options { env, ..Options::default() }).unwrap()
+    // Small pages make the tests exercise pagination.
+    let options = Options { env, names_max: 16, ..Options::default() };
+    Target::open(&location.parse().unwrap(), options).unwrap()
 }
 
 /// What is behind a target, for tests that inspect or damage its objects.

@@ -5,6 +5,8 @@
 
 mod fixture;
 mod formats;
+mod merging;
+mod model;
 mod recovery;
 mod retention;
 #[allow(dead_code, unreachable_pub, reason = "other test binaries use a different subset")]

@@ -27,7 +27,7 @@ fn put_with_lease(cluster: &mut Cluster, key: &[u8], id: u64) {
 
 #[test]
 fn every_revision_and_time_is_recovered_with_its_leases_and_users() {
-    // A recovery from the bucket makes dozens of connections, so only some states are tried there.
+    // A recovery from the bucket makes dozens of requests, so only some states are tried there.
     for ((_storage, target), stride) in Storage::all().into_iter().zip([1, 7]) {
         let mut cluster = Cluster::backed_up(1, &target);
         let mut history = Vec::new();
@@ -100,7 +100,7 @@ fn entries_that_were_archived_after_an_outage_keep_their_times() {
     target.upload_segment(&cluster.timeline, &late).unwrap();
     let revision_at = |time_ms| target.recover(Time(time_ms), &RECOVERY).unwrap().store.revision();
     for (time_ms, revision) in writes {
-        assert!(revision_at(time_ms - 11) < revision && revision_at(time_ms + 2000) >= revision);
+        assert!(revision_at(time_ms - 1) < revision && revision_at(time_ms) == revision);
     }
     assert_eq!(revision_at(cluster.now_ms - 20), last);
 }
@@ -124,7 +124,7 @@ fn a_corrupt_newest_backup_is_reported_and_replaced_by_its_predecessor_and_the_a
             assert_eq!((recovered.replayed, recovered.warnings.len()), (5, 1));
             assert_contains(&recovered.warnings[0], &newest.name);
             assert_contains(&recovered.warnings[0], "using the backup from 2026-01-01T00:00:00");
-            let verified = target.verify(&cluster.timeline).unwrap();
+            let verified = target.verify(&cluster.timeline, None).unwrap();
             assert_eq!((verified.backups, verified.segments, verified.problems.len()), (1, 2, 1));
         }
     }
@@ -154,15 +154,15 @@ fn a_gap_is_refused_by_name() {
             let before_gap = cluster.now_ms;
             (0..2).for_each(|_| cluster.put_archived(2, &target));
             damage(&storage, &storage.find(".seg")[1]);
-            for point in [Latest, Time(before_gap + 15), Time(cluster.now_ms), revision(5)] {
+            for point in [Latest, Time(before_gap), Time(cluster.now_ms), revision(5)] {
                 let message = refusal(&target, point);
                 assert_contains(&message, "log entries 6 to 7 are missing");
                 assert!(message.ends_with("restore it with --revision 4"), "{message}");
             }
-            for point in [Time(before_gap), revision(4)] {
-                assert_eq!(target.recover(point, &RECOVERY).unwrap().store.revision(), Revision(4));
+            for (point, expected) in [(Time(before_gap - 1), 3), (revision(4), 4)] {
+                assert_eq!(target.recover(point, &RECOVERY).unwrap().store.revision().0, expected);
             }
-            let problems = target.verify(&cluster.timeline).unwrap().problems;
+            let problems = target.verify(&cluster.timeline, None).unwrap().problems;
             assert_contains(problems.last().unwrap(), "log entries 6 to 7 are missing");
             cluster.back_up(&target).unwrap();
             assert_contains(refusal(&target, revision(5)), "after the gap with --revision 8");
@@ -202,8 +202,8 @@ fn several_clusters_in_one_target_need_a_choice_that_works_as_printed() {
 }
 
 #[test]
-fn a_restored_cluster_continues_its_parent_unless_the_parent_is_still_running() {
-    let (_storage, target) = Storage::directory();
+fn a_restored_cluster_is_never_assumed_to_have_replaced_the_original() {
+    let (storage, target) = Storage::directory();
     let mut old = Cluster::backed_up(2, &target);
     old.put_archived(2, &target);
     let mut new = Cluster::new(1);
@@ -211,13 +211,49 @@ fn a_restored_cluster_continues_its_parent_unless_the_parent_is_still_running() 
     target.prepare(&new.timeline).unwrap();
     new.put_some(20);
     new.back_up(&target).unwrap();
-    new.assert_recoverable(&target);
-    let earlier = target.recover(Time(old.now_ms), &RECOVERY).unwrap();
-    assert_eq!(rows(&earlier.store), rows(&old.store));
+    for point in [Latest, Time(new.now_ms), Time(old.now_ms + 1), revision(5)] {
+        assert_contains(refusal(&target, point), "continues prod.0000000000000002");
+    }
+    let earlier = target.recover(Time(old.now_ms - 1), &RECOVERY).unwrap();
+    assert_eq!((earlier.backup.timeline.id, earlier.store.revision().0), (2, 3));
     assert_eq!(earlier.highest_revision, new.store.revision());
-    old.now_ms = new.now_ms;
-    old.put_archived(1, &target);
-    assert_contains(refusal(&target, Latest), "several clusters");
+    storage.delete(&storage.find(".json")[1]);
+    assert_contains(refusal(&target, Latest), "archived entries, but no backup");
+}
+
+#[test]
+fn a_schedule_continues_the_single_backups_of_the_same_cluster() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    (cluster.timeline.id, cluster.parent) = (2, Some(1));
+    target.prepare(&cluster.timeline).unwrap();
+    cluster.put_some(1);
+    cluster.back_up(&target).unwrap();
+    cluster.assert_recoverable(&target);
+    assert_eq!(target.recover(revision(2), &RECOVERY).unwrap().backup.timeline.id, 1);
+}
+
+#[test]
+fn a_time_among_writes_without_stamps_is_uncertain() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    cluster.has_stamps = false;
+    cluster.put_archived(2, &target);
+    let recovered = target.recover(Time(cluster.now_ms - 1), &RECOVERY).unwrap();
+    assert_eq!(recovered.store.revision(), Revision(3));
+    assert_contains(&recovered.warnings[0], "did not record the times");
+}
+
+#[test]
+fn the_last_write_of_an_idle_cluster_is_recovered_by_its_time() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    cluster.put_archived(1, &target);
+    let time_ms = cluster.now_ms;
+    cluster.apply(&Command::Clock { now_ms: time_ms });
+    cluster.back_up(&target).unwrap();
+    let recovered = target.recover(Time(time_ms), &RECOVERY).unwrap();
+    assert_eq!((recovered.store.revision().0, recovered.warnings.len()), (3, 0));
 }
 
 #[test]

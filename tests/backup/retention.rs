@@ -29,7 +29,7 @@ fn the_first_backup_of_each_recent_period_is_retained_with_the_archive_after_it(
     let recent = ["03-04T06", "03-04T07", "03-04T08"];
     assert_eq!(hours(&target, &cluster), [&months[..], &days, &recent].concat());
     assert_eq!((storage.find(".snap").len(), storage.find(".seg").len()), (8, 11));
-    assert!(target.verify(&cluster.timeline).unwrap().problems.is_empty());
+    assert!(target.verify(&cluster.timeline, None).unwrap().problems.is_empty());
     let in_february = RecoveryTarget::Time(START_MS + 40 * 24 * HOUR_MS);
     assert_eq!(target.recover(in_february, &RECOVERY).unwrap().replayed, 1);
 }
@@ -53,7 +53,7 @@ fn the_newest_backups_survive_any_retention_and_any_clock() {
 }
 
 #[test]
-fn a_recent_backup_that_follows_a_gap_is_retained() {
+fn a_backup_that_follows_a_gap_is_retained() {
     let (storage, target) = Storage::directory();
     let mut cluster = Cluster::backed_up(1, &target);
     for _ in 0..5 {
@@ -61,7 +61,7 @@ fn a_recent_backup_that_follows_a_gap_is_retained() {
         cluster.back_up(&target).unwrap();
     }
     storage.delete(&storage.find(".seg")[1]);
-    target.prune(&cluster.timeline, Retention::default(), LATER_MS).unwrap();
+    target.prune(&cluster.timeline, Retention { monthly: 1, ..NOTHING }, LATER_MS).unwrap();
     let backups = target.backups(&cluster.timeline).unwrap().backups;
     assert_eq!(backups.iter().map(|backup| backup.index.0).collect::<Vec<_>>(), [3, 5, 7, 8]);
 }

@@ -5,11 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use quicraft::backup::{Error, Location, Options, Phase, Progress, Retention, Target};
-use quicraft::proto::command::Op;
+use quicraft::backup::{
+    Error, Location, Options, Phase, Progress, RecoveryTarget, Retention, Target,
+};
+use quicraft::proto::command::{Op, Revision};
 use quicraft::raft::Index;
 
-use crate::fixture::{Cluster, LATER_MS, Storage, assert_contains, open};
+use crate::fixture::{Cluster, LATER_MS, RECOVERY, Storage, assert_contains, open, refusal};
 use crate::s3::{ACCESS_KEY, FakeS3, Fault};
 
 fn bucket() -> (FakeS3, Target, Cluster) {
@@ -21,6 +23,10 @@ fn bucket() -> (FakeS3, Target, Cluster) {
 
 fn bucket_with(s3: &FakeS3, options: Options) -> Target {
     Target::open(&s3.url("prod").parse().unwrap(), Options { env: s3.env(), ..options }).unwrap()
+}
+
+fn without_retries() -> Options {
+    Options { retry_timeout: Duration::ZERO, ..Options::default() }
 }
 
 /// Adds enough data for a multipart upload and for shared files.
@@ -58,7 +64,8 @@ fn a_large_backup_is_one_object_and_reports_progress() {
 
 #[test]
 fn a_bucket_that_returns_500_fails_the_upload_and_is_retried_later() {
-    let (s3, target, mut cluster) = bucket();
+    let (s3, _, mut cluster) = bucket();
+    let target = bucket_with(&s3, without_retries());
     cluster.put_some(3);
     s3.set_fault(Fault::ServerError);
     let error = cluster.back_up(&target).unwrap_err();
@@ -82,7 +89,7 @@ fn a_write_whose_response_is_lost_is_retried_without_an_overwrite() {
 fn a_slow_bucket_times_out() {
     let (s3, _, mut cluster) = bucket();
     let target =
-        bucket_with(&s3, Options { timeout: Duration::from_millis(100), ..Options::default() });
+        bucket_with(&s3, Options { timeout: Duration::from_millis(100), ..without_retries() });
     s3.set_fault(Fault::Stall);
     assert_contains(cluster.back_up(&target).unwrap_err(), "timed out after 100ms");
 }
@@ -117,9 +124,10 @@ fn truncated_uploads_do_not_count() {
 
 #[test]
 fn a_truncated_download_is_not_mistaken_for_a_corrupt_backup() {
-    let (s3, target, cluster) = bucket();
+    let (s3, _, cluster) = bucket();
+    let target = bucket_with(&s3, without_retries());
     s3.set_fault(Fault::TruncateDownloads);
-    let error = target.verify(&cluster.timeline).unwrap_err();
+    let error = target.verify(&cluster.timeline, None).unwrap_err();
     assert!(matches!(error, Error::Request { op: "read", .. }), "{error}");
 }
 
@@ -149,7 +157,7 @@ fn denied_deletes_stop_only_pruning() {
     let nothing = Retention { hourly: 0, daily: 0, monthly: 0 };
     let pruned = target.prune(&cluster.timeline, nothing, LATER_MS).unwrap();
     assert_contains(pruned.failure.unwrap(), "HTTP 403 Forbidden: AccessDenied");
-    let verified = target.verify(&cluster.timeline).unwrap();
+    let verified = target.verify(&cluster.timeline, None).unwrap();
     assert_eq!((pruned.backups, verified.backups, verified.problems.len()), (0, 4, 0));
 }
 
@@ -184,7 +192,7 @@ fn errors_about_credentials_do_not_contain_them() {
         (vec![key, secret, ("AWS_ENDPOINT_URL", "http://a:SECRET-3@b")], "AWS_ENDPOINT_URL is"),
         (
             vec![("AWS_ACCESS_KEY_ID", "SECRET-4"), secret, ("AWS_SESSION_TOKEN", "SECRET-5")],
-            "HTTP 403 Forbidden: InvalidAccessKeyId; check the credentials",
+            "HTTP 403 Forbidden: InvalidAccessKeyId: Unknown key",
         ),
     ] {
         let env = env(&[&variables[..], &[disabled]].concat());
@@ -263,7 +271,7 @@ fn two_nodes_can_upload_at_once() {
         assert_eq!(target.backups(&timeline).unwrap().backups.len(), 3);
         assert_eq!(target.archived_ranges(&timeline, Index(0)).unwrap(), [Index(1)..=Index(80)]);
         assert_eq!(target.archived_ranges(&timeline, Index(81)).unwrap(), []);
-        assert!(target.verify(&timeline).unwrap().problems.is_empty());
+        assert!(target.verify(&timeline, None).unwrap().problems.is_empty());
         assert_eq!(cluster.assert_recoverable(&target).replayed, 67);
     }
 }
@@ -280,9 +288,78 @@ fn archiving_resumes_before_a_corrupt_last_segment() {
         assert_eq!(target.archived_through(&timeline).unwrap(), Some(Index(7)));
         storage.flip_bit(&storage.find(".seg")[1]);
         assert_eq!(target.archived_through(&timeline).unwrap(), Some(Index(5)));
-        assert_eq!(target.verify(&timeline).unwrap().problems.len(), 2);
+        assert_eq!(target.verify(&timeline, None).unwrap().problems.len(), 1);
         cluster.put_some(1);
         target.upload_segment(&timeline, &cluster.segment(6, 8)).unwrap();
-        assert!(target.verify(&timeline).unwrap().problems.is_empty());
+        assert!(target.verify(&timeline, None).unwrap().problems.is_empty());
     }
+}
+
+#[test]
+fn requests_share_connections() {
+    let (s3, target, mut cluster) = bucket();
+    (0..20).for_each(|_| cluster.put_archived(1, &target));
+    assert!(s3.connections() < 10, "{} connections", s3.connections());
+}
+
+#[test]
+fn throttling_timeouts_and_foreign_responses_are_retried() {
+    let (s3, target, cluster) = bucket();
+    for (times, status, body) in [
+        (5, 503, "<Error><Code>SlowDown</Code></Error>"),
+        (1, 429, ""),
+        (1, 400, "<Error><Code>RequestTimeout</Code></Error>"),
+        (1, 200, "<Error><Code>InternalError</Code></Error>"),
+        (1, 200, "<html>Maintenance</html>"),
+    ] {
+        s3.set_fault(Fault::Respond { after: 0, times, status, body });
+        cluster.assert_recoverable(&target);
+    }
+}
+
+#[test]
+fn an_outage_at_any_request_is_not_mistaken_for_missing_or_corrupt_objects() {
+    let (s3, _, mut cluster) = bucket();
+    let target = bucket_with(&s3, without_retries());
+    (0..3).for_each(|_| cluster.put_archived(1, &target));
+    cluster.merge(&target).unwrap();
+    for (status, body, reason) in [
+        (200, "<Error><Code>Busy</Code><Message>Try later.</Message></Error>", "Busy: Try later"),
+        (200, "<html>Maintenance</html>", "not a valid S3 response"),
+        (404, "no backend", "HTTP 404"),
+    ] {
+        for (after, times) in (0..14).flat_map(|after| [(after, 1), (after, 99)]) {
+            s3.set_fault(Fault::Respond { after, times, status, body });
+            match target.verify(&cluster.timeline, None) {
+                Err(error) => assert_contains(error, reason),
+                Ok(verified) => {
+                    assert!(
+                        (after > 8 || times == 1) && verified.problems.is_empty(),
+                        "{after}: {verified:?}"
+                    );
+                    assert_eq!(verified.restorable, [Index(3)..=Index(6)]);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn objects_in_cold_storage_are_retained_and_affect_only_the_restores_that_need_them() {
+    let (s3, target, mut cluster) = bucket();
+    cluster.put_archived(1, &target);
+    let cold = s3.keys();
+    cold.iter().for_each(|key| s3.move_to_cold_storage(key));
+    for _ in 0..4 {
+        cluster.put_archived(1, &target);
+        cluster.back_up(&target).unwrap();
+    }
+    let pruned = target.prune(&cluster.timeline, Retention::default(), LATER_MS).unwrap();
+    cluster.merge(&target).unwrap();
+    assert!(pruned.backups == 1 && cold.iter().all(|key| s3.keys().contains(key)));
+    let at = |revision| RecoveryTarget::Revision(Revision(revision));
+    assert_contains(refusal(&target, at(3)), "restore the object from cold storage");
+    assert_eq!(target.recover(at(5), &RECOVERY).unwrap().replayed, 1);
+    let verified = target.verify(&cluster.timeline, None).unwrap();
+    assert_eq!((verified.problems.len(), verified.needs_backup), (1, false));
 }

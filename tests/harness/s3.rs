@@ -29,6 +29,15 @@ pub enum Fault {
     /// The connection is closed in the middle of every object's body.
     TruncateDownloads,
     DenyDeletes,
+    /// Every upload exceeds the bucket's quota.
+    Full,
+    /// After the first `after` requests, `times` requests get this response.
+    Respond {
+        after: u32,
+        times: u32,
+        status: u16,
+        body: &'static str,
+    },
 }
 
 pub struct FakeS3 {
@@ -48,6 +57,9 @@ struct State {
     fault: Fault,
     is_stopped: bool,
     requests: u64,
+    connections: u64,
+    /// The keys of the objects in cold storage.
+    cold: Vec<String>,
     stalled: usize,
     objects: BTreeMap<String, (Vec<u8>, SystemTime)>,
     /// The parts of unfinished multipart uploads, by upload ID and part number.
@@ -77,7 +89,8 @@ impl FakeS3 {
                     return;
                 }
                 let server = Arc::clone(&server);
-                std::thread::spawn(move || server.serve(stream));
+                server.lock().connections += 1;
+                std::thread::spawn(move || while server.serve(&stream).is_ok() {});
             }
         });
         FakeS3 { address, shared, acceptor: Some(acceptor) }
@@ -131,6 +144,14 @@ impl FakeS3 {
         self.shared.lock().objects.remove(key).unwrap();
     }
 
+    pub fn move_to_cold_storage(&self, key: &str) {
+        self.shared.lock().cold.push(key.to_owned());
+    }
+
+    pub fn connections(&self) -> u64 {
+        self.shared.lock().connections
+    }
+
     /// Deletes all objects.
     pub fn clear(&self) {
         self.shared.lock().objects.clear();
@@ -156,8 +177,9 @@ impl Shared {
         self.state.lock().unwrap()
     }
 
-    fn serve(&self, mut stream: TcpStream) -> io::Result<()> {
-        let request = read_request(&stream)?;
+    /// Serves one request. An error closes the connection.
+    fn serve(&self, mut stream: &TcpStream) -> io::Result<()> {
+        let request = read_request(stream)?;
         let (is_head, is_object) = (request.method == "HEAD", request.query.is_empty());
         let mut state = self.lock();
         state.stalled += 1;
@@ -168,6 +190,14 @@ impl Shared {
         let fault = state.fault;
         let Response(status, headers, body) = match fault {
             Fault::ServerError => error(500, "InternalError"),
+            Fault::Respond { after: 0, times: times @ 1.., status, body } => {
+                state.fault = Fault::Respond { after: 0, times: times - 1, status, body };
+                Response(status, String::new(), body.into())
+            }
+            Fault::Respond { after: after @ 1.., times, status, body } => {
+                state.fault = Fault::Respond { after: after - 1, times, status, body };
+                state.respond(request)
+            }
             Fault::Flaky if state.requests.is_multiple_of(2) => {
                 state.respond(request);
                 error(500, "InternalError")
@@ -176,7 +206,7 @@ impl Shared {
         };
         drop(state);
         let head = format!(
-            "HTTP/1.1 {status} Fake\r\nConnection: close\r\nETag: \"0\"\r\nContent-Length: {}\r\n\
+            "HTTP/1.1 {status} Fake\r\nETag: \"0\"\r\nContent-Length: {}\r\n\
              {headers}\r\n",
             body.len()
         );
@@ -185,7 +215,12 @@ impl Shared {
             Fault::TruncateDownloads if is_object => body.len() / 2,
             _ => body.len(),
         };
-        stream.write_all(&[head.as_bytes(), &body[..sent]].concat())
+        stream.write_all(&[head.as_bytes(), &body[..sent]].concat())?;
+        if fault == Fault::TruncateDownloads {
+            Err(io::ErrorKind::BrokenPipe.into())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -197,7 +232,9 @@ impl State {
         let authorization = request.headers.get("authorization").cloned().unwrap_or_default();
         if !authorization.contains(&format!("Credential={ACCESS_KEY}/")) {
             // Like S3, quote the credentials of the request.
-            let body = format!("<Code>InvalidAccessKeyId</Code>{:?}", request.headers);
+            let token = request.headers.get("x-amz-security-token");
+            let message = format!("<Message>Unknown key: {token:?} {authorization}</Message>");
+            let body = format!("<Code>InvalidAccessKeyId</Code>{message}{:?}", request.headers);
             return Response(403, String::new(), body.into());
         }
         let Some(key) = request.path.strip_prefix(&format!("/{BUCKET}")) else {
@@ -209,6 +246,12 @@ impl State {
         }
         match (request.method.as_str(), request.query.get("uploadId").cloned()) {
             ("DELETE", _) if self.fault == Fault::DenyDeletes => error(403, "AccessDenied"),
+            ("PUT", _) if self.fault == Fault::Full => error(400, "QuotaExceeded"),
+            // As in a bucket with Object Lock.
+            ("PUT", _) if !request.headers.contains_key("x-amz-checksum-sha256") => {
+                error(400, "InvalidRequest")
+            }
+            ("GET", _) if self.cold.contains(&key) => error(403, "InvalidObjectState"),
             (_, Some(id)) => self.continue_upload(&key, &id, request),
             ("POST", None) => {
                 let id = format!("upload-{}", self.requests);

@@ -177,6 +177,7 @@ async fn an_unreachable_archive_catches_up_or_reports_a_gap_that_a_backup_closes
     cluster.until_archived().await;
     assert!(cluster.log(0).contains("the backup archive has a gap"));
     assert!(printed(&cluster.cli(&["backup", "list"])).contains("gap: entries "));
+    assert!(cluster.backup(&["verify"]).await["closed_gaps"][0].is_string());
 
     let at = async |revision: u64| {
         Cluster::restored(&target, &["--revision", &revision.to_string()]).await
@@ -278,4 +279,96 @@ async fn an_idle_cluster_refills_an_emptied_bucket() {
         [".marker", ".snap", ".json"].into_iter().all(has).then_some(())
     })
     .await;
+}
+
+fn delete_segments(target: &str) {
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|suffix| suffix == "seg");
+    files(target).into_iter().filter(is_segment).for_each(|path| fs::remove_file(path).unwrap());
+}
+
+#[tokio::test]
+async fn lost_segments_are_uploaded_again_or_replaced_by_a_backup() {
+    let cluster = Cluster::start_with(1, "snapshot_after = \"64KiB\"\nsegment = \"64KiB\"").await;
+    let target = cluster.enable_backups(&[]).await;
+    let client = cluster.client().await;
+    client.put("key", "value").await.unwrap();
+    cluster.until_archived().await;
+    // Changing the schedule starts a check, but also makes the node resume after the last segment.
+    let lose_all_but_the_last = async |every: &str| {
+        delete_segments(&target);
+        client.put("last", every).await.unwrap();
+        cluster.until_archived().await;
+        cluster.backup(&["enable", &target, "--every", every]).await;
+        cluster.backup(&["verify"]).await
+    };
+    assert_eq!(lose_all_but_the_last("2h").await["backups"], 1);
+
+    until("a purged WAL", async || {
+        client.put("filler", [0; 16 << 10]).await.unwrap();
+        (cluster.log(0).matches("snapshot at index").count() > 8).then_some(())
+    })
+    .await;
+    cluster.until_archived().await;
+    assert!(lose_all_but_the_last("3h").await["backups"].as_u64() > Some(1));
+    let restored = Cluster::restored(&target, &[]).await.unwrap();
+    assert_eq!(value(&restored, "last").await.unwrap(), b"3h");
+}
+
+#[tokio::test]
+async fn stopping_and_disabling_archive_the_last_writes() {
+    let mut cluster = Cluster::start(1).await;
+    let target = cluster.enable_backups(&[]).await;
+    let latest = async || value(&Cluster::restored(&target, &[]).await.unwrap(), "key").await;
+    cluster.client().await.put("key", "stopped").await.unwrap();
+    cluster.term(0).await;
+    assert_eq!(latest().await.unwrap(), b"stopped");
+    cluster.spawn(0);
+    cluster.until_archived().await;
+    cluster.client().await.put("key", "disabled").await.unwrap();
+    cluster.backup(&["disable"]).await;
+    assert_eq!(latest().await.unwrap(), b"disabled");
+
+    cluster.backup(&["enable", &target]).await;
+    fs::rename(&target, cluster.path("unmounted")).unwrap();
+    let output = cluster.cli(&["backup", "disable"]);
+    assert!(output.status.success() && printed(&output).contains("may not be archived"));
+}
+
+#[tokio::test]
+async fn a_time_from_the_history_means_the_same_in_a_restore_and_in_undelete() {
+    let cluster = Cluster::start(1).await;
+    let target = cluster.enable_backups(&[]).await;
+    let client = cluster.client().await;
+    client.put("key", "old").await.unwrap();
+    let revision = client.put("key", "wanted").await.unwrap();
+    let history = printed(&cluster.cli(&["history", "key"]));
+    let line = history.lines().find(|line| line.starts_with(&format!("{revision}\t"))).unwrap();
+    let time = line.split('\t').nth(1).unwrap();
+    client.delete("key").await.unwrap();
+    cluster.until_archived().await;
+    let restored = Cluster::restored(&target, &["--at", time]).await.unwrap();
+    assert_eq!(value(&restored, "key").await.unwrap(), b"wanted");
+    let output = cluster.cli(&["undelete", "--prefix", "key", "--at", time, "--yes"]);
+    assert_eq!(value(&cluster, "key").await.as_deref(), Some(&b"wanted"[..]), "{output:?}");
+}
+
+#[tokio::test]
+async fn a_full_target_accepts_a_shorter_retention_and_omitted_settings_are_kept() {
+    let s3 = FakeS3::start();
+    let mut cluster = Cluster::prepare(1, "");
+    let node = cluster.node_command(0).envs(s3.env()).stderr(Stdio::null()).spawn().unwrap();
+    cluster.adopt(0, node);
+    let url = s3.url("prod");
+    let flags = ["--every", "5h", "--keep-hourly", "0", "--keep-daily", "0"];
+    cluster.backup(&[&["enable", &url], &flags[..]].concat()).await;
+    for _ in 0..3 {
+        cluster.backup(&["now"]).await;
+    }
+    let backups = || s3.keys().iter().filter(|key| key.ends_with(".snap")).count();
+    assert!(backups() > 2);
+    s3.set_fault(Fault::Full);
+    fails(&cluster, &["backup", "now"], 4, "retain fewer backups").await;
+    let changed = cluster.backup(&["enable", &url, "--keep-monthly", "0"]).await;
+    assert_eq!(changed["interval_s"], 5 * 3600);
+    until("pruning", async || (backups() == 2).then_some(())).await;
 }

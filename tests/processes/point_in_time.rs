@@ -186,15 +186,12 @@ async fn restores_to_random_revisions_and_times_equal_the_history() {
         assert!(history.revisions_with(&rows).contains(&revision), "revision {revision}");
     }
     let first_ms = acks.iter().map(|ack| ack.acked_ms).min().unwrap();
-    let mut precise = 0;
     for _ in 0..RESTORES / 2 {
         let time_ms = first_ms + rng.below(safe_ms - first_ms);
         let rows = restored_rows(&target, &["--at", &format_time(time_ms)]).await;
         let revisions = history.revisions_with(&rows);
         let later = acks.iter().filter(|ack| ack.sent_ms > time_ms).map(|ack| ack.revision).min();
         assert!(revisions[0] < later.unwrap_or(u64::MAX), "{revisions:?} is after {time_ms}");
-        precise += usize::from(revisions.last() >= Some(&newest_at(time_ms - 2000)));
+        assert!(revisions.last() >= Some(&newest_at(time_ms)), "{revisions:?} is before {time_ms}");
     }
-    // A node that is starved of CPU learns late that an entry was committed.
-    assert!(precise >= RESTORES / 4, "most restores to a time lack earlier writes");
 }

@@ -17,9 +17,8 @@ pub(crate) trait Backend: Send + Sync {
     /// Reads a whole object. One that exceeds `bytes_max` is corrupt.
     fn get(&self, key: &str, bytes_max: u64) -> Result<Bytes, Error>;
     fn open(&self, key: &str) -> Result<Box<dyn ObjectReader>, Error>;
-    /// Returns the first objects in `dir` whose names sort after `after`, in name order, and
-    /// whether more follow.
-    fn list(&self, dir: &str, after: &str) -> Result<(Vec<Object>, bool), Error>;
+    /// Returns the first objects in `dir` whose names sort after `after`.
+    fn list(&self, dir: &str, after: &str) -> Result<Page, Error>;
     /// The sorted names of the top-level directories.
     fn list_dirs(&self) -> Result<Vec<String>, Error>;
     /// Deletes objects, in any order. A missing object is not an error.
@@ -34,6 +33,20 @@ pub(crate) trait ObjectReader: Send + Sync {
     fn bytes(&self) -> u64;
     /// Fills `buffer` from `offset`. A short read is an error.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<()>;
+}
+
+/// A part of a listing.
+pub(crate) struct Page {
+    /// The objects in name order.
+    pub(crate) objects: Box<dyn Iterator<Item = Result<Object, Error>>>,
+    /// The name after which the listing continues, unless it is complete.
+    pub(crate) next: Option<String>,
+}
+
+impl Page {
+    pub(super) fn empty(next: Option<String>) -> Page {
+        Page { objects: Box::new(std::iter::empty()), next }
+    }
 }
 
 /// An entry of a listing.

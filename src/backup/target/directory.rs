@@ -13,17 +13,18 @@ use std::time::UNIX_EPOCH;
 use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
 
-use super::backend::{Backend, Object, ObjectReader, Source, TOO_LARGE};
+use super::backend::{Backend, Object, ObjectReader, Page, Source, TOO_LARGE};
 use crate::backup::error::Error;
-use crate::disk::{self, NewFile, PacedWriter, parent};
+use crate::disk::{NewFile, PacedWriter, parent};
 
 pub(super) struct Directory {
     root: PathBuf,
+    names_max: usize,
 }
 
 impl Directory {
-    pub(super) fn new(root: PathBuf) -> Directory {
-        Directory { root }
+    pub(super) fn new(root: PathBuf, names_max: usize) -> Directory {
+        Directory { root, names_max }
     }
 
     /// Checks that the directory of the timeline that contains `key` exists.
@@ -83,14 +84,8 @@ impl Backend for Directory {
             return Err(Error::corrupt(path.display().to_string(), TOO_LARGE));
         }
         let mut content = vec![0; file.bytes() as usize];
-        file.read_at(0, &mut content).map_err(|error| {
-            let (kind, reason) = (error.kind(), error.to_string());
-            if disk::Error::from_io("read", &path, error).is_data_loss() {
-                Error::corrupt(path.display().to_string(), reason)
-            } else {
-                failed("read", &path)(io::Error::new(kind, reason))
-            }
-        })?;
+        let read = file.read_at(0, &mut content);
+        read.map_err(|error| Error::of_read(path.display().to_string(), error))?;
         Ok(content.into())
     }
 
@@ -102,40 +97,35 @@ impl Backend for Directory {
                 self.check_mounted(key)?;
                 Err(Error::Missing { url: path.display().to_string() })
             }
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+                Err(Error::of_read(path.display().to_string(), error))
+            }
             Err(error) => Err(failed("open", &path)(error)),
         }
     }
 
-    fn list(&self, dir: &str, after: &str) -> Result<(Vec<Object>, bool), Error> {
+    fn list(&self, dir: &str, after: &str) -> Result<Page, Error> {
         let path = self.root.join(dir);
         let entries = match fs::read_dir(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return self.check_mounted(dir).map(|()| (Vec::new(), false));
+                return self.check_mounted(dir).map(|()| Page::empty(None));
             }
             entries => entries.map_err(failed("list", &path))?,
         };
-        let mut names = BTreeSet::new();
-        let mut has_more = false;
+        let mut names = Vec::new();
         for entry in entries {
             let name = entry.map_err(failed("list", &path))?.file_name().into_string();
             names.extend(name.ok().filter(|name| name.as_str() > after));
-            if names.len() > PAGE_OBJECTS {
-                has_more = names.pop_last().is_some();
+            if names.len() / 2 == self.names_max {
+                names.select_nth_unstable(self.names_max);
+                names.truncate(self.names_max);
             }
         }
-        let mut objects = Vec::with_capacity(names.len());
-        for name in names {
-            let metadata = match fs::metadata(path.join(&name)) {
-                // Another node has pruned the file in the meantime.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                metadata => metadata.map_err(failed("list", &path))?,
-            };
-            let modified =
-                metadata.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-            let modified_ms = modified.map_or(u64::MAX, |since| since.as_millis() as u64);
-            objects.push(Object { name, bytes: metadata.len(), modified_ms });
-        }
-        Ok((objects, has_more))
+        names.sort_unstable();
+        names.truncate(self.names_max);
+        let next = names.get(self.names_max - 1).cloned();
+        let objects = names.into_iter().filter_map(move |name| stat(&path, name).transpose());
+        Ok(Page { objects: Box::new(objects), next })
     }
 
     fn list_dirs(&self) -> Result<Vec<String>, Error> {
@@ -176,6 +166,17 @@ impl ObjectReader for OpenFile {
     }
 }
 
+/// Describes a listed file; `None` if another node has deleted it in the meantime.
+fn stat(dir: &Path, name: String) -> Result<Option<Object>, Error> {
+    let metadata = match fs::metadata(dir.join(&name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        metadata => metadata.map_err(failed("list", dir))?,
+    };
+    let modified = metadata.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+    let modified_ms = modified.map_or(u64::MAX, |since| since.as_millis() as u64);
+    Ok(Some(Object { name, bytes: metadata.len(), modified_ms }))
+}
+
 /// Durably creates a directory if it does not exist. Never creates its parent.
 fn create_dir(path: &Path) -> Result<(), Error> {
     match DirBuilder::new().mode(0o700).create(path) {
@@ -186,9 +187,12 @@ fn create_dir(path: &Path) -> Result<(), Error> {
 }
 
 fn failed(op: &'static str, path: &Path) -> impl Fn(io::Error) -> Error {
-    move |source| Error::Directory { op, path: path.to_owned(), source }
+    move |source| match source.kind() {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            Error::Full { url: path.display().to_string(), reason: source.to_string() }
+        }
+        _ => Error::Directory { op, path: path.to_owned(), source },
+    }
 }
 
 const STEP_BYTES: u64 = 1 << 20;
-/// The most objects in one listing. Each listing scans the whole directory.
-const PAGE_OBJECTS: usize = 10_000;

@@ -1,51 +1,57 @@
 //! The HTTP/1.1 client through which `object_store` sends its requests.
 //!
-//! Each request has its own connection, and each response is read completely, so a truncated or
-//! stalled response is retried like any other failure. The body of an error response is reduced to
-//! its error code, because S3 quotes the signed request in it, including the session token.
+//! Connections are pooled. Each response is read completely and validated, so a truncated, stalled
+//! or foreign response is retried like any other failure. Retries are safe because objects are
+//! immutable.
 
 use std::error::Error;
 use std::io;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use http::header::{CONTENT_RANGE, HOST, USER_AGENT};
+use http::header::{AUTHORIZATION, USER_AGENT};
 use http::uri::Scheme;
-use http::{HeaderValue, StatusCode, Uri};
+use http::{HeaderValue, Response};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
-use hyper_util::rt::TokioIo;
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::{self, connect};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
+    HttpResponse, HttpService,
 };
 use object_store::{ClientConfigKey, ClientOptions};
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
+use super::response;
 use crate::task::Boxed;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
+type Pool = legacy::Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>;
 
-#[derive(Clone, Debug)]
+/// The client for one server: S3, or a provider of credentials.
+#[derive(Debug, Default)]
 pub(super) struct Client {
     timeout: Duration,
     /// A file of CA certificates that replaces the system's.
     ca_bundle: Option<PathBuf>,
     allows_plaintext: bool,
-    /// Created at the first HTTPS request, and shared so that TLS sessions are resumed.
-    tls: Arc<OnceLock<Arc<ClientConfig>>>,
+    /// Created at the first request, because only HTTPS needs the CA certificates.
+    pool: OnceLock<Pool>,
+    has_responded: AtomicBool,
+    failures: AtomicUsize,
 }
 
 impl HttpConnector for Client {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let allows_plaintext =
             options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
-        Ok(HttpClient::new(Client { allows_plaintext, ..self.clone() }))
+        let client = Client::new(self.timeout, self.ca_bundle.clone());
+        Ok(HttpClient::new(Client { allows_plaintext, ..client }))
     }
 }
 
@@ -58,76 +64,44 @@ impl HttpService for Client {
         'client: 'call,
     {
         Box::pin(async move {
-            let uri = request.uri().clone();
-            self.send(&uri, request).await.map_err(|error| {
-                let server = uri.authority().map_or("", |authority| authority.as_str());
-                let reason = io::Error::other(format!("{server}: {}", root_cause(&*error)));
-                // This kind is always retried, which is safe because objects are immutable.
-                HttpError::new(HttpErrorKind::Request, reason)
-            })
+            let failed = |kind, error: &(dyn Error + 'static)| {
+                let server = request.uri().authority().map_or("", |authority| authority.as_str());
+                HttpError::new(kind, io::Error::other(format!("{server}: {}", root_cause(error))))
+            };
+            let pool = self.pool(&request).map_err(|it| failed(HttpErrorKind::Unknown, &*it))?;
+            match self.send(pool, request.clone()).await {
+                Ok(received) => response::validate(&request, received),
+                Err(error) => Err(failed(self.classify(&request, &*error), &*error)),
+            }
         })
     }
 }
 
 impl Client {
     pub(super) fn new(timeout: Duration, ca_bundle: Option<PathBuf>) -> Client {
-        Client { timeout, ca_bundle, allows_plaintext: false, tls: Arc::default() }
+        Client { timeout, ca_bundle, ..Client::default() }
     }
 
-    async fn send(&self, uri: &Uri, mut request: HttpRequest) -> Result<HttpResponse> {
-        let authority = uri.authority().ok_or("the URL has no host")?;
-        let is_tls = uri.scheme() == Some(&Scheme::HTTPS);
-        if !is_tls && !self.allows_plaintext {
-            return Err("this endpoint requires HTTPS".into());
-        }
-        *request.uri_mut() = uri.path_and_query().map_or("/", |path| path.as_str()).parse()?;
-        request.headers_mut().insert(HOST, HeaderValue::from_str(authority.as_str())?);
+    /// Decides whether `object_store` retries a request that got no response. A server that was
+    /// never reached is more likely misconfigured than down, so it is not retried for minutes.
+    fn classify(&self, request: &HttpRequest, error: &(dyn Error + 'static)) -> HttpErrorKind {
+        let is_for_credentials = !request.headers().contains_key(AUTHORIZATION);
+        let is_unreachable =
+            is_for_credentials || error.downcast_ref().is_some_and(legacy::Error::is_connect);
+        let is_final = is_unreachable
+            && !self.has_responded.load(Ordering::Relaxed)
+            && self.failures.fetch_add(1, Ordering::Relaxed) >= INITIAL_RETRIES;
+        if is_final { HttpErrorKind::Unknown } else { HttpErrorKind::Request }
+    }
+
+    async fn send(&self, pool: &Pool, mut request: HttpRequest) -> Result<Response<Vec<u8>>> {
         request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(AGENT));
-        let host = authority.host().trim_matches(['[', ']']);
-        let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let connect_timeout = self.timeout.min(CONNECT_TIMEOUT);
-        let stream = within(connect_timeout, TcpStream::connect((host, port))).await??;
-        stream.set_nodelay(true)?;
-        if !is_tls {
-            return self.exchange(Box::new(stream), request).await;
-        }
-        let name = ServerName::try_from(host.to_owned())?;
-        let handshake = TlsConnector::from(self.tls()?).connect(name, stream);
-        let stream = within(self.timeout, handshake).await??;
-        self.exchange(Box::new(stream), request).await
-    }
-
-    async fn exchange(
-        &self,
-        stream: Box<dyn Stream>,
-        request: HttpRequest,
-    ) -> Result<HttpResponse> {
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let timeout = self.transfer_timeout(request.body().content_length() as u64);
-        let response = async {
-            let (mut head, body) =
-                within(timeout, sender.send_request(request)).await??.into_parts();
-            let timeout = self.transfer_timeout(body.size_hint().lower());
-            let mut body = within(timeout, self.read_body(body)).await??;
-            if !head.status.is_success() {
-                body = error_code(&String::from_utf8_lossy(&body)).unwrap_or_default().into();
-            }
-            // Some servers, such as rclone, return the requested range with status 200.
-            if head.status == StatusCode::OK && head.headers.contains_key(CONTENT_RANGE) {
-                head.status = StatusCode::PARTIAL_CONTENT;
-            }
-            Ok(HttpResponse::from_parts(head, body.into()))
-        };
-        // The response reports any failure of the connection.
-        let drive = async {
-            let _ = connection.await;
-            std::future::pending().await
-        };
-        tokio::select! {
-            response = response => response,
-            never = drive => never,
-        }
+        let (head, body) = within(timeout, pool.request(request)).await??.into_parts();
+        self.has_responded.store(true, Ordering::Relaxed);
+        let timeout = self.transfer_timeout(body.size_hint().lower());
+        let body = within(timeout, self.read_body(body)).await??;
+        Ok(Response::from_parts(head, body))
     }
 
     async fn read_body(&self, mut body: Incoming) -> Result<Vec<u8>> {
@@ -145,10 +119,30 @@ impl Client {
         self.timeout + Duration::from_secs(bytes.min(BODY_BYTES_MAX) / BYTES_PER_SECOND_MIN)
     }
 
-    fn tls(&self) -> Result<Arc<ClientConfig>> {
-        if let Some(config) = self.tls.get() {
-            return Ok(Arc::clone(config));
+    fn pool(&self, request: &HttpRequest) -> Result<&Pool> {
+        let is_tls = request.uri().scheme() == Some(&Scheme::HTTPS);
+        if !is_tls && !self.allows_plaintext {
+            return Err("this endpoint requires HTTPS".into());
         }
+        if let Some(pool) = self.pool.get() {
+            return Ok(pool);
+        }
+        let tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(if is_tls { self.roots()? } else { RootCertStore::empty() })
+            .with_no_client_auth();
+        let mut tcp = connect::HttpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let pool = legacy::Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .build(HttpsConnector::from((tcp, tls)));
+        Ok(self.pool.get_or_init(|| pool))
+    }
+
+    fn roots(&self) -> Result<RootCertStore> {
         let found = match &self.ca_bundle {
             Some(file) => rustls_native_certs::load_certs_from_paths(Some(file), None),
             None => rustls_native_certs::load_native_certs(),
@@ -158,28 +152,13 @@ impl Client {
         if roots.is_empty() {
             return Err(NO_ROOTS.into());
         }
-        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        Ok(Arc::clone(self.tls.get_or_init(|| Arc::new(config))))
+        Ok(roots)
     }
 }
-
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 async fn within<T>(timeout: Duration, future: impl Future<Output = T>) -> Result<T> {
     let elapsed = |_| format!("timed out after {}", humantime::format_duration(timeout)).into();
     tokio::time::timeout(timeout, future).await.map_err(elapsed)
-}
-
-/// The error code in an S3 error document, such as `AccessDenied`.
-fn error_code(document: &str) -> Option<String> {
-    let (code, _) = document.split_once("<Code>")?.1.split_once("</Code>")?;
-    let is_code = code.len() <= 64 && code.chars().all(|c| c.is_ascii_alphanumeric() || c == '.');
-    is_code.then(|| code.to_owned())
 }
 
 /// The message of the innermost source of an error.
@@ -189,6 +168,9 @@ pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
 
 const AGENT: &str = concat!("quicraft/", env!("CARGO_PKG_VERSION"));
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// S3 closes a connection that has been idle for about 20 seconds.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const INITIAL_RETRIES: usize = 5;
 /// A transfer that is slower than this times out.
 const BYTES_PER_SECOND_MIN: u64 = 128 << 10;
 /// The size limit of a response, which exceeds any object that is read in one request.

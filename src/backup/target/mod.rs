@@ -5,17 +5,18 @@
 mod backend;
 mod directory;
 mod http;
+mod response;
 mod s3;
 mod snapshot_file;
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub(super) use self::backend::{Backend, Object};
+use self::backend::Page;
+pub(super) use self::backend::{Backend, Object, ObjectReader};
 use self::directory::Directory;
 use self::s3::Bucket;
 use self::snapshot_file::SnapshotFile;
@@ -51,7 +52,7 @@ impl Target {
         let (root, selected) = location.split_timeline().unzip();
         let location = root.unwrap_or_else(|| location.clone());
         let backend: Arc<dyn Backend> = match &location {
-            Location::Directory(path) => Arc::new(Directory::new(path.clone())),
+            Location::Directory(path) => Arc::new(Directory::new(path.clone(), options.names_max)),
             Location::S3 { .. } => Arc::new(Bucket::new(&location, &options)?),
         };
         Ok(Target { backend, options, location, selected })
@@ -68,7 +69,7 @@ impl Target {
         }
         let dir = timeline.to_string();
         self.backend.create_dir(&dir)?;
-        let (objects, _) = self.backend.list(&dir, "")?;
+        let objects = self.objects(dir, String::new()).collect::<Result<Vec<_>, _>>()?;
         let mut markers = objects.iter().filter_map(|it| it.name.strip_suffix(MARKER_SUFFIX));
         if let Some(nonce) = markers.find_map(|digits| u64::from_str_radix(digits, 16).ok()) {
             return self.check(timeline, nonce).map(|()| nonce);
@@ -156,18 +157,19 @@ impl Target {
         dir: String,
         after: String,
     ) -> impl Iterator<Item = Result<Object, Error>> {
-        let mut page = VecDeque::<Object>::new();
-        let mut next_page = Some(after);
+        let mut page = Page::empty(Some(after));
         std::iter::from_fn(move || {
-            if let Some(after) = next_page.take_if(|_| page.is_empty()) {
-                let (objects, has_more) = match self.backend.list(&dir, &after) {
-                    Ok(listed) => listed,
+            loop {
+                if let Some(object) = page.objects.next() {
+                    return Some(object);
+                }
+                let after = page.next.take()?;
+                match self.options.check_cancelled().and_then(|()| self.backend.list(&dir, &after))
+                {
+                    Ok(next) => page = next,
                     Err(error) => return Some(Err(error)),
-                };
-                page = objects.into_iter().filter(|object| object.name > after).collect();
-                next_page = page.back().filter(|_| has_more).map(|last| last.name.clone());
+                }
             }
-            page.pop_front().map(Ok)
         })
     }
 

@@ -13,14 +13,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path;
-use object_store::{BackoffConfig, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{BackoffConfig, GetOptions, ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use scopeguard::ScopeGuard;
+use tokio::runtime::Runtime;
 use tracing::dispatcher::{Dispatch, with_default};
 
-use super::backend::{Backend, Object, ObjectReader, Source, TOO_LARGE};
+use super::backend::{Backend, Object, ObjectReader, Page, Source, TOO_LARGE};
 use super::http::{Client, root_cause};
 use crate::backup::error::Error;
 use crate::backup::location::{Location, is_plain_name, parse_endpoint};
@@ -32,6 +34,8 @@ use crate::task::Boxed;
 #[derive(Clone)]
 pub(super) struct Bucket {
     store: AmazonS3,
+    /// Owns the pooled connections. It has no thread, and runs only during requests.
+    runtime: Arc<ScopeGuard<Runtime, fn(Runtime)>>,
     location: Location,
     /// The key prefix: empty, or ending in a slash.
     prefix: String,
@@ -68,11 +72,21 @@ impl Bucket {
             Some("disabled") => PutMode::Overwrite,
             Some(_) | None => PutMode::Create,
         };
+        // Object Lock requires a checksum on every upload, but some servers reject the header.
+        let omits_checksums = variable("AWS_REQUEST_CHECKSUM_CALCULATION")
+            .is_some_and(|value| value.eq_ignore_ascii_case("when_required"));
+        if !omits_checksums && builder.get_config_value(&Key::Checksum).is_none() {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256);
+        }
         let retry = RetryConfig {
-            backoff: BackoffConfig::default(),
-            max_retries: RETRIES_MAX,
-            retry_timeout: options.timeout * 2,
+            backoff: BackoffConfig { max_backoff: BACKOFF_MAX, base: 3.0, ..Default::default() },
+            max_retries: usize::MAX,
+            retry_timeout: options.retry_timeout,
         };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| invalid(error.to_string()))?;
+        // An ordinary drop would wait for a DNS lookup that has timed out.
+        let runtime = scopeguard::guard(runtime, Runtime::shutdown_background as fn(Runtime));
         let client = Client::new(options.timeout, variable("AWS_CA_BUNDLE").map(PathBuf::from));
         let store = builder
             .with_bucket_name(bucket)
@@ -84,6 +98,7 @@ impl Bucket {
             .map_err(|error| invalid(root_cause(&error)))?;
         Ok(Bucket {
             store,
+            runtime: Arc::new(runtime),
             location: location.clone(),
             prefix: if prefix.is_empty() { String::new() } else { format!("{prefix}/") },
             put_mode,
@@ -121,17 +136,11 @@ impl Bucket {
                 result = request => result.map_err(|error| self.error(op, key, &error)),
             }
         };
-        let block = || -> io::Result<Result<T, Error>> {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            // `object_store` logs every retry, whereas the caller reports only the final error.
-            let result = with_default(&Dispatch::none(), || runtime.block_on(request));
-            // Do not wait for a DNS lookup that has timed out.
-            runtime.shutdown_background();
-            Ok(result)
-        };
+        // `object_store` logs every retry, whereas the caller reports only the final error.
+        let block = || with_default(&Dispatch::none(), || self.runtime.block_on(request));
         let result = std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().name("s3".to_owned());
-            thread.spawn_scoped(scope, block)?.join().expect("an S3 request does not panic")
+            thread.spawn_scoped(scope, block).map(|it| it.join().expect("a request does not panic"))
         });
         result.map_err(|error| Error::Request {
             op,
@@ -145,10 +154,24 @@ impl Bucket {
         let cause = root_cause(error);
         let cause = cause.replace("Server returned non-2xx status code:", "HTTP");
         let cause = cause.trim_end_matches([':', ' ']);
-        let is_absent = matches!(error, object_store::Error::NotFound { .. });
+        let has_any = |codes: &[&str]| codes.iter().any(|code| cause.contains(code));
+        // A 404 without an error code may come from a proxy whose server is down.
+        let is_absent = matches!(error, object_store::Error::NotFound { .. })
+            && (op == "delete" || op == "read" && cause.contains("NoSuchKey"));
         let hint = match cause {
             _ if cause.contains("NoSuchBucket") => "; create the bucket first".to_owned(),
-            _ if is_absent && op != "write" => return Error::Missing { url },
+            _ if is_absent => return Error::Missing { url },
+            _ if op == "write"
+                && has_any(&["Quota", "StorageFull", "HTTP 507", "cap exceeded"]) =>
+            {
+                return Error::Full { url, reason: cause.to_owned() };
+            }
+            _ if cause.contains("InvalidObjectState") => {
+                "; restore the object from cold storage first".to_owned()
+            }
+            _ if cause.contains("x-amz-checksum-sha256") => {
+                "; to omit checksums, set AWS_REQUEST_CHECKSUM_CALCULATION=when_required".into()
+            }
             _ if cause.contains("redirect") || cause.contains("AuthorizationHeaderMalformed") => {
                 "; set AWS_REGION, or append ?region=NAME to the URL".to_owned()
             }
@@ -166,11 +189,33 @@ impl Bucket {
             }
             _ => String::new(),
         };
-        Error::Request { op, url, reason: format!("{cause}{hint}") }
+        let reason = format!("{cause}{hint}");
+        if op == "read" && has_any(&["AccessDenied", "InvalidObjectState", "KMS."]) {
+            return Error::Unreadable { url, reason };
+        }
+        Error::Request { op, url, reason }
+    }
+
+    /// The size of an object. Unlike a GET, a HEAD request succeeds for an object in cold storage,
+    /// and its failure has no explanation.
+    fn size(&self, key: &str) -> Result<u64, Error> {
+        let path = self.path(key)?;
+        let first_byte = GetOptions { range: Some((0..1_u64).into()), ..GetOptions::default() };
+        match self.run("read", key, self.store.get_opts(&path, first_byte)) {
+            // An empty object has no valid range.
+            Err(Error::Request { reason, .. }) if reason.to_lowercase().contains("range") => {
+                Ok(self.run("read", key, Box::pin(self.store.head(&path)))?.size)
+            }
+            response => Ok(response?.meta.size),
+        }
     }
 
     /// Requests the next page of the directory `dir` that is not empty.
-    fn page(&self, dir: &str, mut options: PaginatedListOptions) -> Result<Page, Error> {
+    fn page(
+        &self,
+        dir: &str,
+        mut options: PaginatedListOptions,
+    ) -> Result<PaginatedListResult, Error> {
         let slash = if dir.is_empty() { "" } else { "/" };
         let prefix = format!("{}{dir}{slash}", self.prefix);
         options.delimiter = Some("/".into());
@@ -205,7 +250,15 @@ impl Bucket {
             let request = self.store.put_part(&path, &id, parts.len(), part.into());
             parts.push(self.run("write", key, request)?);
         }
-        self.run("write", key, self.store.complete_multipart(&path, &id, parts)).map(drop)
+        match self.run("write", key, self.store.complete_multipart(&path, &id, parts)) {
+            // An earlier attempt may have succeeded although its response was lost.
+            Err(Error::Request { reason, .. })
+                if reason.contains("NoSuchUpload") && self.size(key).is_ok() =>
+            {
+                Ok(())
+            }
+            completed => completed.map(drop),
+        }
     }
 
     fn abort_upload(&self, key: &str, id: String) -> Result<(), Error> {
@@ -230,8 +283,6 @@ impl Bucket {
         self.run("delete", first, Box::pin(request))
     }
 }
-
-type Page = PaginatedListResult;
 
 impl Backend for Bucket {
     fn create_dir(&self, _: &str) -> Result<(), Error> {
@@ -274,7 +325,7 @@ impl Backend for Bucket {
     }
 
     fn open(&self, key: &str) -> Result<Box<dyn ObjectReader>, Error> {
-        let bytes = self.run("read", key, Box::pin(self.store.head(&self.path(key)?)))?.size;
+        let bytes = self.size(key)?;
         Ok(Box::new(RangeReader {
             bucket: self.clone(),
             key: key.to_owned(),
@@ -284,7 +335,7 @@ impl Backend for Bucket {
         }))
     }
 
-    fn list(&self, dir: &str, after: &str) -> Result<(Vec<Object>, bool), Error> {
+    fn list(&self, dir: &str, after: &str) -> Result<Page, Error> {
         let offset = Some(after.to_owned()).filter(|after| !after.is_empty());
         let page = self.page(dir, PaginatedListOptions { offset, ..Default::default() })?;
         // Some tools create an empty object with the directory's name.
@@ -295,7 +346,9 @@ impl Backend for Bucket {
             bytes: found.size,
             modified_ms: found.last_modified.timestamp_millis().try_into().unwrap_or(u64::MAX),
         });
-        Ok((objects.collect(), page.page_token.is_some()))
+        let objects: Vec<_> = objects.filter(|object| object.name.as_str() > after).collect();
+        let next = page.page_token.and(objects.last()).map(|last| last.name.clone());
+        Ok(Page { objects: Box::new(objects.into_iter().map(Ok)), next })
     }
 
     fn list_dirs(&self) -> Result<Vec<String>, Error> {
@@ -431,7 +484,7 @@ fn has_credentials(builder: &AmazonS3Builder) -> bool {
 }
 
 const SET_CREDENTIALS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment";
-const RETRIES_MAX: usize = 4;
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// S3's limits on a multipart upload.
 const PART_BYTES_MIN: u64 = 5 << 20;

@@ -7,7 +7,8 @@ mod target;
 
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::parser::ValueSource;
+use clap::{ArgMatches, Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -15,11 +16,15 @@ use tokio::time::{Instant, sleep};
 use super::health;
 use super::snapshot::{self, SnapshotCommand};
 use crate::backup::{self, Location, format_time};
-use crate::cli::console::{ClientFlags, Failure, Output, Result, human_bytes, terminal_text};
+use crate::cli::console::{
+    ClientFlags, Failure, Output, Result, eprint_line, human_bytes, terminal_text,
+};
 use crate::client::{Client, Error};
 use crate::config::{BACKUP_INTERVAL, Bounds, count};
 use crate::health::{BackupReports, BackupStatus, ClusterState};
-use crate::proto::backup::{BackupRequest, Destination, Retention, RunningBackup, VerifiedBackup};
+use crate::proto::backup::{
+    BackupIdentity, BackupRequest, Destination, Retention, RunningBackup, VerifiedBackup,
+};
 
 /// Subcommands of `quicraft backup`.
 #[derive(Clone, Debug, Subcommand)]
@@ -27,8 +32,8 @@ pub(crate) enum BackupCommand {
     /// Schedule full backups, and archive every write
     ///
     /// Every member must be running and able to write to TARGET. The nodes use the S3 credentials
-    /// in their own environment. Run the command again to change the schedule. Requires the admin
-    /// role.
+    /// in their own environment. Run the command again to change the schedule: omitted flags keep
+    /// their current values. Requires the admin role.
     Enable(EnableArgs),
     /// Show the schedule, the last verified backup and the archive's lag
     Status {
@@ -79,6 +84,26 @@ pub(crate) struct EnableArgs {
     flags: ClientFlags,
 }
 
+/// The interval in seconds and the retention of a schedule.
+type Settings = (u64, Retention);
+
+impl EnableArgs {
+    /// Applies the flags that were given to the current settings, or else to the defaults.
+    fn settings(&self, mut matches: &ArgMatches, current: Option<Settings>) -> Settings {
+        while let Some((_, deeper)) = matches.subcommand() {
+            matches = deeper;
+        }
+        let kept =
+            |id| current.filter(|_| matches.value_source(id) == Some(ValueSource::DefaultValue));
+        let retention = Retention {
+            hourly: kept("keep_hourly").map_or(self.keep_hourly, |(_, it)| it.hourly),
+            daily: kept("keep_daily").map_or(self.keep_daily, |(_, it)| it.daily),
+            monthly: kept("keep_monthly").map_or(self.keep_monthly, |(_, it)| it.monthly),
+        };
+        (kept("every").map_or(self.every.as_secs(), |(interval_s, _)| interval_s), retention)
+    }
+}
+
 /// Arguments of the commands that read a target.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct TargetArgs {
@@ -102,12 +127,13 @@ pub(crate) fn hide_aliases(definition: clap::Command) -> clap::Command {
 }
 
 /// Runs a `quicraft backup` subcommand.
-pub(crate) fn run(command: BackupCommand) -> Result {
+pub(crate) fn run(command: BackupCommand, matches: &ArgMatches) -> Result {
     match command {
         BackupCommand::Enable(args) => {
             let location = Location::parse(&args.target).map_err(failure)?;
             args.flags.with_client(false, async |client, output| {
-                enable(&args, &location, client, output).await
+                let settings = args.settings(matches, current_settings(client).await?);
+                enable(settings, &location, client, output).await
             })
         }
         BackupCommand::Status { flags } => flags.with_client(false, status),
@@ -115,18 +141,38 @@ pub(crate) fn run(command: BackupCommand) -> Result {
         BackupCommand::Now { to: Some(to), flags } => target::upload(&to, &flags),
         BackupCommand::Now { to: None, flags } => flags.with_client(false, now),
         BackupCommand::Verify(args) => target::verify(&args),
-        BackupCommand::Disable { flags } => flags.with_client(false, async |client, output| {
-            client.manage_backups::<()>(None, BackupRequest::Disable).await?;
-            let text = "backups are disabled; the existing backups are kept";
-            let printed = output.line(|| text.to_owned(), || json!({"enabled": false}));
-            printed.map_err(Failure::after_change)
-        }),
+        BackupCommand::Disable { flags } => flags.with_client(false, disable),
         BackupCommand::Snapshot(command) => snapshot::run(command),
     }
 }
 
+/// The settings of the cluster's schedule, even if it is disabled or suspended.
+async fn current_settings(client: &Client) -> Result<Option<Settings>> {
+    let identity: BackupIdentity = client.manage_backups(None, BackupRequest::Identity).await?;
+    if identity.target.is_none() || identity.settings.is_some() {
+        return Ok(identity.settings);
+    }
+    // An older version includes the settings only in its status report.
+    let facts = collect(client).await?;
+    Ok(BackupReports::of(&facts).map(|it| (it.schedule.interval_s, it.schedule.retention)))
+}
+
+async fn disable(client: &Client, output: &Output) -> Result {
+    let patient = client.with_timeout(client.timeout().max(TARGET_TIMEOUT));
+    // Do not wait for the target's timeout on a cluster that is unavailable.
+    client.current_members().await?;
+    patient.manage_backups::<()>(None, BackupRequest::Disable).await?;
+    let identity = client.manage_backups::<BackupIdentity>(None, BackupRequest::Identity).await;
+    if let Some(error) = identity.map_or_else(|it| Some(it.to_string()), |it| it.disable_error) {
+        let error = terminal_text(error.as_bytes());
+        eprint_line(format_args!("warning: the last writes may not be archived: {error}"));
+    }
+    let text = "backups are disabled; the existing backups are kept";
+    output.line(|| text.to_owned(), || json!({"enabled": false})).map_err(Failure::after_change)
+}
+
 async fn enable(
-    args: &EnableArgs,
+    (interval_s, retention): Settings,
     location: &Location,
     client: &Client,
     output: &Output,
@@ -159,9 +205,6 @@ async fn enable(
         let checked = patient.manage_backups::<()>(Some(member.id), check).await;
         checked.map_err(|error| rejected(&member.name, error))?;
     }
-    let interval_s = args.every.as_secs();
-    let retention =
-        Retention { hourly: args.keep_hourly, daily: args.keep_daily, monthly: args.keep_monthly };
     let request = BackupRequest::Enable { destination, interval_s, retention };
     client.manage_backups::<()>(None, request).await?;
     let target = location.to_string();

@@ -2,7 +2,7 @@
 //!
 //! Entries that change nothing that a restore keeps, such as clock entries, wait until a write
 //! follows them, so an idle cluster uploads nothing. A node that is not the uploader checks that it
-//! could take over. The uploader also checks that the newest full backup still exists.
+//! could take over.
 
 use std::time::Duration;
 
@@ -23,19 +23,12 @@ use crate::wal::Batch;
 pub(super) async fn run(job: &Job) {
     let mut next_round = Instant::now();
     let mut next_check = Some(Instant::now());
-    let mut next_listing = Instant::now();
     loop {
         let now = Instant::now();
         let (is_uploader, is_current) = job.update(|it| (it.known.is_uploader, it.is_current));
         if is_uploader && now >= next_round {
             next_round = now + INTERVAL;
-            let mut archived = archive(job, next_check.is_some()).await;
-            if archived.is_ok() && now >= next_listing {
-                next_listing =
-                    now + LISTING_INTERVAL.min(Duration::from_secs(job.schedule.interval_s));
-                archived = check_newest(job).await;
-            }
-            next_check = record(job, archived);
+            next_check = record(job, archive(job, next_check.is_some()).await);
         } else if !is_uploader && next_check.is_some_and(|due| now >= due) {
             next_check = record(job, check(job).await);
         } else if !is_current {
@@ -73,19 +66,40 @@ async fn check(job: &Job) -> Result<(), String> {
     Ok(())
 }
 
-/// Makes a full backup due if the newest one has been deleted from the target.
-async fn check_newest(job: &Job) -> Result<(), String> {
-    let Some(newest) = job.update(|state| state.known.newest) else { return Ok(()) };
-    let nonce = job.schedule.destination.nonce;
-    let exists = job.with_target(move |target, timeline| {
-        target.restore_marker(timeline, nonce)?;
-        target.has_backup(timeline, Index(newest.index), newest.taken_ms)
-    });
-    let missing = (!timed(job, exists).await?).then_some(newest);
-    let before = job.update(|state| std::mem::replace(&mut state.missing, missing));
-    if missing.is_some() && missing != before {
-        let target = &job.schedule.destination.target;
-        tracing::warn!("the newest backup is missing from {target}; taking a full backup");
+/// Archives the applied entries after `known` for the last time under this schedule.
+pub(super) async fn flush<F: Future<Output = Option<CommittedEntries>>>(
+    job: &Job,
+    known: Option<ArchivedRange>,
+    limit: Duration,
+    read: impl Fn(u64) -> F,
+) -> Result<(), String> {
+    let flushed = async {
+        let range = if known.is_some() { known } else { resume(job).await? };
+        let mut after = range.ok_or("the target has no backup yet")?.last;
+        let applied = read(u64::MAX).await.ok_or(OVERLOADED)?.applied;
+        while after < applied.0 {
+            match upload_next(job, after, read(after).await).await? {
+                Upload::Through(last) => after = last.0,
+                Upload::NoChanges => break,
+                Upload::Purged => return Err("they were purged from the WAL".to_owned()),
+                Upload::Postponed => sleep(POLL).await,
+            }
+        }
+        Ok(())
+    };
+    let timed_out = |_| format!("the upload timed out after {} s", limit.as_secs());
+    timeout(limit, flushed).await.map_err(timed_out)?
+}
+
+/// Archives the entries `after + 1..=last` again.
+pub(super) async fn refill(job: &Job, mut after: u64, last: Index) -> Result<(), String> {
+    while after < last.0 {
+        let batches = read(job, after).await.ok_or(OVERLOADED)?.batches.unwrap_or_default();
+        let needed = batches.iter().filter(|batch| batch.first_index() <= last);
+        let batches: Vec<_> =
+            needed.map(|it| it.slice(it.first_index(), it.last_index().min(last))).collect();
+        after = batches.last().ok_or("they are not in this node's WAL")?.last_index().0;
+        upload(job, batches, None).await?;
     }
     Ok(())
 }
@@ -128,10 +142,10 @@ async fn archive(job: &Job, needs_check: bool) -> Result<(), String> {
             job.schedule.destination.target, range.last
         ));
     }
-    let advance = |range| job.update(|it| it.known.archive = it.known.archive.max(Some(range)));
+    let advance = |range| job.update(|state| state.record_archive(range));
     advance(range);
     while range.last < applied.0 {
-        match upload_next(job, range.last).await? {
+        match upload_next(job, range.last, read(job, range.last).await).await? {
             Upload::Through(last) => range.last = last.0,
             Upload::NoChanges => break,
             Upload::Purged if job.update(|state| state.must_skip) => {
@@ -155,11 +169,10 @@ async fn archive(job: &Job, needs_check: bool) -> Result<(), String> {
 /// Reads the progress from the target, because no member knows it. `None` if there is none.
 async fn resume(job: &Job) -> Result<Option<ArchivedRange>, String> {
     let listed = job.with_target(|target, timeline| {
-        Ok((target.backups(timeline)?, target.archived_through(timeline)?))
+        Ok((target.backup_span(timeline)?, target.archived_through(timeline)?))
     });
-    let (listing, through) = listed.await?;
-    listing.corrupt.iter().for_each(|error| tracing::warn!("ignoring a backup: {error}"));
-    let newest = listing.backups.iter().map(verified).max();
+    let (span, through) = listed.await?;
+    let newest = span.map(|(_, newest)| verified(&newest));
     job.update(|state| state.known.newest = state.known.newest.max(newest));
     let backed_up = newest.map(|newest| newest.index);
     let last = through.map(|index| index.0).or(backed_up);
@@ -184,9 +197,12 @@ enum Upload {
     Postponed,
 }
 
-async fn upload_next(job: &Job, after: u64) -> Result<Upload, String> {
-    let _memory = timed(job, job.reserve(SEGMENT_COPIES * segment_bytes(job))).await;
-    let Some(CommittedEntries { applied, state_hash, batches }) = read(job, after).await else {
+async fn upload_next(
+    job: &Job,
+    after: u64,
+    entries: Option<CommittedEntries>,
+) -> Result<Upload, String> {
+    let Some(CommittedEntries { applied, state_hash, batches }) = entries else {
         return Ok(Upload::Postponed);
     };
     let Some(batches) = batches else {
@@ -199,17 +215,20 @@ async fn upload_next(job: &Job, after: u64) -> Result<Upload, String> {
     if last == applied && !has_changes(&batches) {
         return Ok(Upload::NoChanges);
     }
-    let segment = Segment {
-        batches,
-        time_ms: wall_clock_ms(),
-        marks: job.marks_from(Index(after)),
-        state_hash: (last == applied).then_some(state_hash),
-    };
-    let upload = job.with_target(move |target, timeline| target.upload_segment(timeline, &segment));
-    timed(job, upload).await.map(|()| Upload::Through(last))
+    // A node that stops may never have checked the target.
+    if !job.update(|state| state.has_seen_marker) {
+        check(job).await?;
+    }
+    timed(job, upload(job, batches, (last == applied).then_some(state_hash))).await?;
+    Ok(Upload::Through(last))
 }
 
-async fn read(job: &Job, after: u64) -> Option<CommittedEntries> {
+async fn upload(job: &Job, batches: Vec<Batch>, state_hash: Option<u64>) -> Result<(), String> {
+    let segment = Segment { batches, time_ms: wall_clock_ms(), marks: Vec::new(), state_hash };
+    job.with_target(move |target, timeline| target.upload_segment(timeline, &segment)).await
+}
+
+pub(super) async fn read(job: &Job, after: u64) -> Option<CommittedEntries> {
     let body = RequestBody::Committed { after: Index(after), bytes_max: segment_bytes(job) };
     match job.service.request_internal(body, 0).await {
         Response::Committed(entries) => Some(entries),
@@ -217,11 +236,8 @@ async fn read(job: &Job, after: u64) -> Option<CommittedEntries> {
     }
 }
 
-/// The size of a segment, such that its upload takes at most half of the working memory that a full
-/// backup leaves.
-fn segment_bytes(job: &Job) -> usize {
-    let left = job.service.limits.working.bytes_max().saturating_sub(backup::MEMORY_BYTES as usize);
-    (left / 2 / SEGMENT_COPIES).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
+pub(super) fn segment_bytes(job: &Job) -> usize {
+    (job.service.limits.archive_bytes / SEGMENT_COPIES).min(SEGMENT_BYTES_MAX)
 }
 
 /// Whether any entry may change keys, leases or permissions.
@@ -254,11 +270,10 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(100);
 /// How often a node that is not the uploader retries a target that it could not use.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How often the uploader checks that the newest backup exists, unless backups are more frequent.
-const LISTING_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a node may take to catch up with the leader before another member takes over.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-const SEGMENT_BYTES_MIN: usize = 128 << 10;
+const OVERLOADED: &str = "the node is overloaded";
 const SEGMENT_BYTES_MAX: usize = 8 << 20;
-/// A segment is in memory as entries, encoded, and as it is read back.
-const SEGMENT_COPIES: usize = 3;
+/// A segment is in memory as entries, encoded, and as it is read back. Maintenance handles a
+/// second segment at the same time.
+const SEGMENT_COPIES: usize = 6;

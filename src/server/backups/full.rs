@@ -1,7 +1,7 @@
 //! Takes full backups: when one is due and this node is the uploader, or on request.
 //!
 //! The node streams one of its own snapshots to the target, as it would to a client. The backup
-//! counts only after it has been read back. Expired backups are pruned after each success.
+//! counts only after it has been read back.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -14,13 +14,12 @@ use tokio::time::{Instant, sleep};
 use super::archiver::verified;
 use super::chunk_reader::ChunkReader;
 use super::job::{Job, blocking, open};
-use crate::backup::{self, Backup, Options, Phase, Progress};
+use crate::backup::{Backup, Options, Phase, Progress};
 use crate::lock::Mutex;
 use crate::node::{RequestBody, Response};
 use crate::proto::audit::AuditQuota;
-use crate::proto::backup::{ArchivedRange, BackupReport, Retention, RunningBackup};
+use crate::proto::backup::{BackupReport, RunningBackup};
 use crate::proto::client::Refusal;
-use crate::raft::Index;
 use crate::server::Action;
 use crate::server::activity::{clock_ms, wall_clock_ms};
 use crate::server::service::retry::retry_until;
@@ -31,7 +30,6 @@ use crate::store::snapshot::Label;
 pub(super) async fn run(job: &Job) {
     let mut retry_at = Instant::now();
     let mut pause = RETRY_MIN;
-    let mut is_continuity_known = false;
     loop {
         sleep(POLL).await;
         let (is_turn, requested, is_requested) = job.update(|state| {
@@ -44,7 +42,6 @@ pub(super) async fn run(job: &Job) {
             (is_turn, known.requested, known.requested > known.completed)
         });
         if !is_turn && !is_requested {
-            is_continuity_known = is_continuity_known || find_gap(job).await;
             continue;
         }
         job.update(|state| state.known.running = Some(RunningBackup::default()));
@@ -62,12 +59,8 @@ pub(super) async fn run(job: &Job) {
             known.newest = known.newest.max(taken.as_ref().ok().map(verified));
             known.backup_error = taken.as_ref().err().cloned();
             (known.running, known.completed) = (None, requested);
+            state.needs_pruning = true;
         });
-        if taken.is_ok() {
-            let error = prune(job).await.err();
-            error.iter().for_each(|error| tracing::warn!("cannot prune backups: {error}"));
-            job.update(|state| state.known.prune_error = error);
-        }
     }
 }
 
@@ -88,36 +81,12 @@ fn is_due(known: &BackupReport, now_ms: u64) -> bool {
     })
 }
 
-/// Looks for a gap that was left open when all nodes stopped. Only a gap after the newest backup
-/// matters, and the older archive may have millions of segments. Returns whether this node, as the
-/// uploader, has done so.
-async fn find_gap(job: &Job) -> bool {
-    let is_ready = |it: &BackupReport| it.is_uploader && it.target_error.is_none();
-    if !job.update(|state| is_ready(&state.known) && state.known.archive.is_some()) {
-        return false;
-    }
-    let from = Index(job.update(|state| state.known.newest.map_or(0, |newest| newest.index)));
-    let ranges = job.with_target(move |target, it| target.archived_ranges(it, from)).await;
-    let Ok(ranges) = ranges else {
-        sleep(RETRY_MIN).await;
-        return false;
-    };
-    let start = ranges.last().map_or(0, |range| range.start().0.saturating_sub(1));
-    job.update(|state| {
-        let corrected = |it: ArchivedRange| ArchivedRange { after: it.after.max(start), ..it };
-        state.known.archive = state.known.archive.map(corrected);
-    });
-    true
-}
-
 /// Takes a snapshot, uploads it, and reads it back.
 async fn take(job: &Job) -> Result<Backup, String> {
     let started = Instant::now();
-    let requested_ms = wall_clock_ms();
+    let _permit = job.transfer.acquire().await;
     let file = open_snapshot(job).await?;
-    let committed_ms = job.marks_from(file.index()).first().map(|mark| mark.time_ms);
-    let time_ms = committed_ms.unwrap_or_else(wall_clock_ms).max(requested_ms);
-    let _memory = job.reserve(backup::MEMORY_BYTES as usize).await;
+    let time_ms = wall_clock_ms();
     let running = RunningBackup { bytes: file.bytes(), ..RunningBackup::default() };
     let running = Arc::new(Mutex::new(running));
     let options = Options { on_progress: recorder(Arc::clone(&running)), ..job.options() };
@@ -196,23 +165,6 @@ fn unreadable(job: &Job, error: &SourceError) -> String {
     format!("cannot read this node's snapshot: {error}")
 }
 
-/// Deletes expired backups and segments. One run deletes a limited number of segments, so there is
-/// a run for each hour of the interval; otherwise the archive would outgrow a daily schedule.
-async fn prune(job: &Job) -> Result<(), String> {
-    let Retention { hourly, daily, monthly } = job.schedule.retention;
-    let retention = backup::Retention { hourly, daily, monthly };
-    for _ in 0..job.schedule.interval_s.div_ceil(3600).max(1) {
-        let segments = job.with_target(move |target, timeline| {
-            let pruned = target.prune(timeline, retention, wall_clock_ms())?;
-            pruned.failure.map_or(Ok(pruned.segments), Err)
-        });
-        if segments.await? == 0 {
-            break;
-        }
-    }
-    Ok(())
-}
-
 /// How often a node checks whether a backup is due, and updates the progress of one.
 const POLL: Duration = Duration::from_millis(200);
 /// The pause after a failed backup, which doubles with each further failure.
@@ -224,7 +176,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::backup::{Schedule, VerifiedBackup};
+    use crate::proto::backup::{ArchivedRange, Schedule, VerifiedBackup};
 
     #[test]
     fn a_backup_is_due_after_the_interval_only_if_something_changed() {

@@ -1,19 +1,16 @@
-//! What the backup tasks share while one schedule applies: the target, and the commit times.
+//! What the backup tasks share while one schedule applies.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::sync::Semaphore;
 
-use crate::backup::{self, Location, Mark, Options, Target, Timeline};
+use crate::backup::{self, Location, Options, Target, Timeline};
 use crate::lock::Mutex;
 use crate::proto::backup::Schedule;
-use crate::raft::Index;
-use crate::server::activity::wall_clock_ms;
+use crate::server::Service;
 use crate::server::monitoring::backups::BackupState;
-use crate::server::{Reservation, Service};
 use crate::task;
 
 /// One schedule in execution. Dropping it cancels its requests to the target.
@@ -23,14 +20,14 @@ pub(super) struct Job {
     /// The opened target, which keeps its connections between requests.
     target: Mutex<Option<Target>>,
     cancel: Arc<AtomicBool>,
-    /// When recent entries were committed, oldest first, for restores to a point in time.
-    marks: Mutex<VecDeque<Mark>>,
+    /// One permit for the buffers of a full backup or a merge, which take up to 12 MiB.
+    pub(super) transfer: Semaphore,
 }
 
 impl Job {
     pub(super) fn new(service: Arc<Service>, schedule: Schedule) -> Job {
-        let (target, cancel, marks) = Default::default();
-        Job { service, schedule, target, cancel, marks }
+        let (target, cancel) = Default::default();
+        Job { service, schedule, target, cancel, transfer: Semaphore::new(1) }
     }
 
     /// Reads or changes the node's view of the progress.
@@ -40,7 +37,7 @@ impl Job {
 
     /// The options for a target that belongs to this job.
     pub(super) fn options(&self) -> Options {
-        Options { cancel: Arc::clone(&self.cancel), ..Options::default() }
+        Options { cancel: Arc::clone(&self.cancel), names_max: NAMES_MAX, ..Options::default() }
     }
 
     pub(super) fn timeline(&self) -> Timeline {
@@ -56,44 +53,14 @@ impl Job {
         let opened = self.target.lock().clone();
         let target = match opened {
             Some(target) => target,
-            None => open(&self.schedule.destination.target, self.options()).await?,
+            None => {
+                let options = Options { retry_timeout: RETRY_TIMEOUT, ..self.options() };
+                open(&self.schedule.destination.target, options).await?
+            }
         };
         *self.target.lock() = Some(target.clone());
         let timeline = self.timeline();
         blocking(move || work(&target, &timeline)).await
-    }
-
-    /// Waits until `bytes` of the node's working memory are free, or all of it if there is less.
-    pub(super) async fn reserve(&self, bytes: usize) -> Reservation {
-        let pool = &self.service.limits.working;
-        let mut reservation = Reservation::default();
-        let reserved = pool.reserve(&mut reservation, bytes.min(pool.bytes_max())).await;
-        reserved.expect("the reservation is at most the size of the pool");
-        reservation
-    }
-
-    /// Records the time of each change of the commit index, until dropped. Every node does so,
-    /// because any node may become the uploader.
-    pub(super) async fn sample_commit_index(&self) {
-        loop {
-            let index = Index(self.service.published().status.commit_index);
-            {
-                let mut marks = self.marks.lock();
-                if marks.back().is_none_or(|last| last.index < index) {
-                    if marks.len() == MARKS_MAX {
-                        marks.pop_front();
-                    }
-                    marks.push_back(Mark { index, time_ms: wall_clock_ms() });
-                }
-            }
-            sleep(SAMPLE_INTERVAL).await;
-        }
-    }
-
-    /// The commit times of the entries at and after an index.
-    pub(super) fn marks_from(&self, index: Index) -> Vec<Mark> {
-        let marks = self.marks.lock();
-        marks.range(marks.partition_point(|mark| mark.index < index)..).copied().collect()
     }
 }
 
@@ -117,7 +84,7 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.map_err(|error| error.to_string())
 }
 
-/// The precision of a restore to a point in time.
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// The commit times of about 7 minutes of writes. Older entries are dated by `Clock` entries.
-const MARKS_MAX: usize = 8192;
+/// How long a request is retried before its error is reported. The tasks then repeat it.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Limits a directory listing to about 5 MiB.
+const NAMES_MAX: usize = 24_000;

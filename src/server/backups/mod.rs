@@ -3,8 +3,8 @@
 //! Every node runs the same tasks, and compares its status report with those of the other members
 //! once per second. From the reports it learns the progress, and whether it is the *uploader*
 //! (`uploader`). The uploader archives committed entries (`archiver`) and takes the full backups
-//! (`full`). `requests` handles `quicraft backup`. The objects in the target belong to
-//! [`crate::backup`].
+//! (`full`). It also repairs, prunes and merges the archive (`maintenance`). `requests` handles
+//! `quicraft backup`. The objects in the target belong to [`crate::backup`].
 //!
 //! # Invariants
 //!
@@ -17,6 +17,7 @@ mod archiver;
 pub(super) mod chunk_reader;
 mod full;
 mod job;
+mod maintenance;
 mod requests;
 mod uploader;
 
@@ -27,7 +28,7 @@ use tokio::time::sleep;
 
 use self::job::Job;
 use crate::health::BackupReports;
-use crate::node::ArchiveHold;
+use crate::node::{ArchiveHold, Node};
 use crate::proto::backup::Schedule;
 use crate::raft::Index;
 use crate::server::Service;
@@ -54,11 +55,25 @@ pub(crate) async fn run(service: Arc<Service>) {
         let job = Job::new(Arc::clone(&service), schedule);
         tokio::select! {
             () = changed => {}
-            () = job.sample_commit_index() => {}
+            () = maintenance::run(&job) => {}
             () = exchange_progress(&job) => {}
             () = archiver::run(&job) => {}
             () = full::run(&job) => {}
         }
+    }
+}
+
+/// Archives the last writes of a node whose event loop has stopped. Every node does so, because
+/// the uploader may have stopped earlier.
+pub(crate) async fn flush_at_shutdown(service: &Arc<Service>, node: &Node) {
+    let schedule = schedule_of(service).filter(|it| it.is_enabled && service.owns(it));
+    let Some(schedule) = schedule else { return };
+    let job = Job::new(Arc::clone(service), schedule);
+    let known = job.update(|it| it.known.archive.filter(|_| it.known.schedule == job.schedule));
+    let bytes_max = archiver::segment_bytes(&job);
+    let read = |after| std::future::ready(Some(node.committed_after(Index(after), bytes_max)));
+    if let Err(error) = archiver::flush(&job, known, SHUTDOWN_TIMEOUT, read).await {
+        tracing::warn!("stopping without archiving the last writes: {error}");
     }
 }
 
@@ -88,7 +103,7 @@ async fn exchange_progress(job: &Job) {
             state.known.is_uploader = choice.is_some();
             state.must_skip = choice.is_some_and(|choice| choice.lacks_entries);
             state.is_running_elsewhere = is_running_elsewhere;
-            state.known.archive = state.known.archive.max(reports.archive());
+            reports.archive().into_iter().for_each(|range| state.record_archive(range));
             if reports.newest() > state.known.newest {
                 (state.known.newest, state.known.backup_error) = (reports.newest(), None);
                 state.known.prune_error = None;
@@ -110,3 +125,5 @@ const SCHEDULE_POLL: Duration = Duration::from_millis(250);
 /// The pause between two exchanges of reports. Together with the report timeout, it is the time in
 /// which another member takes over from a failed uploader.
 const EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an unreachable target may delay a shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);

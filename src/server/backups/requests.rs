@@ -10,8 +10,9 @@ use aws_lc_rs::rand;
 use serde_json::{Value as Json, json};
 use tokio::time::{Instant, sleep};
 
-use super::job::{blocking, open};
-use crate::backup::{Location, Options, Timeline};
+use super::archiver;
+use super::job::{Job, blocking, open};
+use crate::backup::{Error, Location, Options, Timeline};
 use crate::proto::backup::{
     BackupIdentity, BackupRequest, Destination, Lineage, Schedule, TARGET_BYTES_MAX,
 };
@@ -38,10 +39,15 @@ impl Service {
             BackupRequest::Identity => json!(self.backup_identity(current.as_ref())),
             BackupRequest::Prepare(target) => json!(self.prepare(target, current.as_ref()).await?),
             BackupRequest::Check(destination) => {
+                let is_current = current.is_some_and(|it| it.destination == destination);
                 let Destination { target, lineage, nonce } = destination;
                 let timeline = Timeline { cluster: self.status().cluster, id: lineage.timeline };
-                let target = open(&target, Options::default()).await.map_err(invalid)?;
-                json!(blocking(move || target.check(&timeline, nonce)).await.map_err(invalid)?)
+                let target = open(&target, options()).await.map_err(invalid)?;
+                let checked = blocking(move || match target.check(&timeline, nonce) {
+                    Err(Error::Full { .. }) if is_current => Ok(()),
+                    checked => checked,
+                });
+                json!(checked.await.map_err(invalid)?)
             }
             BackupRequest::Enable { destination, interval_s, retention } => {
                 check_target(&destination.target)?;
@@ -51,12 +57,7 @@ impl Service {
                     Schedule { is_enabled, destination, interval_s, retention, cluster, origin };
                 json!(self.set_schedule(caller, schedule).await?)
             }
-            BackupRequest::Disable => match current.filter(|schedule| schedule.is_enabled) {
-                Some(it) => {
-                    json!(self.set_schedule(caller, Schedule { is_enabled: false, ..it }).await?)
-                }
-                None => json!(()),
-            },
+            BackupRequest::Disable => json!(self.disable_backups(caller, current).await?),
             BackupRequest::Now => json!(self.request_backup(current)?),
         })
     }
@@ -82,7 +83,9 @@ impl Service {
             }
         };
         let target = schedule.map(|schedule| schedule.destination.target.clone());
-        BackupIdentity { cluster: self.status().cluster, lineage, target }
+        let settings = schedule.map(|schedule| (schedule.interval_s, schedule.retention));
+        let disable_error = self.monitoring.backups.lock().disable_error.clone();
+        BackupIdentity { cluster: self.status().cluster, lineage, target, settings, disable_error }
     }
 
     /// Creates this cluster's directory in the target.
@@ -105,9 +108,39 @@ impl Service {
             lineage = Lineage { timeline: u64::from_le_bytes(random), parent };
         }
         let timeline = Timeline { cluster, id: lineage.timeline };
-        let opened = open(&target, Options::default()).await.map_err(invalid)?;
-        let nonce = blocking(move || opened.prepare(&timeline)).await.map_err(invalid)?;
+        let opened = open(&target, options()).await.map_err(invalid)?;
+        let current = schedule.filter(|it| self.owns(it) && it.destination.target == target);
+        let current = current.map(|schedule| schedule.destination.nonce);
+        // A full target must accept the shorter retention that frees space in it.
+        let prepared = blocking(move || match (opened.prepare(&timeline), current) {
+            (Err(Error::Full { .. }), Some(nonce)) => Ok(nonce),
+            (prepared, _) => prepared,
+        });
+        let nonce = prepared.await.map_err(invalid)?;
         Ok(Destination { target, lineage, nonce })
+    }
+
+    /// Disables the schedule, and archives the writes that precede the change. A target that no
+    /// longer exists must not prevent the change, so a failed upload is only reported.
+    async fn disable_backups(
+        self: &Arc<Self>,
+        caller: &Caller,
+        schedule: Option<Schedule>,
+    ) -> Result<(), Refusal> {
+        let Some(schedule) = schedule.filter(|it| it.is_enabled) else { return Ok(()) };
+        self.set_schedule(caller, Schedule { is_enabled: false, ..schedule.clone() }).await?;
+        let job = Job::new(Arc::clone(self), schedule);
+        let mut error = None;
+        if self.owns(&job.schedule) {
+            self.catch_up(caller, Instant::now() + TIMEOUT).await?;
+            let read = |after| archiver::read(&job, after);
+            error = archiver::flush(&job, None, FLUSH_TIMEOUT, read).await.err();
+        }
+        if let Some(error) = &error {
+            tracing::warn!("disabled backups without archiving the last writes: {error}");
+        }
+        job.update(|state| state.disable_error = error);
+        Ok(())
     }
 
     async fn set_schedule(&self, caller: &Caller, schedule: Schedule) -> Result<(), Refusal> {
@@ -145,9 +178,15 @@ fn check_target(target: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// The options for a request that a client waits for.
+fn options() -> Options {
+    Options { retry_timeout: Duration::from_secs(15), ..Options::default() }
+}
+
 fn invalid(reason: String) -> Refusal {
     Refusal::Invalid { reason }
 }
 
 /// The timeout for each step that needs a quorum.
 const TIMEOUT: Duration = Duration::from_secs(5);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);

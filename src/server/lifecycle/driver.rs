@@ -20,6 +20,7 @@ use crate::proto::client::Status;
 use crate::proto::level::Levels;
 use crate::raft::{Index, NodeId, RoleKind};
 use crate::server::activity::wall_clock_ms;
+use crate::server::backups;
 use crate::server::monitoring::slow::lasting::SustainedCauses;
 use crate::server::monitoring::syncs::LogSyncs;
 use crate::server::monitoring::timing::Timing;
@@ -104,6 +105,7 @@ impl Driver {
         }
         self.links.flush().await;
         self.threads.sync(self.node.last_records());
+        backups::flush_at_shutdown(&self.service, &self.node).await;
         let waits = self.node.can_checkpoint_at_shutdown();
         if waits && let Some(last) = self.node.last_checkpoint() {
             self.threads.checkpoint(last);

@@ -49,6 +49,7 @@ impl Service {
         }
         let limits = Limits {
             working: WorkingMemory::new(settings.memory.working_bytes()),
+            archive_bytes: settings.memory.archive_bytes(),
             accounts: Accounts::within(settings.memory),
             gates,
             value_bytes_max: settings.value_bytes_max,

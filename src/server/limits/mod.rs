@@ -29,6 +29,8 @@ pub struct Limits {
     /// Per-principal resource quotas.
     pub accounts: Accounts,
     pub working: WorkingMemory,
+    /// The memory for segments of the backup archive.
+    pub archive_bytes: usize,
     /// Connection limits of the ports.
     pub gates: Gates,
     pub value_bytes_max: usize,

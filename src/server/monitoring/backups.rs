@@ -6,7 +6,7 @@
 use std::sync::MutexGuard;
 
 use crate::lock::Mutex;
-use crate::proto::backup::{BackupReport, Schedule, VerifiedBackup};
+use crate::proto::backup::{ArchivedRange, BackupReport, Schedule, VerifiedBackup};
 use crate::server::activity::clock_ms;
 
 /// The progress of the scheduled backups.
@@ -36,6 +36,12 @@ pub(crate) struct BackupState {
     pub(crate) must_skip: bool,
     /// Whether another member is taking a full backup.
     pub(crate) is_running_elsewhere: bool,
+    /// Why this node could not search the target for lost objects.
+    pub(crate) check_error: Option<String>,
+    /// Whether this node has attempted a full backup since it last pruned.
+    pub(crate) needs_pruning: bool,
+    /// Why the last writes were not archived when this node last disabled the schedule.
+    pub(crate) disable_error: Option<String>,
 }
 
 impl BackupProgress {
@@ -46,7 +52,9 @@ impl BackupProgress {
     /// Discards the progress under the previous schedule.
     pub(crate) fn reset(&self, schedule: Schedule, is_suspended: bool) {
         let known = BackupReport { schedule, is_suspended, ..BackupReport::default() };
-        *self.lock() = BackupState { known, since_ms: clock_ms(), ..BackupState::default() };
+        let mut state = self.lock();
+        let disable_error = state.disable_error.take();
+        *state = BackupState { known, since_ms: clock_ms(), disable_error, ..Default::default() };
     }
 
     /// The node's report; `None` unless backups are enabled.
@@ -57,6 +65,11 @@ impl BackupProgress {
 }
 
 impl BackupState {
+    /// Records progress of the archive, or a gap in it.
+    pub(crate) fn record_archive(&mut self, range: ArchivedRange) {
+        self.known.archive = Some(self.known.archive.unwrap_or(range).combine(range));
+    }
+
     fn report(&self, log_base: u64, now_ms: u64) -> BackupReport {
         let elapsed = |since_ms: u64| now_ms.saturating_sub(since_ms);
         let is_stalled = self.waiting_since_ms.is_some_and(|since| elapsed(since) > STALLED_MS);
@@ -66,6 +79,7 @@ impl BackupState {
             log_base,
             lag_ms: self.complete_ms.map(elapsed),
             due_ms: self.due_since_ms.map(elapsed),
+            target_error: self.known.target_error.clone().or_else(|| self.check_error.clone()),
             ..self.known.clone()
         }
     }

@@ -112,6 +112,11 @@ impl MemoryBudget {
         self.scaled(16 << 20)
     }
 
+    /// Segments of the backup archive that are being uploaded, verified or merged.
+    pub fn archive_bytes(&self) -> usize {
+        self.scaled(64 << 20)
+    }
+
     /// The memory for all buffers together.
     fn buffer_bytes(&self) -> u64 {
         (BUFFER_BYTES_MIN + self.total / 8).min(BUFFER_BYTES_MAX)
@@ -135,7 +140,7 @@ impl MemoryBudget {
     }
 }
 
-/// The program, its threads, the allocator, sockets, and snapshot transfers.
+/// The program, its threads, the allocator, sockets, and transfers of snapshots and backups.
 const FIXED_BYTES: u64 = 32 << 20;
 const BUFFER_BYTES_MIN: u64 = 48 << 20;
 /// The memory of all buffers at their maximum sizes: 512 MiB of responses, 384 MiB of working
@@ -167,7 +172,9 @@ mod tests {
                 + budget.deferred_read_bytes()
                 + budget.window_bytes()
                 + 256 * budget.requests();
-            let log = 2 * budget.pending_write_bytes() + 4 * budget.log_cache_bytes();
+            let log = 2 * budget.pending_write_bytes()
+                + 4 * budget.log_cache_bytes()
+                + budget.archive_bytes();
             let buffers = (responses + requests + log + 2048 * budget.watches()) as u64;
             let sum = FIXED_BYTES
                 + buffers

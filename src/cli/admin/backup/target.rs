@@ -7,7 +7,7 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde_json::{Value as Json, json};
 
-use super::{TargetArgs, failure, progress_bar, show_progress};
+use super::{TargetArgs, collect, failure, progress_bar, show_progress};
 use crate::backup::{Backup, Listing, Location, Options, Progress, Target, Timeline, format_time};
 use crate::cli::admin::health;
 use crate::cli::console::{
@@ -15,6 +15,7 @@ use crate::cli::console::{
     table, terminal_text, terminal_width,
 };
 use crate::client::{Client, Error};
+use crate::health::BackupReports;
 use crate::proto::backup::{BackupIdentity, BackupRequest};
 use crate::proto::level;
 use crate::raft::Index;
@@ -61,6 +62,18 @@ fn open_timelines(args: &TargetArgs, bar: &ProgressBar) -> Result<(Target, Vec<T
     Ok((target, timelines))
 }
 
+/// The ID of the cluster's timeline and the last entry that it has archived there, unless the
+/// command was given a target instead of a cluster.
+fn archived_by_cluster(args: &TargetArgs) -> Result<Option<(u64, Index)>> {
+    if args.target.is_some() {
+        return Ok(None);
+    }
+    let facts = args.flags.with_client(false, async |client, _| collect(client).await)?;
+    Ok(BackupReports::of(&facts).and_then(|reports| {
+        Some((reports.schedule.destination.lineage.timeline, Index(reports.archive()?.last)))
+    }))
+}
+
 fn backup_json(target: &Target, backup: &Backup) -> Json {
     json!({
         "url": target.url_of(backup), "taken_ms": backup.time_ms, "revision": backup.revision.0,
@@ -73,6 +86,7 @@ const COLUMNS: [Column; 5] =
 
 pub(super) fn list(args: &TargetArgs) -> Result {
     let (target, timelines) = open_timelines(args, &ProgressBar::hidden())?;
+    let own = archived_by_cluster(args)?;
     let (mut lines, mut objects) = (Vec::new(), Vec::new());
     for timeline in &timelines {
         let listing = target.backups(timeline).map_err(failure)?;
@@ -87,7 +101,9 @@ pub(super) fn list(args: &TargetArgs) -> Result {
         let rows: Vec<Vec<String>> = listing.backups.iter().map(row).collect();
         let name = timeline.to_string();
         lines.extend([format!("{name}:"), table(&COLUMNS, 1, &rows, terminal_width())]);
-        lines.extend(archive_lines(&ranges));
+        let first = listing.backups.first().map(|oldest| oldest.index.next().0);
+        let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last.0);
+        lines.extend(archive_lines(&ranges, first, through));
         let backups: Vec<Json> =
             listing.backups.iter().map(|it| backup_json(&target, it)).collect();
         let archived: Vec<Json> =
@@ -97,15 +113,18 @@ pub(super) fn list(args: &TargetArgs) -> Result {
     Output::stdout(args.flags.output).line(|| lines.join("\n"), || json!({"timelines": objects}))
 }
 
-/// Describes the ranges of archived entries, and the gaps between them.
-fn archive_lines(ranges: &[[u64; 2]]) -> Vec<String> {
+/// Describes the ranges of archived entries, and the gaps in the entries `next..=through`.
+fn archive_lines(ranges: &[[u64; 2]], mut next: Option<u64>, through: Option<u64>) -> Vec<String> {
+    let gap = |first: Option<u64>, last: u64| {
+        first.filter(|it| *it <= last).map(|it| format!("gap: entries {it} to {last} are missing"))
+    };
     let mut lines = Vec::new();
-    let mut next = None;
     for &[first, last] in ranges {
-        lines.extend(next.map(|next| format!("gap: entries {next} to {} are missing", first - 1)));
+        lines.extend(gap(next, first - 1));
         lines.push(format!("archived: entries {first} to {last}"));
-        next = Some(last.saturating_add(1));
+        next = next.max(Some(last + 1));
     }
+    lines.extend(through.and_then(|last| gap(next, last)));
     lines
 }
 
@@ -113,8 +132,16 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
     let bar = progress_bar();
     let (target, timelines) = open_timelines(args, &bar)?;
     let (mut backups, mut segments, mut bytes, mut problems) = (0, 0, 0, Vec::new());
+    let (mut closed_gaps, mut restorable, mut needs_backup) = (Vec::new(), Vec::new(), false);
+    let own = archived_by_cluster(args)?;
     for timeline in &timelines {
-        let verified = target.verify(timeline).map_err(failure)?;
+        let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last);
+        let verified = target.verify(timeline, through).map_err(failure)?;
+        needs_backup |= verified.needs_backup;
+        closed_gaps.extend(verified.closed_gaps.iter().map(ToString::to_string));
+        restorable.extend(verified.restorable.iter().map(|it| {
+            json!({"timeline": timeline.to_string(), "first": it.start().0, "last": it.end().0})
+        }));
         backups += verified.backups as u64;
         segments += verified.segments as u64;
         bytes += verified.bytes;
@@ -124,18 +151,29 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
     let output = Output::stdout(args.flags.output);
     let json = json!({
         "backups": backups, "segments": segments, "bytes": bytes, "problems": problems,
+        "closed_gaps": closed_gaps, "restorable": restorable,
     });
     let text = || {
         let (backups, segments) =
             (counted(backups, "backup"), counted(segments, "archive segment"));
         let total = format!("verified {backups} and {segments} ({})", human_bytes(bytes));
         let problems = problems.iter().map(|problem| terminal_text(problem.as_bytes()));
-        problems.chain([total]).collect::<Vec<_>>().join("\n")
+        let closed = closed_gaps.iter().map(|gap| {
+            format!(
+                "{}; restores are possible again from the next backup",
+                terminal_text(gap.as_bytes())
+            )
+        });
+        problems.chain(closed).chain([total]).collect::<Vec<_>>().join("\n")
     };
     print_line(output.render(text, || json))?;
     match (problems.len(), backups) {
         (0, 0) => Err(Failure::refused("there is no backup to restore from")),
         (0, _) => Ok(()),
+        (count, _) if !needs_backup => Err(Failure::refused(format!(
+            "found {} in older objects; the latest state can be restored",
+            counted(count as u64, "problem")
+        ))),
         (count, _) => Err(Failure::refused(format!(
             "found {}: to take a new backup, run `quicraft backup now`",
             counted(count as u64, "problem")

@@ -1,0 +1,101 @@
+//! Validates S3 responses, and decides which failures are retried.
+//!
+//! The status is not enough: S3 sends some errors with status 200 and some timeouts with status
+//! 400, and a proxy may send a page of its own. Such a response must never be taken for an empty
+//! listing or for the content of an object.
+
+use std::io;
+
+use http::header::{AUTHORIZATION, CONTENT_RANGE, ETAG, LAST_MODIFIED};
+use http::response::Parts;
+use http::{Method, Response, StatusCode};
+use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse};
+
+/// Passes a response on to `object_store`, or converts it to an error. Only errors of the kind
+/// `Request` are retried, in addition to the statuses 408, 429 and 5xx.
+pub(super) fn validate(
+    request: &HttpRequest,
+    response: Response<Vec<u8>>,
+) -> Result<HttpResponse, HttpError> {
+    let (mut head, body) = response.into_parts();
+    // Some servers, such as rclone, return the requested range with status 200.
+    if head.status == StatusCode::OK && head.headers.contains_key(CONTENT_RANGE) {
+        head.status = StatusCode::PARTIAL_CONTENT;
+    }
+    let is_for_s3 = request.headers().contains_key(AUTHORIZATION)
+        && request.headers().contains_key("x-amz-date");
+    if head.status.is_success() && (!is_for_s3 || is_expected(request, &head, &body)) {
+        return Ok(HttpResponse::from_parts(head, body.into()));
+    }
+    let document = String::from_utf8_lossy(&body);
+    let is_code = |it: &&str| it.len() <= 64 && it.chars().all(|c| c.is_alphanumeric() || c == '.');
+    let code = element(&document, "Code").filter(is_code);
+    // The other elements quote the signed request, including the session token.
+    let explanation = match (code, element(&document, "Message").filter(|_| is_for_s3)) {
+        (Some(code), Some(message)) => format!("{code}: {}", redact(message, request)),
+        (Some(code), None) => code.to_owned(),
+        (None, _) if is_for_s3 && head.status.is_success() => "not a valid S3 response".to_owned(),
+        (None, _) => String::new(),
+    };
+    let is_transient = code.is_some_and(|code| TRANSIENT_CODES.contains(&code));
+    let kind = match head.status {
+        StatusCode::NOT_IMPLEMENTED | StatusCode::INSUFFICIENT_STORAGE => HttpErrorKind::Unknown,
+        _ if is_transient => HttpErrorKind::Request,
+        status if status.is_success() && code.is_some() => HttpErrorKind::Unknown,
+        status if status.is_success() => HttpErrorKind::Request,
+        _ => return Ok(HttpResponse::from_parts(head, explanation.into())),
+    };
+    Err(HttpError::new(kind, io::Error::other(format!("HTTP {}: {explanation}", head.status))))
+}
+
+/// Whether a response with a successful status is what the request asks for.
+fn is_expected(request: &HttpRequest, head: &Parts, body: &[u8]) -> bool {
+    if request.uri().query().is_some_and(|query| query.contains("list-type=")) {
+        let document = String::from_utf8_lossy(body);
+        let can_continue = element(&document, "IsTruncated") != Some("true")
+            || element(&document, "NextContinuationToken").is_some();
+        return document.contains("<ListBucket") && can_continue;
+    }
+    match *request.method() {
+        _ if head.status == StatusCode::PARTIAL_CONTENT => true,
+        Method::GET | Method::HEAD => {
+            // No object in a target is an XML or HTML document.
+            let text = body.trim_ascii();
+            let is_markup = text.starts_with(b"<") && text.ends_with(b">");
+            !is_markup && [ETAG, LAST_MODIFIED].iter().any(|name| head.headers.contains_key(name))
+        }
+        _ => !String::from_utf8_lossy(body).contains("<Error"),
+    }
+}
+
+/// The text of the first XML element with this name.
+fn element<'a>(document: &'a str, name: &str) -> Option<&'a str> {
+    Some(document.split_once(&format!("<{name}>"))?.1.split_once('<')?.0)
+}
+
+/// Converts a server's message to one short line without the credentials of the request.
+fn redact(message: &str, request: &HttpRequest) -> String {
+    let header = |name: &str| request.headers().get(name)?.to_str().ok();
+    let field = |name| header("authorization")?.split_once(name)?.1.split(['/', ',']).next();
+    let secrets = [header("x-amz-security-token"), field("Credential="), field("Signature=")];
+    let mut message = message.replace("&#39;", "'").replace("&apos;", "'").replace("&quot;", "\"");
+    for secret in secrets.into_iter().flatten() {
+        message = message.replace(secret, "[redacted]");
+    }
+    let line = message.trim_end_matches('.').replace(char::is_control, " ");
+    line.chars().take(MESSAGE_CHARS_MAX).collect()
+}
+
+/// The error codes that are retried with any status.
+const TRANSIENT_CODES: [&str; 9] = [
+    "ConditionalRequestConflict",
+    "InternalError",
+    "OperationAborted",
+    "RequestLimitExceeded",
+    "RequestTimeout",
+    "ServiceUnavailable",
+    "SlowDown",
+    "Throttling",
+    "ThrottlingException",
+];
+const MESSAGE_CHARS_MAX: usize = 400;
