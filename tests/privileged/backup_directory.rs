@@ -34,7 +34,7 @@ pub(crate) async fn full_or_unmounted() {
     assert_eq!(objects.count(), 2, "the failed upload left nothing behind");
     fs::remove_file(filler).unwrap();
     back_up().unwrap();
-    let verified = target.verify(&timeline).unwrap();
+    let verified = target.verify(&timeline, None).unwrap();
     assert_eq!((verified.backups, verified.problems.len()), (2, 0));
 
     drop(mount);
