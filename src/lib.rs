@@ -31,9 +31,9 @@
 //!
 //! The server's modules are public only for the project's tests. They are hidden here and may
 //! change in any release. `ARCHITECTURE.md` explains them. From the lowest layer up, they are
-//! `raft`, `disk`, `bolt`, `metrics`, `diagnostics`, `proto`, `health`, `auth`, `wal`, `store`,
-//! `migration`, `watch`, `tls`, `enrollment`, `node`, `server`, `api`, `config` and `cli`. To
-//! include them in the documentation, run:
+//! `raft`, `disk`, `bolt`, `metrics`, `diagnostics`, `proto`, `health`, `auth`, `wal`, `datadir`,
+//! `store`, `backup`, `migration`, `watch`, `tls`, `enrollment`, `node`, `server`, `api`, `config`,
+//! `startup` and `cli`. To include them in the documentation, run:
 //!
 //! ```sh
 //! RUSTDOCFLAGS="--cfg interior" cargo doc --no-deps --document-private-items --open
@@ -69,6 +69,9 @@ pub mod cli;
 pub mod config;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
+pub mod datadir;
+#[cfg(feature = "server")]
+#[cfg_attr(not(interior), doc(hidden))]
 pub mod diagnostics;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
@@ -96,6 +99,9 @@ pub mod raft;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod server;
+#[cfg(feature = "server")]
+#[cfg_attr(not(interior), doc(hidden))]
+pub mod startup;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod store;

@@ -15,7 +15,9 @@
 //! - A returned `Config` has passed every rule in `check`.
 //! - Relative paths are relative to the current directory, not to the file.
 
+mod args;
 mod check;
+pub mod client_file;
 mod conf;
 mod file;
 mod forms;
@@ -40,6 +42,7 @@ use crate::text_input::{self, SETTINGS_BYTES_MAX};
 use crate::tls::{ExternalFiles, TlsPolicy};
 use crate::{diagnostics, disk};
 
+pub use args::ConfigArgs;
 pub use forms::{
     BACKUP_INTERVAL, Bounds, LEASE_TTL, REVISION, SKIPPED_REVISIONS, TIMEOUT, TIMEOUT_OR_ZERO,
     TOP_INTERVAL, VALUE_SIZE, ValueFormat, count, size,

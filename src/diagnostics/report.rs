@@ -21,6 +21,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use super::{Diagnostics, NodeInfo};
+use crate::datadir;
 use crate::disk::{BLOCK_BYTES, Disk, ReadDisk};
 use crate::wal;
 
@@ -77,7 +78,7 @@ fn inspect_disk(data: &Path, hanging: &mut Option<JoinHandle<()>>) -> [String; 3
     let data = data.to_owned();
     let inspect = move || {
         // The receiver may have timed out already.
-        let _ = sender.send([files(&data), segments(&data.join("wal")), disk(&data)]);
+        let _ = sender.send([files(&data), segments(&datadir::wal_dir(&data)), disk(&data)]);
     };
     let thread = match thread::Builder::new().name("disk-report".to_owned()).spawn(inspect) {
         Ok(thread) => thread,
@@ -92,7 +93,7 @@ fn inspect_disk(data: &Path, hanging: &mut Option<JoinHandle<()>>) -> [String; 3
 /// Lists the files in the data directory and in its `wal` and `snapshots` subdirectories.
 fn files(data: &Path) -> String {
     let mut text = String::new();
-    for dir in ["", "wal", "snapshots"].map(|name| data.join(name)) {
+    for dir in [data.join(""), datadir::wal_dir(data), datadir::snapshots_dir(data)] {
         let listed = fs::read_dir(&dir).and_then(|all| all.collect::<io::Result<Vec<_>>>());
         let mut found = match listed {
             Ok(found) => found,

@@ -16,7 +16,6 @@ pub(super) fn moved_from(prefix: &str) -> impl Iterator<Item = &'static str> {
 /// Each module's current path, and its released target.
 const MOVED: &[(&str, &str)] = &[
     ("quicraft::cli::host::first_start", "quicraft::cli::machine::first_start"),
-    ("quicraft::cli::host::join", "quicraft::cli::machine::join"),
     ("quicraft::cli::host::node", "quicraft::cli::machine::node"),
     ("quicraft::cli::host::stop", "quicraft::cli::machine::stop"),
     ("quicraft::server::credentials::certificates", "quicraft::server::certificates"),
@@ -25,4 +24,12 @@ const MOVED: &[(&str, &str)] = &[
     ("quicraft::server::service::urls", "quicraft::server::clients::urls"),
     ("quicraft::server::settings::setup", "quicraft::server::setup"),
     ("quicraft::store::image::shared::file", "quicraft::store::image::shared::stored"),
+    ("quicraft::cli::etcd::exit", "quicraft::cli::host::etcd_member"),
+    ("quicraft::server::lifecycle::replacement", "quicraft::server::members::joining"),
+    ("quicraft::startup::bootstrap", "quicraft::cli::machine::join"),
+    ("quicraft::startup::join", "quicraft::cli::machine::join"),
+    ("quicraft::startup::native_peers", "quicraft::cli::machine::join"),
+    ("quicraft::startup::retry", "quicraft::server::peers::start"),
+    ("quicraft::startup::run", "quicraft::cli::machine::node"),
+    ("quicraft::startup::takeover", "quicraft::cli::etcd::takeover"),
 ];

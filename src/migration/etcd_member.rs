@@ -81,21 +81,6 @@ impl EtcdDatabase {
         Ok(MemberState { member_id, cluster_id, members, has_run, unapplied, has_corrupt_alarm })
     }
 
-    /// A digest that changes whenever etcd runs on the file, because every transaction rewrites one
-    /// of the two meta pages.
-    ///
-    /// # Errors
-    /// If the file is unreadable.
-    pub fn fingerprint(&self) -> Result<u128, Error> {
-        let bytes = self.file.bytes()?;
-        let mut start = vec![0; bytes.min(FINGERPRINT_BYTES) as usize];
-        self.file.read_at(0, &mut start)?;
-        let mut hash = Context::new(&SHA256);
-        hash.update(&bytes.to_le_bytes());
-        hash.update(&start);
-        Ok(u128::from_le_bytes(truncate(hash)))
-    }
-
     /// A digest of the imported data, and its size. Both are equal for all restores of one
     /// snapshot, although their files differ.
     ///
@@ -127,5 +112,3 @@ fn truncate(hash: Context) -> [u8; 16] {
 
 /// etcd's number for the CORRUPT alarm.
 const CORRUPT: i32 = 2;
-/// Covers both meta pages with any page size.
-const FINGERPRINT_BYTES: u64 = 128 << 10;

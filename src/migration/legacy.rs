@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::error::Error;
+use crate::datadir;
 use crate::disk::Disk;
 use crate::proto::command::{Command, Principal, Revision};
 use crate::proto::{Malformed, decode};
@@ -32,9 +33,9 @@ pub fn load_backup(dir: &Dir, path: &Path) -> Result<Option<LegacySnapshot>, Err
 /// # Errors
 /// [`Error`] if the directory is corrupt, has no WAL, or is in use by a running node.
 pub fn load_directory(disk: &Arc<dyn Disk>, data: &Path) -> Result<Option<LegacySnapshot>, Error> {
-    let log = data.join("wal");
+    let log = datadir::wal_dir(data);
     let identity = wal::identity(&**disk, &log)?;
-    let snapshot = newest(&Dir::new(Arc::clone(disk), data.join("snapshots")))?;
+    let snapshot = newest(&Dir::new(Arc::clone(disk), datadir::snapshots_dir(data)))?;
     // Entries name their client principal in exactly the versions that have data directory IDs.
     let has_owners = identity.data != DataId(0);
     let (covered, mut store) = match snapshot {

@@ -93,17 +93,6 @@ pub enum Error {
         /// The names of the members.
         members: String,
     },
-    /// The directory has lost its WAL, but is known to belong to a larger cluster.
-    #[error(
-        "refusing to bootstrap a new cluster, because {} belongs to a member of an existing one \
-         ({members}): run `quicraft node --rejoin`, or use an empty directory",
-        dir.display()
-    )]
-    WasMember {
-        dir: PathBuf,
-        /// The names of the members.
-        members: String,
-    },
     /// The repaired WAL or snapshot does not fit on the disk. The repair can be repeated.
     #[error("the repair is waiting for disk space: {0}")]
     RepairNeedsSpace(Box<Error>),
@@ -125,6 +114,12 @@ pub enum Error {
     /// The WAL, the snapshot and the membership are inconsistent.
     #[error("{dir}: {reason}")]
     Inconsistent { dir: PathBuf, reason: String },
+}
+
+impl From<disk::Error> for Error {
+    fn from(error: disk::Error) -> Error {
+        Error::Log(error.into())
+    }
 }
 
 impl Error {

@@ -57,11 +57,10 @@ pub use io::{
 pub use layout::snapshots_dir;
 pub use members::MembersVersion;
 pub use open::create::{admission_of, check, init, init_learner, is_superseded};
-pub use open::outdated::{mark_outdated, rejoin_endpoint};
 pub use open::repair::{Repair, RepairRequest, RepairStatus};
 pub use open::restore::{NewCluster, State, restore, restore_state};
 pub use open::salvage::{Salvaged, check_truncation, salvage, salvage_intact, truncate_log};
-pub use open::{OpenOptions, Opened, Opening, data_id, holds_data, open};
+pub use open::{OpenOptions, Opened, Opening, data_id, open};
 pub use promise::Promise;
 pub use recorded::known_membership;
 pub use response::{Mailbox, ReadView, Responder, Response, Slot};

@@ -1,17 +1,10 @@
 //! Opens a data directory: its identity, the newest valid snapshot, then the WAL after it.
 //!
-//! | path | content |
-//! |---|---|
-//! | `wal/` | the write-ahead log, see [`crate::wal`] |
-//! | `snapshots/` | the two newest snapshots, see [`crate::store::snapshot`] |
-//! | `membership` | a copy of the latest membership, see [`crate::wal::read_membership`] |
-//!
 //! A directory is created once, by [`init`](super::init), and [`open`] rejects an empty one. A node
 //! that lost its directory has forgotten its vote and the entries that it acknowledged, so under
 //! its old identity it could cause acknowledged writes to be lost.
 
 pub(super) mod create;
-pub(super) mod outdated;
 pub(super) mod repair;
 mod replay;
 pub(super) mod restore;
@@ -35,6 +28,7 @@ use super::{
     CommitHints, Growth, LeaderTransfer, Lessor, LogTime, Node, Outcomes, Promise, Settings,
     SnapshotAt, Snapshots, wire,
 };
+use crate::datadir;
 use crate::disk::Disk;
 use crate::proto;
 use crate::proto::command::Level;
@@ -86,12 +80,12 @@ pub struct Opened {
 /// # Errors
 /// [`Error`] describes the problem and the next step. The directory is then unchanged.
 pub fn open(mut options: OpenOptions) -> Result<Opening, Error> {
-    if !holds_data(&*options.disk, &options.dir)? {
+    if !datadir::has_wal(&*options.disk, &options.dir)? {
         return Err(Error::Empty(options.dir));
     }
     options.identity = identity(&options)?;
     check_format(&options, options.identity.data)?;
-    outdated::check(&*options.disk, &options.dir, options.identity.data)?;
+    check_not_outdated(&options, options.identity.data)?;
     options.raft.data = options.identity.data;
     let dir = snapshots_dir(&options.disk, &options.dir);
     let snapshots = match dir.list() {
@@ -120,6 +114,14 @@ pub(super) fn check_format(options: &OpenOptions, data: DataId) -> Result<(), Er
     } else {
         Ok(())
     }
+}
+
+/// Rejects a directory that is known to have lost acknowledged entries.
+pub(super) fn check_not_outdated(options: &OpenOptions, data: DataId) -> Result<(), Error> {
+    if datadir::is_outdated(&*options.disk, &options.dir, data)? {
+        return Err(Error::Outdated(options.dir.clone()));
+    }
+    Ok(())
 }
 
 /// Opens a data directory, assuming that its newest snapshot covers the log up to `covered`. If
@@ -364,31 +366,19 @@ fn first_read(seed: u64) -> ReadId {
     ReadId(spread >> 1)
 }
 
-/// Whether a data directory contains a WAL, intact or corrupt.
-///
-/// # Errors
-/// I/O errors other than a missing directory.
-pub fn holds_data(disk: &dyn Disk, data: &Path) -> Result<bool, Error> {
-    match disk.list(&data.join("wal")) {
-        Ok(names) => Ok(names.iter().any(|name| name.ends_with(".wal"))),
-        Err(error) if error.is_not_found() => Ok(false),
-        Err(error) => Err(wal::Error::from(error).into()),
-    }
-}
-
 pub(super) fn open_log(
     options: &OpenOptions,
     identity: wal::Identity,
     covered: Index,
 ) -> Result<wal::OpenOutcome, Error> {
-    let dir = options.dir.join("wal");
+    let dir = datadir::wal_dir(&options.dir);
     Ok(wal::open_above(Arc::clone(&options.disk), &dir, identity, options.log, covered)?)
 }
 
 /// The expected identity, with the data directory ID stored on disk. A new directory gets the ID
 /// from `options`.
 pub(super) fn identity(options: &OpenOptions) -> Result<wal::Identity, Error> {
-    let found = match wal::identity(&*options.disk, &options.dir.join("wal")) {
+    let found = match wal::identity(&*options.disk, &datadir::wal_dir(&options.dir)) {
         Err(wal::Error::Empty(_)) => None,
         Err(wal::Error::Disk(error)) if error.is_not_found() => None,
         found => Some(found?),

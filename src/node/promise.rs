@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Error;
+use crate::datadir;
 use crate::disk::{self, Disk};
 use crate::wal;
 
@@ -65,7 +66,7 @@ impl Promise {
 
     fn write(&self) -> Result<(), Error> {
         let write = || {
-            let path = self.dir.join(FILE);
+            let path = datadir::promise_file(&self.dir);
             let new = path.with_extension("new");
             let file = self.disk.create(&new)?;
             file.write_at(0, format!("{}\n", self.own_ms).as_bytes())?;
@@ -78,7 +79,7 @@ impl Promise {
 }
 
 fn read(disk: &dyn Disk, dir: &Path) -> disk::Result<Option<u64>> {
-    let file = match disk.open(&dir.join(FILE)) {
+    let file = match disk.open(&datadir::promise_file(dir)) {
         Err(error) if error.is_not_found() => return Ok(None),
         opened => opened?,
     };
@@ -88,7 +89,6 @@ fn read(disk: &dyn Disk, dir: &Path) -> disk::Result<Option<u64>> {
     Ok(Some(number.unwrap_or(LONGEST_MS).min(LONGEST_MS)))
 }
 
-const FILE: &str = "promise";
 /// Maximum number of bytes to read from the file, more than any number needs.
 const BYTES_MAX: usize = 32;
 /// The maximum election timeout, which is assumed if the file cannot be parsed.
@@ -120,7 +120,7 @@ mod tests {
         assert_eq!(open(0).given_ms, 1490, "the run before may have been too short");
         open(290).shorten().unwrap();
         assert_eq!((open(290).given_ms, open(290).shorten_after()), (290, None));
-        memory.tamper(&dir.join(FILE), |bytes| bytes.fill(0xFF));
+        memory.tamper(&datadir::promise_file(dir), |bytes| bytes.fill(0xFF));
         assert_eq!(open(290).given_ms, LONGEST_MS);
     }
 }

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::snapshots_dir;
 use super::{Error, Node, wire};
+use crate::datadir;
 use crate::disk::Disk;
 use crate::raft::{DataId, Index, Membership, MembershipAt};
 use crate::{proto, wal};
@@ -38,7 +39,7 @@ impl Recorded {
         dir: &Path,
         member: wal::Identity,
     ) -> Result<Option<(Recorded, DataId)>, Error> {
-        let found = wal::read_membership(disk, &dir.join("wal"))?;
+        let found = wal::read_membership(disk, &datadir::wal_dir(dir))?;
         Ok(found.and_then(|(owner, body)| {
             let recorded: Recorded = proto::decode(&body, "membership").ok()?;
             let is_own = (owner.cluster, owner.node) == (member.cluster, member.node);
@@ -74,7 +75,7 @@ impl Node {
 
 /// Deletes the membership file, if there is one.
 pub(super) fn remove(disk: &dyn Disk, dir: &Path) -> Result<(), Error> {
-    match disk.remove(&wal::membership_path(&dir.join("wal"))) {
+    match disk.remove(&wal::membership_path(&datadir::wal_dir(dir))) {
         Err(error) if error.is_not_found() => Ok(()),
         removed => Ok(removed.and_then(|()| disk.sync_dir(dir)).map_err(wal::Error::from)?),
     }
@@ -93,7 +94,7 @@ pub fn known_membership(
     if let Some((recorded, _)) = Recorded::read(&**disk, dir, member)? {
         return Ok(recorded.latest.membership);
     }
-    let report = wal::verify(disk, &dir.join("wal"))?;
+    let report = wal::verify(disk, &datadir::wal_dir(dir))?;
     newest(disk, dir, member, &report.memberships)
 }
 

@@ -124,6 +124,19 @@ impl Authority {
         Authority::load_root(dir)
     }
 
+    /// Loads the root CA in `dir`, or creates one. A key without a certificate, which an
+    /// interrupted creation leaves, is kept with the suffix `.old`.
+    pub(crate) fn load_or_create(dir: &Path, cluster_name: &str) -> Result<Authority, Error> {
+        if dir.join("ca.crt").exists() {
+            return Authority::load_root(dir);
+        }
+        let key = dir.join("ca.key");
+        if key.exists() {
+            fs::rename(&key, key.with_extension("key.old")).map_err(Error::io("rename", &key))?;
+        }
+        Authority::create(dir, cluster_name)
+    }
+
     /// Loads the root CA from `dir`: `ca.key`, and the certificate in `ca.crt` that matches it.
     ///
     /// # Errors

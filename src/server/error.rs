@@ -2,10 +2,9 @@
 
 use std::path::PathBuf;
 
-use super::joined;
 use crate::proto::command::Level;
 use crate::raft::Index;
-use crate::{node, pki, quic, wal};
+use crate::{datadir, node, pki, quic, wal};
 
 /// An error that prevents a node from starting, or that stops it.
 #[derive(Debug, thiserror::Error)]
@@ -31,15 +30,9 @@ pub enum Error {
     /// The configured member list does not include this node.
     #[error("{0} is not in the member list")]
     NotAMember(String),
-    /// The `joined.toml` file is unusable.
+    /// A marker file in the data directory is unusable.
     #[error(transparent)]
-    Joined(#[from] joined::Error),
-    /// Tried to bootstrap a cluster in the data directory of a node that has requested to join one.
-    #[error(
-        "{} belongs to a node that has started to join a cluster: resume with `quicraft node \
-         --join HOST:PORT`, or use an empty directory for the new cluster", .0.display()
-    )]
-    Joining(PathBuf),
+    DataDir(#[from] datadir::Error),
     /// The node requested to join but never received its member ID.
     #[error(
         "{0} is not a member yet: start it with --join HOST:PORT, using any cluster node's address"
@@ -128,15 +121,6 @@ pub enum Error {
     /// The peer certificate files of `quicraft etcd` are unusable.
     #[error("cannot load the peer certificates: {0}")]
     PeerFiles(String),
-    /// A node of `quicraft etcd` could not join its cluster.
-    #[error("cannot join the cluster: {0}")]
-    JoinFailed(String),
-    /// Another process responds as this member.
-    #[error(
-        "{name} is already running at {at}, and a member must run only once: stop the other \
-         process first. A copy of a data directory is not a new member"
-    )]
-    AlreadyRunning { name: String, at: String },
     /// A thread could not be spawned.
     #[error("cannot start a thread: {0}")]
     Threads(std::io::Error),

@@ -29,11 +29,8 @@ mod backups;
 mod credentials;
 mod error;
 mod health;
-mod joined;
 mod lifecycle;
 mod limits;
-mod member_file;
-mod members;
 mod monitoring;
 mod peers;
 mod service;
@@ -54,28 +51,18 @@ pub use audit::format::{describe_range, record_json};
 pub use backups::chunk_reader::ChunkReader;
 pub use error::Error;
 pub use health::overview::Overview;
-pub use joined::KnownMember;
 pub use lifecycle::RunOutcome;
 pub use lifecycle::check::check;
+pub use lifecycle::replacement::{JoinFn, JoinFuture, JoinResponse};
 pub use lifecycle::run::run;
 pub use limits::budget::{Account, ConnectionGuard, WindowReservation};
 pub use limits::handshakes::Handshakes;
 pub use limits::tcp::{RequestGuard, TcpLimiter, TcpPermit};
 pub use limits::working::{ExceedsPool, Reservation};
-pub use member_file::MemberFile;
-pub use members::forced::{Forced, allow_forcing, force_new_cluster, is_forced, reachable_member};
-pub use members::joining::{
-    JoinFn, JoinFuture, JoinResponse, Joiner, init, init_joined, is_foreign, local_member,
-    other_endpoints, prepare_join, restore, restore_state,
-};
-pub use members::successor::{OldNodes, plan_successor};
 pub use monitoring::checks::{Alarms, Check, CheckInputs, NodeCondition};
 pub use monitoring::findings::Findings;
 pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
-pub use peers::start::{
-    check_etcd_member_stopped, join_etcd_cluster, keep_peer_urls, rejoin_etcd_cluster,
-};
 pub use service::caller::{Caller, Encoder, RequestBatch};
 pub use service::retry::retry_until;
 pub use service::seen::{CertificateUse, SeenCertificates};
@@ -92,8 +79,9 @@ pub use usage::clients::{ClientLoad, ClientLoads};
 pub use usage::prefixes::PrefixSampler;
 
 pub(crate) use self::{
-    admission::Membership,
+    admission::{Membership, binding, fingerprint_of},
     credentials::ui_tokens::Tokens,
+    lifecycle::replacement::{finish_replacing, join_request, known_endpoints},
     limits::{budget::Accounts, gate::Gate, ports::Gates},
     monitoring::{
         checks::ProbeCache,
@@ -103,9 +91,13 @@ pub(crate) use self::{
         trends::Trends,
         undelivered::{Direction, TransferFailures},
     },
+    peers::start::StartClient,
     service::{
         Published, inbox::Inbox, session_pool::SessionPool, snapshot_source::SnapshotSource,
         watches::Watches,
+    },
+    settings::setup::{
+        check_writable, generate_data_id, load_credentials, load_options, own_member,
     },
 };
 

@@ -73,9 +73,9 @@ impl Member {
         assert!(response.contains(part), "{method} {request}: {response}");
     }
 
-    fn etcd_files(&self) -> [Vec<u8>; 2] {
-        let files = ["member/snap/db", "member/wal/0000000000000000-0000000000000000.wal"];
-        files.map(|file| fs::read(self.path(file)).unwrap())
+    fn etcd_files(&self, dir: &str) -> [Vec<u8>; 2] {
+        let files = ["snap/db", "wal/0000000000000000-0000000000000000.wal"];
+        files.map(|file| fs::read(self.path(dir).join(file)).unwrap())
     }
 }
 
@@ -88,7 +88,7 @@ async fn a_stopped_etcd_is_taken_over_with_its_history_leases_and_users() {
     // etcd 3.4 does not count these entries as applied.
     data.requests.extend([Vec::new(), publish_request()]);
     let member = Member::with(&data);
-    let files = member.etcd_files();
+    let files = member.etcd_files("member");
     let process = member.start();
     member.expect("KV/Range", r#"key: "a""#, "header{revision:5}").await;
     member.expect("KV/Range", r#"key: "a" revision: 3"#, r#"value:"old""#).await;
@@ -100,14 +100,17 @@ async fn a_stopped_etcd_is_taken_over_with_its_history_leases_and_users() {
     let process = member.start();
     member.expect("KV/Range", r#"key: "d""#, "mod_revision:6").await;
     drop(process);
-    assert!(member.etcd_files() == files && member.path("member-is-old.txt").exists());
+    assert!(member.etcd_files("member/etcd.outdated") == files);
+    assert!(
+        member.etcd_files("member").iter().all(|it| it.starts_with(b"# This is not etcd data"))
+    );
 
     // The node's own data is lost, so etcd's would bring back an old state.
-    fs::rename(member.path("wal"), member.path("lost")).unwrap();
-    assert!(member.refusal().contains("it was taken over before"));
-    fs::rename(member.path("lost"), member.path("wal")).unwrap();
+    fs::rename(member.path("member/quicraft"), member.path("lost")).unwrap();
+    assert!(member.refusal().contains("has lost its WAL"));
+    fs::rename(member.path("lost"), member.path("member/quicraft")).unwrap();
 
-    // etcd runs again on its old files.
+    // etcd's files are copied over the placeholders.
     EtcdDir { applied: 5, ..data }.write(&member.path(""));
     let error = member.refusal();
     let command = error.split('`').find(|part| part.starts_with("mv ")).expect(&error);
@@ -143,7 +146,7 @@ async fn the_last_survivor_of_a_cluster_is_taken_over_by_force() {
     assert!(error.contains(" --force-new-cluster`"), "{error}");
 
     let mut member = Member { is_forced: true, ..Member::with(&data) };
-    let files = member.etcd_files();
+    let files = member.etcd_files("member");
     let other = TcpListener::bind(address).unwrap();
     assert!(member.refusal().contains("another member is reachable"));
     drop(other);
@@ -159,7 +162,7 @@ async fn the_last_survivor_of_a_cluster_is_taken_over_by_force() {
         let _process = member.start();
         member.expect("KV/Range", r#"key: "a" range_end: "z""#, "count:3").await;
     }
-    assert!(member.etcd_files() == files);
+    assert!(member.etcd_files("member/etcd.outdated") == files);
 }
 
 #[test]
@@ -185,7 +188,7 @@ fn a_directory_that_may_lack_acknowledged_writes_is_refused() {
     database.unlock().unwrap();
 
     let wal = member.path("member/wal/0000000000000000-0000000000000000.wal");
-    let [_, bytes] = member.etcd_files();
+    let [_, bytes] = member.etcd_files("member");
     fs::write(&wal, &bytes[..bytes.len() - 4096 - 9]).unwrap();
     assert!(member.refusal().contains("a record is incomplete or corrupt"));
     fs::remove_file(&wal).unwrap();

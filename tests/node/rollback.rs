@@ -70,7 +70,7 @@ fn a_marked_directory_does_not_open_under_any_leader() {
     cluster.crash(2);
     let options = cluster.options(2);
     let data = node::data_id(&options).unwrap();
-    node::mark_outdated(&*options.disk, &options.dir, data, "").unwrap();
+    quicraft::datadir::mark_outdated(&*options.disk, &options.dir, data, "").unwrap();
     cluster.cells[2].disk.crash();
     let error = node::open(cluster.options(2)).err().unwrap().to_string();
     assert!(error.contains("quicraft node --rejoin"), "{error}");

@@ -529,7 +529,7 @@ async fn a_member_with_corrupt_data_replaces_itself() {
     members[2].put("key1").await;
     let before = members[0].entry(&members[2]).await.unwrap()["ID"].clone();
     members[2].child = None;
-    for file in fs::read_dir(members[2].path("data/wal")).unwrap() {
+    for file in fs::read_dir(members[2].path("data/member/quicraft/wal")).unwrap() {
         let path = file.unwrap().path();
         if path.extension().is_some_and(|it| it == "wal") {
             fs::write(path, [0xa5; 8192]).unwrap();

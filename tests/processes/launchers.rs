@@ -14,8 +14,6 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use quicraft::disk::OsDisk;
-use quicraft::wal::{self, LogIo};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose,
@@ -328,27 +326,6 @@ async fn the_compose_file_of_milvus_starts_it() {
         machine.until_only_ports(2).await;
         machine.stop(signal).await;
     }
-}
-
-#[tokio::test]
-async fn a_bootstrap_that_was_interrupted_before_its_first_entry_is_repeated() {
-    let line = "etcd --listen-peer-urls http://localhost:{2380} --data-dir ROOT/data
-        --listen-client-urls http://127.0.0.1:{2379}
-        --advertise-client-urls http://127.0.0.1:{2379}";
-    let mut machine = Machine::new();
-    machine.start(line);
-    machine.until_ready().await;
-    machine.stop(Signal::KILL).await;
-    // Leave a blank WAL, as a crash right after its creation does.
-    let dir = machine.path("data/wal");
-    let _ = fs::remove_file(wal::membership_path(&dir));
-    let identity = wal::identity(&OsDisk, &dir).unwrap();
-    fs::remove_dir_all(&dir).unwrap();
-    drop(wal::open(Arc::new(OsDisk), &dir, identity, wal::Options::new(LogIo::Write)).unwrap());
-
-    machine.start(line);
-    machine.until_ready().await;
-    machine.count_start(None, 0).await;
 }
 
 #[tokio::test]

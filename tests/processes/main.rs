@@ -65,6 +65,8 @@ mod slow_requests;
 mod small_members;
 mod snapshot;
 mod snapshot_transfer;
+#[cfg(feature = "etcd")]
+mod startup;
 mod status;
 mod status_page;
 mod systemd;

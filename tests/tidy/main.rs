@@ -17,7 +17,7 @@ use std::path::Path;
 
 use files::files;
 use imports::{Imports, cycles};
-use rules::{COLUMNS_MAX, MODULES, RESTRICTIONS, SHARED, SUBMODULES, UNSAFE};
+use rules::{COLUMNS_MAX, DATA_FILES, MODULES, RESTRICTIONS, SHARED, SUBMODULES, UNSAFE};
 use source::source_tree;
 
 /// Fails if there are any violations of `rule`, and lists them one per line.
@@ -179,6 +179,32 @@ fn restricted_apis_are_used_only_where_allowed() {
         violations,
     );
 }
+
+#[test]
+fn only_datadir_names_the_files_of_a_data_directory() {
+    let is_data_file = |path: &&str| {
+        let first = path.split('/').next().unwrap_or_default();
+        let matches = |name: &&str| name.strip_suffix('*').is_some_and(|it| first.starts_with(it));
+        DATA_FILES.contains(&first) || DATA_FILES.iter().any(matches)
+    };
+    let mut found = BTreeSet::new();
+    for source in source_tree() {
+        let code = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for start in PATH_LITERALS {
+            let paths = code.split(start).skip(1).filter_map(|rest| rest.split('"').next());
+            found.extend(paths.filter(is_data_file).map(|path| format!("{}: {path}", source.name)));
+        }
+    }
+    assert!(found.contains("datadir/mod.rs: wal"), "the search does not find the definitions");
+    // The WAL writer, which is below `datadir`, replaces this file before it syncs a membership.
+    found.remove("wal/membership.rs: membership");
+    found.retain(|name| !name.starts_with("datadir/"));
+    assert_no_violations("only datadir names these files", found.into_iter().collect());
+}
+
+/// The code that precedes a string literal which may be a path.
+const PATH_LITERALS: [&str; 6] =
+    ["join(\"", "join(format!(\"", "file_name(\"", "Path::new(\"", "PathBuf::from(\"", "&str = \""];
 
 #[test]
 fn referenced_files_exist() {

@@ -17,8 +17,8 @@ use clap::{Arg, Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde_json::json;
 
+pub(crate) use self::sources::PointFlags;
 use self::sources::dir_of;
-pub(crate) use self::sources::{Backup, PointFlags};
 use super::health;
 use crate::backup::Location;
 use crate::cli::console::{
@@ -32,6 +32,7 @@ use crate::node;
 use crate::pki::{self, Credentials};
 use crate::proto::level;
 use crate::server::{self, Settings};
+use crate::startup::{self, Backup};
 use crate::store::snapshot::{Description, Dir, Label, Preview};
 
 /// Subcommands of `quicraft snapshot`.
@@ -220,14 +221,14 @@ async fn download_once(client: &Client, staged: &File, bar: &ProgressBar) -> Res
 
 fn restore(args: RestoreArgs) -> Result {
     let RestoreArgs { file, skip_revisions, point, node } = args;
-    let settings = node.load()?.settings;
+    let settings = node.config_args().load()?.settings;
     let backup = open(&file, &point, &settings)?;
     let note = suspension_note(&backup.about);
     let dir = backup.into_file(&file)?;
     let status = || format!("restoring {}", settings.data.display());
-    let restore = || server::restore(&settings, &dir, &file, skip_revisions);
-    let revision = with_progress(status, restore)
-        .map_err(|error| restore_failure(&error, &file, &settings))?;
+    let restore = || startup::init_from_backup(&settings, &dir, &file, skip_revisions);
+    let revision =
+        with_progress(status, restore).map_err(|error| restore_failure(error, &file, &settings))?;
     let text = format!(
         "initialized {} from {} at revision {revision}; start the node with `quicraft node`",
         settings.data.display(),
@@ -247,7 +248,8 @@ pub(crate) fn suspension_note(about: &Preview) -> Option<String> {
 }
 
 /// Points to the one-step restore if the node has no CA, or has the old cluster's.
-fn restore_failure(error: &server::Error, file: &Path, settings: &Settings) -> Failure {
+fn restore_failure(error: startup::Error, file: &Path, settings: &Settings) -> Failure {
+    let startup::Error::Server(error) = &error else { return error.into() };
     let command = format!("quicraft node --new --host HOST --restore {}", file.display());
     let certs = settings.certs.display();
     match error {

@@ -234,6 +234,12 @@ impl From<config::Error> for Failure {
     }
 }
 
+impl From<config::client_file::Error> for Failure {
+    fn from(error: config::client_file::Error) -> Failure {
+        Failure::usage(error)
+    }
+}
+
 impl From<pki::Error> for Failure {
     fn from(error: pki::Error) -> Failure {
         Failure::usage(error)
@@ -275,11 +281,7 @@ fn server_code(error: &server::Error) -> u8 {
             | Data::TooManySkipped { .. }
             | Data::Log(wal::Error::Foreign { .. } | wal::Error::Version { .. }),
         ) => 2,
-        Server::Joining(_)
-        | Server::AlreadyRunning { .. }
-        | Server::Data(
-            Data::NotEmpty(_) | Data::WasMember { .. } | Data::Log(wal::Error::Locked { .. }),
-        ) => 4,
+        Server::Data(Data::NotEmpty(_) | Data::Log(wal::Error::Locked { .. })) => 4,
         Server::Log(wal::Error::Disk(_)) | Server::Data(Data::Log(wal::Error::Disk(_))) => {
             EXIT_DISK
         }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use clap::{Arg, Args, Command};
 
-use super::client_file;
 use super::client_name::{self, ClientName};
 use super::failure::{Failure, Result};
 use super::output::{Format, Output};
@@ -16,6 +15,7 @@ use super::stderr;
 use super::tasks::runtime;
 use crate::client::{Builder, Client, Credentials, Options};
 use crate::config::TIMEOUT;
+use crate::config::client_file;
 use crate::task::LocalBoxed;
 
 /// Connection and output flags.
@@ -139,7 +139,7 @@ impl ClientFlags {
 
     fn endpoints(&self) -> Result<Vec<String>> {
         let given: Vec<String> = self.explicit_endpoints().map(str::to_owned).collect();
-        if given.is_empty() { client_file::read(&self.certs) } else { Ok(given) }
+        if given.is_empty() { Ok(client_file::read(&self.certs)?) } else { Ok(given) }
     }
 }
 

@@ -1,6 +1,5 @@
 //! Input and output shared by all commands: flags, files, formatting, signals and child processes.
 
-pub(super) mod client_file;
 pub(super) mod client_name;
 pub(super) mod command;
 pub(super) mod confirm;
@@ -18,6 +17,7 @@ mod progress;
 pub(super) mod shell_words;
 mod signals;
 pub(super) mod source;
+pub(super) mod start_errors;
 pub(super) mod stderr;
 mod table;
 mod target;
@@ -28,7 +28,7 @@ mod value;
 mod writer;
 
 pub(super) use self::command::ChildCommand;
-pub(super) use self::failure::{EXIT_DATA_REJECTED, Failure, Result, one_line};
+pub(super) use self::failure::{Failure, Result, one_line};
 pub(super) use self::flags::ClientFlags;
 pub(super) use self::leased::Leased;
 pub(super) use self::node_flags::NodeFlags;

@@ -1,12 +1,11 @@
 //! Node flags: one flag per configuration setting, generated from [`KEYS`].
 
-use std::io;
 use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
-use crate::config::{Config, Error, KEYS};
+use crate::config::{ConfigArgs, KEYS};
 
 /// The flags that select and override a node's configuration.
 #[derive(Args, Clone, Debug)]
@@ -22,34 +21,9 @@ pub(crate) struct NodeFlags {
 }
 
 impl NodeFlags {
-    /// Returns the path of the configuration file and whether it exists.
-    pub(crate) fn file(&self) -> (PathBuf, bool) {
-        let file = self.config.clone().unwrap_or_else(|| CONFIG_FILE.into());
-        // Errors other than "not found" are reported when the file is read.
-        let is_missing = |error: io::Error| error.kind() == io::ErrorKind::NotFound;
-        let exists = !file.symlink_metadata().is_err_and(is_missing);
-        (file, exists)
-    }
-
-    /// Builds the configuration from flags and environment variables only, for a first start that
-    /// has yet to write the configuration file.
-    pub(crate) fn load_without_file(&self) -> Result<Config, Error> {
-        Config::load(None, |name| std::env::var_os(name), &self.keys.0, None)
-    }
-
-    /// Loads the configuration from the file, environment variables and flags.
-    pub(crate) fn load(self) -> Result<Config, Error> {
-        let (file, exists) = self.file();
-        let file = Some(&*file).filter(|_| exists || self.config.is_some());
-        let variable = |name: &str| std::env::var_os(name);
-        let mut config = Config::load(file, variable, &self.keys.0, self.members_from.as_deref())?;
-        if file.is_none() {
-            config.notes.push(format!(
-                "no {CONFIG_FILE} in the current directory: using flags, environment variables \
-                 and defaults"
-            ));
-        }
-        Ok(config)
+    pub(crate) fn config_args(&self) -> ConfigArgs {
+        let NodeFlags { config, members_from, keys } = self.clone();
+        ConfigArgs { config, members_from, flags: keys.0 }
     }
 }
 
@@ -91,5 +65,3 @@ impl FromArgMatches for Keys {
         Ok(())
     }
 }
-
-const CONFIG_FILE: &str = "node.toml";

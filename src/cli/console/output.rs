@@ -18,6 +18,7 @@ use serde_json::{Value as Json, json};
 use super::failure::Result;
 use crate::client::Value;
 use crate::text::is_plain;
+pub(crate) use crate::text::{counted, human_bytes};
 
 /// The output format selected by `-o`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -193,29 +194,9 @@ fn short_escape(byte: u8) -> Option<u8> {
     })
 }
 
-/// Formats a size for humans: `17 B`, `4.2 MiB`.
-pub(crate) fn human_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    if bytes < 1024 {
-        return format!("{bytes} B");
-    }
-    let mut amount = bytes as f64 / 1024.0;
-    let mut unit = 0;
-    while amount >= 1024.0 && unit + 1 < UNITS.len() {
-        amount /= 1024.0;
-        unit += 1;
-    }
-    format!("{amount:.1} {}", UNITS[unit])
-}
-
 /// Formats a key count: "1 key", "2 keys".
 pub(crate) fn keys(count: u64) -> String {
     counted(count, "key")
-}
-
-/// Formats a count with a singular or plural noun: "1 lease", "2 leases".
-pub(crate) fn counted(count: u64, name: &str) -> String {
-    format!("{count} {name}{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

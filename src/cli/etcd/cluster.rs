@@ -1,30 +1,31 @@
-//! Translates etcd's cluster flags into the node's settings and its first start.
+//! Translates etcd's cluster flags into the node's settings.
 //!
 //! The `--initial-*` flags apply only to a data directory without a member. They are then saved in
 //! the [`MemberFile`], so that the same command line restarts the node.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
-use std::path::Path;
-use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA256, digest};
 
 use super::options::{InitialMember, Options, TlsOptions};
 use super::url::Url;
 use crate::cli::console::{Failure, Result};
-use crate::cli::host::etcd_member::explain;
-use crate::cli::host::forced::force_new_cluster;
 use crate::config::Config;
+use crate::datadir::MemberFile;
+use crate::migration::{self, MemberState};
 use crate::proto::address::check_address;
 use crate::proto::limits::MEMBERS_MAX;
-use crate::server::{
-    self, EtcdMember, ExternalFiles, KnownMember, Member, MemberFile, OldNodes, Overview,
-    PeerFiles, Phase, Settings,
-};
+use crate::raft::Contact;
+use crate::server::{self, EtcdMember, ExternalFiles, Member, PeerFiles, Settings};
+use crate::startup::EtcdStart;
 
 /// Builds the node's configuration from the other settings in `keys` and from the cluster flags.
-pub(super) fn config(options: &Options, keys: Vec<(&'static str, String)>) -> Result<Config> {
+pub(super) fn config(
+    options: &Options,
+    start: &mut EtcdStart,
+    keys: Vec<(&'static str, String)>,
+) -> Result<Config> {
     let mut config = Config::load(None, |_| None, &keys, None)?;
     let peer_files = peer_files(options)?;
     if peer_files.is_none() {
@@ -35,12 +36,12 @@ pub(super) fn config(options: &Options, keys: Vec<(&'static str, String)>) -> Re
                 .to_owned(),
         );
     }
-    let MemberFile { name, members, .. } = member_file(options, &mut config.warnings)?;
-    let member = |(id, KnownMember { name, peer, client })| Member {
+    let MemberFile { name, members, .. } = member_file(options, start, &mut config.warnings)?;
+    let member = |(id, Contact { name, peer_address, client_address })| Member {
         id,
         name,
-        peer_address: peer,
-        client_address: client,
+        peer_address,
+        client_address,
     };
     let hosts = options
         .advertise_client_urls
@@ -54,69 +55,48 @@ pub(super) fn config(options: &Options, keys: Vec<(&'static str, String)>) -> Re
         members: (1..).zip(members).map(member).collect(),
         peer_listen: peer_listen(options, &mut config.warnings)?,
         client_listen: None,
-        etcd_member: Some(EtcdMember { dir: options.data_dir.clone(), peer_files, hosts }),
+        etcd_member: Some(EtcdMember { dir: config.settings.data.clone(), peer_files, hosts }),
         ..config.settings
     };
-    if options.force_new_cluster {
-        server::keep_peer_urls(&mut config.settings)?;
-    }
+    start.keep_peer_urls(&mut config.settings)?;
     Ok(config)
 }
 
-/// Bootstraps or joins if the data directory holds no member. Otherwise forces a new cluster on
-/// request, and checks that the member is not already running.
-pub(super) async fn prepare_data(
-    options: &Options,
-    settings: &Settings,
-    overview: &Arc<Overview>,
-) -> Result {
-    if MemberFile::is_established(&settings.data)? {
-        server::check_etcd_member_stopped(settings).await?;
-        if options.force_new_cluster {
-            return force_new_cluster(settings, OldNodes::KeepCertificates).await.map(drop);
-        }
-        server::allow_forcing(settings);
-        if !options.is_existing && MemberFile::has_never_run(&settings.data) {
-            // A crash during the bootstrap can leave a blank WAL, which `init` reuses. It leaves
-            // any other WAL unchanged, and opening the node reports what is wrong with that one.
-            let _ = server::init(settings);
-        }
+/// Makes `options` bootstrap the cluster that etcd's data describes. A single member keeps the name
+/// and the URLs of its flags, because `etcdutl snapshot restore` is often run without them.
+pub(super) fn adopt_members(options: &mut Options, state: &MemberState) -> Result<(), String> {
+    options.is_existing = false;
+    if state.has_run || state.members.len() == 1 {
+        let (name, peer_urls) = (options.name.clone(), options.advertise_peer_urls.clone());
+        options.initial_cluster = vec![InitialMember { name, peer_urls }];
         return Ok(());
     }
-    if !options.is_existing {
-        check_never_started(&settings.data)?;
-        return server::init(settings).map_err(explain);
-    }
-    overview.activity().enter(Phase::Joining);
+    let member = |migration::EtcdMember { name, peer_urls, .. }: &_| {
+        let peer_urls = peer_urls.iter().map(|url| url.parse()).collect::<Result<_, String>>()?;
+        Ok(InitialMember { name: name.clone(), peer_urls })
+    };
+    let own = state.members.iter().find(|member| member.id == state.member_id);
+    let own = member(own.ok_or("its WAL belongs to none of its members")?)?;
+    (options.name, options.advertise_peer_urls) = (own.name, own.peer_urls);
+    options.initial_cluster = state.members.iter().map(member).collect::<Result<_, String>>()?;
+    options.initial_cluster.sort_by(|a, b| a.name.cmp(&b.name));
+    options.cluster_token = format!("{:x}", state.cluster_id);
+    Ok(())
+}
+
+/// The peer URLs of each other member in `--initial-cluster`.
+pub(super) fn other_members(options: &Options) -> Vec<String> {
     let others = options.initial_cluster.iter().filter(|member| member.name != options.name);
-    let others: Vec<String> = others.map(|member| joined(&member.peer_urls)).collect();
-    server::join_etcd_cluster(settings, &others).await.map_err(explain)
+    others.map(|member| joined(&member.peer_urls)).collect()
 }
 
-/// Fails if a directory without a WAL has held one: `snapshots` is created after the WAL. The
-/// command line that restarts a member would otherwise bootstrap it again, without its writes.
-fn check_never_started(data: &Path) -> Result {
-    if !data.join("snapshots").is_dir() {
-        return Ok(());
-    }
-    Err(Failure::refused(format!(
-        "the member in {} has lost its WAL. Restore a backup into an empty --data-dir, or remove \
-         the member from its cluster and add it again. To start empty, use an empty --data-dir",
-        data.display()
-    )))
-}
-
-/// Reads the member file, or writes it from the flags if the directory holds no member yet.
-fn member_file(options: &Options, warnings: &mut Vec<String>) -> Result<MemberFile> {
-    let data = &options.data_dir;
-    if MemberFile::is_established(data)? {
-        let file = MemberFile::read(data).map_err(server::Error::from)?.ok_or_else(|| {
-            Failure::usage(format!(
-                "{} belongs to a node that was not created with etcd's flags: start it with \
-                 `quicraft node`, or choose another --data-dir",
-                data.display()
-            ))
-        })?;
+/// The member in the data directory, or else the member that the flags define.
+fn member_file(
+    options: &Options,
+    start: &mut EtcdStart,
+    warnings: &mut Vec<String>,
+) -> Result<MemberFile> {
+    if let Some(file) = start.existing_member()? {
         if file.name != options.name {
             warnings.push(format!("ignoring --name: this member was created as {}", file.name));
         }
@@ -124,16 +104,11 @@ fn member_file(options: &Options, warnings: &mut Vec<String>) -> Result<MemberFi
     }
     let members = initial_members(options, warnings)
         .map_err(|why| Failure::usage(format!("invalid --initial-cluster: {why}")))?;
-    let file = MemberFile::new(cluster_name(options), options.name.clone(), members)?;
-    file.write(data).map_err(server::Error::from)?;
-    Ok(file)
+    Ok(start.define_member(cluster_name(options), options.name.clone(), members)?)
 }
 
 /// The members that bootstrap the cluster, or only this member if it joins.
-fn initial_members(
-    options: &Options,
-    warnings: &mut Vec<String>,
-) -> Result<Vec<KnownMember>, String> {
+fn initial_members(options: &Options, warnings: &mut Vec<String>) -> Result<Vec<Contact>, String> {
     let Options { name, initial_cluster: all, advertise_peer_urls, .. } = options;
     let own = all.iter().find(|member| member.name == *name);
     let own = own.ok_or_else(|| format!("it does not contain this member's --name, {name}"))?;
@@ -158,7 +133,11 @@ fn initial_members(
     }
     let known = |InitialMember { name, peer_urls }: &InitialMember| {
         server::check_member_name(name)?;
-        Ok(KnownMember { name: name.clone(), peer: joined(peer_urls), client: String::new() })
+        Ok(Contact {
+            name: name.clone(),
+            peer_address: joined(peer_urls),
+            client_address: String::new(),
+        })
     };
     all.iter().filter(|member| !options.is_existing || member.name == *name).map(known).collect()
 }
@@ -265,15 +244,6 @@ mod tests {
         assert_eq!(usual, name("b=http://b:1,a=http://a:2,a=http://a:1,"));
         assert_ne!(usual, name("a=http://a:1,b=http://b:1"));
         assert_ne!(usual, name("a=http://a:1,a=http://a:2,b=http://b:1 --initial-cluster-token t"));
-    }
-
-    #[test]
-    fn a_member_that_has_lost_its_wal_is_not_bootstrapped_again() {
-        let dir = tempfile::tempdir().unwrap();
-        check_never_started(dir.path()).unwrap();
-        std::fs::create_dir(dir.path().join("snapshots")).unwrap();
-        let error = check_never_started(dir.path()).unwrap_err().to_string();
-        assert!(error.contains("has lost its WAL"), "{error}");
     }
 
     #[test]

@@ -1,9 +1,8 @@
 //! `quicraft etcd`, which the binary also runs when it is invoked as `etcd`: starts a node from
 //! etcd's flags, `ETCD_*` variables or configuration file.
 //!
-//! `sources` and `config_file` read the `values` of the `flags`, and `options` and `settings`
-//! translate them. `takeover` imports a data directory of etcd, and `cluster` bootstraps or joins.
-//! The node then runs as under `quicraft node`.
+//! `sources` and `config_file` read the `values` of the `flags`, and `options`, `settings` and
+//! `cluster` translate them. The node then runs as under `quicraft node`.
 //!
 //! # Invariants
 //!
@@ -14,11 +13,11 @@
 
 mod cluster;
 mod config_file;
+mod exit;
 mod flags;
 mod options;
 mod settings;
 mod sources;
-mod takeover;
 mod url;
 mod values;
 
@@ -29,18 +28,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use tracing::info;
+use tracing::{info, warn};
 
 use self::options::Options;
 use self::sources::CommandLine;
 use self::values::Values;
 use super::console::{Failure, Result, print_bytes, terminate_by};
-use super::host::node::{self, Launch};
-use super::host::stop;
+use super::host::{forced, node, stop};
 use crate::api::ETCD_VERSION;
 use crate::disk::install_sigxfsz_handler;
 use crate::proto::report::Start;
 use crate::server::{Overview, Phase};
+use crate::startup::{self, EtcdStart, Launch};
 use crate::task;
 
 /// Run a node with etcd's flags, as a drop-in replacement
@@ -96,19 +95,24 @@ fn serve(flags: Values) -> Result {
     let notes = values.check_treatments()?;
     let mut options = Options::new(&values)?;
     let translation = settings::translate(&values, &options, &environment)?;
-    let takeover = takeover::inspect(&mut options)?;
-    let mut config = cluster::config(&options, translation.keys)?;
+    let Options { data_dir, is_existing, force_new_cluster, .. } = &options;
+    let mut planned = EtcdStart::plan(data_dir, *is_existing, *force_new_cluster)?;
+    if let Some(state) = planned.etcd_state() {
+        cluster::adopt_members(&mut options, state).map_err(|why| {
+            let dir = options.data_dir.display();
+            Failure::refused(format!("cannot take over etcd's data in {dir}: {why}"))
+        })?;
+    }
+    let mut config = cluster::config(&options, &mut planned, translation.keys)?;
+    config.warnings.extend(planned.is_already_forced().then(|| forced::ALREADY_FORCED.to_owned()));
     config.notes.extend(notes);
     config.warnings.extend(values.warnings.into_iter().chain(translation.warnings));
-    let (options, settings) = (&options, &config.settings);
-    let prepare = move |overview: Arc<Overview>| -> task::LocalBoxed<'_, Result> {
+    let (others, settings) = (cluster::other_members(&options), &config.settings);
+    let prepare = move |overview: Arc<Overview>| -> task::LocalBoxed<'_, startup::Result> {
         Box::pin(async move {
-            if let Some(takeover) = takeover {
-                let settings = settings.clone();
-                let imported = task::spawn_blocking(move || takeover.run(&settings)).await;
-                imported.map_err(|error| Failure::new(1, error))??;
+            if let Some(forced) = planned.prepare(settings, &others, &overview).await? {
+                forced::report(settings, &forced).iter().for_each(|line| warn!("{line}"));
             }
-            cluster::prepare_data(options, settings, &overview).await?;
             task::spawn(log_when_ready(overview));
             Ok(())
         })
@@ -116,7 +120,10 @@ fn serve(flags: Values) -> Result {
     let start =
         node::systemd_start().unwrap_or_else(|| Start { by: "etcd".into(), ..Start::default() });
     let launch = Launch { start, is_supervised: false, joins_late: false };
-    node::launch(runtime, &config, launch, Box::new(prepare))
+    match node::launch(runtime, &config, launch, Box::new(prepare)) {
+        Err(startup::Error::Server(error)) => exit::on_stopped(error),
+        ended => Ok(ended?),
+    }
 }
 
 /// Logs the line that launchers wait for, once the node has a leader and can serve reads.

@@ -10,6 +10,7 @@ use super::url::Url;
 use super::values::{self, Values};
 use crate::cli::console::Result;
 use crate::config::{Config, KEYS, show_size};
+use crate::datadir::EtcdDir;
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
 
 /// Node settings in the form that [`Config::load`] takes.
@@ -30,7 +31,7 @@ pub(super) fn translate(
         translation.set_some(key.name, variable.map(|(_, value)| value.to_string_lossy()));
     }
     translation.store_quota(values)?;
-    translation.set("data", options.data_dir.display());
+    translation.set("data", EtcdDir::new(&options.data_dir).node_dir().display());
     translation.set("certs", options.data_dir.join("certs").display());
     translation.listeners(options);
     translation.client_tls(values, options)?;

@@ -1,53 +1,33 @@
 //! `quicraft node --force-new-cluster`: recovers from a permanent loss of quorum on a survivor.
 
+use tokio::runtime::Runtime;
+
 use crate::cli::admin::snapshot::{suspension_note, time_text};
-use crate::cli::console::{Failure, Result, eprint_line, keys, with_progress};
-use crate::node;
+use crate::cli::console::{Result, eprint_line, keys, with_progress};
 use crate::pki::has_signer;
-use crate::server::{self, Forced, OldNodes, Settings};
+use crate::server::Settings;
+use crate::startup::{self, Forced};
+
+pub(crate) const ALREADY_FORCED: &str = "ignoring --force-new-cluster, which has already taken \
+    effect: remove it from the command line. To force another new cluster, first start the node \
+    once without it";
 
 /// Makes this node the only member of a new cluster and returns `true`, or returns `false` if the
 /// flag has already taken effect.
-pub(crate) async fn force_new_cluster(settings: &Settings, old_nodes: OldNodes) -> Result<bool> {
-    if server::is_forced(settings) {
-        eprint_line(
-            "warning: ignoring --force-new-cluster, which has already taken effect: remove it from \
-             the command line. To force another new cluster, first start the node once without it",
-        );
+pub(super) fn force_new_cluster(runtime: &Runtime, settings: &Settings) -> Result<bool> {
+    let status = || format!("preparing a new cluster from {}", settings.data.display());
+    let force = || runtime.block_on(startup::force_new_cluster(settings));
+    let Some(forced) = with_progress(status, force)? else {
+        eprint_line(format_args!("warning: {ALREADY_FORCED}"));
         return Ok(false);
-    }
-    if let Some((name, address)) = server::reachable_member(settings).await? {
-        let restart =
-            if settings.etcd_member.is_some() { "start" } else { "run `quicraft node` on" };
-        return Err(Failure::refused(format!(
-            "refusing to force a new cluster, because {name} is reachable at {address}; nothing \
-             was changed. If a quorum of the nodes still has its data, {restart} \
-             each. Otherwise stop {name}, and force only the survivor with the latest data \
-             (see `quicraft manual recover.md#permanent-loss-of-quorum`)"
-        )));
-    }
-    let status = || format!("building a new cluster from {}", settings.data.display());
-    let forced = with_progress(status, || server::force_new_cluster(settings, old_nodes));
-    match forced.map_err(explain)? {
-        Some(forced) => report(settings, &forced).iter().for_each(eprint_line),
-        None => eprint_line("Completed the interrupted recovery."),
-    }
-    if old_nodes == OldNodes::Revoke {
-        eprint_line(how_to_add_nodes(settings));
-    }
+    };
+    report(settings, &forced).iter().for_each(eprint_line);
+    eprint_line(how_to_add_nodes(settings));
     Ok(true)
 }
 
-/// Converts an error, replacing the advice to join the cluster, which needs a quorum.
-fn explain(error: server::Error) -> Failure {
-    let server::Error::Data(node::Error::Empty(data)) = &error else { return error.into() };
-    let advice = "force a new cluster on another member, or restore a backup";
-    let text = format!("{} holds no data: {advice}", data.display());
-    Failure::new(Failure::from(error).code(), text)
-}
-
 /// Describes what the new cluster has, and what it may lack.
-fn report(settings: &Settings, forced: &Forced) -> Vec<String> {
+pub(crate) fn report(settings: &Settings, forced: &Forced) -> Vec<String> {
     let Forced { old, term, committed, corruption, others, revision } = forced;
     let mut lines = vec![format!(
         "Forced a new cluster with {} as its only member: {} at revision {} (entry {}, term \

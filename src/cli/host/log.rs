@@ -20,6 +20,7 @@ use crate::cli::console::{
 };
 use crate::cli::keys::scan::json_row;
 use crate::client::{LeaseId, Row};
+use crate::datadir;
 use crate::disk::{Disk, OsDisk, ReadDisk};
 use crate::node::{self, Salvaged};
 use crate::proto::command::{Command, Op, decode_entry};
@@ -82,17 +83,18 @@ pub(crate) fn run(command: &LogCommand) -> Result {
     | LogCommand::Verify(which)
     | LogCommand::Salvage { which, .. }) = command;
     let output = Output::stdout(which.output);
-    let log = which.dir.join("wal");
-    if !node::holds_data(&ReadDisk::default(), &which.dir).map_err(Failure::refused)? {
+    let dir = datadir::node_dir(&which.dir);
+    let log = datadir::wal_dir(&dir);
+    if !datadir::has_wal(&ReadDisk::default(), &dir).map_err(Failure::refused)? {
         return Err(Failure::usage(no_data(&which.dir)));
     }
     match command {
         LogCommand::Dump { bodies, .. } => dump(&log, *bodies, &output),
         LogCommand::Verify(_) => verify(&log, &output),
         LogCommand::Salvage { keys: Some(file), overwrite, .. } => {
-            export_keys(&which.dir, file, *overwrite, &output)
+            export_keys(&dir, file, *overwrite, &output)
         }
-        LogCommand::Salvage { yes, .. } => salvage(&which.dir, &log, *yes, &output),
+        LogCommand::Salvage { yes, .. } => salvage(&dir, &log, *yes, &output),
     }
 }
 
@@ -183,7 +185,7 @@ fn damage_json(damage: &wal::Corruption) -> Json {
 /// The error for a directory that is not a data directory. Lists any data directories inside it.
 fn no_data(dir: &Path) -> String {
     let below = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
-    let is_node = |path: &PathBuf| node::holds_data(&ReadDisk::default(), path).unwrap_or(false);
+    let is_node = |path: &PathBuf| datadir::has_wal(&ReadDisk::default(), path).unwrap_or(false);
     let mut nodes: Vec<_> = below.filter(is_node).map(|path| path.display().to_string()).collect();
     nodes.sort();
     match &nodes[..] {
@@ -198,7 +200,7 @@ fn no_data(dir: &Path) -> String {
 
 /// Returns the text that `quicraft log verify` prints for a data directory.
 pub(crate) fn verdict(data: &Path) -> String {
-    match wal::verify(&read_only_disk(), &data.join("wal")) {
+    match wal::verify(&read_only_disk(), &datadir::wal_dir(data)) {
         Ok(report) => report_text(&report),
         Err(error) => error.to_string(),
     }

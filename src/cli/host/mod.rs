@@ -2,13 +2,8 @@
 //! a stopped node.
 
 pub(super) mod cluster;
-mod enroll;
-pub(super) mod etcd_data;
-pub(super) mod etcd_member;
 mod first_start;
 pub(super) mod forced;
-mod join;
-mod listeners;
 pub(super) mod log;
 pub(super) mod node;
 mod plan;

@@ -1,50 +1,35 @@
 //! `quicraft node`: runs one node in the foreground.
 //!
-//! This module loads the configuration (`config`), performs any bootstrap or join, and runs the
-//! `server`, restarting it after each repair. Logs and the final error go to standard error.
+//! This module translates the flags for `startup`. Logs and the final error go to standard error.
 //!
 //! SIGTERM and SIGINT shut the node down gracefully, even while it is starting or joining; a second
 //! signal exits immediately (`stop`). SIGHUP reloads the certificates and never stops the node.
-
-mod notify;
 
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{info, warn};
 
-use self::notify::SystemdNotifier;
-use super::enroll::{TokenJoin, enroll};
-use super::restore::{self, NodeRestore, RestoreFlags};
-use super::{etcd_data, etcd_member, first_start, forced, join, log, stop};
+use super::restore::{self, RestoreFlags};
+use super::{first_start, forced, log, stop};
 use crate::cli::admin::debug::Archive;
 use crate::cli::console::{
-    Failure, Format, NodeFlags, Output, Result, client_file, environment, eprint_line, print_line,
-    stderr,
+    Failure, Format, NodeFlags, Output, Result, environment, eprint_line, print_line, stderr,
 };
 use crate::config::Config;
 use crate::disk::{BUS_ERROR, install_sigbus_handler};
-use crate::proto::address::check_address;
 use crate::proto::report::Start;
-use crate::server::{self, OldNodes, Overview, Phase, RunOutcome, Settings};
+use crate::server::{self, Overview, Settings};
+use crate::startup::{self, Intent, Launch, Prepare, SystemdNotifier, TokenJoin};
 use crate::task::{self, LocalBoxed};
-use crate::{api, diagnostics, pki};
+use crate::{diagnostics, pki};
 
-/// Maximum attempts to bind the ports after an in-process restart. The ports stay in use until all
-/// tasks of the previous run have exited, and one may still be installing a large snapshot.
-const PORT_TRIES: u32 = 1200;
-const PORT_PAUSE: Duration = Duration::from_millis(50);
-/// Maximum number of in-process restarts for repair. Beyond that, the disk is presumed faulty.
-const RESTARTS_MAX: usize = 10;
-/// How often `client.toml` is compared with the membership.
-const ENDPOINTS_POLL: Duration = Duration::from_millis(250);
 /// File descriptors that a node needs: for sockets, the runtime, WAL, snapshots and certificates.
 const FILES_MIN: usize = 32;
 
@@ -134,6 +119,21 @@ pub(crate) struct NodeArgs {
     stop_on_stdin_eof: bool,
 }
 
+impl NodeArgs {
+    /// What the flags ask for once the node has its configuration file, which `--new` creates.
+    fn intent(&self) -> Intent {
+        match self {
+            NodeArgs { force_new_cluster: true, .. } => Intent::Force,
+            // Provisioning scripts run `--init --check` whether or not the node has data.
+            NodeArgs { init: true, .. } => Intent::Bootstrap,
+            NodeArgs { init_or_join: true, .. } => Intent::BootstrapOrJoin,
+            NodeArgs { rejoin: true, .. } => Intent::Rejoin,
+            NodeArgs { join: Some(_), .. } => Intent::Join,
+            NodeArgs { .. } => Intent::Restart,
+        }
+    }
+}
+
 /// Runs `quicraft node` and returns the exit code.
 #[must_use]
 pub(crate) fn run(args: NodeArgs) -> ExitCode {
@@ -161,55 +161,55 @@ fn serve(args: NodeArgs) -> Result {
     let runtime = new_runtime()?;
     let is_start = !(args.check || args.print_config || args.report.is_some());
     let mut is_first = is_start && runtime.block_on(first_start(&args))?;
-    let config = args.keys.clone().load()?;
+    let config = args.keys.config_args().load()?;
     if args.print_config {
         return print(&config.to_toml());
     }
-    let needs_data = !(args.init || args.rejoin || args.join.is_some() || args.init_or_join);
-    if let Some(file) = args.report {
-        return report(&config, needs_data, file);
+    if let Some(file) = args.report.clone() {
+        return report(&config, &args.intent(), file);
     }
-    etcd_data::check_config(&config)?;
+    startup::check_working_directory(&config)?;
     if args.check {
-        return check(&config, needs_data);
+        return check(&config, &args.intent());
     }
     if args.init {
-        runtime.block_on(join::check_bootstrap(&config.settings))?;
-        return Ok(server::init(&config.settings)?);
+        return Ok(runtime.block_on(startup::init(&config.settings))?);
     }
     if args.force_new_cluster {
-        server::renew_if_invalid(&config.settings)?;
-        let forced = forced::force_new_cluster(&config.settings, OldNodes::Revoke);
-        is_first = runtime.block_on(forced)? && pki::has_signer(&config.settings.certs);
-    } else {
-        server::allow_forcing(&config.settings);
+        let is_forced = forced::force_new_cluster(&runtime, &config.settings)?;
+        is_first = is_forced && pki::has_signer(&config.settings.certs);
     }
     let is_supervised = args.stop_on_stdin_eof;
     let start = current_start(is_supervised);
     let how = Launch { start, is_supervised, joins_late: args.init_or_join };
     let prepare = |overview| prepare_data(&config.settings, &args, is_first, overview);
-    launch(runtime, &config, how, Box::new(prepare))
+    Ok(launch(runtime, &config, how, Box::new(prepare))?)
 }
 
 /// Creates the files of a node that starts for the first time, and returns whether it did.
 fn first_start(args: &NodeArgs) -> LocalBoxed<'_, Result<bool>> {
     Box::pin(async move {
-        let NodeArgs { keys, rejoin, .. } = args;
+        let flags = &args.keys.config_args();
         let host = args.host.as_deref();
         match (args.restore.request()?, &args.join, &args.token) {
             (Some(request), ..) if args.new => {
                 // A socket that cannot be used is reported when the node starts.
                 let _notifier = SystemdNotifier::during_restore();
                 let ca_from = args.ca_from.as_deref();
-                restore::bootstrap(NodeRestore { keys, host, ca_from, request }).await
+                restore::restore_node(flags, host, ca_from, &request).await
             }
             (Some(_), ..) => Err(Failure::usage(
                 "--restore requires --new: restore the first node, and join the others to it",
             )),
             (None, Some(via), Some(token)) => {
-                enroll(TokenJoin { keys, host, via, token, rejoins: *rejoin }).await
+                let (rejoins, warn) = (args.rejoin, eprint_line);
+                Ok(startup::enroll(TokenJoin { flags, host, via, token, rejoins, warn }).await?)
             }
-            (None, ..) => Ok(args.new && first_start::bootstrap(keys, host)?),
+            (None, ..) if args.new => {
+                let created = startup::create_first_node(flags, host)?;
+                Ok(created.inspect(first_start::print_bootstrapped).is_some())
+            }
+            (None, ..) => Ok(false),
         }
     })
 }
@@ -226,25 +226,13 @@ pub(crate) fn new_runtime() -> Result<Runtime> {
     Ok(runtime)
 }
 
-/// How a node was started.
-pub(crate) struct Launch {
-    pub(crate) start: Start,
-    /// Whether `quicraft cluster` started the node, which then exits when standard input closes.
-    pub(crate) is_supervised: bool,
-    /// Whether the node joins its cluster if the other nodes bootstrap without it.
-    pub(crate) joins_late: bool,
-}
-
-/// Creates a node's data if it has none. It runs while the node responds to health probes.
-pub(crate) type Prepare<'a> = Box<dyn FnOnce(Arc<Overview>) -> LocalBoxed<'a, Result> + 'a>;
-
 /// Starts logging and signal handling, and runs a node until it shuts down.
 pub(crate) fn launch(
     runtime: Runtime,
     config: &Config,
     how: Launch,
     prepare: Prepare<'_>,
-) -> Result {
+) -> startup::Result {
     abort_on_panic();
     diagnostics::start(about(config), config.log_format, config.log_level);
     install_sigbus_handler(diagnostics::fatal_line(BUS_ERROR)).map_err(runtime_failure)?;
@@ -253,19 +241,14 @@ pub(crate) fn launch(
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
     // Joining and the checks before it connect to other nodes with the certificate.
     server::renew_if_invalid(&config.settings)?;
-    let ended = run_with_restarts(&runtime, config, how, prepare, shutdown);
+    let ended = runtime.block_on(startup::run(&config.settings, how, prepare, shutdown));
     // Do not wait for blocking tasks: a DNS lookup may still be in progress.
     runtime.shutdown_background();
     ended
 }
 
-fn runtime_failure(error: io::Error) -> Failure {
-    Failure::new(1, format!("cannot start the runtime: {error}"))
-}
-
-/// Maps a bind error to exit code 2, or to 1 (systemd restarts) if the IP is not assigned yet.
-fn bind_failure(error: io::Error) -> Failure {
-    Failure::new(if error.kind() == io::ErrorKind::AddrNotAvailable { 1 } else { 2 }, error)
+fn runtime_failure(error: io::Error) -> startup::Error {
+    startup::Error::Failed(format!("cannot start the runtime: {error}"))
 }
 
 fn about(config: &Config) -> diagnostics::NodeInfo {
@@ -281,16 +264,9 @@ fn prepare_data<'a>(
     args: &'a NodeArgs,
     is_first: bool,
     overview: Arc<Overview>,
-) -> LocalBoxed<'a, Result> {
+) -> LocalBoxed<'a, startup::Result> {
     Box::pin(async move {
-        if args.init_or_join {
-            overview.activity().enter(Phase::Joining);
-            join::init_or_join(settings).await?;
-        } else if args.join.is_some() || args.rejoin {
-            overview.activity().enter(Phase::Joining);
-            join::join(settings, args.join.clone(), args.rejoin).await?;
-        }
-        join::check_not_running(settings).await?;
+        startup::prepare(settings, &args.intent(), args.join.as_deref(), &overview).await?;
         if is_first {
             task::spawn(first_start::print_join_command(overview));
         }
@@ -298,127 +274,16 @@ fn prepare_data<'a>(
     })
 }
 
-/// Joins the cluster if requested, then runs the node, restarting it after each repair.
-fn run_with_restarts(
-    runtime: &Runtime,
-    config: &Config,
-    Launch { start, is_supervised, joins_late }: Launch,
-    prepare: Prepare<'_>,
-    shutdown: impl Future<Output = ()>,
-) -> Result {
-    runtime.block_on(async {
-        let mut shutdown = std::pin::pin!(shutdown);
-        // Bind the ports before joining, so that health probes get a response meanwhile.
-        let overview = Arc::new(Overview::new(start));
-        let _notifier = SystemdNotifier::start(&overview).unwrap_or_else(|error| {
-            warn!("cannot send status notifications to systemd: {error}");
-            None
-        });
-        let frontends =
-            api::Frontends::bind(&config.settings, Arc::clone(&overview)).map_err(bind_failure)?;
-        tokio::select! {
-            prepared = prepare(Arc::clone(&overview)) => prepared?,
-            () = &mut shutdown => return Ok(()),
-        }
-        // `quicraft cluster` maintains the client.toml that its nodes share.
-        if !is_supervised {
-            task::spawn(follow_endpoints(config.settings.certs.clone(), Arc::clone(&overview)));
-        }
-        if joins_late {
-            task::spawn(join::watch_bootstrap(config.settings.clone(), Arc::clone(&overview)));
-        }
-        let rejoin = join::rejoin_callback(&config.settings);
-        let mut restarts = 0;
-        let mut port_tries = PORT_TRIES;
-        while restarts < RESTARTS_MAX {
-            let mut open = None;
-            let open_frontends = |service, endpoint, keyring| {
-                open = Some(frontends.open(service, endpoint, keyring))
-            };
-            let ended =
-                server::run(&config.settings, &overview, open_frontends, &mut shutdown, &rejoin)
-                    .await;
-            drop(open);
-            // Do not restart for a repair during a shutdown: the next start repairs the data.
-            let is_stopping = overview.activity().phase() == Phase::Stopping;
-            let may_join = joins_late && restarts == 0 && !is_stopping;
-            match ended {
-                Ok(RunOutcome::Stopped) => return Ok(()),
-                Ok(_) if is_stopping => return Ok(()),
-                Ok(RunOutcome::WithSnapshot | RunOutcome::RetryRepair) => {
-                    (restarts, port_tries) = (restarts.max(1), PORT_TRIES)
-                }
-                Ok(RunOutcome::Restart) => (restarts, port_tries) = (restarts + 1, PORT_TRIES),
-                Err(error) if error.is_port_in_use() && restarts > 0 && port_tries > 0 => {
-                    port_tries -= 1;
-                    tokio::select! {
-                        () = tokio::time::sleep(PORT_PAUSE) => {}
-                        () = &mut shutdown => return Ok(()),
-                    }
-                }
-                Err(error) if may_join && can_rejoin(&error) => {
-                    overview.activity().enter(Phase::Joining);
-                    tokio::select! {
-                        joined = join::join_late(&config.settings, error) => joined?,
-                        () = &mut shutdown => return Ok(()),
-                    }
-                    restarts += 1;
-                }
-                Err(error) => return etcd_member::exit(&config.settings, error),
-            }
-        }
-        Err(Failure::new(
-            1,
-            format!(
-                "the data was corrupted {RESTARTS_MAX} times in a row while the node was running: \
-                 check the disk"
-            ),
-        ))
-    })
-}
-
-/// Keeps a generated `client.toml` in the node's certificate directory up to date. Clients refresh
-/// it too, but only while one of its endpoints still works.
-async fn follow_endpoints(certs: PathBuf, overview: Arc<Overview>) {
-    let mut known = Vec::new();
-    loop {
-        tokio::time::sleep(ENDPOINTS_POLL).await;
-        let is_running = overview.activity().phase() == Phase::Running;
-        let service = overview.service().filter(|_| is_running);
-        let Some(members) = service.map(|service| service.members()) else { continue };
-        let is_dialable = members.iter().all(|it| check_address(&it.client_address).is_ok());
-        if is_dialable && members != known {
-            known.clone_from(&members);
-            let certs = certs.clone();
-            // The task fails only while the process exits.
-            let _ = task::spawn_blocking(move || client_file::refresh(&certs, &members)).await;
-        }
-    }
-}
-
-/// Whether `--init-or-join` can recover from this error by joining again: the other nodes rejected
-/// this one, or an interrupted start left an empty WAL.
-fn can_rejoin(error: &server::Error) -> bool {
-    matches!(
-        error,
-        server::Error::Superseded { .. }
-            | server::Error::Removed { .. }
-            | server::Error::LostEntries { .. }
-            | server::Error::Data(crate::node::Error::Empty(_) | crate::node::Error::Outdated(_))
-    )
-}
-
-/// Implements `--check`: prints the result of each startup check. `needs_data` says whether the
-/// data directory must already exist.
-fn check(config: &Config, needs_data: bool) -> Result {
+/// Implements `--check`: prints the result of each startup check.
+fn check(config: &Config, intent: &Intent) -> Result {
     config.warnings.iter().for_each(|warning| eprint_line(format_args!("warning: {warning}")));
     let mut is_ok = true;
-    for found in server::check(&config.settings, needs_data) {
+    for found in startup::check(&config.settings, intent) {
         match found {
             Ok(good) => print(&format!("ok: {good}"))?,
             Err(error) => {
                 is_ok = false;
-                stderr::error(&error);
+                stderr::error(&Failure::from(error));
             }
         }
     }
@@ -430,13 +295,13 @@ fn check(config: &Config, needs_data: bool) -> Result {
 }
 
 /// Implements `--report`: writes a diagnostics bundle that includes the startup check results.
-fn report(config: &Config, needs_data: bool, file: PathBuf) -> Result {
+fn report(config: &Config, intent: &Intent, file: PathBuf) -> Result {
     let about = about(config);
     let archive = Archive::open(about.name.clone(), Some(file), false)?;
     let warnings = config.warnings.iter().map(|warning| format!("warning: {warning}\n"));
-    let checks = server::check(&config.settings, needs_data).into_iter().map(|found| match found {
+    let checks = startup::check(&config.settings, intent).into_iter().map(|found| match found {
         Ok(good) => format!("ok: {good}\n"),
-        Err(error) => format!("error: {error}\n"),
+        Err(error) => format!("error: {}\n", Failure::from(error)),
     });
     let log = format!("{}\n", log::verdict(&config.settings.data));
     let mut files = vec![(

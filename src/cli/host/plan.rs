@@ -12,14 +12,13 @@ use std::str::FromStr;
 
 use clap::Args;
 
-use super::first_start::{CLUSTER_NAME, certificate_hosts, with_port};
-use super::listeners::listen_ip;
-use crate::cli::console::{Failure, Result, client_file, eprint_line, print_line, write_text};
-use crate::config::Config;
+use crate::cli::console::{Failure, Result, eprint_line, print_line, write_text};
+use crate::config::{Config, client_file};
 use crate::disk;
 use crate::pki::{Authority, Identity, IssueParams, Role};
 use crate::proto::address::{check_address, is_name};
 use crate::server::Member;
+use crate::startup::{CLUSTER_NAME, certificate_hosts, listen_ip, with_port};
 
 /// Arguments of `quicraft cluster plan`.
 #[derive(Clone, Debug, Args)]

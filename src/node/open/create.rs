@@ -1,13 +1,14 @@
 //! Creates a data directory: for a new cluster, or for a node that joins.
 //!
-//! The WAL is written last. A directory without one counts as empty, so an interrupted creation can
-//! be retried.
+//! The WAL is written last. A directory with a blank WAL counts as empty, so an interrupted
+//! creation can be retried.
 
 use super::{
-    OpenOptions, Opening, check_format, check_level, holds_data, identity, open, open_log,
-    outdated, snapshots_dir,
+    OpenOptions, Opening, check_format, check_level, check_not_outdated, identity, open, open_log,
+    snapshots_dir,
 };
-use crate::node::recorded::{self, Recorded};
+use crate::datadir;
+use crate::node::recorded;
 use crate::node::{Admission, Error};
 use crate::proto;
 use crate::raft::{Bootstrap, EntryKind, HardState, Index, Membership, PeerState, Term};
@@ -18,7 +19,6 @@ use crate::wal::{self, BatchBuilder};
 /// # Errors
 /// [`Error::NotEmpty`] if the directory already holds a node's data, and I/O errors.
 pub fn init(options: &OpenOptions, bootstrap: Bootstrap) -> Result<(), Error> {
-    check_no_other_members(options, &bootstrap)?;
     let membership = Membership::initial(bootstrap);
     let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
     let mut body = Vec::new();
@@ -29,20 +29,6 @@ pub fn init(options: &OpenOptions, bootstrap: Bootstrap) -> Result<(), Error> {
     log.append(builder.finish());
     writer.write_and_sync(log.take_pending())?;
     Ok(())
-}
-
-/// Rejects a bootstrap without the members that this directory knew before it lost its WAL.
-fn check_no_other_members(options: &OpenOptions, bootstrap: &Bootstrap) -> Result<(), Error> {
-    if holds_data(&*options.disk, &options.dir)? {
-        return Ok(());
-    }
-    let found = Recorded::read(&*options.disk, &options.dir, options.identity)?;
-    let known = found.map(|(recorded, _)| recorded.latest.membership).unwrap_or_default();
-    let is_listed = |name: &str| bootstrap.members.values().any(|listed| listed == name);
-    if known.members().into_iter().filter_map(|id| known.name_of(id)).all(is_listed) {
-        return Ok(());
-    }
-    Err(Error::WasMember { dir: options.dir.clone(), members: recorded::names(&known) })
 }
 
 /// Creates the data directory of a joining node, with an empty log that the leader will fill.
@@ -77,15 +63,15 @@ pub(super) fn create_directory(options: &OpenOptions) -> Result<wal::OpenedLog, 
 /// [`Error::Empty`], [`wal::Error::Locked`] while a node is using the directory,
 /// [`wal::Error::Foreign`], [`Error::LevelTooHigh`], and I/O errors.
 pub fn check(options: &OpenOptions) -> Result<(), Error> {
-    if !holds_data(&*options.disk, &options.dir)? {
+    if !datadir::has_wal(&*options.disk, &options.dir)? {
         return Err(Error::Empty(options.dir.clone()));
     }
-    let log = options.dir.join("wal");
+    let log = datadir::wal_dir(&options.dir);
     let found = wal::identity(&*options.disk, &log)?;
     check_format(options, found.data)?;
     wal::Identity { data: found.data, ..options.identity }.check(&log, found)?;
-    options.disk.lock(&log.join("LOCK")).map_err(wal::Error::from)?;
-    outdated::check(&*options.disk, &options.dir, found.data)?;
+    datadir::lock_wal(&*options.disk, &options.dir)?;
+    check_not_outdated(options, found.data)?;
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     // Ignore corruption, which can be repaired later.
     let newest = snapshots.list().ok().and_then(|all| all.into_iter().next());

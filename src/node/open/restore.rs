@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::create::create_directory;
-use super::{OpenOptions, check_level, holds_data, snapshots_dir};
+use super::{OpenOptions, check_level, snapshots_dir};
+use crate::datadir;
 use crate::node::Error;
 use crate::proto::command::Revision;
 use crate::raft::{Bootstrap, HardState, INDEX_MAX, Membership, NodeId, Term};
@@ -91,15 +92,15 @@ pub fn restore_state(
     }
     let snapshots = snapshots_dir(&options.disk, &options.dir);
     let has_snapshots = snapshots.list().is_ok_and(|all| !all.is_empty());
-    if has_snapshots && !holds_data(&*options.disk, &options.dir)? {
+    if has_snapshots && !datadir::has_wal(&*options.disk, &options.dir)? {
         // The snapshots of a node that has lost its WAL may be the last copy of its data.
         return Err(Error::NotEmpty(options.dir.clone()));
     }
     let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
     let written = state.write(&snapshots, options.identity.cluster, new).inspect_err(|_| {
         // Ignore errors: a blank WAL counts as empty too.
-        if snapshots.retain(0).is_ok() {
-            let _ = options.disk.remove_dir(&options.dir.join("wal"));
+        if options.disk.remove_dir(&datadir::snapshots_dir(&options.dir)).is_ok() {
+            let _ = options.disk.remove_dir(&datadir::wal_dir(&options.dir));
         }
     });
     let SnapshotInfo { index, term, revision, .. } = written?;

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{covers, snapshots_dir};
+use crate::datadir;
 use crate::disk::Disk;
 use crate::node::apply::{DecodedEntry, decode_for_store};
 use crate::node::{Error, recorded};
@@ -44,7 +45,7 @@ pub struct Salvaged {
 /// [`wal::Error::Locked`] while the node is running, [`Error::Gap`] if the start of the log is
 /// lost, [`Error::LevelTooHigh`], [`Error::Inconsistent`], and I/O errors.
 pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
-    if wal::identity(&**disk, &dir.join("wal"))?.data == DataId(0) {
+    if wal::identity(&**disk, &datadir::wal_dir(dir))?.data == DataId(0) {
         return Err(Error::Older(dir.to_owned()));
     }
     let found = snapshots_dir(disk, dir).newest(STORE)?;
@@ -119,7 +120,7 @@ fn replay(
     let at = covered.unwrap_or_default();
     let mut last = at;
     let mut committed_revision = store.revision();
-    let report = wal::read(disk, &dir.join("wal"), covered, |report, meta, body| {
+    let report = wal::read(disk, &datadir::wal_dir(dir), covered, |report, meta, body| {
         if meta.index != last.0.next() {
             return Ok(());
         }
@@ -170,7 +171,7 @@ pub fn check_truncation(
     let covered = snapshots.newest_intact()?;
     let at = covered.unwrap_or_default();
     let mut last = at.0;
-    let report = wal::read(disk, &dir.join("wal"), covered, |_, meta, _| {
+    let report = wal::read(disk, &datadir::wal_dir(dir), covered, |_, meta, _| {
         last = meta.index;
         Ok::<(), Error>(())
     })?;
@@ -202,7 +203,7 @@ pub fn truncate_log(
     options: wal::Options,
 ) -> Result<Option<Index>, Error> {
     let (covered, identity) = check_truncation(disk, dir)?;
-    let mut log = match wal::open(Arc::clone(disk), &dir.join("wal"), identity, options)? {
+    let mut log = match wal::open(Arc::clone(disk), &datadir::wal_dir(dir), identity, options)? {
         wal::OpenOutcome::Corrupt(log) => log,
         wal::OpenOutcome::Intact(opened) => return Ok(Some(opened.log.last_index())),
     };

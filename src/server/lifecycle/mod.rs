@@ -1,8 +1,8 @@
 //! The lifecycle of a node, from startup to shutdown.
 //!
 //! `run` is the entry point. `new_service` builds the service once the data is loaded, and `driver`
-//! runs the event loop. `repair` runs a node whose WAL or snapshot is corrupt. `notices` logs
-//! status messages for the operator.
+//! runs the event loop. `repair` runs a node whose WAL or snapshot is corrupt, and `replacement`
+//! makes it a new member. `notices` logs status messages for the operator.
 
 mod batching;
 pub(super) mod check;
@@ -10,6 +10,7 @@ pub(super) mod driver;
 pub(super) mod new_service;
 pub(super) mod notices;
 pub(super) mod repair;
+pub(super) mod replacement;
 pub(super) mod run;
 mod ticker;
 

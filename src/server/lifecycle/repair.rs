@@ -9,6 +9,8 @@ use quinn::Connection;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use tokio::time::{Instant, interval, sleep};
 
+use super::replacement::{self, Replacement};
+use crate::datadir::Joined;
 use crate::disk::{Disk, OsDisk};
 use crate::node::{
     self, Input, Repair, RepairRequest, RepairStatus, Request, RequestBody, Response,
@@ -19,9 +21,6 @@ use crate::proto::frame::FrameKind;
 use crate::proto::peer::{FetchEntries, FetchedKeys};
 use crate::raft::{Index, NodeId};
 use crate::server::activity::clock_ms;
-use crate::server::joined::Joined;
-use crate::server::members::joining;
-use crate::server::members::joining::Replacement;
 use crate::server::peers::fetch;
 use crate::server::peers::links::Links;
 use crate::server::{Activity, Error, Inbox, JoinFn, Phase, RunOutcome, Service, Settings};
@@ -104,7 +103,7 @@ pub(crate) async fn run(
                 }
                 if replacement.is_none() {
                     let others = repair.others().map(|(_, contact)| contact.client_address.clone());
-                    replacement = Some(joining::request_replacement(settings, others, join)?);
+                    replacement = Some(replacement::request_replacement(settings, others, join)?);
                 }
             }
             RepairStatus::Incomplete => {
@@ -203,7 +202,7 @@ pub(super) async fn wait_for_space(
 /// Replaces this member with a new one in the same data directory.
 fn replace(new: Joined, settings: &Settings, service: &Service) -> Result<RunOutcome, Error> {
     new.write(&OsDisk, &settings.data)?;
-    joining::finish_replacing(settings, &service.credentials())?;
+    replacement::finish_replacing(settings, &service.credentials())?;
     tracing::warn!("restarting as new member {}", new.id.unwrap_or_default());
     Ok(RunOutcome::Restart)
 }

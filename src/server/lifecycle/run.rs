@@ -12,8 +12,8 @@ use super::driver::{Driver, Leaderless};
 use super::new_service::InitialState;
 use super::notices::Notices;
 use super::repair::{self, wait_for_space};
+use super::replacement;
 use crate::disk::OsDisk;
-use crate::node;
 use crate::node::run::{Notifier, Threads};
 use crate::node::{Admission, Node, Opened, Opening, Promise};
 use crate::quic::Keyring;
@@ -22,7 +22,6 @@ use crate::server::backups;
 use crate::server::credentials::{certificates, hosts};
 use crate::server::health::evaluation;
 use crate::server::limits::ports::Ports;
-use crate::server::members::joining;
 use crate::server::monitoring::slow::lasting::SustainedCauses;
 use crate::server::monitoring::syncs::LogSyncs;
 use crate::server::monitoring::timing::Timing;
@@ -37,6 +36,7 @@ use crate::server::{Error, Gates, JoinFn, Member, Overview, Phase, Published, Se
 use crate::store::snapshot;
 use crate::task::{self, Boxed};
 use crate::wal::{self, Writer};
+use crate::{datadir, node};
 
 /// Runs a node until `shutdown` resolves. Must be called on a current-thread tokio runtime.
 /// `start_frontends` starts serving clients, and `overview` exposes the node's state. A node with a
@@ -54,7 +54,7 @@ pub async fn run(
 ) -> Result<RunOutcome, Error> {
     let (mut keyring, mut seen) = certificates::load(settings)?;
     let credentials = keyring.current();
-    joining::finish_replacing(settings, &credentials)?;
+    replacement::finish_replacing(settings, &credentials)?;
     let mut options = open_options(settings, &credentials)?;
     options.disk = Arc::new(overview.activity().read());
     let (own, cluster) = (options.raft.id, options.identity.cluster);
@@ -198,7 +198,7 @@ fn maybe_mark_outdated(ended: &Result<(), Error>, settings: &Settings, data: Dat
         Err(Error::Outgrown { at, .. }) => at,
         Ok(()) | Err(_) => return,
     };
-    if let Err(error) = node::mark_outdated(&OsDisk, &settings.data, data, endpoint) {
+    if let Err(error) = datadir::mark_outdated(&OsDisk, &settings.data, data, endpoint) {
         tracing::warn!("cannot mark the data directory as outdated: {error}");
     }
 }

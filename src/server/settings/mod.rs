@@ -94,8 +94,8 @@ pub struct HttpPort {
 /// directory and no native port, and the peer address of each member is a list of URLs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdMember {
-    /// The directory that contains the [`MemberFile`](super::MemberFile). It differs from `data`
-    /// while new data is staged in a subdirectory.
+    /// The directory that contains the [`MemberFile`](crate::datadir::MemberFile). It differs from
+    /// `data` while new data is staged in a subdirectory.
     pub dir: PathBuf,
     /// The peer certificates; `None` if members are not authenticated.
     pub peer_files: Option<PeerFiles>,

@@ -7,14 +7,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
+use crate::datadir::{Joined, MemberFile};
 use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
 use crate::pki::{self, Authority, Credentials, IssueParams};
 use crate::proto::level::Levels;
 use crate::quic::EtcdPeers;
 use crate::raft::{Config, Contact, DataId, NodeId, TICK_MS};
-use crate::server::joined::{Joined, KnownMember};
-use crate::server::{Error, Member, MemberFile, Settings};
+use crate::server::{Error, Member, Settings};
 use crate::tls::PeerTls;
 use crate::{store, wal};
 
@@ -33,7 +33,7 @@ pub(crate) fn own_member(settings: &Settings) -> Result<&Member, Error> {
 /// If the files are unusable or belong to another node.
 pub(crate) fn load_credentials(settings: &Settings) -> Result<Credentials, Error> {
     if let Some(member) = &settings.etcd_member {
-        let MemberFile { cluster, secret, .. } = MemberFile::load(&member.dir)?;
+        let MemberFile { cluster, secret, .. } = MemberFile::read(&member.dir)?;
         let identity = pki::Identity::node(&cluster, &settings.name);
         return Ok(Credentials::self_signed(identity, &member.hosts, secret.as_bytes())?);
     }
@@ -167,6 +167,11 @@ pub(crate) fn open_options(
     })
 }
 
+/// Like [`open_options`], but also loads the credentials.
+pub(crate) fn load_options(settings: &Settings) -> Result<OpenOptions, Error> {
+    open_options(settings, &load_credentials(settings)?)
+}
+
 fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) -> node::Settings {
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let (mut configured, mut seeds) = (configured(settings), seeds(joined));
@@ -202,18 +207,16 @@ fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) ->
 /// The member addresses in the configuration, by name.
 fn configured(settings: &Settings) -> BTreeMap<String, Contact> {
     let members = settings.members.iter();
-    members.map(|it| contact([&it.name, &it.peer_address, &it.client_address])).collect()
+    let contact = |Member { name, peer_address, client_address, .. }| {
+        (name.clone(), Contact { name, peer_address, client_address })
+    };
+    members.cloned().map(contact).collect()
 }
 
 /// The member addresses in the join response, by name.
 fn seeds(joined: Option<&Joined>) -> BTreeMap<String, Contact> {
     let members = joined.into_iter().flat_map(|joined| &joined.members);
-    members.map(|KnownMember { name, peer, client }| contact([name, peer, client])).collect()
-}
-
-fn contact(fields: [&String; 3]) -> (String, Contact) {
-    let [name, peer_address, client_address] = fields.map(String::clone);
-    (name.clone(), Contact { name, peer_address, client_address })
+    members.map(|member| (member.name.clone(), member.clone())).collect()
 }
 
 /// Generates a random ID for a new data directory.

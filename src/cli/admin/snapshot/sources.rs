@@ -11,11 +11,12 @@ use clap::Args;
 use super::etcd;
 use crate::cli::console::{Failure, HistoryPoint, Result, source};
 use crate::config::REVISION;
+use crate::datadir;
 use crate::disk::{Disk, OsDisk, ReadDisk, parent};
-use crate::migration::{self, ImportSummary};
+use crate::migration;
 use crate::node::{self, State};
-use crate::proto::command::Revision;
 use crate::proto::users::Revocations;
+use crate::startup::Backup;
 use crate::store::Store;
 use crate::store::snapshot::{Dir, Preview};
 use crate::{pki, wal};
@@ -52,23 +53,13 @@ impl PointFlags {
     }
 }
 
-/// An opened backup.
-pub(crate) struct Backup {
-    pub(crate) state: State,
-    pub(crate) about: Preview,
-    /// The summary of an etcd snapshot.
-    pub(crate) etcd: Option<ImportSummary>,
-    /// The highest revision that the old cluster is known to have reached.
-    pub(crate) highest_revision: Revision,
-    /// The revocations that the old cluster made after this state.
-    pub(crate) later_revocations: Revocations,
-}
-
 impl Backup {
     /// Opens a file or a data directory. A backup file in the current format is not loaded.
     pub(crate) fn open_local(path: &Path, flags: &PointFlags) -> Result<Backup> {
         if flags.point()?.is_some()
-            && (path.is_file() || path.join("wal").exists() || source::is_stdin(path))
+            && (path.is_file()
+                || datadir::wal_dir(&datadir::node_dir(path)).exists()
+                || source::is_stdin(path))
         {
             return Err(Failure::usage(format!(
                 "--at and --revision require a backup target with an archive, but {} is not one: \
@@ -77,7 +68,7 @@ impl Backup {
             )));
         }
         if path.is_dir() {
-            return from_directory(path);
+            return from_directory(&datadir::node_dir(path));
         }
         let file = source::open_seekable(path)?;
         source::check_uncompressed(path, &file)?;
@@ -124,7 +115,7 @@ pub(super) fn dir_of(path: &Path, file: File) -> Dir {
 
 /// Loads the data directory of a stopped node.
 fn from_directory(path: &Path) -> Result<Backup> {
-    if !path.join("wal").exists() {
+    if !datadir::wal_dir(path).exists() {
         return Err(Failure::usage(format!(
             "{} contains neither backups nor a node's data: is the path correct, and is its disk \
              mounted?",
@@ -138,7 +129,8 @@ fn from_directory(path: &Path) -> Result<Backup> {
     if let Some(older) = older {
         return Ok(Backup::of_store(older.store, older.cluster));
     }
-    let identity = wal::identity(&*disk, &path.join("wal")).map_err(|error| refused(&error))?;
+    let identity =
+        wal::identity(&*disk, &datadir::wal_dir(path)).map_err(|error| refused(&error))?;
     let found = node::salvage(&disk, path).map_err(|error| refused(&error))?;
     match found.corruption {
         Some(damage) => Err(refused(&damage)),

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use super::sources::Backup;
 use crate::backup::{self, Location, Progress, RecoveryOptions, RecoveryTarget, Target};
 use crate::cli::console::{Failure, HistoryPoint, Result, eprint_line, human_bytes, with_progress};
 use crate::lock::Mutex;
 use crate::proto::command::Revision;
 use crate::proto::users::Revocations;
 use crate::server::Settings;
+use crate::startup::Backup;
 use crate::store::{self, snapshot::Label};
 
 /// Loads the newest backup before `point` and replays the archive on it, within the memory limits

@@ -11,15 +11,13 @@ use super::ClusterArgs;
 use super::members::{self, NewCluster};
 use super::ports::{self, Listen, ReservedPorts};
 use super::show;
-use crate::cli::admin::snapshot::Backup;
+use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, source, write_text};
-use crate::cli::host::etcd_data;
-use crate::cli::host::first_start::certificate_hosts;
-use crate::cli::host::restore::{self, Request, Stage};
+use crate::cli::host::restore;
 use crate::config::{Config, MEMORY_BYTES_MIN};
-use crate::node;
 use crate::pki::{Authority, Issue, Role};
-use crate::server::{self, Member, Settings};
+use crate::server::{Member, Settings};
+use crate::startup::{self, certificate_hosts};
 
 /// The name of a local cluster, to which a random suffix is added.
 const CLUSTER_NAME: &str = "local";
@@ -62,47 +60,23 @@ pub(super) fn prepare(args: &ClusterArgs, new: Option<NewCluster>) -> Result<Pla
 }
 
 fn create(args: &ClusterArgs, new: NewCluster) -> Result<Plan> {
-    let NewCluster { members, reserved, note, backup } = new;
+    let NewCluster { members, reserved, note, backup, has_data } = new;
     let has_old_ca = exists(&args.certs.join("ca.crt"))?;
-    create_certificates(args, &members, false)?;
+    create_certificates(args, &members, has_data)?;
     if let (Some(backup), Some(request)) = (backup, args.restore.request()?) {
         let settings = |member: &Member| {
             let text = config_text(args, &members, member)?;
             Ok(Config::parse(&config_path(&args.data, &member.name), &text)?.settings)
         };
         let nodes = members.iter().map(settings).collect::<Result<Vec<_>>>()?;
-        restore_all(&args.data, &nodes, &request, backup, has_old_ca)?;
+        let arguments = request.arguments();
+        restore::reported(&nodes, backup, |backup| {
+            startup::restore_local_cluster(&args.data, &nodes, &arguments, backup, has_old_ca)
+        })?;
     }
     let nodes = plan_nodes(args, &members)?;
     let endpoint = write_client(args, &members, true)?;
     Ok(Plan { args: args.clone(), nodes, reserved, notes: note.into_iter().collect(), endpoint })
-}
-
-/// Restores the backup into the data directories of all nodes, or of none.
-fn restore_all(
-    data: &Path,
-    nodes: &[Settings],
-    request: &Request<'_>,
-    backup: Backup,
-    has_old_ca: bool,
-) -> Result {
-    // Ignore a failed removal: the next restore reports the leftover directory.
-    let remove_all = || nodes.iter().for_each(|node| _ = fs::remove_dir_all(&node.data));
-    if matches!(request.stage(data), Stage::Interrupted { .. }) {
-        // That restore created these directories, and no node has run on them.
-        remove_all();
-    }
-    let is_used =
-        |node: &&Settings| fs::read_dir(&node.data).is_ok_and(|mut it| it.next().is_some());
-    if let Some(used) = nodes.iter().find(is_used) {
-        return Err(Failure::refused(node::Error::NotEmpty(used.data.clone())));
-    }
-    request.recorded(data, || {
-        restore::into_nodes(nodes, backup, has_old_ca).map_err(|error| {
-            remove_all();
-            Failure::init_failed(&error)
-        })
-    })
 }
 
 fn resume(args: &ClusterArgs, mut members: Vec<Member>) -> Result<Plan> {
@@ -172,20 +146,18 @@ fn create_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Res
         )));
     }
     show::line(format_args!("creating certificates in {}", args.certs.display()));
-    let authority = if has_authority {
-        Authority::load_root(&args.certs)?
-    } else {
-        Authority::create(&args.certs, CLUSTER_NAME)?
-    };
+    let authority = Authority::load_or_create(&args.certs, CLUSTER_NAME)?;
+    // An interrupted start may have written a key without its certificate.
+    let how = Issue { overwrite: true, ..Default::default() };
     for name in missing {
         let Some(member) = members.iter().find(|member| member.name == name) else {
             // The user who runs a local cluster is its administrator.
-            authority.issue_client(name, Role::Admin, Issue::default())?;
+            authority.issue_client(name, Role::Admin, how)?;
             continue;
         };
         let address = member.client_address.parse::<SocketAddr>();
         let host = address.map_or_else(|_| "localhost".to_owned(), |it| it.ip().to_string());
-        authority.issue_node(name, &certificate_hosts(&host), Issue::default())?;
+        authority.issue_node(name, &certificate_hosts(&host), how)?;
     }
     Ok(())
 }
@@ -203,13 +175,9 @@ fn plan_node(args: &ClusterArgs, members: &[Member], member: &Member) -> Result<
         let text = config_text(args, members, member)?;
         let settings = Config::parse(&config, &text)?.settings;
         if args.restore.source.is_none() {
-            etcd_data::check(&settings.data)?;
             show::line(format_args!("creating the data directory {}", settings.data.display()));
         }
-        match server::init(&settings) {
-            Ok(()) | Err(server::Error::Data(node::Error::NotEmpty(_))) => {}
-            Err(error) => return Err(Failure::init_failed(&error)),
-        }
+        startup::bootstrap(&settings).map_err(init_failure)?;
         write_text(&config, &text)?;
     }
     let flags: Vec<_> = args.etcd_tls.iter().map(|how| ("etcd_tls", how.clone())).collect();

@@ -10,11 +10,11 @@ use std::time::Instant;
 
 use super::ClusterArgs;
 use super::ports::{self, BASE_PORT_DEFAULT, Listen, ReservedPorts};
-use crate::cli::admin::snapshot::Backup;
 use crate::cli::console::{Failure, Result};
-use crate::cli::host::restore::{self, Stage};
+use crate::cli::host::restore;
 use crate::config::Config;
 use crate::server::Member;
+use crate::startup::{self, Backup};
 
 const NODES_DEFAULT: u16 = 3;
 
@@ -26,13 +26,15 @@ pub(super) struct NewCluster {
     pub(super) note: Option<String>,
     /// The backup to restore, with `--restore`.
     pub(super) backup: Option<Backup>,
+    /// Whether an earlier start has created the data of a member.
+    pub(super) has_data: bool,
 }
 
 /// Chooses the members of a new cluster and binds their ports.
 pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
     let n = args.n.unwrap_or(NODES_DEFAULT);
     let backup = match args.restore.request()? {
-        Some(request) if request.stage(&args.data) != Stage::Complete => {
+        Some(request) if !request.is_complete(&args.data) => {
             Some(request.open(&Config::load(None, |_| None, &[], None)?.settings)?)
         }
         Some(_) => None,
@@ -65,7 +67,8 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
         );
         (on_ports(names, base), reserved, (base != BASE_PORT_DEFAULT).then_some(moved))
     };
-    Ok(NewCluster { members, reserved, note, backup })
+    let has_data = backup.is_none() && startup::check_local_cluster(&args.data, &members)?;
+    Ok(NewCluster { members, reserved, note, backup, has_data })
 }
 
 /// Refuses to create a cluster over an interrupted restore, whose remaining nodes would be empty.
@@ -163,7 +166,7 @@ pub(super) fn check_flags(args: &ClusterArgs, members: &[Member]) -> Result {
     if let Some(n) = args.n.filter(|n| usize::from(*n) != members.len()) {
         return other(format!("with -n {}", members.len()), format!("-n {n}"), "-n");
     }
-    if args.restore.request()?.is_some_and(|it| it.stage(&args.data) != Stage::Complete) {
+    if args.restore.request()?.is_some_and(|it| !it.is_complete(&args.data)) {
         return other("with its own data".to_owned(), "the backup's".to_owned(), "--restore");
     }
     let Some(path) = &args.members_from else { return Ok(()) };

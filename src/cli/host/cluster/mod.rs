@@ -106,12 +106,7 @@ pub(crate) fn run(args: &ClusterArgs) -> Result {
 fn supervise(args: &ClusterArgs) -> Result {
     let new = match members::existing(&args.data)? {
         Some(_) => None,
-        None => {
-            if args.restore.source.is_none() {
-                super::etcd_data::check(&args.data)?;
-            }
-            Some(members::choose(args)?)
-        }
+        None => Some(members::choose(args)?),
     };
     files::create_directory(&args.data)?;
     // Binding the control socket keeps other supervisors out of the directory.

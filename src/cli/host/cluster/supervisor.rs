@@ -12,6 +12,7 @@ use super::control::Control;
 use super::files::Plan;
 use super::show::{self, format_log_line, shell_word};
 use crate::cli::console::{Failure, Result, Signals, counted, runtime};
+use crate::startup::{self, Intent, Obstacle};
 
 /// Capacity of the event channel. When it is full, log lines are dropped and other events block.
 const EVENTS_MAX: usize = 1024;
@@ -186,7 +187,7 @@ impl Supervisor {
                 Ok(format!("{name} killed"))
             }
             ("kill", None) => Err(format!("{name} is not running")),
-            ("start", None) if !self.holds_data(name)? => Err(format!(
+            ("start", None) if self.has_lost_data(name) => Err(format!(
                 "{name} has lost its data, including its votes and acknowledged entries: replace \
                  it with a new member by running `quicraft cluster start {name} --rejoin \
                  --data {}`",
@@ -208,11 +209,11 @@ impl Supervisor {
         }
     }
 
-    /// Whether the named node's data directory contains a WAL.
-    fn holds_data(&self, name: &str) -> Result<bool, String> {
-        let reserved =
-            crate::node::holds_data(&crate::disk::OsDisk, &self.plan.args.data.join(name));
-        reserved.map_err(|error| error.to_string())
+    fn has_lost_data(&self, name: &str) -> bool {
+        matches!(
+            startup::preview(&self.plan.args.data.join(name), &Intent::Restart),
+            Err(startup::Error::Plan { obstacle: Obstacle::NoData | Obstacle::LostWal, .. })
+        )
     }
 
     /// Stops all nodes gracefully, and kills those still running after a timeout or a second

@@ -9,32 +9,35 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use super::directory::{check_working_directory, preview};
+use super::error::{Error, Result};
 use super::first_start::{
     JOINER_ID, TOKEN_SIGNER, certificate_hosts, check_host, first_config, host_name,
-    remember_signer,
+    remember_signer, write_config,
 };
-use super::{join, listeners};
-use crate::cli::admin::login::{parse_token, request_certificate, with_retries};
-use crate::cli::console::{
-    EXIT_DATA_REJECTED, Failure, NodeFlags, Result, client_file, eprint_line, write_text,
-};
-use crate::config::Config;
+use super::plan::Intent;
+use super::retry::RETRY_INTERVAL;
+use super::{listeners, native_peers};
+use crate::config::{Config, ConfigArgs, client_file};
 use crate::disk::OsDisk;
 use crate::enrollment::{
-    JoinPlan, Listeners, NodeReply, NodeRequest, NodeResponse, Request, Step, enroll_node,
+    self, EnrollResponse, JoinPlan, Listeners, NodeReply, NodeRequest, NodeResponse, Request, Step,
+    enroll_node,
 };
 use crate::pki::{self, JoinKind, JoinToken, NewKey, signer_certificate};
 use crate::proto::address::host_of;
 use crate::server::{PathError, PathProbe, Settings};
-use crate::wal;
+use crate::{datadir, wal};
 
 /// The command line of a node that joins with a token.
-pub(super) struct TokenJoin<'a> {
-    pub(super) keys: &'a NodeFlags,
-    pub(super) host: Option<&'a str>,
-    pub(super) via: &'a str,
-    pub(super) token: &'a str,
-    pub(super) rejoins: bool,
+pub struct TokenJoin<'a> {
+    pub flags: &'a ConfigArgs,
+    pub host: Option<&'a str>,
+    pub via: &'a str,
+    pub token: &'a str,
+    pub rejoins: bool,
+    /// Shows a warning to the operator. The node does not log yet.
+    pub warn: fn(String),
 }
 
 /// An enrollment in progress.
@@ -45,23 +48,27 @@ struct Enrollment<'a> {
     request: NodeRequest,
     /// The node's settings, with a provisional name unless the operator chose one.
     settings: Settings,
+    warn: fn(String),
 }
 
 /// Obtains this node's certificate with a join token and returns `true`, or returns `false` if the
 /// node already has one and the command only restarts it.
-pub(super) async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
-    let TokenJoin { keys, host, via, token, rejoins } = command;
-    let (file, exists) = keys.file();
-    let given = if exists { keys.clone().load()? } else { keys.load_without_file()? };
+pub async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
+    let TokenJoin { flags, host, via, token, rejoins, warn } = command;
+    let (file, exists) = flags.file();
+    let given = if exists { flags.load()? } else { flags.load_without_file()? };
     let Settings { certs, name, .. } = &given.settings;
     let is_enrolled = exists && certs.join(format!("{name}.crt")).exists();
     if is_enrolled && token.parse::<JoinToken>().is_err() {
         // The operator may have blanked out the used token in a service definition.
-        return check_host(keys, host).map(|()| false);
+        return check_host(flags, host).map(|()| false);
     }
     let token = parse_token(token, JoinKind::Node)?;
     if !is_enrolled {
-        super::etcd_data::check_config(&given)?;
+        check_working_directory(&given)?;
+        if exists || given.is_given("data") {
+            preview(&given.settings.data, &intent(rejoins))?;
+        }
     }
     let render = |name: &str, host: &str, model: &Listeners| {
         first_config(&given, name, host, JOINER_ID, model)
@@ -88,10 +95,10 @@ pub(super) async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
         client_address: own.client_address,
         step: Step::Query,
     };
-    let mut enrollment = Enrollment { via, token, key, request, settings };
+    let mut enrollment = Enrollment { via, token, key, request, settings, warn };
     if is_enrolled {
         let is_new = enrollment.is_new_token().await?;
-        check_host(keys, host_given)?;
+        check_host(flags, host_given)?;
         if !is_new {
             return Ok(false);
         }
@@ -108,7 +115,7 @@ pub(super) async fn enroll(command: TokenJoin<'_>) -> Result<bool> {
     }
     let name = enrollment.redeem(plan.is_some()).await?;
     if !exists {
-        write_text(&file, &render(&name, &host, &model)?)?;
+        write_config(&file, &render(&name, &host, &model)?)?;
     }
     enrollment.key.remove();
     Ok(true)
@@ -137,7 +144,7 @@ impl Enrollment<'_> {
                 if earlier.is_some() {
                     return Err(foreign(certs));
                 }
-                eprint_line(format_args!(
+                (self.warn)(format!(
                     "warning: ignoring the token, which belongs to another cluster or predates a \
                      CA rotation; starting with the files in {}",
                     certs.display()
@@ -148,7 +155,7 @@ impl Enrollment<'_> {
         self.check_certificates(&cluster)?;
         match response {
             Some(NodeResponse::Plan(_)) => Ok(self.request.rejoins),
-            Some(NodeResponse::Removed(why)) => Err(Failure::new(EXIT_DATA_REJECTED, why)),
+            Some(NodeResponse::Removed(why)) => Err(Error::Rejected(why)),
             Some(NodeResponse::Refused(_) | NodeResponse::Enrolled(_)) | None => Ok(false),
         }
     }
@@ -161,7 +168,7 @@ impl Enrollment<'_> {
         loop {
             let step = Step::Check { nonce: probe.nonce };
             let NodeReply { cluster, response } =
-                with_retries(async || self.send(step).await).await?;
+                with_retries(self.warn, async || self.send(step).await).await?;
             self.check_certificates(&cluster)?;
             let plan = match response {
                 Some(NodeResponse::Plan(plan)) => plan,
@@ -169,7 +176,9 @@ impl Enrollment<'_> {
                 None => return check_data(&self.settings.data, &cluster).map(|()| None),
             };
             let by_name = PathBuf::from(format!("data/{}", plan.name));
-            check_data(if has_fixed_data { &self.settings.data } else { &by_name }, &cluster)?;
+            let data = if has_fixed_data { &self.settings.data } else { &by_name };
+            check_data(data, &cluster)?;
+            preview(data, &intent(self.request.rejoins))?;
             let Err(PathError { why, is_permanent }) = self.check_paths(&probe, &plan).await?
             else {
                 return Ok(Some(plan));
@@ -178,7 +187,7 @@ impl Enrollment<'_> {
             if is_permanent || Instant::now() >= deadline {
                 let text =
                     format!("cannot join: {why}. Nothing was changed, and the token is unused");
-                return Err(Failure::new(1, text));
+                return Err(Error::Failed(text));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
@@ -204,7 +213,7 @@ impl Enrollment<'_> {
             let why = format!("this node cannot reach the client port {}", error.why);
             return Ok(Err(PathError { why, ..error }));
         }
-        Ok(join::reach_peers(settings, probe, &plan.peers).await)
+        Ok(native_peers::reach_peers(settings, probe, &plan.peers).await)
     }
 
     fn check_certificates(&self, cluster: &str) -> Result {
@@ -214,15 +223,15 @@ impl Enrollment<'_> {
 
     /// Redeems the token and writes the certificates. Returns the node's name.
     async fn redeem(&self, is_checked: bool) -> Result<String> {
-        let Enrollment { via, token, key, request, settings } = self;
+        let Enrollment { via, token, key, request, settings, warn } = self;
         let enrolled = if is_checked {
-            match with_retries(async || self.send(Step::Redeem).await).await?.response {
+            match with_retries(self.warn, async || self.send(Step::Redeem).await).await?.response {
                 Some(NodeResponse::Enrolled(enrolled)) => enrolled,
                 Some(other) => return Err(refusal(other)),
-                None => request_certificate(via, token, &request.request, key).await?,
+                None => request_certificate(via, token, &request.request, key, *warn).await?,
             }
         } else {
-            request_certificate(via, token, &request.request, key).await?
+            request_certificate(via, token, &request.request, key, *warn).await?
         };
         enrolled.files.write(&settings.certs, key)?;
         remember_signer(&settings.certs);
@@ -231,32 +240,36 @@ impl Enrollment<'_> {
     }
 }
 
-fn refusal(response: NodeResponse) -> Failure {
+fn intent(rejoins: bool) -> Intent {
+    if rejoins { Intent::Rejoin } else { Intent::Join }
+}
+
+fn refusal(response: NodeResponse) -> Error {
     match response {
-        NodeResponse::Refused(why) | NodeResponse::Removed(why) => Failure::refused(why),
+        NodeResponse::Refused(why) | NodeResponse::Removed(why) => Error::Refused(why),
         NodeResponse::Plan(_) | NodeResponse::Enrolled(_) => {
-            Failure::new(1, "cannot join: the node sent an unexpected response")
+            Error::Failed("cannot join: the node sent an unexpected response".to_owned())
         }
     }
 }
 
 /// Rejects a data directory that belongs to a cluster other than the token's.
 fn check_data(data: &Path, cluster: &str) -> Result {
-    match wal::identity(&OsDisk, &data.join("wal")) {
+    match wal::identity(&OsDisk, &datadir::wal_dir(data)) {
         Ok(identity) if identity.cluster != pki::cluster_id(cluster) => Err(foreign(data)),
         // Startup reports or repairs an unreadable WAL.
         Ok(_) | Err(_) => Ok(()),
     }
 }
 
-fn foreign(dir: &Path) -> Failure {
+fn foreign(dir: &Path) -> Error {
     let text = format!(
         "{} belongs to another cluster. Nothing was changed. To join the token's \
          cluster, run this command in an empty directory. To start the existing node, run \
          `quicraft node`",
         dir.display()
     );
-    Failure::new(EXIT_DATA_REJECTED, text)
+    Error::Rejected(text)
 }
 
 /// The host at which other machines reach this node.
@@ -274,7 +287,7 @@ fn own_host(
 /// Returns the local IP address that this machine uses to reach `via`.
 fn local_address(via: &str) -> Result<String> {
     let bad = |error: io::Error| {
-        Failure::usage(format!(
+        Error::Invalid(format!(
             "no route to {via}: {error}. Specify this machine's address with --host"
         ))
     };
@@ -290,8 +303,62 @@ fn local_address(via: &str) -> Result<String> {
     Ok(socket.local_addr().map_err(bad)?.ip().to_string())
 }
 
+/// Parses a join token. If it is of the wrong kind (node or client), the error suggests the right
+/// command.
+pub fn parse_token(text: &str, joins: JoinKind) -> Result<JoinToken> {
+    let token = text.parse::<JoinToken>().map_err(|error| Error::Invalid(error.to_string()))?;
+    match (token.kind, joins) {
+        (JoinKind::Node, JoinKind::Client) => Err(Error::Invalid(
+            "this is a node token: use it with `quicraft node --join HOST:PORT --token TOKEN`"
+                .to_owned(),
+        )),
+        (JoinKind::Client, JoinKind::Node) => Err(Error::Invalid(
+            "this is a client token: use it with `quicraft login HOST:PORT --token TOKEN`"
+                .to_owned(),
+        )),
+        _ => Ok(token),
+    }
+}
+
+/// Sends an enrollment request to a node, retrying transient failures until a timeout.
+pub async fn request_certificate(
+    address: &str,
+    token: &JoinToken,
+    request: &Request,
+    key: &NewKey,
+    warn: fn(String),
+) -> Result<EnrollResponse> {
+    with_retries(warn, async || enrollment::enroll(address, token, request, key).await).await
+}
+
+/// Repeats an enrollment exchange until a timeout, as long as it fails with a transient error.
+async fn with_retries<T>(
+    warn: fn(String),
+    exchange: impl AsyncFn() -> Result<T, (String, bool)>,
+) -> Result<T> {
+    let deadline = Instant::now() + ENROLL_TIMEOUT;
+    let mut is_reported = false;
+    loop {
+        let (why, is_transient) = match exchange().await {
+            Ok(response) => return Ok(response),
+            Err(failed) => failed,
+        };
+        if !is_transient {
+            return Err(Error::Refused(why));
+        }
+        if Instant::now() >= deadline {
+            return Err(Error::Unavailable(why));
+        }
+        if !std::mem::replace(&mut is_reported, true) {
+            warn(format!("{why} Retrying for up to {} seconds.", ENROLL_TIMEOUT.as_secs()));
+        }
+        tokio::time::sleep(ENROLL_INTERVAL).await;
+    }
+}
+
+const ENROLL_TIMEOUT: Duration = Duration::from_secs(30);
+const ENROLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a restarting node waits to learn whether its token is a new one.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long to retry a failed path check, because a new DNS name may not resolve immediately.
 const PATH_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(250);

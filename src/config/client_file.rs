@@ -1,16 +1,22 @@
 //! `client.toml`: the list of cluster endpoints, stored next to the client's certificate.
 
+use std::fs::File;
 use std::io;
 use std::path::Path;
 
 use serde::Deserialize;
 
-use super::failure::{Failure, Result};
-use super::source;
-use super::target::write_text;
 use crate::client::{MemberInfo, Options};
+use crate::{disk, text_input};
 
 const NAME: &str = "client.toml";
+
+/// `client.toml` is invalid, or cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct Error(String);
+
+type Result<T = ()> = std::result::Result<T, Error>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -19,28 +25,30 @@ struct ClientFile {
 }
 
 /// Returns the endpoints in `client.toml`, or the default local endpoint if there is no such file.
-pub(super) fn read(certs: &Path) -> Result<Vec<String>> {
+pub(crate) fn read(certs: &Path) -> Result<Vec<String>> {
     let path = certs.join(NAME);
-    let text = match source::read_settings(&path) {
+    let text = match read_text(&path) {
         Ok(text) => text,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             return Ok(Options::default().endpoints);
         }
-        Err(error) => return Err(Failure::io("read", &path)(error)),
+        Err(error) => return Err(Error(format!("cannot read {}: {error}", path.display()))),
     };
     let file: ClientFile = toml::from_str(&text).map_err(|error| {
         let line = error.span().map_or(0, |span| text[..span.start].matches('\n').count() + 1);
-        Failure::usage(format!("{}, line {line}: {}", path.display(), error.message()))
+        Error(format!("{}, line {line}: {}", path.display(), error.message()))
     })?;
     if file.endpoints.is_empty() {
-        return Err(Failure::usage(format!("{}: endpoints is empty", path.display())));
+        return Err(Error(format!("{}: endpoints is empty", path.display())));
     }
     Ok(file.endpoints)
 }
 
 /// Writes `client.toml` with these endpoints to the directory `certs`.
 pub(crate) fn write(certs: &Path, endpoints: &[String]) -> Result {
-    write_text(&certs.join(NAME), &text(endpoints))
+    let path = certs.join(NAME);
+    disk::write_new(&path, 0o644, true, text(endpoints).as_bytes())
+        .map_err(|error| Error(format!("cannot write {}: {error}", path.display())))
 }
 
 /// Writes `client.toml` for the node at `own`, unless the file exists.
@@ -48,7 +56,7 @@ pub(crate) fn create(certs: &Path, mut endpoints: Vec<String>, own: &str) -> Res
     if !endpoints.iter().any(|endpoint| endpoint == own) {
         endpoints.push(own.to_owned());
     }
-    if certs.join(NAME).exists() { Ok(()) } else { write(certs, &endpoints) }
+    if exists(certs) { Ok(()) } else { write(certs, &endpoints) }
 }
 
 /// The other endpoints in `client.toml`, if it lists `own` and so describes that node's cluster.
@@ -60,13 +68,21 @@ pub(crate) fn peers_of(certs: &Path, own: &str) -> Vec<String> {
 
 /// Updates `client.toml` to the current members, unless the file has been edited by hand.
 pub(crate) fn refresh(certs: &Path, members: &[MemberInfo]) {
-    let Ok(old) = source::read_settings(&certs.join(NAME)) else { return };
+    let Ok(old) = read_text(&certs.join(NAME)) else { return };
     let Ok(known) = toml::from_str::<ClientFile>(&old) else { return };
     let current: Vec<String> = members.iter().map(|it| it.client_address.clone()).collect();
     if old == text(&known.endpoints) && current != known.endpoints && !current.is_empty() {
         // Ignore a write error: the old endpoints may still work, and the next command retries.
         let _ = write(certs, &current);
     }
+}
+
+pub(crate) fn exists(certs: &Path) -> bool {
+    certs.join(NAME).exists()
+}
+
+fn read_text(path: &Path) -> io::Result<String> {
+    text_input::read_settings(File::open(path)?)
 }
 
 fn text(endpoints: &[String]) -> String {

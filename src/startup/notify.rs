@@ -29,7 +29,7 @@ use crate::proto::client::{MemberInfo, RoleName, Status};
 use crate::server::{Overview, Phase};
 
 /// Handle to the thread that notifies systemd. Dropping it stops and joins the thread.
-pub(super) struct SystemdNotifier {
+pub struct SystemdNotifier {
     end: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -49,7 +49,7 @@ impl SystemdNotifier {
 
     /// Like [`SystemdNotifier::start`], but only extends the startup timeout, for a restore that
     /// precedes the node's start. Requests to a backup target have timeouts of their own.
-    pub(super) fn during_restore() -> io::Result<Option<SystemdNotifier>> {
+    pub fn during_restore() -> io::Result<Option<SystemdNotifier>> {
         let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(None) };
         let socket = connect(&name)?;
         let text = format!("EXTEND_TIMEOUT_USEC={}\nSTATUS=restoring", EXTENSION.as_micros());

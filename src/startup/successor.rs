@@ -16,14 +16,13 @@ use crate::pki;
 use crate::proto::command::Revision;
 use crate::proto::users::{ALL_NODES, CertificateOwner, Revocation, Revocations};
 use crate::raft::NodeId;
-use crate::server::settings::setup::{generate_data_id, load_credentials, own_member};
-use crate::server::{Error, Settings};
+use crate::server::{Error, Settings, generate_data_id, load_credentials, own_member};
 use crate::store::Rebase;
 use crate::store::snapshot::Preview;
 
 /// What a successor does with the node certificates that its CA has already issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OldNodes {
+pub(super) enum OldNodes {
     /// Revokes them, except those of the initial members, so that no old node can join.
     Revoke,
     /// Accepts them, because the CA is new or is managed elsewhere.
@@ -34,7 +33,7 @@ pub enum OldNodes {
 ///
 /// # Errors
 /// If a node's certificate is unusable.
-pub fn plan_successor(
+pub(super) fn plan_successor(
     nodes: &[Settings],
     old: &Preview,
     old_nodes: OldNodes,

@@ -7,7 +7,7 @@
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs};
 
-use crate::cli::console::{Failure, Result};
+use super::error::{Error, Result};
 use crate::config::Config;
 use crate::enrollment::Listeners;
 use crate::proto::address::explain_bind;
@@ -70,7 +70,7 @@ fn ip_like(model: IpAddr, host: &str, peer: IpAddr) -> IpAddr {
 
 /// Returns the listen IP for a node reachable at `host`: the wildcard address of the same family,
 /// or `host` itself if it is a loopback address, so that several nodes can share one machine.
-pub(super) fn listen_ip(host: &str) -> IpAddr {
+pub fn listen_ip(host: &str) -> IpAddr {
     if let Some(ip) = host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback) {
         return ip;
     }
@@ -94,12 +94,12 @@ pub(super) fn check_free(Settings { etcd, http, .. }: &Settings) -> Result {
     {
         for url in urls {
             addresses
-                .push((key, url.resolve().map_err(|error| Failure::usage(error.to_string()))?));
+                .push((key, url.resolve().map_err(|error| Error::Invalid(error.to_string()))?));
         }
     }
     for (key, address) in addresses {
         TcpListener::bind(address).map_err(|error| {
-            Failure::usage(format!("cannot open {key} {address}: {}", explain_bind(&error)))
+            Error::Invalid(format!("cannot open {key} {address}: {}", explain_bind(&error)))
         })?;
     }
     Ok(())

@@ -1,0 +1,114 @@
+//! Adds advice and an exit code to the error that kept a node from starting.
+
+use std::path::{self, Path};
+
+use super::failure::{EXIT_DATA_REJECTED, Failure};
+use crate::datadir::EtcdDir;
+use crate::startup::{Error, Intent, Obstacle};
+use crate::{node, text};
+
+/// How the operator of `quicraft etcd` replaces a member.
+pub(crate) const ADD_AGAIN: &str = "remove the member with `etcdctl member remove`, add it again \
+    with `etcdctl member add`, and start it with an empty --data-dir and \
+    --initial-cluster-state=existing";
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        match error {
+            Error::Plan { dir, intent, obstacle } => {
+                Failure::new(exit_code(&intent, &obstacle), explain(&dir, &intent, &obstacle))
+            }
+            Error::Server(error) => error.into(),
+            Error::Invalid(text) => Failure::usage(text),
+            Error::Unavailable(text) => Failure::unavailable(text),
+            Error::Refused(text) => Failure::refused(text),
+            Error::Rejected(text) => Failure::new(EXIT_DATA_REJECTED, text),
+            Error::Failed(text) => Failure::new(1, text),
+        }
+    }
+}
+
+/// Converts the error of a command that only creates a data directory.
+pub(crate) fn init_failure(error: Error) -> Failure {
+    match error {
+        Error::Server(error) => Failure::init_failed(&error),
+        error => error.into(),
+    }
+}
+
+fn exit_code(intent: &Intent, obstacle: &Obstacle) -> u8 {
+    use Obstacle::{Joining, LostWal, NoData, Outdated, Restoring};
+    match (obstacle, intent) {
+        (_, Intent::ToEtcd) => 4,
+        (Outdated, _) => EXIT_DATA_REJECTED,
+        // The disk may not be mounted yet, so a service manager should try again.
+        (
+            NoData | LostWal | Joining | Restoring,
+            Intent::Restart | Intent::Join | Intent::Force,
+        ) => 1,
+        _ => 4,
+    }
+}
+
+fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
+    let has_etcd_flags = matches!(intent, Intent::Etcd { .. } | Intent::ToEtcd);
+    let advice = match (obstacle, intent) {
+        (Obstacle::NoData, Intent::ToEtcd) => "specify the member's --data-dir",
+        (Obstacle::NoData, Intent::Force) => {
+            "force a new cluster on another member, or restore a backup"
+        }
+        (Obstacle::NoData, _) => return node::Error::Empty(dir.to_owned()).to_string(),
+        (Obstacle::HasData, Intent::Restore(_)) => {
+            "this command did not restore it, and nothing was changed. To start that node, run \
+             `quicraft node`. To restore, move the directory away or use another one"
+        }
+        (Obstacle::HasData, _) => return node::Error::NotEmpty(dir.to_owned()).to_string(),
+        (Obstacle::LostWal | Obstacle::Restoring, _) if has_etcd_flags => &format!(
+            "if the other members have a quorum, {ADD_AGAIN}. Otherwise restore a backup into an \
+             empty --data-dir"
+        ),
+        (Obstacle::LostWal, _) => {
+            "if the other members have a quorum, run `quicraft node --rejoin`. Otherwise move the \
+             directory away, and restore a backup (see `quicraft manual restore.md`)"
+        }
+        (Obstacle::Outdated, _) if has_etcd_flags => ADD_AGAIN,
+        (Obstacle::Outdated, _) => return node::Error::Outdated(dir.to_owned()).to_string(),
+        (Obstacle::Joining, _) if has_etcd_flags => {
+            "start it with --initial-cluster-state=existing and without --force-new-cluster, or \
+             use an empty --data-dir"
+        }
+        (Obstacle::Joining, _) => {
+            "resume with `quicraft node --join HOST:PORT`, or use an empty directory for a new \
+             cluster"
+        }
+        (Obstacle::Restoring, _) => "repeat the restore command, or use an empty directory",
+        (Obstacle::EtcdData, _) => &format!(
+            "this node would start without it, so nothing was changed. To take the data over, stop \
+             etcd and {}. To start empty, use another directory",
+            run_etcd(dir)
+        ),
+        (Obstacle::EtcdMember, _) => &run_etcd(dir),
+        (Obstacle::Inside(outer), Intent::ToEtcd) => &format!("specify {}", quoted(outer)),
+        (Obstacle::Inside(outer), _) => &run_etcd(outer),
+        (Obstacle::NativeNode, Intent::ToEtcd) => {
+            "convert a backup instead (see `quicraft manual migrate.md#migrate-back-to-etcd`)"
+        }
+        (Obstacle::NativeNode, _) => "start it with `quicraft node`, or choose another --data-dir",
+        (Obstacle::Conflict, _) => &format!(
+            "to continue with Quicraft's data, run `mv {} {}`. To continue with etcd's data, move \
+             everything except member/snap and member/wal out of the directory",
+            quoted(&EtcdDir::new(dir).database()),
+            quoted(&dir.join("etcd-db.outdated"))
+        ),
+    };
+    format!("{} {obstacle}: {advice}", dir.display())
+}
+
+fn run_etcd(dir: &Path) -> String {
+    format!("run `quicraft etcd --data-dir {}`, adding etcd's other flags", quoted(dir))
+}
+
+fn quoted(path: &Path) -> String {
+    let path = path::absolute(path).unwrap_or_else(|_| path.to_owned());
+    text::shell_quote(&path.to_string_lossy()).to_string()
+}

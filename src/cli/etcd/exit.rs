@@ -1,0 +1,33 @@
+//! How a node that `quicraft etcd` started reports the end of its membership.
+
+use tracing::warn;
+
+use crate::cli::console::start_errors::ADD_AGAIN;
+use crate::cli::console::{Failure, Result};
+use crate::node::Error as DataError;
+use crate::server::Error;
+
+/// The result of a node that stopped with this error, with advice for an operator who uses
+/// `etcdctl`. A removed member exits successfully, as in etcd, with two log lines that scripts
+/// search for.
+pub(super) fn on_stopped(error: Error) -> Result {
+    let cause = match error {
+        Error::Removed { .. } => {
+            warn!("the member has been permanently removed from the cluster");
+            warn!("data-dir used by this member must be removed");
+            return Ok(());
+        }
+        Error::Superseded { by } => {
+            format!("according to {by}, this member has already been bootstrapped with other data")
+        }
+        Error::LostEntries { .. } | Error::Outgrown { .. } => {
+            "the data directory is an outdated copy that lacks acknowledged entries".to_owned()
+        }
+        Error::Diverged { index, .. } => {
+            format!("this member's state diverged from its peers after entry {index}")
+        }
+        Error::Data(DataError::Empty(_)) => "this member has lost its WAL".to_owned(),
+        error => return Err(error.into()),
+    };
+    Err(Failure::refused(format!("{cause}: {ADD_AGAIN}")))
+}

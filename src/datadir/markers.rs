@@ -1,0 +1,69 @@
+//! The markers that keep `--restore` and `--force-new-cluster` from taking effect again when they
+//! are left in the command line of a service.
+
+use std::path::Path;
+
+use super::files::{self, TEXT_BYTES_MAX};
+use super::{FORCED, FORCED_STAGING, RESTORED, RESTORING, lock_wal};
+use crate::disk::{self, OsDisk, ReadDisk};
+
+/// The record of a restore into a directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RestoreRecord {
+    /// The command-line arguments that selected the backup.
+    pub arguments: String,
+    pub is_complete: bool,
+}
+
+/// The latest restore into `dir`, if there was one.
+///
+/// # Errors
+/// I/O errors.
+pub fn restore_record(dir: &Path) -> disk::Result<Option<RestoreRecord>> {
+    for (name, is_complete) in [(RESTORING, false), (RESTORED, true)] {
+        if let Some(bytes) = files::read(&ReadDisk::default(), &dir.join(name), TEXT_BYTES_MAX)? {
+            let arguments = String::from_utf8_lossy(&bytes).trim_end_matches('\n').to_owned();
+            return Ok(Some(RestoreRecord { arguments, is_complete }));
+        }
+    }
+    Ok(None)
+}
+
+/// Records that a restore has started.
+///
+/// # Errors
+/// I/O errors.
+pub fn start_restore(dir: &Path, arguments: &str) -> disk::Result<()> {
+    files::create_dir(dir)?;
+    files::write(&OsDisk, &dir.join(RESTORING), &format!("{arguments}\n"))
+}
+
+/// Records that the restore which has started, if any, is complete.
+///
+/// # Errors
+/// I/O errors.
+pub fn finish_restore(dir: &Path) -> disk::Result<()> {
+    let started = dir.join(RESTORING);
+    if started.exists() { files::rename(&started, &dir.join(RESTORED)) } else { Ok(()) }
+}
+
+/// Removes the record of a restore that has failed.
+pub fn abandon_restore(dir: &Path) {
+    // After an error, the restore counts as interrupted, and can be repeated.
+    let _ = files::remove(&dir.join(RESTORING));
+}
+
+/// Allows another forced recovery of a member, and discards the data of one that was interrupted
+/// before it changed anything.
+///
+/// # Errors
+/// [`disk::Error::Locked`] if another process is running or forcing the node, and I/O errors.
+pub fn allow_forcing(node_dir: &Path) -> disk::Result<()> {
+    for path in [FORCED, FORCED_STAGING].map(|name| node_dir.join(name)) {
+        if path.exists() {
+            let _lock = lock_wal(&OsDisk, node_dir)?;
+            files::remove(&path)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! The data directory: the names of its files, the state that they are in, and the crash-safe steps
+//! that replace them. `docs/format.md` lists the files.
+//!
+//! A *node directory* holds the WAL, the snapshots and the markers. It is the data directory
+//! itself, except with etcd's flags (see [`EtcdDir`]).
+//!
+//! # Invariants
+//!
+//! - No other module names a file in the data directory. `wal` and `store` name only their own
+//!   files, relative to the directories that they are given.
+//! - [`inspect`] changes nothing. After a crash at any step of an operation, it reports the state
+//!   before the operation, the state after it, or that the operation was interrupted.
+
+mod etcd;
+mod files;
+mod joined;
+mod markers;
+mod member_file;
+mod node_state;
+mod outdated;
+mod replace;
+mod state;
+
+use std::path::{Path, PathBuf};
+
+pub use self::etcd::EtcdDir;
+pub use self::files::lock;
+pub use self::joined::Joined;
+pub use self::markers::{
+    RestoreRecord, abandon_restore, allow_forcing, finish_restore, restore_record, start_restore,
+};
+pub use self::member_file::MemberFile;
+pub use self::node_state::{NodeState, Operation};
+pub use self::outdated::{is_outdated, mark_outdated, rejoin_endpoint};
+pub use self::replace::{install_forced, set_aside, stage_forced};
+pub use self::state::{DirState, inspect};
+use crate::disk::{self, Disk};
+
+/// An error accessing the data directory.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A file cannot be read or written.
+    #[error(transparent)]
+    Disk(#[from] disk::Error),
+    /// A file's contents are invalid.
+    #[error("{}: {reason}", path.display())]
+    Malformed { path: PathBuf, reason: String },
+}
+
+/// The node directory of a data directory with either layout.
+pub fn node_dir(data: &Path) -> PathBuf {
+    let nested = EtcdDir::new(data).node_dir();
+    if nested.is_dir() && !wal_dir(data).exists() { nested } else { data.to_owned() }
+}
+
+pub fn wal_dir(node_dir: &Path) -> PathBuf {
+    node_dir.join(WAL)
+}
+
+pub fn snapshots_dir(node_dir: &Path) -> PathBuf {
+    node_dir.join(SNAPSHOTS)
+}
+
+/// The file that records the longest leader lease that the node has granted.
+pub fn promise_file(node_dir: &Path) -> PathBuf {
+    node_dir.join(PROMISE)
+}
+
+/// Whether a node directory contains a WAL, intact or corrupt.
+///
+/// # Errors
+/// I/O errors other than a missing directory.
+pub fn has_wal(disk: &dyn Disk, node_dir: &Path) -> disk::Result<bool> {
+    let names = files::if_found(disk.list(&wal_dir(node_dir)))?;
+    Ok(names.iter().flatten().any(|name| name.ends_with(".wal")))
+}
+
+/// Takes the lock that a running node holds.
+///
+/// # Errors
+/// [`disk::Error::Locked`] while the node is running, and I/O errors.
+pub fn lock_wal(disk: &dyn Disk, node_dir: &Path) -> disk::Result<Option<Box<dyn disk::Lock>>> {
+    files::if_found(disk.lock(&wal_dir(node_dir).join("LOCK")))
+}
+
+/// Whether a node directory has an entry with this name only after it has held a WAL.
+fn implies_wal(name: &str) -> bool {
+    [SNAPSHOTS, MEMBERSHIP, PROMISE, OUTDATED, RESTORED, FORCED, FORCED_STAGING].contains(&name)
+        || lost_number(name).is_some()
+}
+
+/// The number of a `lost-N` directory.
+fn lost_number(name: &str) -> Option<u64> {
+    name.strip_prefix("lost-")?.parse().ok()
+}
+
+const WAL: &str = "wal";
+const SNAPSHOTS: &str = "snapshots";
+/// The WAL writer maintains this file; see [`crate::wal::membership_path`].
+const MEMBERSHIP: &str = "membership";
+const PROMISE: &str = "promise";
+const JOINED: &str = "joined.toml";
+const MEMBER_FILE: &str = "etcd-member.toml";
+const OUTDATED: &str = "outdated";
+const RESTORING: &str = "restoring";
+const RESTORED: &str = "restored";
+const FORCED: &str = "forced";
+const FORCED_STAGING: &str = "forced.new";

@@ -1,0 +1,103 @@
+//! Replaces a member's data, and keeps the old data in `lost-N`.
+//!
+//! The old WAL is moved first and a new WAL last, so the directory always holds the old member, the
+//! new member, or no WAL at all. Each function can be repeated after a crash or an error.
+
+use std::path::{Path, PathBuf};
+
+use super::files::{self, remove, rename};
+use super::{
+    FORCED, FORCED_STAGING, JOINED, MEMBERSHIP, SNAPSHOTS, WAL, lost_number, snapshots_dir, wal_dir,
+};
+use crate::disk::{self, Disk, OsDisk, Reserve};
+
+/// Moves the WAL and snapshots to `lost-N`, and returns that directory unless there was nothing to
+/// move. Only the two newest such directories are kept.
+///
+/// # Errors
+/// I/O errors.
+pub fn set_aside(disk: &dyn Disk, node_dir: &Path) -> disk::Result<Option<PathBuf>> {
+    let names = disk.list_dirs(node_dir)?;
+    let parts = [WAL, SNAPSHOTS].map(str::to_owned);
+    let parts: Vec<&String> = parts.iter().filter(|part| names.contains(part)).collect();
+    if parts.is_empty() {
+        return Ok(None);
+    }
+    let lost = |number: u64| node_dir.join(format!("lost-{number}"));
+    let numbers = || names.iter().filter_map(|name| lost_number(name));
+    let number = match numbers().max() {
+        None => 1,
+        Some(last) => {
+            // An interrupted call is continued in its directory, which keeps the parts together.
+            let moved = disk.list_dirs(&lost(last))?;
+            last + u64::from(moved.iter().any(|part| part == SNAPSHOTS || parts.contains(&part)))
+        }
+    };
+    for old in numbers().filter(|old| number - old >= LOST_DIRS_MAX) {
+        disk.remove_dir(&lost(old))?;
+    }
+    let to = lost(number);
+    disk.create_dir(&to)?;
+    for part in parts {
+        disk.rename(&node_dir.join(part), &to.join(part))?;
+        disk.sync_dir(&to)?;
+        disk.sync_dir(node_dir)?;
+    }
+    Reserve::discard(disk, &wal_dir(&to))?;
+    Ok(Some(to))
+}
+
+/// Creates the empty node directory in which a forced recovery builds the new data.
+///
+/// # Errors
+/// I/O errors.
+pub fn stage_forced(node_dir: &Path) -> disk::Result<PathBuf> {
+    let staging = node_dir.join(FORCED_STAGING);
+    remove(&staging)?;
+    files::create_dir(&staging).map(|()| staging)
+}
+
+/// Replaces the member's data with the complete data from [`stage_forced`].
+///
+/// # Errors
+/// I/O errors.
+pub fn install_forced(node_dir: &Path) -> disk::Result<()> {
+    let staging = node_dir.join(FORCED_STAGING);
+    if snapshots_dir(&staging).exists() {
+        set_aside(&OsDisk, node_dir)?;
+        remove(&node_dir.join(JOINED))?;
+        remove(&node_dir.join(MEMBERSHIP))?;
+        OsDisk.create(&node_dir.join(FORCED))?.sync()?;
+        OsDisk.sync_dir(node_dir)?;
+        rename(&snapshots_dir(&staging), &snapshots_dir(node_dir))?;
+    }
+    rename(&wal_dir(&staging), &wal_dir(node_dir))?;
+    remove(&staging)
+}
+
+/// Number of `lost-N` directories to keep.
+const LOST_DIRS_MAX: u64 = 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::MemDisk;
+
+    #[test]
+    fn the_two_newest_are_kept() {
+        let disk = MemDisk::new();
+        let data = Path::new("/data");
+        for round in 1..=4_u8 {
+            disk.create_dir(&data.join("wal")).unwrap();
+            let file = disk.create(&data.join("wal/1.wal")).unwrap();
+            file.write_at(0, &[round]).unwrap();
+            file.sync().unwrap();
+            disk.sync_dir(&data.join("wal")).unwrap();
+            set_aside(&disk, data).unwrap();
+        }
+        disk.crash();
+        assert_eq!(disk.list_dirs(data).unwrap(), ["lost-3", "lost-4"]);
+        assert_eq!(disk.dump(Path::new("/data/lost-3/wal/1.wal")), Some(vec![3]));
+        assert_eq!(disk.files().len(), 2);
+    }
+}

@@ -1,0 +1,58 @@
+//! Classifies the content of a data directory.
+
+use std::path::{Path, PathBuf};
+
+use super::node_state::{NodeState, Operation, node_state};
+use super::{Error, EtcdDir};
+
+/// What a data directory holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DirState {
+    /// The files of `quicraft node`, or no files of any server.
+    Node(NodeState),
+    /// The files of `quicraft etcd`.
+    EtcdMember(NodeState),
+    /// The files of `quicraft etcd`, of which some are still outside `member`.
+    ReleasedLayout,
+    /// The files of etcd itself.
+    Etcd,
+    /// The data of both etcd and Quicraft. Each may have writes that the other lacks.
+    Conflict,
+    /// A conversion from or to etcd's format was interrupted after the new data was complete.
+    Converting,
+    /// The directory is part of the `member` directory in this data directory.
+    Inside(PathBuf),
+}
+
+/// Determines the state of a data directory, which need not exist.
+///
+/// # Errors
+/// If a file is unreadable or malformed.
+pub fn inspect(data: &Path) -> Result<DirState, Error> {
+    if let Some(outer) = EtcdDir::containing(data) {
+        return Ok(DirState::Inside(outer));
+    }
+    let dir = EtcdDir::new(data);
+    let (own, nested) = (node_state(data)?, node_state(&dir.node_dir())?);
+    if dir.has_released_layout() {
+        let has_data = own.has_had_data() || nested.has_had_data() || dir.has_takeover_marker();
+        let is_conflict = has_data && dir.has_etcd_database()? && !dir.is_database_imported()?;
+        return Ok(if is_conflict { DirState::Conflict } else { DirState::ReleasedLayout });
+    }
+    if own != NodeState::Empty {
+        return Ok(DirState::Node(own));
+    }
+    if dir.has_etcd_database()? {
+        return Ok(if nested.has_had_data() { DirState::Conflict } else { DirState::Etcd });
+    }
+    Ok(match nested {
+        NodeState::Empty if dir.is_converting() => DirState::Converting,
+        NodeState::Empty if dir.has_placeholder()? => DirState::EtcdMember(NodeState::LostWal),
+        NodeState::Empty if dir.has_other_entries()? => DirState::Etcd,
+        NodeState::Empty => match node_state(&dir.joining_dir())? {
+            NodeState::Empty => DirState::Node(NodeState::Empty),
+            _ => DirState::EtcdMember(NodeState::Interrupted(Operation::Join)),
+        },
+        nested => DirState::EtcdMember(nested),
+    })
+}

@@ -1,0 +1,46 @@
+//! Applies the plan to a real data directory.
+
+use std::path::Path;
+
+use tracing::info;
+
+use super::error::{Error, Result};
+use super::plan::{Action, Completion, Intent, plan};
+use crate::config::Config;
+use crate::datadir::{self, EtcdDir};
+
+/// Returns the first action of a command, and changes nothing.
+pub fn preview(data: &Path, intent: &Intent) -> Result<Action> {
+    plan(&datadir::inspect(data)?, intent).map_err(|obstacle| Error::Plan {
+        dir: data.to_owned(),
+        intent: intent.clone(),
+        obstacle,
+    })
+}
+
+/// Completes interrupted operations, and returns the action that follows them, which is never
+/// [`Action::Finish`]. The caller holds the lock of the directory.
+pub(super) fn decide(data: &Path, intent: &Intent) -> Result<Action> {
+    loop {
+        match preview(data, intent)? {
+            Action::Finish(Completion::Force) => {
+                datadir::install_forced(&datadir::node_dir(data))?;
+                info!("completed an interrupted --force-new-cluster");
+            }
+            Action::Finish(Completion::Conversion) => EtcdDir::new(data).finish_conversion()?,
+            Action::Finish(Completion::Relocation) => EtcdDir::new(data).relocate()?,
+            action => return Ok(action),
+        }
+    }
+}
+
+/// Refuses to create the default data directory inside a data directory of etcd, whose clients
+/// would take the empty store for their data.
+pub fn check_working_directory(config: &Config) -> Result {
+    let here = Path::new(".");
+    let is_new = !config.is_given("data") && !config.settings.data.exists();
+    if is_new && EtcdDir::new(here).database().exists() {
+        preview(here, &Intent::Bootstrap)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,155 @@
+//! Prepares the data directory of `quicraft etcd`, and converts it back to etcd's format.
+//!
+//! As in etcd, the `--initial-*` flags apply only to a directory without a member. The settings
+//! therefore depend on the plan, which is made before the node logs or binds its ports.
+
+use std::fs::File;
+use std::path::Path;
+
+use super::directory::decide;
+use super::error::{Error, Result};
+use super::force::{self, Forced};
+use super::local_member::known_membership;
+use super::plan::{Action, Intent, Obstacle};
+use super::takeover::Takeover;
+use super::{bootstrap, join};
+use crate::datadir::{self, EtcdDir, MemberFile};
+use crate::disk::ReadDisk;
+use crate::migration::MemberState;
+use crate::raft::Contact;
+use crate::server::{self, Overview, Phase, Settings};
+use crate::task;
+
+/// A planned start with etcd's flags.
+pub struct EtcdStart {
+    dir: EtcdDir,
+    action: Action,
+    forces: bool,
+    takeover: Option<Takeover>,
+    /// The member file to create, if the directory holds no member.
+    new_member: Option<MemberFile>,
+    _lock: Option<File>,
+}
+
+impl EtcdStart {
+    /// Locks the directory, completes interrupted operations, and plans the start.
+    pub fn plan(data: &Path, joins: bool, forces: bool) -> Result<EtcdStart> {
+        let dir = EtcdDir::new(data);
+        dir.create()?;
+        let lock = datadir::lock(data)?;
+        let action = decide(data, &Intent::Etcd { joins, forces })?;
+        let takeover = (action == Action::TakeOver).then(|| Takeover::open(&dir, forces));
+        let takeover = takeover.transpose()?;
+        Ok(EtcdStart { dir, action, forces, takeover, new_member: None, _lock: lock })
+    }
+
+    /// The state of the etcd member whose data is about to be taken over.
+    pub fn etcd_state(&self) -> Option<&MemberState> {
+        self.takeover.as_ref().map(|takeover| &takeover.state)
+    }
+
+    /// The member that the directory holds. Without one, call [`EtcdStart::define_member`].
+    pub fn existing_member(&self) -> Result<Option<MemberFile>> {
+        let exists = matches!(self.action, Action::Open | Action::Force);
+        Ok(exists.then(|| MemberFile::read(&self.dir.node_dir())).transpose()?)
+    }
+
+    /// Defines the member to create.
+    pub fn define_member(
+        &mut self,
+        cluster: String,
+        name: String,
+        members: Vec<Contact>,
+    ) -> Result<MemberFile> {
+        let [high, low] = [server::generate_data_id()?.0, server::generate_data_id()?.0];
+        let secret = format!("{high:016x}{low:016x}");
+        Ok(self.new_member.insert(MemberFile { cluster, name, secret, members }).clone())
+    }
+
+    /// Before a forced recovery, saves this member's current peer URLs in its file and in
+    /// `settings`. The recovery discards the membership, and with it the result of `MemberUpdate`.
+    pub fn keep_peer_urls(&self, settings: &mut Settings) -> Result {
+        if self.action != Action::Force {
+            return Ok(());
+        }
+        let mut contacts = known_membership(settings).contacts.into_values();
+        let Some(own) = contacts.find(|it| it.name == settings.name) else { return Ok(()) };
+        let mut file = MemberFile::read(&settings.data)?;
+        for (saved, member) in file.members.iter_mut().zip(&mut settings.members) {
+            if member.name == own.name {
+                saved.peer_address.clone_from(&own.peer_address);
+                member.peer_address.clone_from(&own.peer_address);
+            }
+        }
+        Ok(file.write(&settings.data)?)
+    }
+
+    /// Whether `--force-new-cluster` is ignored, because it has already taken effect.
+    pub fn is_already_forced(&self) -> bool {
+        self.forces && self.action == Action::Open
+    }
+
+    /// Makes the directory hold a member that may run, and returns the result of a forced recovery.
+    /// Each of `others` lists the peer URLs of one member of the cluster to join.
+    pub async fn prepare(
+        mut self,
+        settings: &Settings,
+        others: &[String],
+        overview: &Overview,
+    ) -> Result<Option<Forced>> {
+        match self.new_member.take() {
+            Some(file) => self.create(&file, settings, others, overview).await?,
+            None => join::check_not_running(settings).await?,
+        }
+        self.dir.claim()?;
+        if !self.forces {
+            datadir::allow_forcing(&settings.data)?;
+        } else if matches!(self.action, Action::Force | Action::TakeOver) {
+            return force::force(settings).await.map(Some);
+        }
+        Ok(None)
+    }
+
+    async fn create(
+        &mut self,
+        file: &MemberFile,
+        settings: &Settings,
+        others: &[String],
+        overview: &Overview,
+    ) -> Result {
+        server::check_writable(settings)?;
+        let create_in = |dir: &Path| -> Result<Settings> {
+            file.write(dir)?;
+            let mut settings = Settings { data: dir.to_owned(), ..settings.clone() };
+            settings.etcd_member.iter_mut().for_each(|member| member.dir = dir.to_owned());
+            Ok(settings)
+        };
+        if let Some(takeover) = self.takeover.take() {
+            let staged = create_in(&self.dir.stage_takeover()?)?;
+            let imported = task::spawn_blocking(move || takeover.run(&staged)).await;
+            return imported.map_err(|error| Error::Failed(error.to_string()))?;
+        }
+        self.dir.discard_unused_node()?;
+        if self.action == Action::Bootstrap {
+            return bootstrap::create_member(&create_in(&settings.data)?);
+        }
+        overview.activity().enter(Phase::Joining);
+        join::join_by_urls(settings, &create_in(&self.dir.joining_dir())?, others).await
+    }
+}
+
+/// Replaces the data of a stopped member with the same data in etcd's format. `build` reads the
+/// node directory, and durably writes the content of etcd's `member` directory to its second
+/// argument. Returns `None` if the directory already has etcd's format.
+pub fn to_etcd<T>(data: &Path, build: impl FnOnce(&Path, &Path) -> Result<T>) -> Result<Option<T>> {
+    let dir = EtcdDir::new(data);
+    let _lock = datadir::lock(data)?;
+    match decide(data, &Intent::ToEtcd) {
+        Err(Error::Plan { obstacle: Obstacle::EtcdData, .. }) => return Ok(None),
+        planned => planned?,
+    };
+    let _stopped = datadir::lock_wal(&ReadDisk::default(), &dir.node_dir())?;
+    let built = build(&dir.node_dir(), &dir.stage_etcd()?)?;
+    dir.install_etcd()?;
+    Ok(Some(built))
+}

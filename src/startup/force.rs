@@ -1,0 +1,123 @@
+//! Forced recovery: turns the survivor of a cluster that has lost its quorum into a new cluster.
+//!
+//! The new data is built in a subdirectory, and then replaces the old data.
+
+use std::sync::Arc;
+
+use super::directory::decide;
+use super::error::{Error, Result};
+use super::local_member::known_membership;
+use super::plan::{Action, Intent, Obstacle};
+use super::successor::{OldNodes, plan_successor};
+use crate::disk::{Disk, OsDisk, ReadDisk};
+use crate::node::{self, Salvaged, State};
+use crate::proto::address::url_address;
+use crate::proto::command::Revision;
+use crate::raft::{Index, Term};
+use crate::server::{self, PathProbe, Settings};
+use crate::store::Recovery;
+use crate::store::snapshot::Preview;
+use crate::{datadir, wal};
+
+/// What a forced recovery has kept.
+#[derive(Debug)]
+pub struct Forced {
+    /// The survivor's state after its last entry.
+    pub old: Preview,
+    /// The term of that entry.
+    pub term: Term,
+    /// The last entry that the survivor knew to be committed.
+    pub committed: Index,
+    /// The corruption at which the WAL was cut off, if any.
+    pub corruption: Option<wal::Corruption>,
+    /// The names of the other members of the old cluster.
+    pub others: Vec<String>,
+    /// The new cluster's first revision.
+    pub revision: Revision,
+}
+
+/// Performs [`Intent::Force`]. Returns `None` if the flag has already taken effect: when it is left
+/// in a service definition, it must not split the cluster at each restart.
+pub async fn force_new_cluster(settings: &Settings) -> Result<Option<Forced>> {
+    let _lock = datadir::lock(&settings.data)?;
+    let action = decide(&settings.data, &Intent::Force)?;
+    Ok(if action == Action::Force { Some(force(settings).await?) } else { None })
+}
+
+/// Performs [`Action::Force`].
+pub(super) async fn force(settings: &Settings) -> Result<Forced> {
+    let (old_nodes, restart) = match settings.etcd_member {
+        Some(_) => (OldNodes::KeepCertificates, "start"),
+        None => (OldNodes::Revoke, "run `quicraft node` on"),
+    };
+    if let Some((name, address)) = reachable_member(settings).await? {
+        return Err(Error::Refused(format!(
+            "refusing to force a new cluster, because {name} is reachable at {address}; nothing \
+             was changed. If a quorum of the nodes still has its data, {restart} \
+             each. Otherwise stop {name}, and force only the survivor with the latest data \
+             (see `quicraft manual recover.md#permanent-loss-of-quorum`)"
+        )));
+    }
+    tracing::info!("building a new cluster from {}", settings.data.display());
+    rebuild(settings, old_nodes)
+}
+
+/// Makes this node the only member of a new cluster that has all entries of its Raft log, committed
+/// or not.
+fn rebuild(settings: &Settings, old_nodes: OldNodes) -> Result<Forced> {
+    let data = &settings.data;
+    let options = server::load_options(settings)?;
+    match node::check(&options) {
+        Ok(()) | Err(node::Error::Outdated(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let others = other_members(settings).into_iter().map(|(name, _)| name).collect();
+    let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
+    let Salvaged { store, last, committed, corruption, .. } = node::salvage(&disk, data)?;
+    if last.0 == Index(0) {
+        let obstacle = Obstacle::NoData;
+        return Err(Error::Plan { dir: data.clone(), intent: Intent::Force, obstacle });
+    }
+    let _lock = datadir::lock_wal(&OsDisk, data)?;
+    let old = store.preview(options.identity.cluster);
+    let mut new = plan_successor(std::slice::from_ref(settings), &old, old_nodes)?;
+    new.rebase.recovery = Some(Recovery::new("cluster.force", old.revision.0));
+    let staged = Settings { data: datadir::stage_forced(data)?, ..settings.clone() };
+    let mut state = State::Store { store: Box::new(store), cluster: old.cluster };
+    let revision = node::restore_state(&server::load_options(&staged)?, &mut state, &new)?;
+    datadir::install_forced(data)?;
+    Ok(Forced { old, term: last.1, committed, corruption, others, revision })
+}
+
+/// The name and address of another member whose peer port responds, if there is one. The probe
+/// needs no certificate, so it also finds a member that has already formed a new cluster.
+async fn reachable_member(settings: &Settings) -> Result<Option<(String, String)>> {
+    let probe = PathProbe::ephemeral()?;
+    for (name, addresses) in other_members(settings) {
+        for address in addresses {
+            if probe.reach(&address, None).await.is_ok() {
+                return Ok(Some((name, address)));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// The other members, each with the peer addresses from the Raft log and from the configuration.
+fn other_members(settings: &Settings) -> Vec<(String, Vec<String>)> {
+    let membership = known_membership(settings);
+    let others = membership.members().into_iter().filter_map(|id| {
+        let name = membership.name_of(id).filter(|name| *name != settings.name)?;
+        let logged = membership.contacts.get(&id).map(|contact| contact.peer_address.clone());
+        let configured = settings.members.iter().find(|member| member.name == name);
+        let mut addresses: Vec<String> = logged.into_iter().collect();
+        addresses.extend(configured.map(|member| member.peer_address.clone()));
+        addresses.dedup();
+        if settings.etcd_member.is_some() {
+            let urls = addresses.iter().flat_map(|urls| urls.split(','));
+            addresses = urls.filter_map(url_address).map(str::to_owned).collect();
+        }
+        Some((name.to_owned(), addresses))
+    });
+    others.collect()
+}

@@ -1,0 +1,47 @@
+//! Starts a node: decides what to do with its data directory, does it, and runs the server.
+//!
+//! A command states its [`Intent`], and [`plan()`] combines that with the state of the directory.
+//! `bootstrap`, `join`, `restore`, `force` and `takeover` perform the actions, which `native` and
+//! `etcd` dispatch for the two kinds of credentials. `first_start` and `enroll` create certificates
+//! and `node.toml`. Nothing here parses flags, prints, or chooses an exit code.
+//!
+//! # Invariants
+//!
+//! - A directory with any trace of an earlier member never bootstraps.
+//! - An interrupted operation is completed or refused, whatever the next command is. One that had
+//!   not changed the existing data yet is discarded.
+
+mod bootstrap;
+mod directory;
+mod enroll;
+mod error;
+mod etcd;
+mod etcd_peers;
+mod first_start;
+mod force;
+mod join;
+mod listeners;
+mod local_member;
+mod native;
+mod native_peers;
+mod notify;
+mod plan;
+mod restore;
+mod retry;
+mod run;
+mod successor;
+mod takeover;
+
+pub use self::bootstrap::{bootstrap, check_local_cluster, init};
+pub use self::directory::{check_working_directory, preview};
+pub use self::enroll::{TokenJoin, enroll, parse_token, request_certificate};
+pub use self::error::{Error, Result};
+pub use self::etcd::{EtcdStart, to_etcd};
+pub use self::first_start::{CLUSTER_NAME, certificate_hosts, create_first_node, with_port};
+pub use self::force::{Forced, force_new_cluster};
+pub use self::listeners::listen_ip;
+pub use self::native::{check, prepare};
+pub use self::notify::SystemdNotifier;
+pub use self::plan::{Action, Completion, Intent, Obstacle, plan};
+pub use self::restore::{Backup, NodeRestore, Restored, init_from_backup, restore_local_cluster};
+pub use self::run::{Launch, Prepare, run};

@@ -1,0 +1,74 @@
+//! Prepares the data directory of `quicraft node`.
+
+use super::bootstrap::bootstrap_or_join;
+use super::directory::{decide, preview};
+use super::error::{Error, Result};
+use super::join;
+use super::plan::{Action, Intent};
+use crate::datadir;
+use crate::server::{self, Overview, Phase, Settings};
+
+/// Makes the data directory hold a member that may run. `via` is the client address of a node in
+/// the cluster to join. A bootstrap, restore or forced recovery that the command asks for
+/// unconditionally has already been performed.
+pub async fn prepare(
+    settings: &Settings,
+    intent: &Intent,
+    via: Option<&str>,
+    overview: &Overview,
+) -> Result {
+    let data = &settings.data;
+    let _lock = datadir::lock(data)?;
+    let action = decide(data, intent).map_err(|error| first_cause(settings, error))?;
+    if action != Action::Open {
+        overview.activity().enter(Phase::Joining);
+    }
+    match action {
+        Action::Open => {}
+        Action::BootstrapOrJoin => bootstrap_or_join(settings).await?,
+        Action::Join | Action::Replace | Action::Verify => {
+            join::join_natively(settings, intent, action, via).await?;
+        }
+        Action::Bootstrap
+        | Action::Restore
+        | Action::Force
+        | Action::TakeOver
+        | Action::Finish(_) => {
+            let text = format!("another process changed {} during the start", data.display());
+            return Err(Error::Refused(text));
+        }
+    }
+    datadir::finish_restore(data)?;
+    if *intent != Intent::Force {
+        datadir::allow_forcing(data)?;
+    }
+    join::check_not_running(settings).await
+}
+
+/// Before a node without data can follow the advice to create some, it needs its certificates and a
+/// writable directory.
+fn first_cause(settings: &Settings, error: Error) -> Error {
+    if !matches!(error, Error::Plan { obstacle: super::Obstacle::NoData, .. }) {
+        return error;
+    }
+    let checked = server::load_credentials(settings).and_then(|_| server::check_writable(settings));
+    checked.map_or_else(Error::from, |()| error)
+}
+
+/// Checks each precondition of a start without changing anything, and returns one result for each.
+pub fn check(settings: &Settings, intent: &Intent) -> Vec<Result<String>> {
+    let action = preview(&settings.data, intent);
+    let opens = matches!(action, Ok(Action::Open));
+    let planned = action.map(|action| {
+        let state = match action {
+            Action::Bootstrap | Action::BootstrapOrJoin | Action::Join | Action::Restore => {
+                "not created yet"
+            }
+            Action::Open | Action::Verify | Action::Force | Action::TakeOver => "already exists",
+            Action::Replace => "to be replaced",
+            Action::Finish(_) => "an interrupted operation is completed at startup",
+        };
+        format!("data directory {} ({state})", settings.data.display())
+    });
+    server::check(settings, (!opens).then_some(planned))
+}

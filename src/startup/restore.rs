@@ -1,0 +1,186 @@
+//! Bootstraps a cluster from a backup.
+//!
+//! The data directory records the arguments of the restore before anything else is written. The
+//! same command therefore repeats an interrupted restore and restarts the node after a complete
+//! one, and no other command bootstraps in between.
+
+mod certificates;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use self::certificates::OldCa;
+use super::bootstrap::initial_members;
+use super::directory::{decide, preview};
+use super::error::{Error, Result};
+use super::first_start::{self, write_first_files};
+use super::native_peers::has_leader;
+use super::plan::{Action, Intent};
+use super::successor::{OldNodes, plan_successor};
+use crate::config::ConfigArgs;
+use crate::datadir;
+use crate::migration::ImportSummary;
+use crate::node::{self, State};
+use crate::proto::command::Revision;
+use crate::proto::users::Revocations;
+use crate::server::{self, Settings};
+use crate::store::snapshot::{self, Preview};
+use crate::store::{Rebase, Recovery};
+
+/// An opened backup.
+pub struct Backup {
+    pub state: State,
+    pub about: Preview,
+    /// The summary of an etcd snapshot.
+    pub etcd: Option<ImportSummary>,
+    /// The highest revision that the old cluster is known to have reached.
+    pub highest_revision: Revision,
+    /// The revocations that the old cluster made after this state.
+    pub later_revocations: Revocations,
+}
+
+/// The result of a restore.
+pub struct Restored {
+    /// The state in the backup.
+    pub about: Preview,
+    /// How the new cluster differs from that state.
+    pub rebase: Rebase,
+    /// Whether the cluster's CA existed before, and so may have certified other nodes and clients.
+    pub has_old_ca: bool,
+}
+
+/// A checked `quicraft node --new --restore`, which only lacks the backup.
+pub struct NodeRestore {
+    pub settings: Settings,
+    /// The settings that limit the memory of this process.
+    pub limits: Settings,
+    /// The configuration file and its text, if it does not exist yet.
+    new_config: Option<(PathBuf, String)>,
+    arguments: String,
+    old_ca: Option<OldCa>,
+}
+
+impl NodeRestore {
+    /// Plans [`Intent::Restore`]. Returns `None` if the same command has already restored the data.
+    pub async fn plan(
+        flags: &ConfigArgs,
+        host: Option<&str>,
+        ca_from: Option<&Path>,
+        arguments: String,
+    ) -> Result<Option<NodeRestore>> {
+        let (file, exists) = flags.file();
+        let (new_config, settings, limits) = if exists {
+            first_start::check_host(flags, host)?;
+            let settings = flags.load()?.settings;
+            (None, settings.clone(), settings)
+        } else {
+            let (text, settings) = first_start::new_config(flags, host)?;
+            (Some((file, text)), settings, flags.load_without_file()?.settings)
+        };
+        let _lock = datadir::lock(&settings.data)?;
+        if decide(&settings.data, &Intent::Restore(arguments.clone()))? == Action::Open {
+            if let Some((file, text)) = &new_config {
+                write_first_files(&settings, file, text)?;
+            }
+            return Ok(None);
+        }
+        if exists && has_leader(&settings).await {
+            return Err(Error::Refused(
+                "refusing to restore, because this node's cluster is running and has a quorum. If \
+                 this node has lost its data, run `quicraft node --rejoin`; to restore a separate \
+                 cluster, use an empty directory"
+                    .to_owned(),
+            ));
+        }
+        let old_ca = certificates::find_ca(&settings, ca_from, is_interrupted(&settings.data)?)?;
+        Ok(Some(NodeRestore { settings, limits, new_config, arguments, old_ca }))
+    }
+
+    /// Creates the node's certificates, data and configuration.
+    pub fn run(&self, backup: Backup) -> Result<Restored> {
+        let NodeRestore { settings, old_ca, .. } = self;
+        let _lock = datadir::lock(&settings.data)?;
+        // Another process may have used the directory while the backup was being read.
+        decide(&settings.data, &Intent::InitFromBackup)?;
+        let restored = recorded(&settings.data, &self.arguments, || {
+            certificates::create(settings, old_ca.as_ref())?;
+            into_nodes(std::slice::from_ref(settings), backup, old_ca.is_some())
+        })?;
+        if let Some((file, text)) = &self.new_config {
+            write_first_files(settings, file, text)?;
+        }
+        Ok(restored)
+    }
+}
+
+/// Performs [`Intent::InitFromBackup`] with a snapshot file of another cluster. Returns the first
+/// revision, after skipping `skipped` revisions.
+pub fn init_from_backup(
+    settings: &Settings,
+    from: &snapshot::Dir,
+    file: &Path,
+    skipped: u64,
+) -> Result<Revision> {
+    let _lock = datadir::lock(&settings.data)?;
+    decide(&settings.data, &Intent::InitFromBackup)?;
+    let options = server::load_options(settings)?;
+    recorded(&settings.data, &format!("snapshot restore {}", file.display()), || {
+        Ok(node::restore(&options, initial_members(settings), from, file, skipped)?)
+    })
+}
+
+/// Restores the backup into the data directories of all `nodes` of the local cluster in `root`, or
+/// of none.
+pub fn restore_local_cluster(
+    root: &Path,
+    nodes: &[Settings],
+    arguments: &str,
+    backup: Backup,
+    has_old_ca: bool,
+) -> Result<Restored> {
+    // Ignore a failed removal: the next restore reports the leftover directory.
+    let remove_all = || nodes.iter().for_each(|node| _ = fs::remove_dir_all(&node.data));
+    if is_interrupted(root)? {
+        // That restore created these directories, and no node has run on them.
+        remove_all();
+    }
+    for Settings { data, .. } in nodes {
+        preview(data, &Intent::Init)?;
+        // A failed restore removes the directory, so it must not contain other files either.
+        if fs::read_dir(data).is_ok_and(|mut entries| entries.next().is_some()) {
+            return Err(node::Error::NotEmpty(data.clone()).into());
+        }
+    }
+    recorded(root, arguments, || {
+        into_nodes(nodes, backup, has_old_ca).inspect_err(|_| remove_all())
+    })
+}
+
+fn is_interrupted(dir: &Path) -> Result<bool> {
+    Ok(datadir::restore_record(dir)?.is_some_and(|record| !record.is_complete))
+}
+
+/// Runs `restore`, and records its start and its completion in `dir`.
+fn recorded<T>(dir: &Path, arguments: &str, restore: impl FnOnce() -> Result<T>) -> Result<T> {
+    datadir::start_restore(dir, arguments)?;
+    let restored = restore().inspect_err(|_| datadir::abandon_restore(dir))?;
+    datadir::finish_restore(dir)?;
+    Ok(restored)
+}
+
+/// Creates the data directories of a new cluster's `nodes`.
+fn into_nodes(nodes: &[Settings], backup: Backup, has_old_ca: bool) -> Result<Restored> {
+    let Backup { mut state, about, highest_revision, later_revocations, .. } = backup;
+    let old_nodes = if has_old_ca { OldNodes::Revoke } else { OldNodes::KeepCertificates };
+    let latest = Preview { revision: highest_revision, ..about.clone() };
+    let mut new = plan_successor(nodes, &latest, old_nodes)?;
+    new.rebase.recovery = Some(Recovery::restore(about.revision.0));
+    if new.rebase.keeps_ca {
+        let of_clients = later_revocations.into_iter().filter(|(owner, _)| !owner.is_node);
+        new.rebase.revocations.extend(of_clients);
+    }
+    for settings in nodes {
+        node::restore_state(&server::load_options(settings)?, &mut state, &new)?;
+    }
+    Ok(Restored { about, rebase: new.rebase, has_old_ca })
+}

@@ -1,0 +1,151 @@
+//! Kills each multi-step operation before each of its renames and fsyncs, and then runs each start
+//! command. No command may serve without the data, and the interrupted command must still succeed.
+
+use std::collections::BTreeSet;
+
+use quicraft::datadir;
+
+use super::machine::Outcome::{self, Backup, Current, Empty, Joining, Killed, Refused};
+use super::machine::{Machine, Process, READY};
+use super::*;
+
+struct Operation<'a> {
+    line: &'a str,
+    /// What the node serves after the operation.
+    result: Outcome,
+    /// The command of the node to join.
+    seed: Option<&'a str>,
+}
+
+impl Operation<'_> {
+    /// Restores the files of the machine and of the seed node.
+    async fn load(&self, machine: &Machine, name: &str) -> Option<Process> {
+        machine.load(name);
+        Some(machine.start_seed(self.seed?).await)
+    }
+
+    async fn interrupt(&self, machine: &Machine) {
+        machine.save("before");
+        let initial = state(machine);
+        let mut seen = BTreeSet::new();
+        for step in 1.. {
+            let seed = self.load(machine, "before").await;
+            let outcome = machine.start(&format!("KILL_AT={step} {}", self.line)).await;
+            drop(seed);
+            // From here on the node is running, and may be needed for a quorum.
+            if outcome != Killed || machine.log().contains(READY) {
+                assert!(outcome == Killed || outcome == self.result, "{}", machine.log());
+                break;
+            }
+            // A kill loses no cached data, so most fsyncs leave the same files as the step before.
+            let files = machine.shell("find . -name 'seed*' -prune -o ! -name '.*' -print | sort");
+            if seen.insert((files, state(machine))) {
+                // An operation that has not recorded anything yet leaves all commands available.
+                let has_started = state(machine) != initial || initial != "Node(Empty)";
+                self.check(machine, step, has_started).await;
+            }
+        }
+        assert!(seen.len() > 3, "only {} states were reached", seen.len());
+    }
+
+    async fn check(&self, machine: &Machine, step: u32, has_started: bool) {
+        let context = format!("killed at step {step} in {}", state(machine));
+        machine.save("killed");
+        let mut seed = self.load(machine, "killed").await;
+        for command in COMMANDS.iter().filter(|_| has_started) {
+            let outcome = machine.start(command).await;
+            let is_safe = [self.result, Refused, Joining].contains(&outcome);
+            // etcd's own data stays in place next to a backup that is restored explicitly.
+            let is_requested = *command == SNAPSHOT_RESTORE && context.ends_with("in Etcd");
+            assert!(
+                is_safe || is_requested,
+                "{context}, {command}: {outcome:?}\n{}",
+                machine.log()
+            );
+            // A refusal must leave the files usable, so the next command continues with them.
+            if outcome != Refused {
+                drop(seed.take());
+                seed = self.load(machine, "killed").await;
+            }
+        }
+        let mut outcome = machine.start(self.line).await;
+        if outcome == Refused && machine.log().contains("Start that node with `quicraft node`") {
+            outcome = machine.start(NODE).await;
+        }
+        assert_eq!(outcome, self.result, "{context}: {}", machine.log());
+    }
+}
+
+fn state(machine: &Machine) -> String {
+    format!("{:?}", datadir::inspect(&machine.path("data/n1")).unwrap())
+}
+
+async fn interrupt(machine: &Machine, line: &str, result: Outcome) {
+    Operation { line, result, seed: None }.interrupt(machine).await;
+}
+
+fn machine_with(setup: &str) -> Machine {
+    let machine = Machine::new();
+    machine.shell(setup);
+    machine
+}
+
+#[tokio::test]
+async fn an_interrupted_bootstrap_is_repeated() {
+    for line in [NEW, CLUSTER, ETCD] {
+        interrupt(&Machine::new(), line, Empty).await;
+    }
+    for line in [INIT, INIT_OR_JOIN] {
+        interrupt(&machine_with(CERTIFICATES), line, Empty).await;
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_restore_never_starts_empty() {
+    interrupt(&Machine::new(), RESTORE, Backup).await;
+    interrupt(&machine_with(CERTIFICATES), SNAPSHOT_RESTORE, Backup).await;
+    interrupt(&Machine::new(), &format!("{CLUSTER} --restore $BACKUP"), Backup).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_forced_recovery_keeps_all_writes() {
+    for (start, force) in [(NEW, FORCE), (ETCD, ETCD_FORCE)] {
+        let machine = Machine::new();
+        machine.write(start).await;
+        interrupt(&machine, force, Current).await;
+    }
+}
+
+#[tokio::test]
+async fn an_interrupted_takeover_keeps_all_writes() {
+    interrupt(&machine_with(ETCD_DATA), ETCD, Backup).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_migration_of_the_released_layout_keeps_all_writes() {
+    let machine = Machine::new();
+    machine.write(ETCD).await;
+    machine.shell(FLATTEN);
+    interrupt(&machine, ETCD, Current).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_join_is_resumed() {
+    let seed = Some("quicraft node $SEED_NODE --init-or-join");
+    let certificates = format!("{CERTIFICATES} && quicraft cert node seed");
+    Operation { line: JOIN, result: Current, seed }.interrupt(&machine_with(&certificates)).await;
+
+    let machine = machine_with(&certificates);
+    machine.write(INIT).await;
+    Operation { line: REJOIN, result: Current, seed }.interrupt(&machine).await;
+    machine.shell("ls data/n1/lost-1/wal/*.wal data/n1/lost-1/snapshots");
+}
+
+#[tokio::test]
+async fn an_interrupted_join_by_peer_urls_is_resumed() {
+    let (machine, seed) = (Machine::new(), "quicraft etcd $SEED_ETCD");
+    let process = machine.start_seed(seed).await;
+    machine.add_member().await;
+    drop(process);
+    Operation { line: ETCD_JOIN, result: Current, seed: Some(seed) }.interrupt(&machine).await;
+}
