@@ -33,14 +33,15 @@ pub fn inspect(data: &Path) -> Result<DirState, Error> {
         return Ok(DirState::Inside(outer));
     }
     let dir = EtcdDir::new(data);
-    let (own, nested) = (node_state(data)?, node_state(&dir.node_dir())?);
+    let own = node_state(data)?;
+    if own != NodeState::Empty && !dir.has_released_layout() {
+        return Ok(DirState::Node(own));
+    }
+    let nested = node_state(&dir.node_dir())?;
     if dir.has_released_layout() {
         let has_data = own.has_had_data() || nested.has_had_data() || dir.has_takeover_marker();
         let is_conflict = has_data && dir.has_etcd_database()? && !dir.is_database_imported()?;
         return Ok(if is_conflict { DirState::Conflict } else { DirState::ReleasedLayout });
-    }
-    if own != NodeState::Empty {
-        return Ok(DirState::Node(own));
     }
     if dir.has_etcd_database()? {
         return Ok(if nested.has_had_data() { DirState::Conflict } else { DirState::Etcd });

@@ -27,7 +27,7 @@ impl Operation<'_> {
     async fn interrupt(&self, machine: &Machine) {
         machine.save("before");
         let initial = state(machine);
-        let mut seen = BTreeSet::new();
+        let (mut seen, mut layouts) = (BTreeSet::new(), BTreeSet::new());
         for step in 1.. {
             let seed = self.load(machine, "before").await;
             let outcome = machine.start(&format!("KILL_AT={step} {}", self.line)).await;
@@ -39,20 +39,23 @@ impl Operation<'_> {
             }
             // A kill loses no cached data, so most fsyncs leave the same files as the step before.
             let files = machine.shell("find . -name 'seed*' -prune -o ! -name '.*' -print | sort");
-            if seen.insert((files, state(machine))) {
-                // An operation that has not recorded anything yet leaves all commands available.
-                let has_started = state(machine) != initial || initial != "Node(Empty)";
-                self.check(machine, step, has_started).await;
+            // An operation that has not recorded anything yet leaves all commands available.
+            let state = state(machine);
+            let has_started = state != initial || initial != "Node(Empty)";
+            let is_new_layout = layouts.insert((layout(&files), state.clone()));
+            if seen.insert((files, state)) {
+                let others = if has_started && is_new_layout { &COMMANDS[..] } else { &[] };
+                self.check(machine, step, others).await;
             }
         }
         assert!(seen.len() > 3, "only {} states were reached", seen.len());
     }
 
-    async fn check(&self, machine: &Machine, step: u32, has_started: bool) {
+    async fn check(&self, machine: &Machine, step: u32, others: &[&str]) {
         let context = format!("killed at step {step} in {}", state(machine));
         machine.save("killed");
         let mut seed = self.load(machine, "killed").await;
-        for command in COMMANDS.iter().filter(|_| has_started) {
+        for command in others {
             let outcome = machine.start(command).await;
             let is_safe = [self.result, Refused, Joining].contains(&outcome);
             // etcd's own data stays in place next to a backup that is restored explicitly.
@@ -74,6 +77,12 @@ impl Operation<'_> {
         }
         assert_eq!(outcome, self.result, "{context}: {}", machine.log());
     }
+}
+
+/// The files without those that only `pki`, `wal` and `store` read, as they do for every command.
+fn layout(files: &str) -> String {
+    let is_inner = |path: &str| ["certs/", "wal/", "snapshots/"].iter().any(|it| path.contains(it));
+    files.lines().filter(|path| !is_inner(path)).collect()
 }
 
 fn state(machine: &Machine) -> String {

@@ -37,7 +37,7 @@ const TABLE: &[(&str, &str, &[Step])] = &[
     ("-----J---- ---", "Node(LostWal)", &[Shell("mkdir -p data/n1/lost-1")]),
     ("----JJ---- ---", "Node(Interrupted(Join))", &[Kill(JOIN, "joined.toml")]),
     ("-------BB- ---", "Node(Interrupted(Restore))", &[Kill(RESTORE, "snapshots")]),
-    ("C--CCCC--- ---", "Node(Interrupted(Force))", &[Write(INIT), Kill(FORCE, "forced")]),
+    ("C--CCJC--- ---", "Node(Interrupted(Force))", &[Write(INIT), Kill(FORCE, "forced")]),
     ("--------B- BBB", "Etcd", &[Shell(ETCD_DATA)]),
     ("--------B- ---", "Etcd", &[Shell(ETCD_DATA), Shell("rm data/n1/member/snap/db")]),
     ("---------- ---", "Inside", &[Shell("mkdir data && cp -r ../etcd/member data/n1")]),
