@@ -29,7 +29,8 @@ use super::{Node, Output, Responder, Response};
 use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
 use crate::proto::command::{Command, Level};
 use crate::raft::{
-    Change, ChangeRefused, Contact, DataId, Event, Index, Membership, NodeId, RoleKind, Term,
+    Change, ChangeRefused, Contact, DataId, Event, Index, MemberKey, Membership, NodeId, RoleKind,
+    Term,
 };
 use crate::wal::DiskSpace;
 
@@ -48,8 +49,8 @@ pub(super) struct WaitingChange {
 /// The state that a member must reach for a membership change to be complete.
 #[derive(Clone, Debug)]
 enum TargetState {
-    /// A member that is bound to this data directory, unless the ID is zero.
-    Member(DataId),
+    /// A member that is bound to this data directory, if one is given.
+    Member(Option<DataId>),
     AtUrls(String),
     Voter,
     Gone,
@@ -58,8 +59,8 @@ enum TargetState {
 impl TargetState {
     fn is_reached(&self, id: NodeId, membership: &Membership) -> bool {
         match self {
-            TargetState::Member(DataId(0)) => membership.is_member(id),
-            TargetState::Member(data) => membership.data.get(&id) == Some(data),
+            TargetState::Member(None) => membership.is_member(id),
+            TargetState::Member(Some(data)) => membership.data.get(&id) == Some(data),
             TargetState::AtUrls(urls) => {
                 membership.contacts.get(&id).is_some_and(|known| known.peer_address == *urls)
             }
@@ -140,10 +141,16 @@ impl Node {
             return;
         }
         let (change, goal) = match manage {
-            Manage::Add { name, peer_address, client_address, data, stays, rejoins } => {
+            Manage::Add { name, peer_address, client_address, data, stays: manual, rejoins } => {
                 let contact = Contact { name, peer_address, client_address };
-                let data = DataId(data);
-                (Change::Add { contact, data, manual: stays, rejoins }, TargetState::Member(data))
+                let data = (data != 0).then_some(DataId(data));
+                let change = match (data, self.raft.member_key()) {
+                    _ if rejoins => Change::Replace { contact, data, manual },
+                    (None, _) => Change::Reserve { contact, manual },
+                    (Some(data), MemberKey::Name) => Change::Add { contact, data, manual },
+                    (Some(data), MemberKey::PeerUrls) => Change::Bind { contact, data },
+                };
+                (change, TargetState::Member(data))
             }
             Manage::SetPeerUrls { id, urls } => {
                 (Change::SetUrls { id: NodeId(id), urls: urls.clone() }, TargetState::AtUrls(urls))

@@ -72,8 +72,8 @@ impl Raft {
                 current.contacts.insert(id, contact.clone());
             }
         }
-        let (id, next) = current.after(change)?;
-        if let Change::Add { contact, data, .. } = change
+        let (id, next) = current.after(change, self.config.member_key)?;
+        if let Change::Replace { contact, data, .. } = change
             && !current.is_member(id)
         {
             // Collect first, so that all members with this name are probed concurrently.
@@ -208,7 +208,7 @@ impl Raft {
             return;
         }
         if latest.membership.is_joint() {
-            self.append_membership(latest.membership.leave_joint());
+            self.append_membership(latest.membership.leave_joint(self.config.member_key));
         } else if !latest.membership.voters.contains(&self.config.id) {
             self.leave();
         }

@@ -85,24 +85,47 @@ pub struct Learner {
 pub struct Contact {
     /// The member's name, as in its certificate.
     pub name: String,
-    /// `host:port` for other nodes, or a list of URLs; see [`Contact::has_urls`].
+    /// `host:port` for other nodes, or a list of URLs; see [`MemberKey::PeerUrls`].
     pub peer_address: String,
     /// `host:port` for clients.
     pub client_address: String,
 }
 
+/// What identifies a joining node. All members of a cluster use the same key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemberKey {
+    /// The name in its certificate. The names of removed members are fenced.
+    Name,
+    /// Its comma-separated peer URLs, which an administrator must have reserved, as in etcd.
+    PeerUrls,
+}
+
+/// A membership change. A `manual` learner is promoted only on request. A repeated change with the
+/// same data directory ID is from the same node, and changes nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Adds a learner.
+    /// Adds a node that joins under its name as a learner, whether or not the name is reserved.
     Add {
         contact: Contact,
-        /// The ID of the learner's data directory, or zero if an operator adds the node before it
-        /// starts. A repeated request with the same ID is from the same node, with its data intact.
         data: DataId,
-        /// Whether the learner is promoted only on request.
         manual: bool,
-        /// Whether the learner replaces the member of the same name, which has lost its data.
-        rejoins: bool,
+    },
+    /// Adds a learner for a node that has not started yet.
+    Reserve {
+        contact: Contact,
+        manual: bool,
+    },
+    /// Binds the learner that is reserved for these peer URLs to a name and a data directory.
+    Bind {
+        contact: Contact,
+        data: DataId,
+    },
+    /// Adds a learner that replaces the member of the same name, which has lost its data. `data` is
+    /// `None` if the new node has not started yet.
+    Replace {
+        contact: Contact,
+        data: Option<DataId>,
+        manual: bool,
     },
     Promote(NodeId),
     /// Permanently removes a voter or learner.
@@ -201,43 +224,52 @@ impl Membership {
     }
 
     /// The second entry of a joint change, without the outgoing voters.
-    pub(super) fn leave_joint(&self) -> Membership {
+    pub(super) fn leave_joint(&self, key: MemberKey) -> Membership {
         let mut next = Membership { outgoing: BTreeSet::new(), ..self.clone() };
-        next.prune_removed();
+        next.prune_removed(key);
         next
     }
 
     /// Drops the addresses and data directory ID of every former member, and bars its name from
     /// rejoining unless a current member uses that name.
-    fn prune_removed(&mut self) {
+    fn prune_removed(&mut self, key: MemberKey) {
         let members = self.members();
         let known = self.contacts.keys().chain(self.data.keys()).copied().collect::<BTreeSet<_>>();
-        let has_urls = |id: &NodeId| self.contacts.get(id).is_some_and(Contact::has_urls);
-        let gone = known.difference(&members).filter(|id| !has_urls(id));
-        let gone = gone.filter_map(|&id| self.name_of(id));
+        let gone = known.difference(&members).filter_map(|&id| self.name_of(id));
         let gone: Vec<String> = gone.map(str::to_owned).collect();
         self.contacts.retain(|id, _| members.contains(id));
         self.data.retain(|id, _| members.contains(id));
         let is_free = |name: &String| members.iter().all(|&id| self.name_of(id) != Some(name));
         let fenced: Vec<String> = gone.into_iter().filter(is_free).collect();
-        self.fenced.extend(fenced);
+        if key == MemberKey::Name {
+            self.fenced.extend(fenced);
+        }
     }
 
     /// The affected member, and the membership after the first entry of a change.
-    pub(super) fn after(&self, change: &Change) -> Result<(NodeId, Membership), ChangeRefused> {
-        match change {
-            Change::Add { contact, data, manual, rejoins } => {
-                let learner = Learner { replaces: None, manual: *manual };
-                if !contact.has_urls() {
-                    self.with_learner(contact, *data, learner, *rejoins)
-                } else if *data == DataId(0) {
-                    self.with_reservation(contact, learner)
-                } else {
-                    self.with_started(contact, *data, *rejoins)
-                }
+    pub(super) fn after(
+        &self,
+        change: &Change,
+        key: MemberKey,
+    ) -> Result<(NodeId, Membership), ChangeRefused> {
+        match *change {
+            Change::Add { ref contact, data, manual } => {
+                self.with_learner(contact, Some(data), manual, Namesake::Reject, key)
             }
-            Change::SetUrls { id, urls } => self.with_urls(*id, urls),
-            &Change::Promote(id) => {
+            Change::Reserve { ref contact, manual } => match key {
+                MemberKey::Name => self.with_learner(contact, None, manual, Namesake::Reject, key),
+                MemberKey::PeerUrls => self.with_reservation(contact, manual),
+            },
+            Change::Bind { ref contact, data } => self.with_binding(contact, data),
+            Change::Replace { ref contact, data, manual } => match (key, data) {
+                (MemberKey::PeerUrls, Some(data)) => self.with_replacement(contact, data),
+                _ => self.with_learner(contact, data, manual, Namesake::Replace, key),
+            },
+            Change::SetUrls { id, ref urls } => match key {
+                MemberKey::Name => Err(ChangeRefused::NoUrls(id)),
+                MemberKey::PeerUrls => self.with_urls(id, urls),
+            },
+            Change::Promote(id) => {
                 if self.voters.contains(&id) {
                     return Err(ChangeRefused::IsVoter(id));
                 }
@@ -250,13 +282,13 @@ impl Membership {
                 }
                 Ok((id, next))
             }
-            &Change::Remove(id) => {
+            Change::Remove(id) => {
                 let mut next = self.clone();
                 if self.fenced.len() >= FENCED_MAX {
                     return Err(ChangeRefused::FenceFull);
                 }
                 if next.learners.remove(&id).is_some() {
-                    next.prune_removed();
+                    next.prune_removed(key);
                     return Ok((id, next));
                 }
                 if !next.voters.remove(&id) {
@@ -274,13 +306,14 @@ impl Membership {
     pub(super) fn with_learner(
         &self,
         contact: &Contact,
-        data: DataId,
-        mut learner: Learner,
-        rejoins: bool,
+        data: Option<DataId>,
+        manual: bool,
+        namesake: Namesake,
+        key: MemberKey,
     ) -> Result<(NodeId, Membership), ChangeRefused> {
         let mut next = self.clone();
-        let is_announced = data == DataId(0);
-        if !is_announced && self.fenced.contains(&contact.name) {
+        let mut learner = Learner { replaces: None, manual };
+        if data.is_some() && self.fenced.contains(&contact.name) {
             return Err(ChangeRefused::Fenced { name: contact.name.clone() });
         }
         next.fenced.remove(&contact.name);
@@ -288,12 +321,12 @@ impl Membership {
             let bound = self.data.get(&id);
             if known.name != contact.name {
                 check_addresses(id, known, contact)?;
-            } else if bound.is_none_or(|bound| *bound == data) {
+            } else if bound.is_none_or(|&bound| Some(bound) == data) {
                 // An operator already added the node, or this request is a retry.
                 next.contacts.insert(id, contact.clone());
-                next.bind(id, data);
+                next.data.extend(data.map(|data| (id, data)));
                 return Ok((id, next));
-            } else if !rejoins {
+            } else if namesake == Namesake::Reject {
                 return Err(ChangeRefused::NameTaken { name: known.name.clone(), id });
             } else if next.learners.remove(&id).is_none() {
                 learner.replaces = Some(id);
@@ -306,23 +339,24 @@ impl Membership {
         next.last_id = id.0;
         next.learners.insert(id, learner);
         next.contacts.insert(id, contact.clone());
-        next.bind(id, data);
-        next.prune_removed();
+        next.data.extend(data.map(|data| (id, data)));
+        next.prune_removed(key);
         Ok((id, next))
     }
 
     /// The members with this name that are bound to a different data directory.
-    pub(super) fn members_named(&self, name: &str, data: DataId) -> Vec<NodeId> {
+    pub(super) fn members_named(&self, name: &str, data: Option<DataId>) -> Vec<NodeId> {
         let named = self.contacts.iter().filter(|(_, contact)| contact.name == name);
-        let bound = |id: &NodeId| self.data.get(id).is_some_and(|bound| *bound != data);
+        let bound = |id: &NodeId| self.data.get(id).is_some_and(|&bound| Some(bound) != data);
         named.map(|(&id, _)| id).filter(bound).collect()
     }
+}
 
-    fn bind(&mut self, id: NodeId, data: DataId) {
-        if data != DataId(0) {
-            self.data.insert(id, data);
-        }
-    }
+/// What adding a learner does if its name belongs to a member with another data directory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Namesake {
+    Reject,
+    Replace,
 }
 
 /// Rejects an address that another member already uses.

@@ -56,7 +56,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use commit_notice::NOTICE_ROUND;
 pub use effects::{Effects, Refused, Write};
 pub use lease::TICK_MS;
-pub use membership::{Bootstrap, Change, Contact, Learner, Membership, MembershipAt};
+pub use membership::{Bootstrap, Change, Contact, Learner, MemberKey, Membership, MembershipAt};
 pub use message::{Body, EntryMeta, Event, Message, Payload, ReadId, WriteId};
 pub use permissions::{PeerMessage, PeerState, Roster};
 pub use refusal::ChangeRefused;
@@ -95,6 +95,7 @@ pub struct Config {
     pub has_leases: bool,
     /// The ID of this node's data directory.
     pub data: DataId,
+    pub member_key: MemberKey,
 }
 
 /// The persistent state recovered at startup.
@@ -218,6 +219,10 @@ impl Raft {
 
     pub fn data(&self) -> DataId {
         self.config.data
+    }
+
+    pub fn member_key(&self) -> MemberKey {
+        self.config.member_key
     }
 
     pub fn role(&self) -> RoleKind {

@@ -8,14 +8,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{ChangeRefused, Contact, DataId, Learner, Membership, NodeId};
+use super::membership::Namesake;
+use super::{ChangeRefused, Contact, DataId, MemberKey, Membership, NodeId};
 
 impl Contact {
-    /// Whether the peer address is a list of URLs.
-    pub fn has_urls(&self) -> bool {
-        self.peer_address.contains("://")
-    }
-
     fn urls(&self) -> BTreeSet<&str> {
         self.peer_address.split(',').collect()
     }
@@ -26,31 +22,37 @@ impl Membership {
     pub(super) fn with_reservation(
         &self,
         contact: &Contact,
-        learner: Learner,
+        manual: bool,
     ) -> Result<(NodeId, Membership), ChangeRefused> {
-        if let Some((&id, _)) = self.contacts.iter().find(|(_, known)| !known.has_urls()) {
-            return Err(ChangeRefused::NoUrls(id));
-        }
         if let Some(id) = self.reservation_for(contact) {
             return Ok((id, self.clone()));
         }
         self.check_urls_free(contact, None)?;
-        self.with_learner(contact, DataId(0), learner, false)
+        self.with_learner(contact, None, manual, Namesake::Reject, MemberKey::PeerUrls)
     }
 
-    /// Binds the reserved learner to a node, or adds a learner that replaces the member with the
-    /// same name and URLs. Repeating the request changes nothing.
-    pub(super) fn with_started(
+    /// Adds a learner that replaces the member with the same name and URLs. If that member has been
+    /// removed, the node needs a reservation. Repeating the request changes nothing.
+    pub(super) fn with_replacement(
         &self,
         contact: &Contact,
         data: DataId,
-        rejoins: bool,
+    ) -> Result<(NodeId, Membership), ChangeRefused> {
+        let is_repeated = self.data.values().any(|bound| *bound == data);
+        if is_repeated || !self.contacts.values().any(|known| known == contact) {
+            return self.with_binding(contact, data);
+        }
+        self.with_learner(contact, Some(data), false, Namesake::Replace, MemberKey::PeerUrls)
+    }
+
+    /// Binds the reserved learner to a node. Repeating the request changes nothing.
+    pub(super) fn with_binding(
+        &self,
+        contact: &Contact,
+        data: DataId,
     ) -> Result<(NodeId, Membership), ChangeRefused> {
         if let Some((&id, _)) = self.data.iter().find(|(_, bound)| **bound == data) {
             return Ok((id, self.clone()));
-        }
-        if rejoins && self.contacts.values().any(|known| known == contact) {
-            return self.with_learner(contact, data, Learner::default(), true);
         }
         let Some(id) = self.reservation_for(contact) else {
             let started = self.contacts.iter().find(|(_, known)| known.urls() == contact.urls());
@@ -77,9 +79,6 @@ impl Membership {
         let known = self.contacts.get(&id).ok_or(ChangeRefused::Unknown(id))?;
         let name = if self.data.contains_key(&id) { known.name.clone() } else { urls.to_owned() };
         let moved = Contact { name, peer_address: urls.to_owned(), ..known.clone() };
-        if !known.has_urls() || !moved.has_urls() {
-            return Err(ChangeRefused::NoUrls(id));
-        }
         self.check_urls_free(&moved, Some(id))?;
         let mut next = self.clone();
         next.contacts.insert(id, moved);
@@ -105,6 +104,7 @@ impl Membership {
 mod tests {
     use super::*;
     use crate::raft::Change;
+    use crate::raft::MemberKey::PeerUrls;
 
     fn contact(name: &str, urls: &str) -> Contact {
         let [name, peer_address, client_address] = [name, urls, ""].map(str::to_owned);
@@ -112,56 +112,63 @@ mod tests {
     }
 
     fn reserve(urls: &str) -> Change {
-        Change::Add { contact: contact(urls, urls), data: DataId(0), manual: true, rejoins: false }
+        Change::Reserve { contact: contact(urls, urls), manual: true }
     }
 
-    fn start(name: &str, urls: &str, data: u64, rejoins: bool) -> Change {
-        Change::Add { contact: contact(name, urls), data: DataId(data), manual: false, rejoins }
+    fn start(name: &str, urls: &str, data: u64) -> Change {
+        Change::Bind { contact: contact(name, urls), data: DataId(data) }
+    }
+
+    fn replace(name: &str, urls: &str, data: u64) -> Change {
+        Change::Replace { contact: contact(name, urls), data: Some(DataId(data)), manual: false }
     }
 
     /// A cluster of `a`, with a reservation for member 2.
     fn reserved() -> Membership {
         let mut one = Membership::of([NodeId(1)]);
         one.contacts.insert(NodeId(1), contact("a", "http://a:1"));
-        one.after(&reserve("http://b:1,http://b:2")).unwrap().1
+        one.after(&reserve("http://b:1,http://b:2"), PeerUrls).unwrap().1
     }
 
     #[test]
     fn only_one_node_with_all_the_urls_takes_a_reservation() {
         let reserved = reserved();
-        let refused = |change: Change| reserved.after(&change).unwrap_err().to_string();
-        assert!(refused(start("b", "http://b:1", 7, false)).contains("etcdctl member add"));
-        assert!(refused(start("a", "http://b:1,http://b:2", 7, false)).contains("--name"));
-        assert!(refused(start("b", "http://a:1", 7, true)).contains("already been bootstrapped"));
-        let request = start("b", "http://b:2,http://b:1", 7, false);
-        let (id, started) = reserved.after(&request).unwrap();
+        let refused = |change: Change| reserved.after(&change, PeerUrls).unwrap_err().to_string();
+        assert!(refused(start("b", "http://b:1", 7)).contains("etcdctl member add"));
+        assert!(refused(start("a", "http://b:1,http://b:2", 7)).contains("--name"));
+        assert!(refused(replace("b", "http://a:1", 7)).contains("already been bootstrapped"));
+        let request = start("b", "http://b:2,http://b:1", 7);
+        let (id, started) = reserved.after(&request, PeerUrls).unwrap();
         assert_eq!(
             (id, &started.contacts[&id]),
             (NodeId(2), &contact("b", "http://b:1,http://b:2"))
         );
         assert!(started.learners[&id].manual, "the administrator decides on the promotion");
-        assert_eq!(started.after(&request), Ok((id, started.clone())));
-        let copy = started.after(&start("b", "http://b:1,http://b:2", 8, false));
+        assert_eq!(started.after(&request, PeerUrls), Ok((id, started.clone())));
+        let copy = started.after(&start("b", "http://b:1,http://b:2", 8), PeerUrls);
         assert_eq!(copy, Err(ChangeRefused::AlreadyStarted { name: "b".to_owned() }));
     }
 
     #[test]
     fn a_url_belongs_to_one_member() {
         let reserved = reserved();
-        let repeated = reserved.after(&reserve("http://b:1,http://b:2"));
+        let repeated = reserved.after(&reserve("http://b:1,http://b:2"), PeerUrls);
         assert_eq!(repeated, Ok((NodeId(2), reserved.clone())));
         let update = Change::SetUrls { id: NodeId(1), urls: "http://a:1,http://b:2".to_owned() };
         for change in [reserve("http://c:1,http://b:2"), reserve("http://a:1"), update] {
-            assert!(matches!(reserved.after(&change), Err(ChangeRefused::AddressTaken { .. })));
+            assert!(matches!(
+                reserved.after(&change, PeerUrls),
+                Err(ChangeRefused::AddressTaken { .. })
+            ));
         }
     }
 
     #[test]
     fn a_removed_name_is_not_fenced_and_a_replacement_is_a_new_member() {
         let (id, started) =
-            reserved().after(&start("b", "http://b:1,http://b:2", 7, false)).unwrap();
-        assert!(started.after(&Change::Remove(id)).unwrap().1.fenced.is_empty());
-        let (id, replacing) = started.after(&start("a", "http://a:1", 9, true)).unwrap();
+            reserved().after(&start("b", "http://b:1,http://b:2", 7), PeerUrls).unwrap();
+        assert!(started.after(&Change::Remove(id), PeerUrls).unwrap().1.fenced.is_empty());
+        let (id, replacing) = started.after(&replace("a", "http://a:1", 9), PeerUrls).unwrap();
         assert_eq!((id, replacing.learners[&id].replaces), (NodeId(3), Some(NodeId(1))));
     }
 
@@ -170,8 +177,6 @@ mod tests {
         let mut ordinary = Membership::of([NodeId(1)]);
         ordinary.contacts.insert(NodeId(1), contact("n1", "n1:7101"));
         let update = Change::SetUrls { id: NodeId(1), urls: "http://a:1".to_owned() };
-        for change in [update, reserve("http://b:1")] {
-            assert_eq!(ordinary.after(&change), Err(ChangeRefused::NoUrls(NodeId(1))));
-        }
+        assert_eq!(ordinary.after(&update, MemberKey::Name), Err(ChangeRefused::NoUrls(NodeId(1))));
     }
 }

@@ -14,7 +14,9 @@ use quicraft::proto::client::Status;
 use quicraft::proto::command::{Command, Level, Outcome, Principal, SessionId};
 use quicraft::proto::level::Levels;
 use quicraft::proto::peer::FetchEntries;
-use quicraft::raft::{Body, Bootstrap, Config, DataId, Index, Message, NodeId, ReadId, RoleKind};
+use quicraft::raft::{
+    Body, Bootstrap, Config, DataId, Index, MemberKey, Message, NodeId, ReadId, RoleKind,
+};
 use quicraft::store;
 use quicraft::wal::{self, Batch, Writer};
 
@@ -157,6 +159,7 @@ impl Cluster {
             raft: Config {
                 id: NodeId(node as u64 + 1),
                 data: DataId(0),
+                member_key: MemberKey::Name,
                 election_ticks: 10,
                 heartbeat_ticks: 2,
                 seed: self.starts,

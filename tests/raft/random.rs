@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft::raft::{
-    Config, DataId, Effects, Event, Index, Message, NodeId, ReadId, RoleKind, Term,
+    Config, DataId, Effects, Event, Index, MemberKey, Message, NodeId, ReadId, RoleKind, Term,
 };
 
 use crate::checks::Checks;
@@ -48,6 +48,7 @@ impl World {
         let config = Config {
             id: NodeId(0),
             data: DataId(0),
+            member_key: MemberKey::Name,
             election_ticks: rng.pick(&[3, 5, 10]),
             heartbeat_ticks: rng.pick(&[1, 2]),
             seed: 0,

@@ -32,8 +32,7 @@ fn request_replacement(cluster: &mut Cluster, owner: NodeId) -> String {
     };
     let contacts = (1..=3).map(|id| (NodeId(id), contact(NodeId(id), &format!("n{id}")))).collect();
     let contact = contact(owner, "copy");
-    let data = DataId(8);
-    let change = Change::Add { contact, data, manual: false, rejoins: true };
+    let change = Change::Replace { contact, data: Some(DataId(8)), manual: false };
     cluster.take_trace();
     cluster.step(N1, Event::ChangeMembers { change, contacts });
     let trace = cluster.take_trace();

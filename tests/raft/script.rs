@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::error::Error;
 
 use quicraft::raft::{
-    Change, Config, Contact, DataId, EntryMeta, Event, HardState, Index, Message, NodeId, Payload,
-    ReadId, RoleKind, Term,
+    Change, Config, Contact, DataId, EntryMeta, Event, HardState, Index, MemberKey, Message,
+    NodeId, Payload, ReadId, RoleKind, Term,
 };
 
 use crate::cluster::Cluster;
@@ -49,6 +49,7 @@ pub(crate) fn config() -> Config {
     Config {
         id: NodeId(0),
         data: DataId(0),
+        member_key: MemberKey::Name,
         election_ticks: 10,
         heartbeat_ticks: 3,
         seed: 0,
@@ -208,9 +209,13 @@ fn on_event(cluster: &mut Cluster, command: &Command) {
                 peer_address: format!("{name}.{}:1", data.0),
                 client_address: format!("{name}.{}:2", data.0),
             };
-            let stays = *stays;
-            let rejoins = *rejoins;
-            change(cluster, *node, Change::Add { contact, data, manual: stays, rejoins });
+            let manual = *stays;
+            let add = match Some(data).filter(|data| *data != DataId(0)) {
+                data if *rejoins => Change::Replace { contact, data, manual },
+                Some(data) => Change::Add { contact, data, manual },
+                None => Change::Reserve { contact, manual },
+            };
+            change(cluster, *node, add);
         }
         Command::Promote { node, member } => change(cluster, *node, Change::Promote(member.0)),
         Command::Remove { node, member } => change(cluster, *node, Change::Remove(member.0)),

@@ -8,7 +8,7 @@ use quicraft::disk::{Disk, MemDisk, SectorFate};
 use quicraft::node::{self, Input, OpenOptions, Opening, Promise, Repair, Settings};
 use quicraft::proto::command::Level;
 use quicraft::proto::level::Levels;
-use quicraft::raft::{Bootstrap, Config, Contact, DataId, NodeId, TICK_MS};
+use quicraft::raft::{Bootstrap, Config, Contact, DataId, MemberKey, NodeId, TICK_MS};
 use quicraft::store::{self, snapshot};
 use quicraft::wal;
 
@@ -303,6 +303,7 @@ impl Host {
             raft: Config {
                 id,
                 data: DataId(0),
+                member_key: MemberKey::Name,
                 election_ticks: self.tuning.election_ticks,
                 heartbeat_ticks: protocol.heartbeat_ticks,
                 seed: salt_seed,

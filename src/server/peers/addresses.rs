@@ -10,7 +10,7 @@ use quinn::Connection;
 use tokio::time::sleep;
 
 use crate::node::AddressEvent;
-use crate::proto::address::check_address;
+use crate::proto::address::{check_address, url_address};
 use crate::raft::{Contact, NodeId};
 use crate::server::{Member, Service};
 use crate::text;
@@ -79,7 +79,7 @@ fn is_linked_at(service: &Service, member: NodeId, address: &str) -> bool {
 pub(crate) async fn watch_own(service: Arc<Service>, own: Member) {
     let Member { name, peer_address, client_address, .. } = own;
     let contact = Contact { name, peer_address, client_address };
-    if !contact.has_urls() {
+    if url_address(&contact.peer_address).is_none() {
         tokio::join!(announce_own(&service, &contact), watch_for_loss(&service, &contact));
     }
 }

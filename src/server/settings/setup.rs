@@ -13,7 +13,7 @@ use crate::node::{self, OpenOptions};
 use crate::pki::{self, Authority, Credentials, IssueParams};
 use crate::proto::level::Levels;
 use crate::quic::EtcdPeers;
-use crate::raft::{Config, Contact, DataId, NodeId, TICK_MS};
+use crate::raft::{Config, Contact, DataId, MemberKey, NodeId, TICK_MS};
 use crate::server::{Error, Member, Settings};
 use crate::tls::PeerTls;
 use crate::{store, wal};
@@ -160,6 +160,11 @@ pub(crate) fn open_options(
             window_bytes_max: settings.memory.log_cache_bytes() as u64,
             uncommitted_bytes_max: settings.memory.pending_write_bytes() as u64,
             has_leases: settings.lease_reads,
+            member_key: if settings.etcd_member.is_some() {
+                MemberKey::PeerUrls
+            } else {
+                MemberKey::Name
+            },
         },
         settings: node_settings(settings, cluster, joined.as_ref()),
         initial_members,
