@@ -26,7 +26,7 @@
 //! immediately and leadership quickly returns, so it rotates once per [`PAUSE_MS`].
 
 use super::{Node, Output, Responder, Response};
-use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
+use crate::proto::client::{ChangeCause, Manage, MemberInfo, MemberKind, Refusal};
 use crate::proto::command::{Command, Level};
 use crate::raft::{
     Change, ChangeRefused, Contact, DataId, Event, Index, MemberKey, Membership, NodeId, RoleKind,
@@ -174,31 +174,52 @@ impl Node {
         let effects = self.step(Event::ChangeMembers { change, contacts }, None, output);
         match effects.change.expect("a ChangeMembers event yields a result immediately") {
             Ok(id) => self.changes.push(WaitingChange { responder, id, goal }),
-            Err(refused) => {
-                let refusal = match refused {
-                    ChangeRefused::NotLeader(leader) => {
-                        Refusal::NotLeader { leader: leader.map(|NodeId(id)| id) }
-                    }
-                    ChangeRefused::NotReady
-                    | ChangeRefused::InProgress
-                    | ChangeRefused::ProbingMember(_) => {
-                        Refusal::Busy { retry_after_ms: CHANGE_RETRY_MS }
-                    }
-                    ChangeRefused::Restricted(id) => {
-                        Refusal::Invalid { reason: self.explain_restriction(id) }
-                    }
-                    refused => Refusal::Invalid { reason: self.explain(&refused) },
-                };
-                responder.refuse(refusal);
-            }
+            Err(refused) => responder.refuse(self.refusal_of(&refused)),
         }
+    }
+
+    /// Rejects the waiting promotion or removal of a member after its quorum check has failed.
+    pub(super) fn abort_change(&mut self, id: NodeId, refused: &ChangeRefused) {
+        self.complete_changes();
+        let refusal = self.refusal_of(refused);
+        for change in self.changes.extract_if(.., |change| change.id == id) {
+            change.responder.refuse(refusal.clone());
+        }
+    }
+
+    fn refusal_of(&self, refused: &ChangeRefused) -> Refusal {
+        let cause = match refused {
+            ChangeRefused::NotLeader(leader) => {
+                return Refusal::NotLeader { leader: leader.map(|NodeId(id)| id) };
+            }
+            ChangeRefused::NotReady
+            | ChangeRefused::InProgress
+            | ChangeRefused::ProbingMember(_) => {
+                return Refusal::Busy { retry_after_ms: CHANGE_RETRY_MS };
+            }
+            ChangeRefused::NoQuorum { .. } | ChangeRefused::QuorumRestricted(_) => {
+                ChangeCause::NoQuorum
+            }
+            ChangeRefused::LastVoter(_) => ChangeCause::LastVoter,
+            ChangeRefused::Unknown(_) => ChangeCause::UnknownMember,
+            ChangeRefused::IsVoter(_) => ChangeCause::NotLearner,
+            ChangeRefused::Behind { .. } | ChangeRefused::Restricted(_) => {
+                ChangeCause::LearnerNotReady
+            }
+            ChangeRefused::AddressTaken { .. } => ChangeCause::AddressTaken,
+            _ => return Refusal::Invalid { reason: self.explain(refused) },
+        };
+        Refusal::Change { cause, reason: self.explain(refused) }
     }
 
     /// Formats a rejection, adding member names to the IDs.
     fn explain(&self, refused: &ChangeRefused) -> String {
         let name = |id: NodeId| self.name_of(id);
         let about = match *refused {
-            ChangeRefused::IsVoter(id) | ChangeRefused::LastVoter(id) => Some(id),
+            ChangeRefused::Restricted(id) => return self.explain_restriction(id),
+            ChangeRefused::IsVoter(id)
+            | ChangeRefused::LastVoter(id)
+            | ChangeRefused::QuorumRestricted(id) => Some(id),
             ChangeRefused::Behind { id, .. } | ChangeRefused::AddressTaken { id, .. } => Some(id),
             _ => None,
         };
@@ -239,6 +260,15 @@ impl Node {
 
     fn committed_membership(&self) -> &Membership {
         &self.raft.membership_at(self.raft.hard_state().commit_index).membership
+    }
+
+    /// Whether this node was added as a voter, and the quorum cannot rely on it yet.
+    pub(super) fn awaits_promotion(&self) -> bool {
+        let (own, membership) = (self.raft.id(), self.committed_membership());
+        match membership.learners.get(&own) {
+            Some(learner) => !learner.manual,
+            None => membership.is_joint() && !membership.outgoing.contains(&own),
+        }
     }
 
     pub(super) fn complete_changes(&mut self) {

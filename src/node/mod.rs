@@ -266,6 +266,9 @@ impl Node {
         for id in effects.reads_refused.drain(..) {
             self.refuse_reads(id);
         }
+        if let Some((id, refused)) = &effects.change_aborted {
+            self.abort_change(*id, refused);
+        }
         self.on_roles(&effects);
         output.roles.append(&mut effects.roles);
         effects

@@ -2,6 +2,10 @@
 //!
 //! Each read then gets a read view and accesses the store outside the event loop, so the node
 //! buffers neither keys nor values for reads.
+//!
+//! Health checks, including `etcdctl endpoint health`, are linearizable reads. A node that was
+//! added as a voter therefore serves none before its promotion is committed: an operator who finds
+//! it healthy may stop another voter.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -119,8 +123,12 @@ impl Node {
         let (now, later): (Vec<_>, _) = ready.partition(|&(_, index, _)| index <= applied);
         self.reads.ready = later;
         let view = self.read_view();
+        let awaits_promotion = self.awaits_promotion();
         for WaitingRead { responder, kind } in now.into_iter().flat_map(|(_, _, reads)| reads) {
             match kind {
+                ReadKind::ReadView | ReadKind::Probe if awaits_promotion => {
+                    responder.refuse(self.not_leader());
+                }
                 ReadKind::ReadView => {
                     self.snapshots.on_read();
                     responder.respond(Response::ReadView(view.clone()));

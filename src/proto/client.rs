@@ -493,6 +493,31 @@ pub enum Refusal {
         /// The level of the cluster.
         level: Level,
     },
+    /// A membership change was rejected. It is sent only between nodes, since
+    /// [`CHANGE_CAUSES`](super::level::CHANGE_CAUSES); see [`Refusal::without_cause`].
+    Change {
+        /// Selects the error of the etcd API.
+        cause: ChangeCause,
+        /// The explanation for an operator.
+        reason: String,
+    },
+}
+
+/// The causes of a rejected membership change that etcd clients distinguish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChangeCause {
+    /// The new voters could not commit writes.
+    NoQuorum,
+    /// The member to remove is the only voter.
+    LastVoter,
+    /// No member has the ID.
+    UnknownMember,
+    /// The member to promote is already a voter.
+    NotLearner,
+    /// The learner lags behind, or lacks memory or disk space.
+    LearnerNotReady,
+    /// Another member has the address.
+    AddressTaken,
 }
 
 impl Refusal {
@@ -504,4 +529,12 @@ impl Refusal {
     pub const ROLE_CONFINED: &str = "confined";
     /// The role in [`Refusal::Denied`] if an etcd client must authenticate again.
     pub const ROLE_UNAUTHENTICATED: &str = "unauthenticated";
+
+    /// The form for native clients and older nodes, which cannot decode [`Refusal::Change`].
+    pub fn without_cause(self) -> Refusal {
+        match self {
+            Refusal::Change { reason, .. } => Refusal::Invalid { reason },
+            refusal => refusal,
+        }
+    }
 }

@@ -47,6 +47,8 @@ pub const AUDIT: Level = Level(9);
 pub const AUTHORS: Level = Level(9);
 /// The first level at which a follower tells the leader whether it wants commit notices.
 pub const COMMIT_NOTICES: Level = Level(9);
+/// The first level at which the rejection of a forwarded membership change carries its cause.
+pub const CHANGE_CAUSES: Level = Level(10);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +62,7 @@ pub struct Levels {
 impl Levels {
     /// The levels of this build. A release that adds a command or a required snapshot section
     /// raises `highest` by one.
-    pub const OWN: Levels = Levels { highest: Level(9), needed };
+    pub const OWN: Levels = Levels { highest: Level(10), needed };
 
     /// Whether this version can apply the command.
     pub fn supports(&self, command: &Command<'_>) -> bool {

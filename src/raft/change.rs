@@ -5,15 +5,16 @@
 //!
 //! - Only one change is in progress at a time, and none starts before the leader has committed an
 //!   entry of its own term (Ongaro's correction of 2015).
+//! - The voters change only after the new quorum has passed a `quorum_check`.
 //! - Once the first entry of a change is committed, the leader at that time appends the second.
 //! - Another data directory can replace a member only if that member is unresponsive, because a
 //!   name or certificate may have been copied.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::effects::Write;
 use super::progress::{LivenessProbe, Progress};
-use super::role::Role;
+use super::role::{Initiator, Role};
 use super::{
     Body, Change, ChangeRefused, Contact, EntryMeta, Index, Membership, NodeId, Payload, Raft,
 };
@@ -25,7 +26,7 @@ impl Raft {
         change: &Change,
         contacts: BTreeMap<NodeId, Contact>,
     ) {
-        let started = self.start_change(change, contacts);
+        let started = self.start_change(change, contacts, Initiator::Caller);
         self.effects.change = Some(started);
     }
 
@@ -53,7 +54,8 @@ impl Raft {
         if leader.transfer.is_some() || self.hard.commit_index < leader.noop_index {
             return Err(ChangeRefused::NotReady);
         }
-        if self.is_changing() {
+        let checking_for = leader.quorum_check.as_ref().map(|check| check.initiator);
+        if self.is_changing() || checking_for == Some(Initiator::Caller) {
             return Err(ChangeRefused::InProgress);
         }
         Ok(())
@@ -63,6 +65,7 @@ impl Raft {
         &mut self,
         change: &Change,
         contacts: BTreeMap<NodeId, Contact>,
+        initiator: Initiator,
     ) -> Result<NodeId, ChangeRefused> {
         self.check_may_change()?;
         let mut current = self.log.membership().clone();
@@ -86,9 +89,8 @@ impl Raft {
             self.check_caught_up(id)?;
         }
         if next.is_joint() {
-            self.check_reachable(&next)?;
-        }
-        if next != current {
+            self.start_quorum_check(id, next, initiator)?;
+        } else if next != current {
             self.append_membership(next);
         }
         Ok(id)
@@ -152,22 +154,11 @@ impl Raft {
         Err(ChangeRefused::Behind { id, match_index: peer.match_index, last_index })
     }
 
-    /// Rejects a membership whose reachable voters do not form a quorum.
-    fn check_reachable(&self, next: &Membership) -> Result<(), ChangeRefused> {
-        let Role::Leader(leader) = &self.role else { return Err(ChangeRefused::NotReady) };
-        let timeout = self.config.election_ticks;
-        let active = leader.peers.iter().filter(|(_, peer)| peer.silent_ticks < timeout);
-        let mut reachable: BTreeSet<NodeId> = active.map(|(&id, _)| id).collect();
-        reachable.insert(self.config.id);
-        if next.has_quorum(&reachable) {
-            return Ok(());
+    pub(super) fn append_membership(&mut self, membership: Membership) {
+        if let Role::Leader(leader) = &mut self.role {
+            // The check was for a successor of the previous membership.
+            leader.quorum_check = None;
         }
-        let active = next.voters.intersection(&reachable).count();
-        let voters = next.voters.len();
-        Err(ChangeRefused::NoQuorum { active, voters })
-    }
-
-    fn append_membership(&mut self, membership: Membership) {
         self.append_membership_entry(membership);
         self.update_peers();
         self.replicate_to_all();
@@ -226,12 +217,16 @@ impl Raft {
 
     /// Promotes the first caught-up learner that does not require manual promotion.
     pub(super) fn maybe_promote(&mut self) {
+        if !matches!(&self.role, Role::Leader(leader) if leader.quorum_check.is_none()) {
+            return;
+        }
         let learners = self.log.membership().learners.iter();
+        let automatic = learners.filter(|(_, learner)| !learner.manual).map(|(&id, _)| id);
         let candidates: Vec<NodeId> =
-            learners.filter(|(_, learner)| !learner.manual).map(|(&id, _)| id).collect();
+            automatic.filter(|&id| self.check_caught_up(id).is_ok()).collect();
         for id in candidates {
             // Ignore a rejected promotion: it is transient, or `member promote` will report it.
-            if self.start_change(&Change::Promote(id), BTreeMap::new()).is_ok() {
+            if self.start_change(&Change::Promote(id), BTreeMap::new(), Initiator::Leader).is_ok() {
                 return;
             }
         }

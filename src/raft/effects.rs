@@ -16,6 +16,8 @@ pub struct Effects {
     pub proposal: Option<Result<Index, Refused>>,
     /// The result of a [`super::Event::ChangeMembers`]: the affected member, or the rejection.
     pub change: Option<Result<NodeId, ChangeRefused>>,
+    /// An accepted promotion or removal of this member that then failed its quorum check.
+    pub change_aborted: Option<(NodeId, ChangeRefused)>,
     /// Reads that may be served once their read index is applied.
     pub reads: Vec<(ReadId, Index)>,
     /// Reads that must be retried because leadership could not be confirmed.
@@ -36,7 +38,7 @@ pub struct Effects {
 pub enum Write {
     /// Term, vote or commit index changed.
     Hard(HardState),
-    /// The no-op entry that starts a new leader's term.
+    /// The no-op entry that starts a new leader's term, or a quorum check.
     Noop { index: Index, term: Term },
     /// The commands of the [`super::Event::Propose`] being handled.
     Proposed { first: Index, term: Term },

@@ -195,6 +195,7 @@ impl Raft {
             window_round: 0,
             window_index: noop_index,
             transfer: None,
+            quorum_check: None,
             lease: LeaderLease::default(),
             syncs: AckTimer::default(),
             is_disk_blocking: false,
@@ -212,7 +213,6 @@ impl Raft {
     /// vote. Bootstrap elections must be unanimous, so a node that lacks this entry cannot become
     /// leader and overwrite it: the members that have the entry would deny their votes.
     fn append_first_entry(&mut self) -> Index {
-        let term = self.hard.term;
         let membership = self.log.membership();
         if let Role::Candidate(candidate) = &self.role
             && membership.is_bootstrapping()
@@ -220,6 +220,12 @@ impl Raft {
             let membership = membership.with_bindings(candidate.granted.clone());
             return self.append_membership_entry(membership);
         }
+        self.append_noop()
+    }
+
+    /// Appends a no-op entry without replicating it.
+    pub(super) fn append_noop(&mut self) -> Index {
+        let term = self.hard.term;
         let index = self.log.append(EntryMeta { term, bytes: 0, payload: Payload::Noop });
         let id = self.durability.on_append(index);
         self.effects.writes.push((id, Write::Noop { index, term }));

@@ -10,9 +10,9 @@
 //!
 //! Each RPC has one file that contains both the sender and the receiver: `election`, `replication`,
 //! `commit_notice`, `read`, `snapshot` and `rollback`. `membership` defines the members, `change`
-//! changes them, and `permissions` decides which messages each may send. They build on `log` (terms
-//! by index), `progress` (the leader's view of a follower), `durability` and `quorum`. `latency`
-//! adapts to slow disks, and `restriction` to members that lack space.
+//! and `quorum_check` change them, and `permissions` decides which messages each may send. They
+//! build on `log` (terms by index), `progress` (the leader's view of a follower), `durability` and
+//! `quorum`. `latency` adapts to slow disks, and `restriction` to members that lack space.
 //!
 //! # Invariants
 //!
@@ -40,6 +40,7 @@ mod peer_urls;
 mod permissions;
 mod progress;
 mod quorum;
+mod quorum_check;
 mod read;
 mod receive;
 mod refusal;
@@ -205,6 +206,7 @@ impl Raft {
 
     pub fn step(&mut self, event: Event) {
         self.dispatch(event);
+        self.maybe_finish_quorum_check();
         self.check_invariants();
     }
 
@@ -374,7 +376,9 @@ impl Raft {
         let reachable = self.log.membership().quorum_index(|voter| {
             leader.peers.get(&voter).map_or(self.log.last_index(), |peer| peer.match_index)
         });
-        reachable > self.hard.commit_index || !self.durability.is_hard_state_durable()
+        reachable > self.hard.commit_index
+            || leader.quorum_check.is_some()
+            || !self.durability.is_hard_state_durable()
     }
 
     /// All members except this node.

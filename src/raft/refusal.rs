@@ -2,7 +2,7 @@
 
 use super::{FENCED_MAX, Index, MEMBERS_MAX, NodeId};
 
-/// Why a membership change was rejected. No entry was appended for it.
+/// Why a membership change was rejected. The membership is unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeRefused {
     /// This node is not the leader. Contains the leader, if known.
@@ -82,13 +82,19 @@ pub enum ChangeRefused {
     /// The learner has a [`super::Restriction`].
     #[error("{0} lacks the memory or disk space to be a voter")]
     Restricted(NodeId),
+    /// The new quorum would depend on a voter that has a [`super::Restriction`].
+    #[error(
+        "{0} lacks memory or disk space, and the remaining voters need it: the cluster would lose \
+         quorum for writes"
+    )]
+    QuorumRestricted(NodeId),
     /// Too few of the new voters are reachable.
     #[error(
         "only {active} of the {voters} remaining voters are reachable: the cluster would lose \
          quorum"
     )]
     NoQuorum {
-        /// The number of new voters that were active within the last election timeout.
+        /// The number of new voters that responded.
         active: usize,
         /// The number of voters in the new membership.
         voters: usize,

@@ -194,6 +194,9 @@ impl Raft {
                 leader.transfer = None;
             }
         }
+        if let Some(check) = &mut leader.quorum_check {
+            check.age_ticks += 1;
+        }
         let mut lost = Vec::new();
         for (&id, peer) in &mut leader.peers {
             if peer.on_tick(timeout) {
@@ -209,6 +212,7 @@ impl Raft {
         for id in lost {
             self.replicate_to(id);
         }
+        self.maybe_promote();
         if self.election_elapsed >= timeout {
             self.check_quorum();
         }
@@ -227,13 +231,9 @@ impl Raft {
         heard.insert(self.config.id);
         // Only responses to heartbeats sent from now on count toward the next quorum check.
         leader.window_round = leader.reads.round;
+        leader.window_index = self.log.last_index();
         if !self.log.membership().has_quorum(&heard) {
             self.become_follower(self.hard.term, None);
-            return;
-        }
-        self.maybe_promote();
-        if let Role::Leader(leader) = &mut self.role {
-            leader.window_index = self.log.last_index();
         }
     }
 

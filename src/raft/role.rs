@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ack_timer::AckTimer;
 use super::progress::Progress;
-use super::{DataId, Index, NodeId, ReadId, WriteStreak};
+use super::{DataId, Index, Membership, NodeId, ReadId, WriteStreak};
 
 #[derive(Debug)]
 pub(super) enum Role {
@@ -53,6 +53,7 @@ pub(super) struct Leader {
     /// The last log index at the start of the current check-quorum window.
     pub(super) window_index: Index,
     pub(super) transfer: Option<Transfer>,
+    pub(super) quorum_check: Option<Box<QuorumCheck>>,
     pub(super) lease: LeaderLease,
     /// The latency of the leader's own disk.
     pub(super) syncs: AckTimer,
@@ -67,6 +68,27 @@ pub(super) struct Leader {
 pub(super) struct Transfer {
     pub(super) to: NodeId,
     pub(super) elapsed: u32,
+}
+
+/// A change of the voters that waits for the new quorum to persist a no-op entry.
+#[derive(Debug)]
+pub(super) struct QuorumCheck {
+    /// The member that is promoted or removed.
+    pub(super) member: NodeId,
+    /// The joint membership to append.
+    pub(super) next: Membership,
+    pub(super) initiator: Initiator,
+    /// The index of the no-op entry.
+    pub(super) index: Index,
+    pub(super) age_ticks: u32,
+}
+
+/// Who started a membership change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Initiator {
+    Caller,
+    /// An automatic promotion. It is retried, so any other change may cancel its quorum check.
+    Leader,
 }
 
 /// A Raft role without its state.

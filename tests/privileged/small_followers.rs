@@ -42,7 +42,8 @@ pub(crate) async fn filled_followers(log_io: &str) {
         revision = client.delete(format!("key{key}")).await.unwrap().revision;
     }
     client.compact(revision).await.unwrap();
-    client.manage(&Manage::Remove { id: 3 }).await.unwrap();
+    // The removal is rejected while n3 has regained space and n2 has not.
+    until("the removal", async || client.manage(&Manage::Remove { id: 3 }).await.ok()).await;
     until("a successful put", async || client.put("again", value(0)).await.ok()).await;
     for i in 0..3 {
         if cluster.is_running(i) {

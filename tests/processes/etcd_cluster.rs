@@ -78,6 +78,7 @@ impl Member {
             let response = web::send((Ipv4Addr::LOCALHOST, self.client_port).into(), &request)?;
             match response.code {
                 200 => Some(Ok(serde_json::from_str(&response.body).unwrap())),
+                503 if response.body.contains("unhealthy cluster") => Some(Err(response.body)),
                 429 | 503 | 504 => None,
                 _ => Some(Err(response.body)),
             }
@@ -111,7 +112,11 @@ impl Member {
     /// Calls a membership method, tolerating the error that follows an attempt whose response was
     /// lost.
     async fn change(&self, method: &str, request: Value, if_repeated: &str) {
-        if let Err(error) = self.try_call(&format!("cluster/member/{method}"), request).await {
+        let path = format!("cluster/member/{method}");
+        let is_final =
+            |result: &Result<_, String>| !matches!(result, Err(it) if it.contains("unhealthy"));
+        let attempt = async || Some(self.try_call(&path, request.clone()).await).filter(is_final);
+        if let Err(error) = until(method, attempt).await {
             assert!(error.contains(if_repeated), "{error}");
         }
     }
@@ -520,6 +525,26 @@ async fn a_lock_or_campaign_that_is_canceled_during_its_write_deletes_only_its_o
         until("the cleanup", async || (!has_key(name).await).then_some(())).await;
     }
     assert!(has_key("held").await && has_key("redo").await);
+}
+
+#[tokio::test]
+async fn added_voters_that_serve_reads_survive_a_crash_and_cannot_be_removed_after_it() {
+    let [mut a, mut b, mut c] = NAMES.map(|name| Member::new(name, "http"));
+    a.start(&[]);
+    a.put("key1").await;
+    let mut ids = Vec::new();
+    for new in [&mut b, &mut c] {
+        ids.push(json!({"ID": a.add(new, false).await["ID"]}));
+        join(new, &a);
+        assert!(new.has("key1").await);
+    }
+    a.child = None;
+    // One of the two members is the leader, and the other forwards the request.
+    for (via, id) in [&c, &b].into_iter().zip(ids) {
+        let error = via.try_call("cluster/member/remove", id).await.unwrap_err();
+        assert!(error.contains("etcdserver: unhealthy cluster"), "{error}");
+        via.put("key2").await;
+    }
 }
 
 #[tokio::test]

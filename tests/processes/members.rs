@@ -124,12 +124,6 @@ async fn leadership_is_transferred_and_the_leader_is_removed_by_name() {
     // With n3 down, removing n2 would leave the cluster without a quorum.
     cluster.converge().await;
     cluster.kill9(2);
-    until("the leader sees n3 as down", async || {
-        let statuses = cluster.statuses().await;
-        let mut peers = statuses.iter().flat_map(|status| &status.peers);
-        peers.any(|peer| peer.id == 3 && !peer.alive).then_some(())
-    })
-    .await;
     let refused = cluster.cli(&["member", "remove", "n2"]);
     let message = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert_eq!(refused.status.code(), Some(4), "{message}");

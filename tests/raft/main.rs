@@ -9,6 +9,7 @@ mod command;
 mod forge;
 mod links;
 mod node;
+mod quorum_check;
 mod random;
 mod replacement;
 mod rng;

@@ -79,6 +79,9 @@ pub(crate) fn effects(out: &mut String, id: NodeId, effects: &Effects) {
         Some(Err(refused)) => line(out, id, &format!("refuses: {refused}")),
         None => {}
     }
+    if let Some((member, refused)) = &effects.change_aborted {
+        line(out, id, &format!("aborts the change of {}: {refused}", name(*member)));
+    }
     for (read, index) in &effects.reads {
         line(out, id, &format!("may read {} at {index}", read.0));
     }

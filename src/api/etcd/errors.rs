@@ -4,7 +4,7 @@ use tonic::{Code, Status};
 
 use crate::metrics::CODES;
 use crate::proto::audit::AuditResult;
-use crate::proto::client::Refusal;
+use crate::proto::client::{ChangeCause, Refusal};
 use crate::proto::command::Outcome;
 use crate::proto::txn::TxnError;
 use crate::proto::users::UsersRefusal;
@@ -59,8 +59,10 @@ pub(super) const PEER_URLS_EXIST: Error =
 pub(super) const PEER_URLS_INVALID: Error =
     Error(Code::InvalidArgument, "given member URLs are invalid");
 /// Rejects removing the last voter. The code is `Unknown`, because etcd assigns this error none.
-pub(super) const LAST_VOTER: Error =
+const LAST_VOTER: Error =
     Error(Code::Unknown, "re-configuration failed due to not enough started members");
+/// Rejects a membership change that would cost the quorum.
+const UNHEALTHY: Error = Error(Code::Unavailable, "unhealthy cluster");
 pub(super) const NOT_A_LEARNER: Error =
     Error(Code::FailedPrecondition, "can only promote a learner member");
 pub(super) const LEARNER_NOT_READY: Error = Error(
@@ -130,6 +132,7 @@ pub(super) fn audit(attempt: &mut Attempt, error: Option<&Status>) {
     let result = match error.code() {
         Code::PermissionDenied => return attempt.finish(AuditResult::Denied, ""),
         Code::Unauthenticated => AuditResult::Denied,
+        Code::Unavailable if text == UNHEALTHY.1 => AuditResult::Failed,
         Code::Unavailable | Code::DeadlineExceeded => AuditResult::Unknown,
         // etcd has no status code for a failed login or for a slow leadership transfer.
         _ if text.trim_start_matches("auth: ").starts_with("authentication failed") => {
@@ -164,6 +167,14 @@ pub(super) fn of_write(refusal: Refusal) -> Status {
             return Status::invalid_argument(format!("etcdserver: {reason}"));
         }
         Refusal::LevelTooLow { .. } => Error(Code::FailedPrecondition, "not capable"),
+        Refusal::Change { cause, .. } => match cause {
+            ChangeCause::NoQuorum => UNHEALTHY,
+            ChangeCause::LastVoter => LAST_VOTER,
+            ChangeCause::UnknownMember => MEMBER_UNKNOWN,
+            ChangeCause::NotLearner => NOT_A_LEARNER,
+            ChangeCause::LearnerNotReady => LEARNER_NOT_READY,
+            ChangeCause::AddressTaken => PEER_URLS_EXIST,
+        },
     };
     error.into()
 }

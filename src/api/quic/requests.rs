@@ -194,6 +194,7 @@ impl Dispatcher {
 /// Changes the membership or transfers leadership, and sends the reply.
 async fn run_manage(number: u64, manage: Manage, verb: Verb, stream: Arc<Stream>) {
     let managed = stream.service.manage_audited(&stream.caller, manage, verb).await;
+    let managed = managed.map_err(Refusal::without_cause);
     let reply = managed.map_or_else(Reply::Refused, |NodeId(id)| Reply::Managed { id });
     stream.finish(number, Op::Write, Some(reply));
 }

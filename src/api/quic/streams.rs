@@ -531,7 +531,7 @@ pub(super) fn code_label(refusal: &Refusal) -> RequestResult {
         Refusal::Unknown => RequestResult::Unknown,
         Refusal::Compacted { .. } => RequestResult::Compacted,
         Refusal::Denied { .. } => RequestResult::Denied,
-        Refusal::Invalid { .. } => RequestResult::Invalid,
+        Refusal::Invalid { .. } | Refusal::Change { .. } => RequestResult::Invalid,
         Refusal::LevelTooLow { .. } => RequestResult::LevelTooLow,
     }
 }

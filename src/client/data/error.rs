@@ -263,7 +263,9 @@ impl Error {
                 Error::LevelTooLow { needed: needed.0, level: level.0 }
             }
             Refusal::Denied { role } => Error::Denied { role: text::sanitize_fragment(role) },
-            Refusal::Invalid { reason } => Error::Invalid { reason: text::sanitize_line(reason) },
+            Refusal::Invalid { reason } | Refusal::Change { reason, .. } => {
+                Error::Invalid { reason: text::sanitize_line(reason) }
+            }
         })
     }
 }

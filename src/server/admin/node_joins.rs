@@ -132,7 +132,7 @@ impl Service {
         let registrar = self.registrar();
         match retry_until(until, || self.manage(&registrar, add.clone())).await {
             Ok(_) => Ok(()),
-            Err(Refusal::Invalid { reason }) => Err(reason),
+            Err(Refusal::Invalid { reason } | Refusal::Change { reason, .. }) => Err(reason),
             Err(_) => {
                 Err("the membership cannot change now: run the same command again".to_owned())
             }

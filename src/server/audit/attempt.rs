@@ -87,7 +87,7 @@ impl Attempt {
             Refusal::TooLarge { .. } => "too large",
             Refusal::NoSpace => "no space",
             Refusal::Compacted { .. } => "already compacted",
-            Refusal::Invalid { reason } => reason.as_str(),
+            Refusal::Invalid { reason } | Refusal::Change { reason, .. } => reason.as_str(),
             Refusal::LevelTooLow { .. } => "the feature level is too low",
         };
         self.finish(AuditResult::Failed, error);

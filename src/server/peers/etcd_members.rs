@@ -108,7 +108,9 @@ async fn join(service: &Service, add: Manage) -> StartResponse {
     let until = Instant::now() + JOIN_TIMEOUT;
     match retry_until(until, || service.manage(&caller, add.clone())).await {
         Ok(id) => member(service, id.0),
-        Err(Refusal::Invalid { reason }) => StartResponse::Rejected(reason),
+        Err(Refusal::Invalid { reason } | Refusal::Change { reason, .. }) => {
+            StartResponse::Rejected(reason)
+        }
         Err(_) => StartResponse::Unavailable("the cluster has no leader or is busy".to_owned()),
     }
 }

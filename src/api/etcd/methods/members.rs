@@ -75,7 +75,8 @@ fn has_urls(member: &MemberInfo) -> bool {
     url_address(&member.peer_address).is_some()
 }
 
-/// Joins valid peer URLs with commas, if no member other than `owner` has one of them.
+/// Joins valid peer URLs with commas, if no member other than `owner` has one of them. The
+/// leader cannot reject a repeated addition, because it may be a retry.
 fn free_urls(call: &Call, urls: &[String], owner: Option<u64>) -> Result<String> {
     let is_valid = |url: &String| url_address(url).is_some_and(|it| check_address(it).is_ok());
     if !(1..=PEER_URLS_MAX).contains(&urls.len()) || !urls.iter().all(is_valid) {
@@ -95,12 +96,7 @@ pub(crate) async fn remove(
     call: Call,
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse> {
-    let MemberInfo { id, kind, .. } = find(&call, request.id).await?;
-    let members = call.service().members();
-    let voters = members.iter().filter(|member| member.kind == MemberKind::Voter).count();
-    if kind == MemberKind::Voter && voters == 1 {
-        return Err(errors::LAST_VOTER.into());
-    }
+    let id = find(&call, request.id).await?.id;
     manage(&call, Manage::Remove { id }).await?;
     let (header, mut members) = current_members(&call);
     // A node that has removed itself may not have applied the change yet.
@@ -144,6 +140,7 @@ async fn manage(call: &Call, manage: Manage) -> Result<u64> {
     service.audit_own_removal(&call.caller, &manage).await;
     let managed = retry_until(call.deadline, || service.manage(&call.caller, manage.clone())).await;
     let managed = managed.map_err(|refusal| match refusal {
+        // Below `level::CHANGE_CAUSES`, another node reports no cause.
         Refusal::Invalid { .. } if matches!(manage, Manage::Promote { .. }) => {
             errors::LEARNER_NOT_READY.into()
         }
