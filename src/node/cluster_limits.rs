@@ -208,7 +208,7 @@ impl Node {
         self.report_of(id).is_some_and(|report| report.disk_headroom_bytes > 0)
     }
 
-    /// Why a restricted member cannot be promoted, and what to do about it.
+    /// Why a restricted member cannot be promoted or lead, and what to do about it.
     pub(super) fn explain_restriction(&self, id: NodeId) -> String {
         let name = self.name_of(id);
         match (self.report_of(id), self.limits.too_small.get(&id)) {

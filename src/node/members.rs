@@ -13,11 +13,12 @@
 //!
 //! A leader whose disk is full transfers leadership to a voter that has not reported a full disk.
 //!
-//! | previous transfer by this node | next transfer |
-//! |---|---|
-//! | none within [`ROUND_MS`] before it became leader | immediately |
-//! | failed, or the new leader was lost | after [`ROUND_MS`] |
-//! | leadership was transferred back, and no voter reports space | after [`PAUSE_MS`] |
+//! | previous transfer by this node | next, if a voter reports space | next, otherwise |
+//! |---|---|---|
+//! | none within [`ROUND_MS`] | immediately | immediately |
+//! | failed | after [`RETRY_MS`] | after [`ROUND_MS`] |
+//! | the new leader was lost | immediately | after [`ROUND_MS`] |
+//! | leadership was transferred back | immediately | after [`PAUSE_MS`] |
 //!
 //! A new leader first waits for the next voter to respond. Meanwhile clients are told to retry,
 //! since the next leader may have space.
@@ -251,6 +252,8 @@ impl Node {
         } else if !alive {
             let reason = format!("{} has not responded recently", self.name_of(to));
             Response::Refused(Refusal::Invalid { reason })
+        } else if self.raft.restrictions().contains_key(&to) {
+            Response::Refused(Refusal::Invalid { reason: self.explain_restriction(to) })
         } else {
             self.step(Event::Transfer(Some(to)), None, output);
             Response::Managed(to)
@@ -360,11 +363,12 @@ impl Node {
         }
         self.leader_transfer.is_due = false;
         if let Some((at_ms, term)) = self.leader_transfer.last {
-            let came_back = is_leader
-                && self.term() != term
-                && self.term() == self.leader_transfer.transferee_term
-                && !self.raft.membership().voters.iter().any(|&id| self.has_reported_space(id));
-            if now_ms < at_ms + if came_back { PAUSE_MS } else { ROUND_MS } {
+            if self.is_transferring() {
+                // A transfer blocks deletes too, so the delay counts from its end.
+                self.leader_transfer.last = Some((now_ms, term));
+                return;
+            }
+            if now_ms < at_ms + self.transfer_delay_ms(term) {
                 return;
             }
             self.leader_transfer.last = None;
@@ -382,6 +386,19 @@ impl Node {
         }
     }
 
+    /// The delay after the transfer that this node started in `term`.
+    fn transfer_delay_ms(&self, term: Term) -> u64 {
+        if self.raft.role() != RoleKind::Leader {
+            return ROUND_MS;
+        }
+        let has_failed = self.term() == term;
+        if self.raft.membership().voters.iter().any(|&id| self.has_reported_space(id)) {
+            return if has_failed { RETRY_MS } else { 0 };
+        }
+        let came_back = !has_failed && self.term() == self.leader_transfer.transferee_term;
+        if came_back { PAUSE_MS } else { ROUND_MS }
+    }
+
     /// Whether the transferee is the next voter after this node in ID order. Always choosing the
     /// fastest voter instead would keep leadership from rotating through all nodes.
     fn is_next(&self, transferee: NodeId) -> bool {
@@ -393,7 +410,9 @@ impl Node {
 
 /// The suggested retry delay while another membership change is in progress.
 const CHANGE_RETRY_MS: u32 = 50;
-/// The minimum delay between a node's full-disk leadership transfers; enough to try all nodes.
+/// The delay after a failed transfer to a voter that has space.
+const RETRY_MS: u64 = 3000;
+/// The delay between a node's transfers if no voter reports space; enough to try all nodes.
 const ROUND_MS: u64 = 60_000;
 /// The delay before transferring again if leadership came back. Avoids the `LeaderFlapping` alert.
 const PAUSE_MS: u64 = 15 * 60_000;

@@ -245,14 +245,16 @@ impl Raft {
         }
     }
 
-    /// The recently active voter with the highest match index.
+    /// The recently active voter with the highest match index, preferably one without a restriction.
     pub(super) fn best_transferee(&self) -> Option<NodeId> {
         let timeout = self.config.election_ticks;
         let Role::Leader(leader) = &self.role else { return None };
         let voters = &self.log.membership().voters;
         let alive = leader.peers.iter().filter(|(_, peer)| peer.silent_ticks < timeout);
         let candidates = alive.filter(|(id, _)| voters.contains(id));
-        candidates.max_by_key(|(_, peer)| peer.match_index).map(|(&id, _)| id)
+        candidates
+            .max_by_key(|(id, peer)| (!self.restrictions.contains_key(id), peer.match_index))
+            .map(|(&id, _)| id)
     }
 
     /// Sends `TimeoutNow` to the transferee once it has all entries.

@@ -125,7 +125,7 @@ impl EntryKind {
 /// What a leader withholds from a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restriction {
-    /// The member is not promoted to voter, and is not made leader for having a faster disk.
+    /// The member is not promoted to voter, and is the last choice for a leadership transfer.
     Unfit,
     /// The member is unfit, and is sent heartbeats but no entries or snapshots.
     Paused,

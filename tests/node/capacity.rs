@@ -2,8 +2,8 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use quicraft::node::Stats;
-use quicraft::proto::client::Refusal;
+use quicraft::node::{RequestBody, Stats};
+use quicraft::proto::client::{Manage, Refusal};
 use quicraft::proto::command::{Command, Op};
 use quicraft::proto::level::Levels;
 use quicraft::raft::NodeId;
@@ -51,6 +51,13 @@ impl Members {
     fn shrink_disk(&mut self, node: usize) {
         let disk = &self.cluster.cells[node].disk;
         disk.set_capacity(Some(disk.used_bytes() + 2 * SMALL));
+    }
+
+    /// Lets another program take all free space on a node's disk.
+    fn fill_disk(&mut self, node: usize) {
+        self.cluster.cells[node].disk.set_capacity(Some(0));
+        self.pass(60);
+        assert!(self.stats(node).is_disk_full);
     }
 
     /// Advances the clocks by this many ticks, and lets the sync threads do their idle work.
@@ -205,4 +212,43 @@ fn members_that_report_nothing_impose_no_limit() {
     members.shrink_store(members.followers[0]);
     assert!(!members.fill(128));
     members.cluster.expect_equal_states();
+}
+
+#[test]
+fn leadership_is_not_transferred_to_a_full_disk() {
+    for position in 0..2 {
+        let mut members = Members::new();
+        members.connect();
+        members.fill_disk(members.followers[position]);
+        let Members { mut cluster, leader, followers, .. } = members;
+        let manage = Manage::Transfer { to: followers[position] as u64 + 1 };
+        let request = cluster.send(leader, RequestBody::Manage { manage, client: None });
+        let response = format!("{:?}", cluster.wait(leader, request));
+        assert!(response.contains("is full: free disk space"), "{response}");
+        let term = cluster.status(leader).term;
+        cluster.cells[leader].input.transfer = true;
+        assert_eq!(cluster.elect(), followers[1 - position]);
+        assert_eq!(cluster.status(leader).term, term + 1);
+    }
+}
+
+#[test]
+fn a_full_disk_that_wins_an_election_transfers_leadership_again_without_a_delay() {
+    let mut members = Members::new();
+    let full = members.leader;
+    members.connect();
+    members.pass(50);
+    members.fill_disk(full);
+    let cluster = &mut members.cluster;
+    let successor = cluster.elect();
+    let third = 3 - full - successor;
+    cluster.crash(successor);
+    for (node, ticks) in [(third, 10), (full, 20)] {
+        cluster.cells[node].input.ticks = ticks;
+        cluster.turns();
+    }
+    assert_eq!(cluster.elect(), full);
+    cluster.start(successor);
+    members.connect();
+    assert_ne!(members.cluster.elect(), full);
 }
