@@ -17,7 +17,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::requests::WRITE_OVERHEAD_BYTES;
 use super::{Input, Node, Output};
 use crate::proto::client::Refusal;
 use crate::proto::level::RESOURCES;
@@ -37,9 +36,6 @@ pub(super) struct ClusterLimits {
     store: Option<(u64, NodeId)>,
     /// The last entry that may have been accepted under a higher store limit.
     limited_after: Index,
-    /// The size of a new leader's unapplied entries, as long as they include entries of earlier
-    /// terms. No store capacity was reserved for those on this node.
-    backlog_bytes: u64,
     /// The disk headroom that a quorum has, and the member of that quorum with the least.
     disk: Option<(u64, NodeId)>,
     /// Like `disk`, but less what the members need to catch up. Set only on the leader.
@@ -146,21 +142,9 @@ impl Node {
     fn update_store_limit(&mut self) {
         let before = self.store_bytes_max();
         self.limits.store = self.smallest_store();
-        let max = self.store_bytes_max();
-        if max < before {
+        if self.store_bytes_max() < before {
             self.limits.limited_after = self.raft.last_index();
         }
-        // A candidate may become the leader and accept writes within this turn.
-        let is_new = self.raft.role() != RoleKind::Follower && !self.has_applied_earlier_terms();
-        self.limits.backlog_bytes = if is_new { self.estimate_backlog(max) } else { 0 };
-    }
-
-    /// The store size that the unapplied entries add if each is a put. A small key takes more space
-    /// in the store than in the log.
-    fn estimate_backlog(&self, limit: u64) -> u64 {
-        let applied = self.store.applied_index();
-        let entries = self.raft.last_index().0.saturating_sub(applied.0);
-        self.raft.bytes_after(applied, limit) + entries * WRITE_OVERHEAD_BYTES
     }
 
     /// The store size limit of the cluster.
@@ -191,11 +175,7 @@ impl Node {
         }
         let needed = bytes + self.growth.store_bytes * DISK_BYTES_PER_BYTE;
         let is_short = self.limits.disk_after_lag.is_some_and(|headroom| needed >= headroom);
-        let pending = self.limits.backlog_bytes + self.growth.store_bytes;
-        let may_fill = self.limits.backlog_bytes > 0
-            && !self.has_applied_earlier_terms()
-            && self.store.counted_bytes() + pending > self.store_bytes_max();
-        if is_short || may_fill { Err(Refusal::BUSY) } else { Ok(()) }
+        if is_short { Err(Refusal::BUSY) } else { Ok(()) }
     }
 
     /// Whether a member's disk has space for new data, as far as this node knows.

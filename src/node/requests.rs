@@ -3,6 +3,10 @@
 //! A write that is invalid, or that might not fit into the store, is rejected before it is logged.
 //! Applying a committed entry cannot fail, so the store must have capacity for the worst case of
 //! all pending proposals together.
+//!
+//! A new leader has reserved nothing for the entries of earlier terms, and their size in the log
+//! does not bound their effect: a few bytes can copy a value or delete a range. It therefore admits
+//! writes that need capacity only after it has applied those entries.
 
 use std::sync::Arc;
 
@@ -403,6 +407,9 @@ impl Node {
         };
         let need = self.need_of(op)?;
         let growth = self.check_capacity(need)?;
+        if (need.adds || matches!(op, Op::Transact(_))) && self.has_inherited_backlog() {
+            return Err(Refusal::BUSY);
+        }
         if matches!(op, Op::Transact(_)) {
             self.check_deletion(need.deleted_keys)?;
         }
@@ -411,6 +418,13 @@ impl Node {
         }
         self.restrictions.record(&command, self.store.users());
         Ok((growth, grants))
+    }
+
+    /// Whether this node is the leader, and has yet to apply an entry of an earlier term.
+    fn has_inherited_backlog(&self) -> bool {
+        let next = self.store.applied_index().next();
+        self.raft.role() == RoleKind::Leader
+            && self.raft.term_at(next).is_some_and(|term| term < self.term())
     }
 
     fn need_of(&self, op: &Op<'_>) -> Result<RequiredCapacity, Refusal> {
@@ -584,4 +598,4 @@ const VISITS_MAX: u64 = 4;
 const VISITS_MIN: u64 = 1 << 20;
 /// The memory that a write needs in addition to its key and value: the skiplist node and its links,
 /// the version record and the index entry.
-pub(super) const WRITE_OVERHEAD_BYTES: u64 = 256;
+const WRITE_OVERHEAD_BYTES: u64 = 256;

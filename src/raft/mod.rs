@@ -258,11 +258,6 @@ impl Raft {
         self.log.bytes_between(index, self.hard.commit_index, limit)
     }
 
-    /// Like [`Raft::committed_bytes_after`], but includes uncommitted entries.
-    pub fn bytes_after(&self, index: Index, limit: u64) -> u64 {
-        self.log.bytes_between(index, self.last_index(), limit)
-    }
-
     /// The last log index that is durable on this node.
     pub fn durable_index(&self) -> Index {
         self.durability.index()

@@ -252,3 +252,33 @@ fn a_full_disk_that_wins_an_election_transfers_leadership_again_without_a_delay(
     members.connect();
     assert_ne!(members.cluster.elect(), full);
 }
+
+#[test]
+fn a_new_leader_stays_within_its_limit_when_its_backlog_copies_values() {
+    let mut members = Members::new();
+    (0..3).for_each(|node| members.shrink_store(node));
+    let old = members.cluster.elect();
+    members.leader = old;
+    members.send(Op::Put { key: b"large", value: VALUE });
+    members.pass(5);
+    let send_appends = |members: &mut Members| {
+        for _ in 0..50 {
+            members.send(Op::Append { key: b"large", value: b"x" });
+        }
+        members.cluster.turn(members.leader);
+    };
+    send_appends(&mut members);
+    members.cluster.crash(old);
+    // Stop at the turn in which a node wins the election, before it has committed anything.
+    let mut nodes = (0..3).filter(|&node| node != old).cycle().take(1000).enumerate();
+    let winner = nodes.find(|&(step, node)| {
+        members.cluster.cells[node].input.ticks = u32::from(step % 8 < 2);
+        members.cluster.turn(node);
+        members.cluster.status(node).leader == Some(node as u64 + 1)
+    });
+    members.leader = winner.unwrap().1;
+    send_appends(&mut members);
+    members.pass(5);
+    let peak = members.cluster.store_bytes_peak;
+    assert!((SMALL / 2..SMALL + SMALL / 8).contains(&peak), "{peak} bytes");
+}
