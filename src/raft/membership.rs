@@ -20,7 +20,7 @@ pub struct Membership {
     pub outgoing: BTreeSet<NodeId>,
     /// Members that receive the log but do not vote.
     pub learners: BTreeMap<NodeId, Learner>,
-    /// The highest member ID ever assigned.
+    /// The highest member ID that was assigned or skipped.
     pub last_id: u64,
     /// The members' addresses. Those of the initial members exist only in the configuration until a
     /// leader records them here.
@@ -157,6 +157,15 @@ impl Membership {
     pub fn initial(bootstrap: Bootstrap) -> Membership {
         let voters = bootstrap.members.keys().copied();
         Membership { data: BTreeMap::new(), bootstrap: bootstrap.clone(), ..Membership::of(voters) }
+    }
+
+    /// The first membership of a cluster that continues the data of another one, which is known to
+    /// have assigned the IDs up to `last_id`. Further IDs are skipped, because a backup or a
+    /// lagging survivor does not know the members that were added last.
+    pub fn succeeding(bootstrap: Bootstrap, last_id: u64) -> Membership {
+        let initial = Membership::initial(bootstrap);
+        let skipped = initial.last_id.max(last_id) + MEMBERS_MAX as u64;
+        Membership { last_id: skipped.next_multiple_of(100), ..initial }
     }
 
     /// Whether the cluster is still bootstrapping: some voter is not bound to a data directory.

@@ -81,6 +81,7 @@ fn rebuild(settings: &Settings, old_nodes: OldNodes) -> Result<Forced> {
     let _lock = datadir::lock_wal(&OsDisk, data)?;
     let old = store.preview(options.identity.cluster);
     let mut new = plan_successor(std::slice::from_ref(settings), &old, old_nodes)?;
+    new.last_member_id = known_membership(settings).last_id;
     new.rebase.recovery = Some(Recovery::new("cluster.force", old.revision.0));
     let staged = Settings { data: datadir::stage_forced(data)?, ..settings.clone() };
     let mut state = State::Store { store: Box::new(store), cluster: old.cluster };

@@ -67,7 +67,7 @@ impl Takeover {
         let members = initial_members(settings);
         let recovery = Some(crate::store::Recovery::new("migration.takeover", revision.0));
         let rebase = Rebase { recovery, ..Rebase::to(revision) };
-        let new = node::NewCluster { members, origin, rebase };
+        let new = node::NewCluster { members, origin, last_member_id: 0, rebase };
         let mut state = node::State::Store { store: Box::new(store), cluster: [0; 16] };
         node::restore_state(&server::load_options(settings)?, &mut state, &new)?;
         self.dir.install_takeover()?;

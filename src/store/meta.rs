@@ -1,6 +1,7 @@
 //! Snapshot format versions, and the metadata stored in a snapshot's header.
 
-use crate::raft::{Index, Term};
+use crate::proto;
+use crate::raft::{Index, Membership, Term};
 
 /// The format version of snapshots without shared files.
 pub(super) const FORMAT_VERSION: u32 = 5;
@@ -20,6 +21,14 @@ pub struct SnapshotMeta {
     pub term: Term,
     /// The membership at `index`, encoded as in the Raft log; at most [`MEMBERSHIP_BYTES_MAX`].
     pub membership: Vec<u8>,
+}
+
+impl SnapshotMeta {
+    /// The highest member ID that the cluster had assigned; 0 if it is unknown.
+    pub fn last_member_id(&self) -> u64 {
+        let membership = proto::decode(&self.membership, "membership").ok();
+        membership.filter(Membership::is_sane).map_or(0, |membership| membership.last_id)
+    }
 }
 
 /// The size limit for a snapshot's encoded membership, far above what the largest cluster needs.

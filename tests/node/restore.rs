@@ -131,7 +131,12 @@ fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
             revocations,
             recovery: None,
         };
-        let new = NewCluster { members: bootstrap(1).members, origin: [3; 16], rebase };
+        let new = NewCluster {
+            members: bootstrap(1).members,
+            origin: [3; 16],
+            last_member_id: 0,
+            rebase,
+        };
         let options = options(&MemDisk::new());
         assert_eq!(node::restore_state(&options, &mut state, &new).unwrap(), Revision(1 << 51));
 
@@ -176,5 +181,22 @@ fn a_label_is_verified_and_does_not_change_the_snapshot() {
         bytes[at] ^= 1;
         file.write_at(info.bytes, &bytes).unwrap();
         assert!(dir.describe(&info.path).is_err(), "byte {at}");
+    }
+}
+
+#[test]
+fn each_restore_skips_the_member_ids_of_the_cluster_before_it() {
+    let mut state = State::Store { store: Box::new(store_with_credentials()), cluster: [9; 16] };
+    for expected in [100, 200] {
+        let old = state.preview().unwrap();
+        let (last_member_id, rebase) = (old.last_member_id, Rebase::to(old.revision));
+        let new =
+            NewCluster { members: bootstrap(1).members, origin: [3; 16], last_member_id, rebase };
+        let options = options(&MemDisk::new());
+        node::restore_state(&options, &mut state, &new).unwrap();
+        let known = node::known_membership(&options.disk, &options.dir, options.identity);
+        assert_eq!(known.unwrap().last_id, expected);
+        let dir = node::snapshots_dir(&options.disk, &options.dir);
+        state = State::File { path: dir.list().unwrap().remove(0).1, dir };
     }
 }

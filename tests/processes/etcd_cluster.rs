@@ -376,6 +376,9 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
     // A node may apply an entry before its own fsync, but this write is durable on both voters.
     second.put("key5").await;
 
+    let lost = second.add(&Member::new("", "http"), true).await;
+    second.put("key6").await;
+
     // The first member is lost for good.
     first.child = None;
     second.start(&["--force-new-cluster"]);
@@ -386,7 +389,11 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
         assert!(second.has(key).await, "{key}");
     }
     fs::remove_dir_all(first.path("data")).unwrap();
-    second.add(&first, false).await;
+    let new = second.add(&first, false).await;
+    assert_ne!(new["ID"], lost["ID"]);
+    // A second recovery also skips the IDs that were assigned after the first.
+    second.start(&["--force-new-cluster"]);
+    assert_ne!(second.add(&first, false).await["ID"], new["ID"]);
     join(&mut first, &second);
     assert!(first.has("key4").await);
 }

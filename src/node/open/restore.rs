@@ -31,6 +31,8 @@ pub struct NewCluster {
     pub members: BTreeMap<NodeId, String>,
     /// Distinguishes the cluster from all others with the same CA; see [`Bootstrap::origin`].
     pub origin: [u8; 16],
+    /// The highest member ID that the old cluster is known to have assigned.
+    pub last_member_id: u64,
     pub rebase: Rebase,
 }
 
@@ -54,7 +56,7 @@ impl State {
         new: &NewCluster,
     ) -> Result<SnapshotInfo, store::Error> {
         let bootstrap = Bootstrap { members: new.members.clone(), origin: new.origin };
-        let membership = Membership::initial(bootstrap).encode();
+        let membership = Membership::succeeding(bootstrap, new.last_member_id).encode();
         let meta = |index| SnapshotMeta { cluster: id, index, term: Term(1), membership };
         // An interrupted attempt may have left a snapshot with a higher index.
         to.remove_unfinished()?;
@@ -132,7 +134,8 @@ pub fn restore(
     let rebase =
         Rebase { recovery, ..Rebase::to(Revision(found.revision.0.saturating_add(skipped))) };
     let origin = origin(from.digest(file)?, skipped);
-    restore_state(options, &mut state, &NewCluster { members, origin, rebase })
+    let new = NewCluster { members, origin, last_member_id: found.last_member_id, rebase };
+    restore_state(options, &mut state, &new)
 }
 
 /// A value that identifies what a cluster was restored from. Nodes that were restored from

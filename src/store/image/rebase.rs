@@ -93,6 +93,7 @@ impl Store {
             keys: self.keys(),
             bytes: self.bytes(),
             time_ms: self.time_ms(),
+            last_member_id: 0,
             label: None,
             users: Arc::clone(&self.users),
         }
@@ -109,6 +110,7 @@ impl Dir {
         Ok(Preview {
             keys: header.counts.keys,
             bytes: header.file_bytes().expect("the header was validated"),
+            last_member_id: header.meta.last_member_id(),
             label: input.label,
             ..store.preview(header.meta.cluster)
         })

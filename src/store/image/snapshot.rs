@@ -85,6 +85,8 @@ pub struct Preview {
     pub bytes: u64,
     /// The replicated time in Unix milliseconds; 0 if it is unknown.
     pub time_ms: u64,
+    /// The highest member ID that the cluster had assigned; 0 if it is unknown.
+    pub last_member_id: u64,
     pub label: Option<Label>,
     pub users: Arc<ClusterMetadata>,
 }

@@ -132,10 +132,13 @@ fn from_directory(path: &Path) -> Result<Backup> {
     let identity =
         wal::identity(&*disk, &datadir::wal_dir(path)).map_err(|error| refused(&error))?;
     let found = node::salvage(&disk, path).map_err(|error| refused(&error))?;
-    match found.corruption {
-        Some(damage) => Err(refused(&damage)),
-        None => Ok(Backup::of_store(found.store, identity.cluster)),
+    if let Some(corruption) = found.corruption {
+        return Err(refused(&corruption));
     }
+    let mut backup = Backup::of_store(found.store, identity.cluster);
+    let membership = node::known_membership(&disk, path, identity);
+    backup.about.last_member_id = membership.map_or(0, |membership| membership.last_id);
+    Ok(backup)
 }
 
 /// Writes `store` as a snapshot to an unnamed temporary file.

@@ -58,6 +58,7 @@ pub(super) fn recover(
     let (recovered, later_revocations) = with_progress(status, recover).map_err(failure)?;
     recovered.warnings.iter().for_each(|text| eprint_line(format_args!("warning: {text}")));
     let mut backup = Backup::of_store(recovered.store, recovered.meta.cluster);
+    backup.about.last_member_id = recovered.meta.last_member_id();
     let cluster = recovered.backup.timeline.cluster;
     backup.about.label = Some(Label { taken_ms: recovered.time_ms, cluster });
     Ok(Backup { highest_revision: recovered.highest_revision, later_revocations, ..backup })
