@@ -245,7 +245,7 @@ impl Raft {
         }
     }
 
-    /// The recently active voter with the highest match index, preferably one without a restriction.
+    /// The recently active voter with the highest match index, preferably an unrestricted one.
     pub(super) fn best_transferee(&self) -> Option<NodeId> {
         let timeout = self.config.election_ticks;
         let Role::Leader(leader) = &self.role else { return None };

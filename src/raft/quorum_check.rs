@@ -20,7 +20,7 @@ impl Raft {
         initiator: Initiator,
     ) -> Result<(), ChangeRefused> {
         let Role::Leader(leader) = &self.role else { return Err(ChangeRefused::NotReady) };
-        self.check_available(leader, &next)?;
+        self.require_quorum(leader, &next, &self.active_members(leader))?;
         let index = self.append_noop();
         if let Role::Leader(leader) = &mut self.role {
             let check = QuorumCheck { member, next, initiator, index, age_ticks: 0 };
@@ -51,7 +51,7 @@ impl Raft {
         if leader.transfer.is_some() {
             return Err(ChangeRefused::NotReady);
         }
-        self.check_available(leader, &check.next)?;
+        self.require_quorum(leader, &check.next, &self.active_members(leader))?;
         let mut persisted = peers_where(leader, |peer| peer.match_index >= check.index);
         if self.durability.index() >= check.index {
             persisted.insert(self.config.id);
@@ -62,7 +62,7 @@ impl Raft {
                 let last_index = self.log.last_index();
                 Err(ChangeRefused::Behind { id, match_index: peer.match_index, last_index })
             }
-            _ => self.require_quorum(&check.next, &persisted),
+            _ => self.require_quorum(leader, &check.next, &persisted),
         };
         match result {
             Err(_) if check.age_ticks < timeout_ticks(leader) => Ok(false),
@@ -70,17 +70,18 @@ impl Raft {
         }
     }
 
-    /// Rejects a membership in which the recently active voters do not form a quorum.
-    fn check_available(&self, leader: &Leader, next: &Membership) -> Result<(), ChangeRefused> {
+    /// The leader, and the members that it has heard from within the election timeout.
+    fn active_members(&self, leader: &Leader) -> BTreeSet<NodeId> {
         let mut active = peers_where(leader, |peer| peer.silent_ticks < self.config.election_ticks);
         active.insert(self.config.id);
-        self.require_quorum(next, &active)
+        active
     }
 
     /// Checks that `nodes` form a quorum of `next`. It must not depend on a voter that lacks memory
     /// or disk space, unless the current quorum does too.
     fn require_quorum(
         &self,
+        leader: &Leader,
         next: &Membership,
         nodes: &BTreeSet<NodeId>,
     ) -> Result<(), ChangeRefused> {
@@ -88,9 +89,10 @@ impl Raft {
             let active = next.voters.intersection(nodes).count();
             return Err(ChangeRefused::NoQuorum { active, voters: next.voters.len() });
         }
-        let (restricted, fit): (BTreeSet<NodeId>, _) =
-            nodes.iter().partition(|id| self.restrictions.contains_key(id));
-        let loses_capacity = self.log.membership().has_quorum(&fit) && !next.has_quorum(&fit);
+        let restricted: BTreeSet<NodeId> = self.restrictions.keys().copied().collect();
+        let has_capacity =
+            self.log.membership().has_quorum(&(&self.active_members(leader) - &restricted));
+        let loses_capacity = has_capacity && !next.has_quorum(&(nodes - &restricted));
         match next.voters.intersection(&restricted).next() {
             Some(&id) if loses_capacity => Err(ChangeRefused::QuorumRestricted(id)),
             _ => Ok(()),

@@ -7,6 +7,7 @@ mod cluster;
 mod commit_notices;
 mod disks;
 mod golden;
+mod joining;
 mod leases;
 mod maintenance;
 mod memory;

@@ -115,3 +115,14 @@ fn a_removal_cancels_an_automatic_promotion_that_is_being_checked() {
     tick(&mut cluster, 1);
     assert!(cluster.node(N1).raft.membership().is_removed(N2));
 }
+
+#[test]
+fn a_crash_and_a_full_disk_together_prevent_a_removal_from_five_voters() {
+    let mut cluster = cluster(5);
+    fill_disk(&mut cluster, N2);
+    crash(&mut cluster, N3);
+    request(&mut cluster, Change::Remove(NodeId(5)));
+    tick(&mut cluster, TIMEOUT);
+    assert!(cluster.take_trace().contains("node 2 lacks memory or disk space"));
+    assert_writable(&mut cluster, 5);
+}
