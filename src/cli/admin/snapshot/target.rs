@@ -103,5 +103,12 @@ fn unix_ms(time: SystemTime) -> u64 {
 }
 
 fn failure(error: backup::Error) -> Failure {
+    // An error message is printed as a single line.
+    if let backup::Error::SeveralClusters { url, choices } = &error {
+        eprint_line(format_args!("the target contains these clusters:{choices}"));
+        return Failure::refused(format!(
+            "{url} contains backups of several clusters: specify one of the URLs above instead"
+        ));
+    }
     if error.is_usage() { Failure::usage(error) } else { Failure::refused(error) }
 }
