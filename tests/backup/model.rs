@@ -226,7 +226,11 @@ impl Model {
             Some((index, warnings)) => {
                 assert!(current.contains(&index), "{index} instead of {current:?}: {warnings}");
                 assert!(restorable.contains(&index));
-                assert!(is_predicted(index) || index == self.cluster.index(), "{index}");
+                let is_backup = backups.iter().any(|backup| backup.time_ms == time_ms);
+                assert!(
+                    is_predicted(index) || is_backup || index == self.cluster.index(),
+                    "{index}"
+                );
                 let is_uncertain = warnings.contains("occurred twice");
                 assert!(!is_uncertain || current.len() > 1, "{warnings}");
                 if is_uncertain { "ambiguous time" } else { "time" }
