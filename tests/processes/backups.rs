@@ -281,9 +281,28 @@ async fn an_idle_cluster_refills_an_emptied_bucket() {
     .await;
 }
 
-fn delete_segments(target: &str) {
-    let is_segment = |path: &PathBuf| path.extension().is_some_and(|suffix| suffix == "seg");
-    files(target).into_iter().filter(is_segment).for_each(|path| fs::remove_file(path).unwrap());
+fn with_suffix(target: &str, suffix: &str) -> Vec<PathBuf> {
+    files(target).into_iter().filter(|path| path.extension() == Some(suffix.as_ref())).collect()
+}
+
+#[tokio::test]
+async fn the_uploader_merges_old_segments() {
+    let cluster = Cluster::start(1).await;
+    let target = cluster.enable_backups(&[]).await;
+    let client = cluster.client().await;
+    let revision = client.put("key", "merged").await.unwrap();
+    until("three segments", async || {
+        client.put("key", "later").await.unwrap();
+        (with_suffix(&target, "seg").len() >= 3).then_some(())
+    })
+    .await;
+    let oldest = with_suffix(&target, "seg").remove(0);
+    fs::File::open(&oldest).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    cluster.backup(&["now"]).await;
+    let is_merged = || !oldest.exists() && !with_suffix(&target, "pack").is_empty();
+    until("a pack", async || is_merged().then_some(())).await;
+    let restored = Cluster::restored(&target, &["--revision", &revision.to_string()]).await;
+    assert_eq!(value(&restored.unwrap(), "key").await.unwrap(), b"merged");
 }
 
 #[tokio::test]
@@ -295,7 +314,7 @@ async fn lost_segments_are_uploaded_again_or_replaced_by_a_backup() {
     cluster.until_archived().await;
     // Changing the schedule starts a check, but also makes the node resume after the last segment.
     let lose_all_but_the_last = async |every: &str| {
-        delete_segments(&target);
+        with_suffix(&target, "seg").iter().for_each(|path| fs::remove_file(path).unwrap());
         client.put("last", every).await.unwrap();
         cluster.until_archived().await;
         cluster.backup(&["enable", &target, "--every", every]).await;
