@@ -75,8 +75,9 @@ pub enum Error {
     },
     /// The node has lost entries that it acknowledged.
     #[error(
-        "{0} lacks entries that this member has acknowledged: it was probably restored from an \
-         older copy or disk image. Run `quicraft node --rejoin` to replace it with a new member"
+        "{0} lacks entries that this member has acknowledged: it was probably emptied, or \
+         restored from an older copy or disk image. Run `quicraft node --rejoin` to replace it \
+         with a new member"
     )]
     Outdated(PathBuf),
     /// Truncating the WAL would discard a membership change.

@@ -53,6 +53,10 @@ pub(super) async fn bootstrap_or_join(settings: &Settings) -> Result {
         return join_natively(settings, &Intent::BootstrapOrJoin, Action::Join, None).await;
     }
     check_solo_bootstrap(settings)?;
+    if settings.members.len() == 1 {
+        // A single member needs no votes, so it would serve beside a cluster that has no leader.
+        check_no_cluster(settings).await?;
+    }
     create_member(settings)?;
     let name = &settings.name;
     info!("no node has a leader; {name} is bootstrapping a new cluster as an initial member");

@@ -125,6 +125,7 @@ fn can_rejoin(error: &server::Error) -> bool {
         server::Error::Superseded { .. }
             | server::Error::Removed { .. }
             | server::Error::LostEntries { .. }
+            | server::Error::Outgrown { .. }
             | server::Error::Data(crate::node::Error::Empty(_))
     )
 }

@@ -222,6 +222,16 @@ fn a_first_node_that_bootstraps_again_stops_and_rejoins() {
 }
 
 #[test]
+fn init_or_join_replaces_a_first_node_that_knows_no_other_member() {
+    let mut site = Site::three();
+    site.stop(1);
+    site.admin("put after v");
+    site.sh(1, "rm -r data certs/client.toml");
+    site.start(1, "quicraft node --init-or-join");
+    site.wait_until_replaced(1);
+}
+
+#[test]
 fn an_intact_wal_that_lacks_the_recorded_membership_is_not_used() {
     let mut site = Site::single();
     site.sh_paused(1, "cp -a data/wal image");

@@ -20,7 +20,12 @@ pub(super) fn on_stopped(error: Error) -> Result {
         Error::Superseded { by } => {
             format!("according to {by}, this member has already been bootstrapped with other data")
         }
-        Error::LostEntries { .. } | Error::Outgrown { .. } => {
+        Error::Outgrown { by, .. } => format!(
+            "the data directory was emptied or rolled back after the member at {by} joined, and \
+             must not form a second cluster. It keeps any writes made since then (see `quicraft \
+             manual members.md#first-member-without-its-data`). If the other members have a quorum"
+        ),
+        Error::LostEntries { .. } => {
             "the data directory is an outdated copy that lacks acknowledged entries".to_owned()
         }
         Error::Diverged { index, .. } => {
