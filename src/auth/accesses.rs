@@ -87,6 +87,7 @@ pub fn of_inspect(request: &AdminRequest) -> Access<'static> {
         | AdminRequest::Report
         | AdminRequest::Audit(_)
         | AdminRequest::Invite { .. }
+        | AdminRequest::InviteConfined { .. }
         | AdminRequest::Backup(_)
         | AdminRequest::Certificates(_) => Verb::Manage,
         AdminRequest::DialBack { .. } => Verb::Join,

@@ -33,6 +33,7 @@ mod segment;
 mod selection;
 mod target;
 mod verification;
+mod withdrawals;
 
 pub use self::catalog::Listing;
 pub use self::coverage::Scrub;

@@ -1,7 +1,5 @@
 //! Point-in-time recovery: selects a backup, and replays the archive on it.
 
-use std::ops::ControlFlow;
-
 use super::archive::RunEnd;
 use super::error::Error;
 use super::manifest::Backup;
@@ -10,9 +8,8 @@ use super::options::Phase;
 use super::replay::{RecoveryOptions, RecoveryTarget, Replay};
 use super::selection::History;
 use super::target::Target;
-use crate::proto::command::{Command, Op, Revision, decode_entry};
-use crate::proto::users::{CertificateOwner, MetadataOp, Revocation};
-use crate::raft::{EntryKind, Index};
+use crate::proto::command::Revision;
+use crate::raft::Index;
 use crate::store::Store;
 use crate::store::snapshot::SnapshotMeta;
 
@@ -89,29 +86,6 @@ impl Target {
         let highest_revision = revisions.fold(store.revision(), Revision::max);
         let replayed = meta.index.0 - backup.index.0;
         Ok(Recovered { store, meta, backup, replayed, time_ms, highest_revision, warnings })
-    }
-
-    /// The certificate revocations in all archived entries after `backup`, even beyond gaps. They
-    /// must still hold in a cluster that is recovered to an earlier point.
-    ///
-    /// # Errors
-    /// If the target cannot be read.
-    pub fn revocations_after(
-        &self,
-        backup: &Backup,
-    ) -> Result<Vec<(CertificateOwner, Revocation)>, Error> {
-        let mut revocations = Vec::new();
-        let mut from = Some(backup.index.next());
-        while let Some(first) = from {
-            let end = self.read_run(&backup.timeline, first, &mut |segment, _| {
-                let entries = segment.batches.iter().flat_map(|batch| batch.borrowed());
-                let commands = entries.filter(|(entry, _)| entry.kind == EntryKind::Command);
-                revocations.extend(commands.filter_map(|(_, body)| revocation_in(body)));
-                Ok(ControlFlow::Continue(()))
-            })?;
-            from = end.and_then(|end| end.resume);
-        }
-        Ok(revocations)
     }
 
     /// Loads the newest intact backup before `target`, with a warning for each corrupt one.
@@ -203,18 +177,5 @@ impl Target {
             }
         }
         Ok(())
-    }
-}
-
-fn revocation_in(body: &[u8]) -> Option<(CertificateOwner, Revocation)> {
-    let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = decode_entry(body).ok()?.1
-    else {
-        return None;
-    };
-    match op {
-        Op::Users(MetadataOp::RevokeCertificates { owner, revocation }) => {
-            Some((owner, revocation))
-        }
-        _ => None,
     }
 }

@@ -95,7 +95,8 @@ pub(super) enum DataCommand {
     History(history::HistoryArgs),
     /// Restore deleted keys from an earlier revision
     ///
-    /// Existing keys are never overwritten. Asks for confirmation unless --yes is given. Keys are
+    /// Keys that now have another value are listed and skipped, unless --overwrite is given. Asks
+    /// for confirmation unless --yes is given. The old values are first copied to TMPDIR, and then
     /// restored without their leases, in transactions of up to 128 keys.
     Undelete(undelete::UndeleteArgs),
     /// List keys and values in order
@@ -235,24 +236,33 @@ impl DataCommand {
         }
     }
 
-    /// Runs the command. If the cluster is unhealthy, a failure includes the diagnosis.
-    pub(super) async fn run(self, client: &Client, output: &Output) -> Result {
-        use DataCommand::{Export, Get, Health, Member, Scan, Status, Ui, Watch};
-        let reads = match &self {
+    /// Whether the command changes nothing.
+    pub(super) fn reads(&self) -> bool {
+        use DataCommand::{Audit, Du, Export, Get, Health, History, Scan, Status, Top, Watch};
+        match self {
             Get(_)
             | Scan(_)
             | Watch(_)
-            | DataCommand::History(_)
+            | History(_)
             | Status(_)
             | Export(_)
-            | DataCommand::Audit(_)
-            | Member(member::MemberCommand::List) => true,
-            Health { .. } | Ui { .. } | DataCommand::Top(_) | DataCommand::Du(_) => {
-                return self.execute(client, output).await;
-            }
+            | Audit(_)
+            | Health { .. }
+            | Top(_)
+            | Du(_)
+            | DataCommand::Member(member::MemberCommand::List) => true,
             DataCommand::Lease(command) => command.reads(),
             _ => false,
-        };
+        }
+    }
+
+    /// Runs the command. If the cluster is unhealthy, a failure includes the diagnosis.
+    pub(super) async fn run(self, client: &Client, output: &Output) -> Result {
+        use DataCommand::{Du, Health, Top, Ui};
+        if matches!(self, Health { .. } | Ui { .. } | Top(_) | Du(_)) {
+            return self.execute(client, output).await;
+        }
+        let reads = self.reads();
         match self.execute(client, output).await {
             Ok(()) => Ok(()),
             Err(failure) => {

@@ -26,6 +26,7 @@ use rustyline::{Context, Editor, Helper};
 
 use crate::cli::console::{
     ClientFlags, Failure, Format, Output, Result, eprint_line, one_line, print_line, shell_words,
+    usage_error,
 };
 use crate::cli::data::DataCommand;
 use crate::cli::keys::txn::Script;
@@ -297,12 +298,13 @@ async fn prompt_txn(editor: &Terminal) -> Option<Txn> {
 
 async fn run_timed(command: DataCommand, client: &Client, output: &Output) {
     let begin = Instant::now();
+    let interrupted = if command.reads() { "interrupted" } else { "interrupted: outcome unknown" };
     // Ctrl-C cancels the command but does not exit the shell.
     let result = tokio::select! {
         // Poll the command first: if it handles Ctrl-C itself, its result takes precedence.
         biased;
         result = command.run(client, output) => result,
-        _ = tokio::signal::ctrl_c() => Err(Failure::usage("interrupted: outcome unknown")),
+        _ = tokio::signal::ctrl_c() => Err(Failure::usage(interrupted)),
     };
     let took = begin.elapsed();
     match result {
@@ -328,7 +330,7 @@ fn parse(line: &[u8], definition: &mut clap::Command) -> Result<Option<Line>> {
         return Ok(None);
     }
     shell_words::lowercase_commands(&mut words, definition);
-    let matches = definition.try_get_matches_from_mut(words);
+    let matches = definition.try_get_matches_from_mut(&words);
     match matches.and_then(|matches| Line::from_arg_matches(&matches)) {
         Ok(line) => Ok(Some(line)),
         Err(error) if !error.use_stderr() => {
@@ -338,7 +340,11 @@ fn parse(line: &[u8], definition: &mut clap::Command) -> Result<Option<Line>> {
         Err(error) if error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
             Err(Failure::usage("missing subcommand: use --help to list the subcommands"))
         }
-        Err(error) => Err(Failure::usage(one_line(&error))),
+        Err(error) => {
+            let tip = usage_error::scan_tip(&error, &words[0].to_string_lossy());
+            let tip = tip.map(|tip| format!(": {tip}")).unwrap_or_default();
+            Err(Failure::usage(one_line(&error) + &tip))
+        }
     }
 }
 

@@ -30,6 +30,7 @@ use crate::proto::{
     backup::BackupRequest,
     certificates::{CertificateRequest, TokenInfo},
     client::ClusterFingerprint,
+    report::Report,
     usage::{Du, Grouping, Top, TopRequest},
     users::CertificateOwner,
 };
@@ -97,6 +98,9 @@ pub struct NodeReport {
     pub facts: Option<Bytes>,
     /// Whether the member is unreachable because nothing is listening on its port.
     pub is_closed: bool,
+    /// Whether this client is confined, so that the member has withheld its report and has zeroed
+    /// the numbers in its status that describe all keys.
+    pub is_withheld: bool,
 }
 
 impl Client {
@@ -276,9 +280,16 @@ impl Client {
                     let (status, facts, is_closed) =
                         match pending.unwrap_or(Err((timed_out, false))) {
                             Ok((status, facts)) => (Ok(status), facts, false),
-                            Err((error, is_closed)) => (Err(error), None, is_closed),
+                            Err((error, is_closed)) => (Err(error), Ok(None), is_closed),
                         };
-                    NodeReport { status: NodeStatus { member, status }, facts, is_closed }
+                    // The denial may have timed out.
+                    let is_zeroed = |it: &Status| {
+                        it.applied_index > 0 && (it.state_hash, it.store_bytes) == (0, 0)
+                    };
+                    let is_withheld = matches!(facts, Err(Error::Denied { .. }))
+                        || status.as_ref().is_ok_and(is_zeroed);
+                    let (status, facts) = (NodeStatus { member, status }, facts.ok().flatten());
+                    NodeReport { status, facts, is_closed, is_withheld }
                 });
             }
             let mut all = pending.join_all().await;
@@ -354,19 +365,19 @@ async fn survey_member(
     routes: &Arc<Routes>,
     member: &MemberInfo,
     wants_facts: bool,
-) -> Result<(Status, Option<Bytes>), (Error, bool)> {
+) -> Result<(Status, Result<Option<Bytes>, Error>), (Error, bool)> {
     let link = routes.link_to_member(member).await.map_err(|error| {
         let is_closed = error.closed;
         (error.into_error(), is_closed)
     })?;
     let status = status_once(&link, member).await.map_err(|error| (error, false))?;
     if !wants_facts {
-        return Ok((status, None));
+        return Ok((status, Ok(None)));
     }
     // The report is optional: a hung disk may delay it, and older versions do not support it.
     let facts = send_once(&link, FrameKind::Inspect, &AdminRequest::Facts, INSPECT);
-    let facts = timeout(FACTS_TIMEOUT, facts).await.ok().and_then(Result::ok);
-    Ok((status, facts.and_then(Response::only_file)))
+    let facts = timeout(FACTS_TIMEOUT, facts).await;
+    Ok((status, facts.map_or(Ok(None), |facts| facts.map(Response::only_file))))
 }
 
 async fn status_once(link: &Link, member: &MemberInfo) -> Result<Status, Error> {
@@ -426,6 +437,15 @@ impl Client {
         let request = AdminRequest::Certificates(CertificateRequest::Revoke { owner });
         let what = "a revocation";
         self.request(FrameKind::Inspect, Target::Leader, &request, what, done).await
+    }
+
+    /// Fetches the leader's report on itself.
+    ///
+    /// # Errors
+    /// As [`Client::get`].
+    pub(crate) async fn leader_report(&self) -> Result<Report, Error> {
+        self.request(FrameKind::Inspect, Target::Leader, &AdminRequest::Facts, INSPECT, json_file)
+            .await
     }
 
     /// Lists the unexpired join tokens.

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use super::message::Request;
 use crate::pki::{
-    Authority, CLOCK_SKEW_MAX, Certificate, Credentials, Enrolled, Error, Identity, IdentityKind,
+    Authority, CLOCK_SKEW_MAX, Certificate, Credentials, Enrolled, Identity, IdentityKind,
     IssueParams, JoinKind, JoinToken, check_leaf_name, distrust, has_signer, read,
     signer_certificate, trust, trusted, use_signer,
 };
@@ -126,11 +126,11 @@ impl Issuer {
             }
             AuthorityStep::Drop { id } => distrust(dir, name, id),
         };
-        done.and_then(|()| self.authorities(credentials)).map_err(|error| error.to_string())
+        done.map(|()| self.authorities(credentials)).map_err(|error| error.to_string())
     }
 
-    fn authorities(&self, credentials: &Credentials) -> Result<Authorities, Error> {
-        let known = trusted(&self.certs, credentials)?;
+    fn authorities(&self, credentials: &Credentials) -> Authorities {
+        let known = trusted(credentials);
         let own = known.iter().find(|it| it.is_own).map_or_else(String::new, |it| it.id.clone());
         let trusted = known.into_iter().map(|it| TrustedAuthority {
             id: it.id,
@@ -142,7 +142,7 @@ impl Issuer {
         let signs_since_s = signer.map(|signer| seconds(signer.issued_at()));
         let trusted = trusted.collect();
         let life_s = self.lifetime.as_secs();
-        Ok(Authorities { trusted, own, signs_since_s, life_s, revoked: Vec::new() })
+        Authorities { trusted, own, signs_since_s, life_s, revoked: Vec::new() }
     }
 }
 

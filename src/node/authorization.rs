@@ -17,7 +17,7 @@ pub(super) mod leases;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use self::leases::attachments;
+use self::leases::{LeaseAccess, attachments};
 use super::Node;
 use crate::auth::{self, Access, Permissions, Verb};
 use crate::proto::client::Refusal;
@@ -133,6 +133,10 @@ impl Restriction {
             MetadataOp::GrantRole { user, .. } => {
                 Some(Restriction::Confinement(vec![user.clone()]))
             }
+            // A join token may have ranges.
+            MetadataOp::Admit { joiner, .. } => {
+                Some(Restriction::Confinement(vec![joiner.name.clone()]))
+            }
             MetadataOp::Disable
             | MetadataOp::AddUser { .. }
             | MetadataOp::AddRole { .. }
@@ -145,7 +149,9 @@ impl Restriction {
             | MetadataOp::Invite { .. }
             | MetadataOp::InviteBy { .. }
             | MetadataOp::RevokeInvitation { .. }
-            | MetadataOp::Admit { .. } => None,
+            | MetadataOp::InviteConfined { .. }
+            | MetadataOp::RecordChains { .. }
+            | MetadataOp::SetAuthorities(_) => None,
         }
     }
 
@@ -258,10 +264,13 @@ impl Restrictions {
     fn record_attachments(&mut self, index: Option<Index>, command: &Command<'_>) {
         if let Command::Write { op, .. } | Command::WriteOnce { op, .. } = command {
             self.attachments.extend(attachments(op).map(|(id, key)| (index, id, key.to_vec())));
+            if let Op::GrantLease { id, .. } = op {
+                self.attachments.push((index, *id, Vec::new()));
+            }
         }
     }
 
-    /// The keys that the unapplied entries may attach to leases.
+    /// The keys that the unapplied entries may attach to leases. An empty key stands for a grant.
     pub(super) fn attachments(&self) -> impl Iterator<Item = (LeaseId, &[u8])> {
         self.attachments.iter().map(|(_, id, key)| (*id, &key[..]))
     }
@@ -366,10 +375,7 @@ impl Node {
 
     /// The key ranges of the client and of its etcd user, or `None` if neither is restricted. The
     /// role in the certificate has been checked already.
-    pub(super) fn restricted_principal(
-        &mut self,
-        client: &ClientIdentity,
-    ) -> Option<auth::Principal> {
+    pub(super) fn lease_access(&mut self, client: &ClientIdentity) -> Option<LeaseAccess> {
         let users = self.store.users();
         if !users.has_restrictions() || self.raft.role() != RoleKind::Leader {
             return None;
@@ -381,11 +387,9 @@ impl Node {
             Login::User { .. } | Login::Anonymous | Login::Exempt => None,
         };
         let user = user.filter(|permissions| !permissions.is_root());
-        (user.is_some() || confinement.is_some()).then_some(auth::Principal {
-            user,
-            confinement,
-            ..auth::Principal::ADMIN
-        })
+        let is_restricted = user.is_some() || confinement.is_some();
+        let ranges = auth::Principal { user, confinement, ..auth::Principal::ADMIN };
+        is_restricted.then_some(LeaseAccess { client: client.principal, ranges })
     }
 
     /// Whether the leader accepts `ForwardRequest` frames. The level that it advertised is used

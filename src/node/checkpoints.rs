@@ -534,6 +534,12 @@ impl Node {
                 && self.discardable(self.store.reclaimable_bytes()) > max / RECLAIM_DIVISOR
     }
 
+    /// Estimates how much the store can grow if it discards as much history as it may.
+    pub(super) fn store_available_bytes(&self) -> u64 {
+        let freed = self.discardable(self.store.reclaimable_bytes());
+        self.arena_bytes_max().saturating_add(freed).saturating_sub(self.store.bytes())
+    }
+
     /// Estimates how much of `history_bytes` may be freed. With a strict retention, that is the
     /// share of the revisions that were compacted since the last memory compaction.
     fn discardable(&self, history_bytes: u64) -> u64 {

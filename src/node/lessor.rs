@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_bytes::ByteBuf;
 
-use super::authorization::leases::authorize_keys;
+use super::authorization::leases::LeaseAccess;
 use super::{Node, Responder, Response};
-use crate::auth::{Principal, Verb};
+use crate::auth::Verb;
 use crate::proto::command::{Command, Outcome};
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::{LEASE_PAGE_MAX, SCAN_PAGE_BYTES};
@@ -247,19 +247,19 @@ impl Timer {
 }
 
 impl Node {
-    /// Handles a lease request, after leadership was confirmed following its arrival. `principal`
+    /// Handles a lease request, after leadership was confirmed following its arrival. `access`
     /// has the client's key ranges, if it is restricted to any.
     pub(super) fn handle_lease_request(
         &mut self,
         responder: Responder,
         request: LeaseRequest,
-        principal: Option<&Principal>,
+        access: Option<&LeaseAccess>,
     ) {
         if !self.lessor.is_leader || self.raft.role() != RoleKind::Leader {
             return responder.refuse(self.not_leader());
         }
         let authorize = |verb, lease: Option<&Lease>| {
-            principal.zip(lease).map_or(Ok(()), |(who, lease)| authorize_keys(who, verb, lease))
+            access.zip(lease).map_or(Ok(()), |(who, lease)| who.authorize(verb, lease))
         };
         let authorized = match request {
             LeaseRequest::KeepAlive { id } => authorize(Verb::Write, self.store.lease(id)),
@@ -296,7 +296,7 @@ impl Node {
             },
             LeaseRequest::List { after } => {
                 let leases = self.store.leases_after(after);
-                let leases = leases.filter(|(_, it)| authorize(Verb::Read, Some(*it)).is_ok());
+                let leases = leases.filter(|(_, it)| access.is_none_or(|access| access.lists(it)));
                 let mut leases = leases.filter_map(|(id, lease)| self.lease_info(id, lease));
                 let page = leases.by_ref().take(LEASE_PAGE_MAX).collect();
                 LeaseReply::Leases { leases: page, more: leases.next().is_some() }

@@ -25,12 +25,14 @@ pub(super) struct LogTime {
     known_at_ms: Option<u64>,
     /// The current monotonic time.
     now_ms: u64,
+    /// The revision of the last compaction that this node proposed in order to free memory.
+    early_compaction: Option<Revision>,
 }
 
 impl LogTime {
     /// Starts from the log time of a newly opened store.
     pub(super) fn opened(entry_ms: u64) -> LogTime {
-        LogTime { entry_ms, known_at_ms: None, now_ms: 0 }
+        LogTime { entry_ms, known_at_ms: None, now_ms: 0, early_compaction: None }
     }
 
     /// Sets the monotonic time at the start of an event-loop iteration.
@@ -106,12 +108,28 @@ impl Node {
         std::iter::once(Command::Clock { now_ms }).chain(compact).collect()
     }
 
+    fn compacts_early(&self) -> bool {
+        !self.settings.retention.is_strict() && self.is_under_pressure()
+    }
+
+    /// Notes that a compaction from [`Node::internal_commands`] was appended to the log.
+    pub(super) fn on_compaction_proposed(&mut self, below: u64) {
+        if self.compacts_early() {
+            self.log_time.early_compaction = Some(Revision(below));
+        }
+    }
+
+    /// The revision below which this node, as the leader, last discarded history to free memory.
+    pub fn early_compaction(&self) -> Option<Revision> {
+        self.log_time.early_compaction.filter(|below| *below <= self.store.oldest())
+    }
+
     /// The oldest revision to retain, by count and by age. Under memory pressure only the current
     /// revision is retained, unless the retention is strict.
     fn retention_floor(&self, now_ms: u64) -> Revision {
         let newest = self.store.revision();
         let retention = self.settings.retention;
-        if !retention.is_strict() && self.is_under_pressure() {
+        if self.compacts_early() {
             return newest;
         }
         if self.store.users().is_migrating() {

@@ -136,8 +136,8 @@ impl Node {
                 ReadKind::Probe => responder.respond(Response::ReadView(view.clone())),
                 ReadKind::Snapshot => self.snapshots.request(responder, applied),
                 ReadKind::Lease(request, client) => {
-                    let principal = client.and_then(|client| self.restricted_principal(&client));
-                    self.handle_lease_request(responder, request, principal.as_ref());
+                    let access = client.and_then(|client| self.lease_access(&client));
+                    self.handle_lease_request(responder, request, access.as_ref());
                 }
                 ReadKind::Authorize(client) => match self.confirm_access(&client) {
                     Ok(()) => responder.respond(Response::Applied(Outcome::Done)),

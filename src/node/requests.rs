@@ -292,6 +292,7 @@ impl Node {
                 for command in &own {
                     match *command {
                         Command::Clock { now_ms } => self.log_time.set(now_ms),
+                        Command::Compact { below } => self.on_compaction_proposed(below),
                         Command::RaiseLevel { to } => self.raised = (term, to),
                         _ => self.lessor.proposed(command, true),
                     }

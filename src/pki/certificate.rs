@@ -108,9 +108,13 @@ impl Certificate {
     }
 
     fn second_serial_field(&self) -> Option<u64> {
-        let is_renewed = self.serial.len() / 2 == SERIAL_BYTES_RENEWED && self.is_auto_renewed();
-        let digits = self.serial.get(2 * SERIAL_TIME_BYTES..4 * SERIAL_TIME_BYTES);
-        u64::from_str_radix(digits.filter(|_| is_renewed)?, 16).ok()
+        Certificate::second_field_of(&self.serial).filter(|_| self.is_auto_renewed())
+    }
+
+    /// The second field in the serial number of an automatically renewed certificate.
+    pub(crate) fn second_field_of(serial: &str) -> Option<u64> {
+        let digits = serial.get(2 * SERIAL_TIME_BYTES..4 * SERIAL_TIME_BYTES);
+        u64::from_str_radix(digits.filter(|_| serial.len() / 2 == SERIAL_BYTES_RENEWED)?, 16).ok()
     }
 
     /// Whether nodes renew this certificate automatically. Manually issued ones are not renewed.

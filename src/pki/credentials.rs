@@ -37,6 +37,8 @@ pub struct Credentials {
     pub(super) identity: Identity,
     certificate: Certificate,
     pub(super) authorities: Vec<Certificate>,
+    /// The encoded certificates of `authorities`.
+    pub(super) roots: Vec<CertificateDer<'static>>,
     left_out: Vec<String>,
     pub(crate) trust: Trust,
     pub(crate) key: Arc<CertifiedKey>,
@@ -124,7 +126,8 @@ impl Credentials {
         let key = Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?);
         let trust = Trust::new(store, Vec::new())?;
         let left_out = Vec::new();
-        Ok(Credentials { identity, certificate, authorities, left_out, trust, key, secret })
+        let roots = roots.to_vec();
+        Ok(Credentials { identity, certificate, authorities, roots, left_out, trust, key, secret })
     }
 
     /// Derives a secret for `purpose` from the private key. The secret is stable across restarts,
@@ -170,7 +173,7 @@ impl Credentials {
     /// Whether both credentials have the same certificates, CAs and revocation lists.
     pub fn same_as(&self, others: &Credentials) -> bool {
         self.key.cert == others.key.cert
-            && self.authorities == others.authorities
+            && self.roots == others.roots
             && self.left_out == others.left_out
             && self.trust.lists == others.trust.lists
     }

@@ -61,7 +61,8 @@ pub(crate) use self::{
     certificate::CLOCK_SKEW_MAX,
     files::read,
     rotation::{
-        distrust, has_next, newest_signer, next_authority, promote_next, trust, trusted, use_signer,
+        Trusted, chains_to, distrust, has_next, id_of, issuing_authorities, newest_signer,
+        next_authority, promote_next, serial_bytes, trust, trusted, use_signer,
     },
 };
 #[cfg(feature = "server")]

@@ -65,6 +65,19 @@ impl RevocationLists {
         })
     }
 
+    /// Whether a list has this serial number. Except during a rotation, a list that is foreign to
+    /// the chain `own` is ignored.
+    #[cfg(feature = "server")]
+    pub(super) fn contain(
+        &self,
+        serial: &[u8],
+        own: &[CertificateDer<'_>],
+        is_rotating: bool,
+    ) -> bool {
+        let mut listing = (1..).zip(&self.0).filter(|(_, list)| list.serials.contains(serial));
+        listing.any(|(position, _)| is_rotating || self.foreign_to(own).all(|it| it != position))
+    }
+
     /// The positions (from 1) of the lists that have the name of an issuer in this chain, but not
     /// its signature.
     pub(super) fn foreign_to(&self, chain: &[CertificateDer<'_>]) -> impl Iterator<Item = usize> {

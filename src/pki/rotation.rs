@@ -9,6 +9,7 @@
 //!
 //! Each step leaves the directory's files consistent, and can be repeated if it is interrupted.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -38,23 +39,52 @@ pub(crate) struct Trusted {
     pub(crate) is_own: bool,
 }
 
-/// Lists the CAs in `dir` that these credentials trust.
-///
-/// # Errors
-/// [`Error`] if the file cannot be read.
-pub(crate) fn trusted(dir: &Path, credentials: &Credentials) -> Result<Vec<Trusted>, Error> {
-    let mut found = Vec::new();
-    for der in certificates_in(&read(&dir.join(AUTHORITIES), HINT)?).into_iter().flatten() {
-        let Ok(certificate) = Certificate::parse(&der) else { continue };
-        if credentials.authorities().contains(&certificate) {
-            let is_own = chains_to(&der, &credentials.key.cert);
-            found.push(Trusted { id: id_of(&der), certificate, is_own });
-        }
-    }
-    Ok(found)
+/// Lists the CAs that these credentials trust.
+pub(crate) fn trusted(credentials: &Credentials) -> Vec<Trusted> {
+    let own = credentials.authority_of(&credentials.key.cert);
+    let describe = |der: &CertificateDer<'_>| {
+        let (id, certificate) = (id_of(der), Certificate::parse(der).ok()?);
+        Some(Trusted { is_own: own.as_ref() == Some(&id), id, certificate })
+    };
+    credentials.roots.iter().filter_map(describe).collect()
 }
 
-fn chains_to(authority: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> bool {
+impl Credentials {
+    /// The IDs of the trusted CAs.
+    pub(crate) fn authority_ids(&self) -> BTreeSet<String> {
+        self.roots.iter().map(|der| id_of(der)).collect()
+    }
+
+    /// The ID of the trusted CA to which a verified chain leads.
+    pub(crate) fn authority_of(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
+        let is_only = self.roots.len() == 1;
+        self.roots.iter().find(|root| is_only || chains_to(root, chain)).map(|der| id_of(der))
+    }
+
+    /// Whether a revocation list has this serial number, which is given in hex.
+    pub(crate) fn lists_serial(&self, serial: &str) -> bool {
+        self.trust.lists.contain(&serial_bytes(serial), &self.key.cert, self.roots.len() > 1)
+    }
+}
+
+/// Decodes a serial number from hex.
+pub(crate) fn serial_bytes(hex: &str) -> Vec<u8> {
+    let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+    (0..hex.len()).step_by(2).map_while(byte).collect()
+}
+
+/// The IDs of the CAs in `dir` that can issue certificates: the CA whose key is there, or else all.
+///
+/// # Errors
+/// [`Error`] if the files cannot be read.
+pub(crate) fn issuing_authorities(dir: &Path) -> Result<Vec<String>, Error> {
+    if dir.join("ca.key").exists() {
+        return Ok(vec![id_of(&Authority::load_root(dir)?.certificate)]);
+    }
+    Ok(read_certificates(&dir.join(AUTHORITIES), HINT)?.iter().map(|der| id_of(der)).collect())
+}
+
+pub(crate) fn chains_to(authority: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> bool {
     let mut alone = RootCertStore::empty();
     let [leaf, rest @ ..] = chain else { return false };
     alone.add(authority.clone().into_owned()).is_ok()
@@ -62,7 +92,7 @@ fn chains_to(authority: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> bo
             .is_ok_and(|trust| trust.verify_chain(leaf, rest, UnixTime::now()).is_ok())
 }
 
-fn id_of(der: &[u8]) -> String {
+pub(crate) fn id_of(der: &[u8]) -> String {
     token_digest(der)[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

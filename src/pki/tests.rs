@@ -432,7 +432,7 @@ fn each_ca_rotation_step_leaves_consistent_files() {
     signer.issue_node("n1", &["10.0.0.1".to_owned()], Issue::default()).unwrap();
     let load = || Credentials::load(dir, "n1").unwrap();
     let trusted = || {
-        let found = super::trusted(dir, &load()).unwrap();
+        let found = super::trusted(&load());
         found.into_iter().map(|it| (it.id, it.is_own)).collect::<Vec<_>>()
     };
     let first = trusted()[0].0.clone();

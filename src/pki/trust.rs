@@ -70,6 +70,6 @@ impl Trust {
     pub(crate) fn has_revoked(&self, certificate: &Certificate) -> bool {
         let revocation =
             certificate.owner().and_then(|owner| revocation_of(&self.revocations, &owner));
-        revocation.is_some_and(|it| certificate.earliest_issue_ms() < it.before_ms)
+        revocation.is_some_and(|it| it.covers(certificate.earliest_issue_ms()))
     }
 }

@@ -2,10 +2,12 @@
 //!
 //! All times are Unix milliseconds, by the clock of the node that recorded them.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 /// A certificate that the cluster has issued or seen in use.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateRecord {
     /// The name of the client or node.
     pub name: String,
@@ -32,6 +34,29 @@ pub struct CertificateRecord {
     /// When the cluster first issued a successor. Later renewals do not count, because a client
     /// that cannot save the successor repeats its request.
     pub renewed_ms: Option<u64>,
+    /// The ID of the root CA, if it is known. It is encoded separately, since feature level 10.
+    #[serde(skip)]
+    pub authority: Option<String>,
+}
+
+/// Shows the encoded fields, like the golden files of the protocol.
+impl fmt::Debug for CertificateRecord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CertificateRecord")
+            .field("name", &self.name)
+            .field("serial", &self.serial)
+            .field("expires_ms", &self.expires_ms)
+            .field("role", &self.role)
+            .field("issuer", &self.issuer)
+            .field("common_name", &self.common_name)
+            .field("issued_ms", &self.issued_ms)
+            .field("earliest_issue_ms", &self.earliest_issue_ms)
+            .field("first_seen_ms", &self.first_seen_ms)
+            .field("last_seen_ms", &self.last_seen_ms)
+            .field("address", &self.address)
+            .field("renewed_ms", &self.renewed_ms)
+            .finish()
+    }
 }
 
 /// Who issued a certificate.
@@ -64,6 +89,10 @@ impl CertificateRecord {
         let earliest = |a: Option<u64>, b: Option<u64>| a.into_iter().chain(b).min();
         self.first_seen_ms = earliest(self.first_seen_ms, other.first_seen_ms);
         self.renewed_ms = earliest(self.renewed_ms, other.renewed_ms);
+        let is_newer = self.authority.is_none() || other.last_seen_ms >= self.last_seen_ms;
+        if is_newer && other.authority.is_some() {
+            self.authority.clone_from(&other.authority);
+        }
         if other.last_seen_ms > self.last_seen_ms {
             self.last_seen_ms = other.last_seen_ms;
             self.address.clone_from(&other.address);
@@ -127,10 +156,17 @@ pub enum CertificateState {
     Valid,
     /// Valid, but the cluster has issued a successor.
     Renewed,
-    /// Revoked with `quicraft cert revoke`.
+    /// Revoked by the cluster or by its CA, or issued by a CA that is no longer trusted.
     Revoked,
     /// Expired.
     Expired,
+}
+
+impl CertificateState {
+    /// Whether the cluster accepts the certificate.
+    pub fn is_accepted(self) -> bool {
+        !matches!(self, CertificateState::Revoked | CertificateState::Expired)
+    }
 }
 
 /// The maximum number of expiring clients in a node's report, and in the metrics.

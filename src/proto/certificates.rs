@@ -57,6 +57,12 @@ pub struct ClientInfo {
     pub permissions: Option<Vec<Permission>>,
     /// The client's certificates, the most relevant first.
     pub certificates: Vec<(CertificateState, CertificateRecord)>,
+    /// The serial numbers of the certificates whose CA is no longer trusted.
+    #[serde(default)]
+    pub untrusted: Vec<String>,
+    /// Whether the next step of the CA rotation in progress would lock the client out.
+    #[serde(default)]
+    pub blocks_rotation: bool,
 }
 
 /// A join token, without its secret.

@@ -9,6 +9,7 @@ use super::audit::AuditQuery;
 use super::backup::BackupRequest;
 use super::certificates::CertificateRequest;
 use super::usage::{Grouping, TopRequest};
+use super::users::Permission;
 
 /// A request that one specific node handles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +71,15 @@ pub enum AdminRequest {
     /// Measures the node's data by prefix. The reply is a report of one file that contains a
     /// [`Du`](super::usage::Du) as JSON.
     Du(Grouping),
+    /// Like [`AdminRequest::Invite`], for a token that confines a client when it is used.
+    InviteConfined {
+        /// The name of the client.
+        name: String,
+        /// The role of the client.
+        role: String,
+        /// The ranges to grant.
+        ranges: Vec<Permission>,
+    },
 }
 
 /// The name of the check that a joining node is reachable at its peer address.

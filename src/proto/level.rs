@@ -41,6 +41,13 @@ pub const BACKUPS: Level = Level(8);
 pub const PACKS: Level = Level(10);
 /// The first level at which a client can be confined to key ranges on every port.
 pub const CONFINEMENT: Level = Level(9);
+/// The first level at which a client's ranges begin with the use of its join token and end with its
+/// revocation.
+pub const TOKEN_GRANTS: Level = Level(10);
+/// The first level at which a lease records the client that created it.
+pub const LEASE_OWNERS: Level = Level(10);
+/// The first level that records the CA of each client certificate, and the dropped CAs.
+pub const AUTHORITIES: Level = Level(10);
 /// The first level with a replicated audit log.
 pub const AUDIT: Level = Level(9);
 /// The first level at which log entries and snapshots record the author and time of each revision.
@@ -99,6 +106,10 @@ pub fn needed(command: &Command<'_>) -> Level {
             Op::Users(MetadataOp::SetBackupSchedule(_)) => BACKUPS,
             Op::Users(MetadataOp::Audit(_)) => AUDIT,
             Op::Users(MetadataOp::ChangeClient(_)) => CONFINEMENT,
+            Op::Users(MetadataOp::InviteConfined { .. }) => TOKEN_GRANTS,
+            Op::Users(MetadataOp::RecordChains { .. } | MetadataOp::SetAuthorities(_)) => {
+                AUTHORITIES
+            }
             Op::Users(_) => Level(1),
             Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),

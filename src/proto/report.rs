@@ -29,6 +29,11 @@ pub struct Report {
     pub status: Status,
     /// The store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
+    /// An estimate of how much the store can grow if it discards as much history as it may.
+    pub store_available_bytes: Option<u64>,
+    /// Set by a confined client, which gets only the status, without its statistics.
+    #[serde(skip)]
+    pub is_withheld: bool,
     /// Free space on the disk that holds the data directory.
     pub disk_free_bytes: Option<u64>,
     /// Total size of the disk that holds the data directory.

@@ -156,6 +156,26 @@ pub enum MetadataOp {
     Audit(Vec<AuditRecord>),
     /// Changes the key ranges to which a client is confined.
     ChangeClient(Box<ClientChange>),
+    /// Like [`MetadataOp::InviteBy`], for a token that confines its client when it is redeemed.
+    InviteConfined {
+        /// The SHA-256 digest of the token's secret.
+        digest: [u8; 32],
+        /// The name and the role that the token grants.
+        invitation: Box<Invitation>,
+        /// The administrator that created the token.
+        creator: Box<CertificateOwner>,
+        /// The change that redeeming the token applies.
+        grant: Box<ClientChange>,
+    },
+    /// Like [`MetadataOp::RecordCertificates`], with the CA to which each certificate chains.
+    RecordChains {
+        /// Each record with its [`CertificateRecord::authority`].
+        records: Vec<(CertificateRecord, Option<String>)>,
+        /// The current time in Unix milliseconds.
+        now_ms: u64,
+    },
+    /// Records the IDs of the CAs that the leader trusts. Any other recorded CA has been dropped.
+    SetAuthorities(Vec<String>),
 }
 
 /// The replicated state of a join token.
@@ -192,6 +212,9 @@ impl MetadataOp {
             self,
             MetadataOp::SetAlarm { .. }
                 | MetadataOp::RecordCertificates { .. }
+                | MetadataOp::RecordChains { .. }
+                | MetadataOp::SetAuthorities(_)
+                | MetadataOp::InviteConfined { .. }
                 | MetadataOp::SetUrl { .. }
                 | MetadataOp::SetBackupSchedule(_)
                 | MetadataOp::AddToken { .. }
@@ -221,6 +244,13 @@ pub struct Revocation {
     pub before_ms: u64,
     /// When all revoked certificates have expired, so that the revocation can be dropped.
     pub until_ms: u64,
+}
+
+impl Revocation {
+    /// Whether a certificate that may have been issued as early as `issued_ms` is revoked.
+    pub fn covers(self, issued_ms: u64) -> bool {
+        issued_ms < self.before_ms
+    }
 }
 
 /// All revocations of a cluster.

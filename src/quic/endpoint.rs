@@ -146,7 +146,7 @@ pub fn certificate_of(connection: &Connection) -> Result<Certificate, Error> {
 }
 
 /// The peer's certificate chain. Empty if the connection was not established by this module.
-pub(super) fn chain_of(connection: &Connection) -> Vec<CertificateDer<'static>> {
+pub fn chain_of(connection: &Connection) -> Vec<CertificateDer<'static>> {
     let shown = connection.peer_identity().and_then(|identity| identity.downcast().ok());
     shown.map(|chain| *chain).unwrap_or_default()
 }

@@ -41,7 +41,8 @@ use std::io;
 use std::net::SocketAddr;
 
 pub use endpoint::{
-    accept, certificate_of, client_endpoint, dial, dial_any, identity_of, reload, server_endpoint,
+    accept, certificate_of, chain_of, client_endpoint, dial, dial_any, identity_of, reload,
+    server_endpoint,
 };
 pub use explain::{Disconnect, explain};
 /// Re-exports of the connection and stream types of `quinn` 0.11.

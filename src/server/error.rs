@@ -27,6 +27,14 @@ pub enum Error {
     /// The certificate was not issued to this node.
     #[error("cannot run node {name} with the certificate of {certificate}")]
     WrongCertificate { certificate: String, name: String },
+    /// A restore would trust a CA that the old cluster had dropped.
+    #[error(
+        "nothing was restored, because the cluster had dropped CA {id} in {}: use the CA files \
+         from after the last rotation, or restore with an empty certificate directory and without \
+         --ca-from, which creates a new CA",
+        dir.display()
+    )]
+    DroppedCa { dir: PathBuf, id: String },
     /// The configured member list does not include this node.
     #[error("{0} is not in the member list")]
     NotAMember(String),

@@ -49,6 +49,7 @@ pub use audit::actions::Action;
 pub use audit::attempt::{Attempt, Remote};
 pub use audit::format::{describe_range, record_json};
 pub use backups::chunk_reader::ChunkReader;
+pub use credentials::dropped::{check_ca_not_dropped, distrust_dropped_cas};
 pub use error::Error;
 pub use health::overview::Overview;
 pub use lifecycle::RunOutcome;

@@ -6,6 +6,7 @@
 
 mod certificates;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -22,7 +23,6 @@ use crate::datadir;
 use crate::migration::ImportSummary;
 use crate::node::{self, State};
 use crate::proto::command::Revision;
-use crate::proto::users::Revocations;
 use crate::server::{self, Settings};
 use crate::store::snapshot::{self, Preview};
 use crate::store::{Rebase, Recovery};
@@ -35,8 +35,6 @@ pub struct Backup {
     pub etcd: Option<ImportSummary>,
     /// The highest revision that the old cluster is known to have reached.
     pub highest_revision: Revision,
-    /// The revocations that the old cluster made after this state.
-    pub later_revocations: Revocations,
 }
 
 /// The result of a restore.
@@ -47,6 +45,8 @@ pub struct Restored {
     pub rebase: Rebase,
     /// Whether the cluster's CA existed before, and so may have certified other nodes and clients.
     pub has_old_ca: bool,
+    /// The CAs that were removed from `ca.crt`, because the old cluster had dropped them.
+    pub dropped_cas: BTreeSet<String>,
 }
 
 /// A checked `quicraft node --new --restore`, which only lacks the backup.
@@ -102,6 +102,10 @@ impl NodeRestore {
         let _lock = datadir::lock(&settings.data)?;
         // Another process may have used the directory while the backup was being read.
         decide(&settings.data, &Intent::InitFromBackup)?;
+        if let Some(old_ca) = old_ca {
+            let dir = old_ca.from.as_ref().unwrap_or(&settings.certs);
+            server::check_ca_not_dropped(dir, &backup.about.users)?;
+        }
         let restored = recorded(&settings.data, &self.arguments, || {
             certificates::create(settings, old_ca.as_ref())?;
             into_nodes(std::slice::from_ref(settings), backup, old_ca.is_some())
@@ -170,17 +174,14 @@ fn recorded<T>(dir: &Path, arguments: &str, restore: impl FnOnce() -> Result<T>)
 
 /// Creates the data directories of a new cluster's `nodes`.
 fn into_nodes(nodes: &[Settings], backup: Backup, has_old_ca: bool) -> Result<Restored> {
-    let Backup { mut state, about, highest_revision, later_revocations, .. } = backup;
+    let Backup { mut state, about, highest_revision, .. } = backup;
+    let dropped_cas = server::distrust_dropped_cas(nodes, &about.users)?;
     let old_nodes = if has_old_ca { OldNodes::Revoke } else { OldNodes::KeepCertificates };
     let latest = Preview { revision: highest_revision, ..about.clone() };
     let mut new = plan_successor(nodes, &latest, old_nodes)?;
     new.rebase.recovery = Some(Recovery::restore(about.revision.0));
-    if new.rebase.keeps_ca {
-        let of_clients = later_revocations.into_iter().filter(|(owner, _)| !owner.is_node);
-        new.rebase.revocations.extend(of_clients);
-    }
     for settings in nodes {
         node::restore_state(&server::load_options(settings)?, &mut state, &new)?;
     }
-    Ok(Restored { about, rebase: new.rebase, has_old_ca })
+    Ok(Restored { about, rebase: new.rebase, has_old_ca, dropped_cas })
 }

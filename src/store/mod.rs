@@ -62,7 +62,7 @@ pub use self::state::range_view::RangeView;
 pub use self::state::select::Rows;
 use self::state::session::{Sessions, WriteId};
 pub use self::state::txn::{StepResult, StepView, TxnOutcome, TxnPath};
-pub use self::state::users::{ClusterMetadata, User};
+pub use self::state::users::{ClusterMetadata, User, Withdrawal};
 use self::state::write::WriteContext;
 use crate::proto::author::EntryStamp;
 use crate::proto::command::{Command, Level, Outcome, Principal, Revision};
@@ -171,6 +171,7 @@ impl Store {
             revision: &mut self.revision,
             stamp: self.last_stamp.resolve(stamp),
             level: self.level,
+            owner,
         };
         let outcome = match *command {
             Command::Clock { now_ms } => {

@@ -26,6 +26,7 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 use super::openssl_defaults;
 use crate::lock::Mutex;
+use crate::pki::{chains_to, id_of, serial_bytes};
 
 /// The files of an existing PKI, and the names that it must have certified. All are optional.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -122,6 +123,30 @@ impl External {
             return Ok(());
         }
         Err(CertificateError::ApplicationVerificationFailure.into())
+    }
+
+    /// Identifies the trusted CA of a verified chain by its key, which survives the CA's renewal.
+    pub fn authority_of(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
+        let parsed: Vec<_> =
+            chain.iter().filter_map(|it| X509Certificate::from_der(it).ok()).collect();
+        let is_named =
+            |subject: &[u8]| parsed.iter().any(|(_, it)| it.issuer().as_raw().ends_with(subject));
+        let anchors = self.roots.as_ref()?.roots.iter().zip(&self.trusted);
+        let named: Vec<_> = anchors.filter(|(anchor, _)| is_named(&anchor.subject)).collect();
+        let (anchor, _) =
+            named.iter().find(|(_, der)| named.len() == 1 || chains_to(der, chain))?;
+        Some(id_of(&anchor.subject_public_key_info))
+    }
+
+    /// Whether a CA from [`External::authority_of`] is still trusted.
+    pub(crate) fn trusts(&self, id: &str) -> bool {
+        let mut anchors = self.roots.iter().flat_map(|store| &store.roots);
+        anchors.any(|anchor| id_of(&anchor.subject_public_key_info) == id)
+    }
+
+    /// Whether a revocation list has this serial number, which is given in hex.
+    pub(crate) fn lists_serial(&self, serial: &str) -> bool {
+        self.revoked.contains(&serial_bytes(serial.trim_start_matches("00")))
     }
 
     fn check_not_revoked(&self, certificate: &[u8]) -> Result<(), CertificateError> {

@@ -276,14 +276,16 @@ fn entries_of_a_copied_cluster_or_a_newer_version_are_refused() {
 fn revocations_after_a_backup_are_found_beyond_a_gap() {
     let (storage, target) = Storage::directory();
     let mut cluster = Cluster::backed_up(1, &target);
-    let backup = cluster.back_up(&target).unwrap();
+    let mut recovered = target.recover(Latest, &RECOVERY).unwrap();
     cluster.put_archived(1, &target);
     storage.delete(&storage.find(".seg")[0]);
     let owner = CertificateOwner { is_node: false, name: "app".to_owned() };
     let revocation = Revocation { before_ms: 1, until_ms: 2 };
     cluster.write(Op::Users(MetadataOp::RevokeCertificates { owner: owner.clone(), revocation }));
     cluster.put_archived(1, &target);
-    assert_eq!(target.revocations_after(&backup).unwrap(), [(owner, revocation)]);
+    target.carry_withdrawals(&mut recovered).unwrap();
+    assert_eq!(recovered.store.users().enrollment.revocations[&owner], revocation);
+    assert!(recovered.warnings.concat().contains("lacks entries"));
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod commands;
 mod every;
 mod matrix;
 mod peer_limits;
+mod withdrawals;
 
 use std::net::SocketAddr;
 use std::process::Output;
@@ -39,7 +40,7 @@ const SECRET: &str = "secret";
 const DENIED: &str = "permission denied";
 /// The leases 1 to `FOREIGN_LEASES` each have a key outside.
 const FOREIGN_LEASES: u64 = 8;
-/// A lease with a key inside.
+/// A lease of `app`, with a key inside.
 const OWN_LEASE: u64 = 100;
 
 /// How `app` comes to be confined.
@@ -68,8 +69,8 @@ impl Fixture {
         let cluster = Cluster::start_by(Bootstrap::Tokens, 1, &extra).await;
         let admin = Connection::from_stream(tls(&cluster, etcd, "client", "h2").await).await;
         let mut fixture = Fixture { cluster, etcd, http, admin };
-        for id in (1..=FOREIGN_LEASES).chain([OWN_LEASE]) {
-            let key = if id == OWN_LEASE { "in/leased".into() } else { format!("out/secret{id}") };
+        for id in 1..=FOREIGN_LEASES {
+            let key = format!("out/secret{id}");
             fixture.admin("Lease/LeaseGrant", &format!("ID: {id} TTL: 3600")).await;
             fixture.admin("KV/Put", &format!("key: \"{key}\" lease: {id}")).await;
         }
@@ -87,6 +88,9 @@ impl Fixture {
         } else {
             enroll(&fixture.cluster, "app", "--prefix in/ --read-prefix shared/").await;
         }
+        let mut app = fixture.grpc("app").await;
+        call(&mut app, "Lease/LeaseGrant", &format!("ID: {OWN_LEASE} TTL: 3600")).await;
+        fixture.admin("KV/Put", &format!("key: \"in/leased\" lease: {OWN_LEASE}")).await;
         if mode != Mode::Token {
             fixture.enable_auth().await;
         }

@@ -262,6 +262,29 @@ async fn an_expiring_certificate_is_reported_by_its_common_name_until_it_is_repl
 }
 
 #[tokio::test]
+async fn the_client_list_follows_the_external_files() {
+    let mut cluster = Cluster::prepare(1, &format!("{FILES}etcd_crl = \"crl\""));
+    let ca = Ca::install(&cluster);
+    fs::write(cluster.path("crl"), ca.revoke(1)).unwrap();
+    let address = start(&mut cluster).await[0];
+    let app = ca.issue("app", |params| params.serial_number = Some(200.into()));
+    call(&mut connect(address, &app).await, "KV/Put", PUT).await;
+    let until_listed = async |state: &str| {
+        until(state, async || {
+            let list = String::from_utf8(cluster.cli(&["client", "list"]).stdout).unwrap();
+            list.lines().any(|row| row.starts_with("app ") && row.contains(state)).then_some(())
+        })
+        .await;
+    };
+    until_listed("valid").await;
+    assert_eq!(cluster.cli(&["cert", "revoke", "app"]).status.code(), Some(4));
+    fs::write(cluster.path("crl"), ca.revoke(200)).unwrap();
+    until_listed("revoked").await;
+    Ca::install(&cluster);
+    until_listed("untrusted").await;
+}
+
+#[tokio::test]
 async fn a_confinement_applies_to_the_common_name() {
     let mut cluster = Cluster::prepare(1, FILES);
     let ca = Ca::install(&cluster);

@@ -194,6 +194,43 @@ fn a_restore_to_an_earlier_revision_keeps_later_revocations() {
 }
 
 #[test]
+fn a_restore_keeps_prefixes_withdrawn_and_a_ca_dropped() {
+    let machines = Machines::new();
+    let node = machines.start(1, NEW);
+    let [admin, target] = [1, 9].map(|number| machines.machine(number));
+    let clients = [(4, "app --prefix a --prefix b"), (5, "free"), (6, "old")];
+    let [app, free, old] = clients.map(|(number, name)| enroll(&machines, number, name));
+    ok(&admin, &format!("quicraft backup enable {}", target.display()));
+    let early = put(&admin, "b");
+    ok(&admin, "quicraft backup now");
+    put(&admin, "later");
+    ok(&admin, "quicraft client deny app --prefix b");
+    ok(&admin, "quicraft client grant free --prefix a");
+    ok(&admin, "cp -r certs before && quicraft ca add");
+    for client in [&app, &free, &old] {
+        ok(client, "quicraft cert renew");
+    }
+    ok(&admin, "quicraft ca use --now && cp -r certs during");
+    for client in [&app, &free] {
+        ok(client, "quicraft cert renew");
+    }
+    ok(&admin, "quicraft ca drop --now && quicraft backup now");
+    drop(node);
+
+    let restore = format!("{NEW} --restore {} --revision {early}", target.display());
+    let (code, message) = refused(&machines, 2, &format!("{restore} --ca-from ../1/before"));
+    assert!(code == Some(2) && message.contains("had dropped CA"), "{code:?}: {message}");
+    let node = machines.start(2, &format!("{restore} --ca-from ../1/during"));
+    let log = fs::read_to_string(node.dir.join("log")).unwrap();
+    for (name, client) in [("app", &app), ("free", &free)] {
+        put(client, "a");
+        assert!(run(client, "quicraft get b").1.contains("permission denied"));
+        assert!(log.contains(&format!("forward: {name} is limited to readwrite a*\n")), "{log}");
+    }
+    assert!(!run(&old, "quicraft get b").0 && log.contains("removed from ca.crt"), "{log}");
+}
+
+#[test]
 fn an_old_node_cannot_join_and_a_second_restore_has_higher_revisions() {
     let machines = Machines::new();
     let first = machines.start(1, NEW);

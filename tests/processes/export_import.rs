@@ -5,6 +5,7 @@ use std::fs;
 use std::process::Output;
 use std::time::{Duration, Instant};
 
+use crate::harness::documents;
 use crate::harness::{Cluster, until};
 use quicraft::client::{Error, prefix};
 
@@ -41,7 +42,9 @@ async fn export_import_and_undelete_skip_leased_keys_and_report_the_count() {
     let at = session.revision.to_string();
     let undelete = ["undelete", "--prefix", "app/", "--at", &at, "--yes"];
     let restored = |keys| format!("{keys} restored from revision {at}\n");
-    assert_eq!(run(&undelete), (Some(0), restored("1 key"), skipped.into()));
+    let (code, text, notes) = run(&undelete);
+    assert_eq!((code, text), (Some(0), restored("1 key")));
+    assert!(notes.ends_with(&format!("skipped app/session: it had a lease\n{skipped}")), "{notes}");
     let again = client.try_lock("app/deploy").await.unwrap().expect("the lock should be free");
     again.release().await.unwrap();
 
@@ -120,4 +123,43 @@ async fn import_suggests_a_command_to_convert_other_formats() {
     assert_eq!(import(&utf_16, &["--dry-run"]), checked);
     assert_eq!(import(format!("{line}no").as_bytes(), &["--dry-run"]).0, Some(2));
     assert_eq!(cluster.client().await.get("a").await.unwrap(), None);
+}
+
+#[tokio::test]
+async fn undelete_outlasts_the_compaction_that_it_causes() {
+    let cluster = Cluster::start_with(1, "store_max = \"16MiB\"").await;
+    let client = cluster.client().await;
+    for i in 0..100 {
+        client.put(format!("big/{i}"), vec![b'v'; 100_000]).await.unwrap();
+    }
+    let at = (client.delete_keys(prefix("big/")).await.unwrap().revision - 1).to_string();
+    let (code, text, notes) = outcome(cluster.cli(&[
+        "undelete",
+        "--prefix",
+        "big/",
+        "--at",
+        &at,
+        "--yes",
+        "--timeout",
+        "60s",
+    ]));
+    assert!(code == Some(0) && text.starts_with("100 keys restored"), "{text}{notes}");
+    assert!(!fs::exists(notes.trim().split_once("kept in ").unwrap().1).unwrap());
+    cluster.until_audited(serde_json::json!({"action": "compact"})).await;
+    let (_, _, error) = outcome(cluster.cli(&["get", "big/1", "--rev", &at]));
+    assert!(error.contains("compacted") && error.contains("backup"), "{error}");
+}
+
+#[tokio::test]
+async fn a_range_delete_prints_the_command_that_undoes_it() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client().await;
+    client.put("-it's/a", "1").await.unwrap();
+    fs::write(cluster.path("txn"), "del --from + --to a\n").unwrap();
+    for delete in [&["del", "--prefix=-it's/", "--yes", "--certs", "certs"][..], &["txn", "txn"]] {
+        let (_, _, notes) = outcome(cluster.cli(delete));
+        let (_, text) =
+            documents::run(&cluster.path(""), notes.trim().strip_prefix("to undo: ").unwrap());
+        assert!(text.starts_with("1 key restored"), "{notes}{text}");
+    }
 }

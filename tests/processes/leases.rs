@@ -267,6 +267,7 @@ async fn invalid_input_gets_a_clear_error() {
         ("txn json", 2, "line 1 column"),
         ("txn missing", 2, "cannot read missing"),
         ("compact 999", 4, "is in the future"),
+        ("get --prefix a", 2, "scan --prefix"),
         ("undelete --prefix a --at 999", 4, "is in the future"),
         ("undelete --prefix a --at yesterday", 2, "such as 10m"),
         ("undelete --prefix a --at 2999-01-01T00:00:00Z", 2, "is in the future"),
@@ -307,9 +308,13 @@ async fn undelete_restores_keys_in_batches_and_keeps_existing_ones() {
     let (text, code) = undelete(&[]);
     assert!(text.contains("299 keys with prefix 'user/'") && text.contains("--yes"), "{text}");
     assert_eq!(code, Some(2));
-    let done = |count: u32| (format!("{count} keys restored from revision {before}\n"), Some(0));
+    let skipped = "skipped user/7: it has another value (use --overwrite to replace it)\n";
+    let done =
+        |count: u32| (format!("{count} keys restored from revision {before}\n{skipped}"), Some(0));
     assert_eq!(undelete(&["--yes"]), done(299));
     assert_eq!([undelete(&["--yes"]), undelete(&[])], [done(0), done(0)]);
     assert_eq!(&client.get("user/7").await.unwrap().unwrap().bytes[..], b"new");
     assert_eq!(&client.get("user/8").await.unwrap().unwrap().bytes[..], b"old");
+    assert!(undelete(&["--yes", "--overwrite"]).0.starts_with("1 key restored"));
+    assert_eq!(&client.get("user/7").await.unwrap().unwrap().bytes[..], b"old");
 }

@@ -1,7 +1,7 @@
 //! Command output on a terminal. `script` provides a terminal that is 80 columns wide.
 
-use std::io::Write;
-use std::process::{Command, Stdio};
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Command, Stdio};
 
 use crate::harness::{Cluster, QUICRAFT, clear_env};
 
@@ -10,14 +10,18 @@ fn on_tty(cluster: &Cluster, line: &str) -> (String, i32) {
     on_tty_with_input(cluster, line, "")
 }
 
-/// Runs a command on a terminal with `typed` as keyboard input. Returns its output and exit code.
-fn on_tty_with_input(cluster: &Cluster, line: &str, typed: &str) -> (String, i32) {
+fn spawn_on_tty(cluster: &Cluster, line: &str) -> Child {
     let mut command = Command::new("script");
     clear_env(&mut command);
     let line = format!("stty cols 80 rows 24; exec {QUICRAFT} {line}");
     command.args(["-qec", &line, "/dev/null"]).env("SHELL", "/bin/sh");
     command.current_dir(cluster.path("")).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = command.spawn().unwrap();
+    command.env("XDG_STATE_HOME", cluster.path("")).spawn().unwrap()
+}
+
+/// Runs a command on a terminal with `typed` as keyboard input. Returns its output and exit code.
+fn on_tty_with_input(cluster: &Cluster, line: &str, typed: &str) -> (String, i32) {
+    let mut child = spawn_on_tty(cluster, line);
     // Keep the input open, because `script` would forward its end as an EOF character.
     let mut input = child.stdin.take().unwrap();
     input.write_all(typed.as_bytes()).unwrap();
@@ -86,6 +90,23 @@ async fn bulk_delete_and_undelete_prompt_for_confirmation() {
         assert!(text.contains(prompt) && code == 0, "{line}: {text}");
         assert_eq!(exists().await, expected, "{line}: {text}");
     }
+}
+
+#[tokio::test]
+async fn interrupting_a_watch_in_the_shell_leaves_no_outcome_unknown() {
+    let cluster = Cluster::start(1).await;
+    cluster.client().await.put("k", "current").await.unwrap();
+    let mut shell = spawn_on_tty(&cluster, "shell");
+    let mut input = shell.stdin.take().unwrap();
+    let mut lines = BufReader::new(shell.stdout.take().unwrap()).lines().map(Result::unwrap);
+    input.write_all(b"watch k --present\n").unwrap();
+    let first = lines.find(|line| line.contains("current") || line.ends_with("s)")).unwrap();
+    assert!(first.contains("current"), "{first}");
+    input.write_all(b"\x03").unwrap();
+    let timing = lines.find(|line| line.ends_with("s)")).unwrap();
+    input.write_all(b"exit\n").unwrap();
+    shell.wait().unwrap();
+    assert!(!timing.contains("unknown"), "{timing}");
 }
 
 #[test]

@@ -52,6 +52,7 @@ impl Shared {
         let name = service.status().cluster;
         let cluster_id = cluster_id(&name);
         let member_id = member_id(cluster_id, service.node_id());
+        service.enrollment.seen.external.get_or_init(|| Arc::clone(&external));
         Shared {
             acceptors: Acceptors::for_etcd(PROTOCOLS, &settings.etcd, Arc::clone(&external)),
             certificates: ClientCertificates::new(&settings.etcd, keyring, external),

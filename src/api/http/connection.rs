@@ -60,8 +60,11 @@ pub(super) async fn serve(
     let stream = acceptors.accept(stream, credentials).await?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let from = remote.address.map(|address| address.ip());
-    let _in_use = (tls::certificate(chain).ok().zip(site.overview.service()))
-        .map(|(certificate, service)| service.enrollment.seen.connect(&certificate, from));
+    let _in_use = (tls::certificate(chain).ok().zip(site.overview.service())).map(
+        |(certificate, service)| {
+            service.enrollment.seen.connect(&certificate, chain, &service.credentials(), from)
+        },
+    );
     let chain = chain.iter().map(|it| it.clone().into_owned()).collect();
     serve_http(stream, site, &permit, requester(chain), remote).await
 }

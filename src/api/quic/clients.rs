@@ -34,7 +34,9 @@ async fn serve(streams: &Arc<Streams>, connection: Connection) {
     // The handshake has verified the certificate and its identity.
     let Ok(certificate) = quic::certificate_of(&connection) else { return };
     let from = Some(connection.remote_address().ip());
-    let in_use = service.enrollment.seen.connect(&certificate, from);
+    let seen = &service.enrollment.seen;
+    let in_use =
+        seen.connect(&certificate, &quic::chain_of(&connection), &service.credentials(), from);
     let Ok(caller) = service.certified_caller(certificate) else { return };
     let remote = Remote { port: AuditPort::Native, address: Some(connection.remote_address()) };
     let caller = Arc::new(caller.audited(service, remote));

@@ -44,6 +44,9 @@ pub(super) fn respond(
         AdminRequest::Invite { name, role } => reply_later(pending, async move {
             service.invite(Some(&caller), name, role.as_deref()).await.map(Reply::Pass)
         }),
+        AdminRequest::InviteConfined { name, role, ranges } => reply_later(pending, async move {
+            service.invite_confined(&caller, name, &role, ranges).await.map(Reply::Pass)
+        }),
         AdminRequest::LogLevel { target, level, for_ms } => reply_later(pending, async move {
             service.confirm_access_if_possible(&caller).await?;
             let time = Duration::from_millis(for_ms).min(WAIT_MAX);
@@ -64,12 +67,7 @@ pub(super) fn respond(
                 found.map(Reply::Health).ok_or(Refusal::BUSY)
             });
         }
-        AdminRequest::Metrics => {
-            let page = move || metrics::native(&service.activity, Some(&service)).render(None);
-            let file =
-                |text: String| BundleFile { name: "metrics.txt", content: text.into_bytes() };
-            send_later(pending, blocking(move || Ok(vec![file(page().text)])));
-        }
+        AdminRequest::Metrics => send_later(pending, blocking(move || Ok(metrics_file(&service)))),
         AdminRequest::Facts => {
             let report = move || service.report(Question::default());
             send_later(pending, blocking(move || Ok(vec![json("facts.json", &report())])));
@@ -112,6 +110,11 @@ fn authorize(
     let checked = stream.caller.check(&[accesses::of_inspect(request)]);
     checked.inspect_err(|refusal| attempt.finish_with(Some(refusal)))?;
     Ok(PendingReply { number, stream: Arc::clone(stream), attempt })
+}
+
+fn metrics_file(service: &Arc<Service>) -> Vec<BundleFile> {
+    let page = metrics::native(&service.activity, Some(service)).render(None);
+    vec![BundleFile { name: "metrics.txt", content: page.text.into_bytes() }]
 }
 
 async fn top(
@@ -158,7 +161,10 @@ fn respond_to_certificates(pending: PendingReply, request: CertificateRequest) {
             if step != AuthorityStep::Status {
                 service.confirm_access(&caller).await?;
             }
-            let state = blocking(move || service.change_authority(&step)).await?;
+            let node = Arc::clone(&service);
+            let state = blocking(move || node.change_authority(&step)).await?;
+            // A backup that follows `ca drop` must know of it.
+            service.replicate_authorities().await;
             Ok(vec![json("authorities.json", &state)])
         }),
         CertificateRequest::Revoke { owner } => {

@@ -226,6 +226,10 @@ async fn collect(client: &Client) -> Result<ClusterState> {
     if facts.members.iter().all(|view| view.report.is_err()) {
         return Err(Failure::unavailable("no node responded"));
     }
+    if health::is_withheld(&facts) {
+        let text = "permission denied: the state of the backups is withheld from a confined client";
+        return Err(Failure::refused(text));
+    }
     Ok(facts)
 }
 

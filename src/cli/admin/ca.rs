@@ -13,8 +13,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::client::known_clients;
 use crate::cli::console::{
-    ClientFlags, Column, Failure, Output, Result, eprint_line, print_line, table, terminal_width,
+    ClientFlags, Column, Failure, Output, Result, eprint_line, print_line, table, terminal_text,
+    terminal_width,
 };
 use crate::client::{self, Client};
 use crate::pki::{self, Credentials};
@@ -51,7 +53,15 @@ pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
     flags.with_client(false, async |client, output| {
         let limit = flags.timeout;
         if matches!(command, CaCommand::Status) {
-            return status(&survey(client, limit).await, output);
+            let survey = survey(client, limit).await;
+            let is_rotating = |state: &Authorities| state.trusted.len() > 1;
+            let at_risk = if survey.iter().any(|(_, state)| state.as_ref().is_ok_and(is_rotating)) {
+                // Listing clients requires a quorum and the admin role.
+                clients_at_risk(client, &flags.name()?).await.ok()
+            } else {
+                Some(Vec::new())
+            };
+            return status(&survey, at_risk.as_deref(), output);
         }
         let members = members(client, limit).await?;
         let certs = &*flags.certs;
@@ -189,6 +199,7 @@ impl Rotation<'_> {
                 "all nodes already use CA {id}: run `quicraft ca add` to create a new one"
             )));
         }
+        let at_risk = clients_at_risk(self.client, self.name).await?;
         for (member, state) in members {
             let next = find(state, &id).ok_or_else(|| {
                 Failure::refused(format!(
@@ -202,11 +213,17 @@ impl Rotation<'_> {
                 )));
             }
             if !is_done {
-                check_renewal_period(next.made_s, state.life_s, skip_wait)?;
+                check_renewal_period(next.made_s, state.life_s, skip_wait, &at_risk)?;
             }
         }
         // Skip switching the nodes to the new CA if an interrupted earlier run already did so.
         if !is_done {
+            if !at_risk.is_empty() {
+                let names = at_risk.join(", ");
+                eprint_line(format_args!(
+                    "warning: locked out unless they have the new ca.crt: {names}"
+                ));
+            }
             let step = AuthorityStep::Sign { certificate, key };
             self.apply_step(&step, |state| state.own == id).await?;
         }
@@ -242,16 +259,10 @@ impl Rotation<'_> {
         old.sort_unstable();
         old.dedup();
         if !old.is_empty() {
-            for (_, state) in members {
-                check_renewal_period(
-                    state.signs_since_s.unwrap_or_default(),
-                    state.life_s,
-                    skip_wait,
-                )?;
-            }
+            self.check_lockouts(skip_wait).await?;
             self.renew().await?;
             let credentials = Credentials::load(certs, name)?;
-            let trusted = pki::trusted(certs, &credentials)?;
+            let trusted = pki::trusted(&credentials);
             if !trusted.iter().any(|authority| authority.is_own && authority.id == own) {
                 return Err(Failure::refused(format!(
                     "the certificate of {name} was issued by the old CA, so you would lose \
@@ -265,12 +276,33 @@ impl Rotation<'_> {
         }
         // Always remove old CAs from the local ca.crt: an interrupted run may have left them there.
         let credentials = Credentials::load(certs, name)?;
-        for known in pki::trusted(certs, &credentials)? {
+        for known in pki::trusted(&credentials) {
             if known.id != own {
                 pki::distrust(certs, name, &known.id)?;
             }
         }
         Ok(format!("only CA {own} is trusted now"))
+    }
+
+    /// Fails if dropping the old CA may lock out clients, or only names them if `is_forced`.
+    async fn check_lockouts(&self, is_forced: bool) -> Result {
+        let at_risk = clients_at_risk(self.client, self.name).await?;
+        for (_, state) in &self.members {
+            let since_s = state.signs_since_s.unwrap_or_default();
+            check_renewal_period(since_s, state.life_s, is_forced, &at_risk)?;
+        }
+        if at_risk.is_empty() {
+            return Ok(());
+        }
+        let names = at_risk.join(", ");
+        if !is_forced {
+            return Err(Failure::refused(format!(
+                "these clients still depend on the old CA: {names}. Renew or revoke their \
+                 certificates, or add --now to lock them out"
+            )));
+        }
+        eprint_line(format_args!("warning: locked out until they get new certificates: {names}"));
+        Ok(())
     }
 
     /// Renews the certificate of the client that runs this command.
@@ -283,19 +315,28 @@ impl Rotation<'_> {
     }
 }
 
+/// The clients that the next step would lock out. The step itself renews the client `own`.
+async fn clients_at_risk(client: &Client, own: &str) -> Result<Vec<String>> {
+    let clients = known_clients(client).await?;
+    let first =
+        clients.iter().filter(|it| it.blocks_rotation).filter_map(|it| it.certificates.first());
+    Ok(first.map(|(_, it)| terminal_text(it.name.as_bytes())).filter(|it| it != own).collect())
+}
+
 fn find<'a>(state: &'a Authorities, id: &str) -> Option<&'a TrustedAuthority> {
     state.trusted.iter().find(|authority| authority.id == id)
 }
 
 /// Fails unless one certificate lifetime has passed since the last step, so clients have renewed.
-fn check_renewal_period(since_s: u64, life_s: u64, skip_wait: bool) -> Result {
+fn check_renewal_period(since_s: u64, life_s: u64, skip_wait: bool, at_risk: &[String]) -> Result {
     let from = SystemTime::UNIX_EPOCH + Duration::from_secs(since_s.saturating_add(life_s));
     if skip_wait || SystemTime::now() >= from {
         return Ok(());
     }
+    let names = if at_risk.is_empty() { "none is known".to_owned() } else { at_risk.join(", ") };
     Err(Failure::refused(format!(
         "some clients may not have renewed their certificates since the previous step: wait until \
-         {}, or add --now to lock out those that have not",
+         {}, or add --now to lock out those that have not ({names})",
         date(from)
     )))
 }
@@ -307,15 +348,23 @@ fn date(time: SystemTime) -> String {
 const COLUMNS: [Column; 4] = [("NODE", 0), ("TRUSTS", 0), ("ISSUED BY", 0), ("SIGNS SINCE", 1)];
 
 /// Prints the state of the members that responded, and then fails if any did not.
-fn status(survey: &Survey, output: &Output) -> Result {
+fn status(survey: &Survey, at_risk: Option<&[String]>, output: &Output) -> Result {
     if output.is_json() {
         let each = survey.iter().map(|(name, state)| match state {
             Ok(state) => json!({"name": name, "authorities": state}),
             Err(error) => json!({"name": name, "authorities": null, "error": error.to_string()}),
         });
-        print_line(output.json(&json!({"nodes": each.collect::<Vec<_>>()})))?;
+        let nodes: Vec<_> = each.collect();
+        print_line(output.json(&json!({"nodes": nodes, "would_lock_out": at_risk})))?;
     } else {
         print_status(survey)?;
+        match at_risk {
+            Some([]) => {}
+            Some(names) => {
+                print_line(format!("the next step would lock out: {}", names.join(", ")))?
+            }
+            None => eprint_line("listing the affected clients needs a quorum and the admin role"),
+        }
     }
     check_complete(survey)
 }

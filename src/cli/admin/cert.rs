@@ -13,11 +13,11 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fs, io};
 
-use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+use super::role::{RoleFlag, RoleParser, permissions};
 use crate::cli::console::{
     Column, Failure, Result, eprint_line, print_line, table, terminal_text, terminal_width,
 };
@@ -86,9 +86,10 @@ pub(crate) enum FileCommand {
         /// Name of the client
         #[arg(default_value = "client")]
         name: String,
-        /// Role that determines the client's permissions
-        #[arg(long, default_value = "readwrite", value_parser = role_parser())]
-        role: Role,
+        /// Role that determines the client's permissions. Without it, a readonly client stays
+        /// readonly
+        #[arg(long, default_value = "readwrite", value_parser = RoleParser)]
+        role: RoleFlag,
         #[command(flatten)]
         issue: IssueArgs,
         #[command(flatten)]
@@ -132,23 +133,6 @@ pub(crate) struct IssueArgs {
 impl From<IssueArgs> for Issue {
     fn from(IssueArgs { days, overwrite }: IssueArgs) -> Issue {
         Issue { days, overwrite }
-    }
-}
-
-/// Parses `--role`, and lists each role's permissions in the help.
-pub(super) fn role_parser() -> impl TypedValueParser<Value = Role> {
-    let roles =
-        [("readonly", Role::ReadOnly), ("readwrite", Role::ReadWrite), ("admin", Role::Admin)];
-    let values = roles.map(|(name, role)| PossibleValue::new(name).help(permissions(role)));
-    PossibleValuesParser::new(values).try_map(|text| text.parse::<Role>())
-}
-
-/// Describes the permissions of a role. The nodes enforce them.
-fn permissions(role: Role) -> &'static str {
-    match role {
-        Role::ReadOnly => "can read all keys and save snapshots",
-        Role::ReadWrite => "can read and write all keys",
-        Role::Admin => "can read and write all keys, manage members and transfer leadership",
     }
 }
 
@@ -213,6 +197,11 @@ fn execute(command: FileCommand, width: Option<u16>) -> Result<CertOutput> {
             (path, advice, issue.days)
         }
         FileCommand::Client { name, role, issue, dir: Dir { dir } } => {
+            let replaced = read(&dir.join(format!("{name}.crt"))).unwrap_or_default();
+            let read_only = IdentityKind::Client { name: name.clone(), role: Role::ReadOnly };
+            let role = role.resolve(
+                replaced.iter().any(|it| it.identity().is_ok_and(|it| it.who == read_only)),
+            );
             let path = Authority::load(&dir)?.issue_client(&name, role, issue.into())?;
             let advice = format!(
                 "Copy ca.crt, {name}.crt and {name}.key to the client. With the {role} role, it \

@@ -10,12 +10,13 @@ use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 
 use crate::cli::console::{Failure, Output, Result, eprint_line, json_bytes, terminal_text};
-use crate::client::{Client, Error};
+use crate::client::{Client, Error, ScanMode, ScanRequest};
 use crate::proto::certificates::{CertificateRequest, ClientInfo};
 use crate::proto::level::CONFINEMENT;
 use crate::proto::range::{End, KeyRange, prefix_end};
 use crate::proto::users::Permission;
 use crate::proto::users::access::AccessChange;
+use crate::store::Withdrawal;
 
 /// Subcommands of `quicraft client`.
 #[derive(Clone, Debug, Subcommand)]
@@ -23,7 +24,8 @@ pub(crate) enum ClientCommand {
     /// List the clients whose certificates the cluster has issued or seen in use
     ///
     /// The state `expiring` means that the client uses a certificate although its renewal is
-    /// overdue. The time of the last use is updated every 30 minutes. Requires the admin role.
+    /// overdue, and `untrusted` that its CA was dropped. ROLE is the strongest role among its
+    /// accepted certificates. The last use is updated every 30 minutes. Requires the admin role.
     #[command(alias = "ls")]
     List,
     /// Give a client access to key prefixes, and confine it to the prefixes that it was given
@@ -34,7 +36,8 @@ pub(crate) enum ClientCommand {
     /// Take access to key prefixes away from a confined client
     ///
     /// A prefix may be part of a granted one. --read-prefix takes away only read access. A client
-    /// without any prefix stays confined, and can access no key.
+    /// without any prefix stays confined, and can access no key. Fails if the client has no access
+    /// to a prefix.
     Deny(ChangeArgs),
     /// End a client's confinement, so that its role applies to all keys again
     ///
@@ -64,18 +67,28 @@ pub(crate) struct Prefixes {
     /// Read access to the keys that start with PREFIX; repeatable
     #[arg(long, value_name = "PREFIX", requires = "name")]
     read_prefix: Vec<OsString>,
+    /// Accept an empty PREFIX, which matches all keys
+    #[arg(long)]
+    allow_empty_prefix: bool,
 }
 
 impl Prefixes {
     /// The permissions that the flags describe. `--prefix` comes last, so that it takes precedence.
-    pub(super) fn permissions(&self) -> Vec<Permission> {
+    pub(super) fn permissions(&self) -> Result<Vec<Permission>> {
+        if !self.allow_empty_prefix
+            && self.prefix.iter().chain(&self.read_prefix).any(|it| it.is_empty())
+        {
+            return Err(Failure::usage(
+                "an empty prefix matches all keys: if that is intended, add --allow-empty-prefix",
+            ));
+        }
         let of = |prefix: &OsString, writes| Permission::of_prefix(prefix.as_bytes(), true, writes);
         let reads = self.read_prefix.iter().map(|prefix| of(prefix, false));
-        reads.chain(self.prefix.iter().map(|prefix| of(prefix, true))).collect()
+        Ok(reads.chain(self.prefix.iter().map(|prefix| of(prefix, true))).collect())
     }
 
     fn required(&self) -> Result<Vec<Permission>> {
-        let all = Some(self.permissions()).filter(|all| !all.is_empty());
+        let all = Some(self.permissions()?).filter(|all| !all.is_empty());
         all.ok_or_else(|| Failure::usage("specify at least one --prefix or --read-prefix"))
     }
 }
@@ -87,6 +100,9 @@ pub(crate) async fn run(command: &ClientCommand, client: &Client, output: &Outpu
         ClientCommand::Deny(args) => (&args.name, AccessChange::Deny(args.prefixes.required()?)),
         ClientCommand::Reset { name } => (name, AccessChange::Reset),
     };
+    if let AccessChange::Deny(denied) = &wanted {
+        check_literal(client, name, denied).await?;
+    }
     let ranges = change(client, name, wanted).await?;
     if matches!(is_known(client, name).await, Ok(false)) {
         eprint_line(format_args!(
@@ -105,9 +121,46 @@ pub(crate) async fn run(command: &ClientCommand, client: &Client, output: &Outpu
     )
 }
 
+/// Rejects a prefix that was probably meant as a pattern or a list, such as `app/*`. Denying it
+/// would only cut an empty range out of the granted one.
+async fn check_literal(client: &Client, name: &str, denied: &[Permission]) -> Result {
+    for Permission { keys, .. } in denied {
+        let prefix = keys.range().from;
+        if !prefix.iter().any(|byte| b"*?,".contains(byte) || byte.is_ascii_whitespace()) {
+            continue;
+        }
+        let is_granted = ranges_of(client, name).await?.iter().flatten().any(|it| it.keys == *keys);
+        let first = ScanRequest { limit: 1, mode: ScanMode::Keys, ..ScanRequest::prefix(prefix) };
+        if !is_granted && client.scan(first).await?.next().await?.is_none() {
+            return Err(Failure::usage(format!(
+                "nothing was changed, because '{}' matches no grant and no key: a prefix is \
+                 literal, so omit any wildcard, and repeat the flag for each prefix",
+                terminal_text(prefix)
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// The ranges to which a client is confined, if it is.
+pub(super) async fn ranges_of(
+    client: &Client,
+    name: &str,
+) -> Result<Option<Vec<Permission>>, Error> {
+    client.query_leader(CertificateRequest::Access { name: name.to_owned(), change: None }).await
+}
+
+/// The known clients; none if the cluster's feature level is too low to record them.
+pub(super) async fn known_clients(client: &Client) -> Result<Vec<ClientInfo>> {
+    match client.query_leader(CertificateRequest::ListClients).await {
+        Err(Error::Invalid { .. } | Error::LevelTooLow { .. }) => Ok(Vec::new()),
+        clients => Ok(clients?),
+    }
+}
+
 /// Whether the cluster knows a certificate or a join token of this client.
 async fn is_known(client: &Client, name: &str) -> Result<bool> {
-    let clients: Vec<ClientInfo> = client.query_leader(CertificateRequest::ListClients).await?;
+    let clients = known_clients(client).await?;
     let has_name = |it: &ClientInfo| it.certificates.iter().any(|(_, it)| it.client() == name);
     if clients.iter().any(has_name) {
         return Ok(true);
@@ -143,6 +196,21 @@ pub(super) async fn change(
         ));
     }
     Ok(ranges)
+}
+
+/// Reports a withdrawal that a restore has carried forward.
+pub(crate) fn print_withdrawal(withdrawal: &Withdrawal) {
+    let text = match withdrawal {
+        Withdrawal::Certificates(name) => format!("the certificates of {name} are revoked"),
+        Withdrawal::Authority(id) => format!("CA {id} is dropped"),
+        Withdrawal::Authentication => "etcd authentication is enabled".to_owned(),
+        Withdrawal::User(name) => format!("the etcd user {name:?} is deleted"),
+        Withdrawal::Password(name) => format!("the etcd user {name:?} has its latest password"),
+        Withdrawal::Ranges(name, ranges) => {
+            format!("{} is limited to {}", terminal_text(name.as_bytes()), describe(Some(ranges)))
+        }
+    };
+    eprint_line(format_args!("Carried forward: {text}"));
 }
 
 /// Formats a client's ranges for a terminal. `None` means that the client is not confined.

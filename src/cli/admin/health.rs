@@ -27,13 +27,18 @@ async fn collect_once(client: &Client) -> ClusterState {
 }
 
 fn member_facts(probe: NodeReport) -> MemberView {
-    let NodeReport { status: NodeStatus { member, status }, facts, is_closed, .. } = probe;
+    let NodeReport { status: NodeStatus { member, status }, facts, is_closed, is_withheld } = probe;
     let reported = facts.as_deref().map(serde_json::from_slice::<Report>);
     // An older node version reports only its status.
     let reported = reported.and_then(Result::ok).unwrap_or_default();
-    let report = status.map(|status| Report { status, ..reported });
+    let report = status.map(|status| Report { status, is_withheld, ..reported });
     let report = report.map_err(|error| Unreachable { is_closed, why: error.to_string() });
     MemberView { member, report, round_trip: None }
+}
+
+/// Whether the members have withheld their reports and statistics, because the client is confined.
+pub(crate) fn is_withheld(facts: &ClusterState) -> bool {
+    facts.members.iter().any(|view| view.report.as_ref().is_ok_and(|report| report.is_withheld))
 }
 
 /// Converts a health evaluation to a command result: exit code 3 if writes are blocked, and 4 for

@@ -16,6 +16,7 @@ pub(super) mod member;
 #[cfg(feature = "etcd")]
 pub(super) mod migrate;
 pub(super) mod probe;
+mod role;
 pub(super) mod snapshot;
 pub(super) mod status;
 pub(super) mod token;

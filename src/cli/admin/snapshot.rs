@@ -22,8 +22,8 @@ use self::sources::dir_of;
 use super::health;
 use crate::backup::Location;
 use crate::cli::console::{
-    ClientFlags, Failure, Format, NodeFlags, Result, Target, Writer, eprint_line, human_bytes,
-    print_line, terminal_text, with_progress,
+    ClientFlags, Failure, Format, NodeFlags, Result, Target, Writer, counted, eprint_line,
+    human_bytes, print_line, terminal_text, with_progress,
 };
 use crate::client::{Client, Error};
 use crate::config::{KEYS, SKIPPED_REVISIONS};
@@ -288,9 +288,19 @@ fn describe(dir: &Dir, path: &Path) -> Result<Description> {
 
 /// Formats the summary of a snapshot as text or JSON. `log_time_ms` is its replicated time.
 fn summary(path: &Path, about: &Description, log_time_ms: u64, format: Format) -> String {
-    let Description { meta, keys, live_bytes, revision, oldest, level, state_hash, bytes, label } =
-        about;
+    let Description {
+        meta,
+        keys: count,
+        live_bytes,
+        revision,
+        oldest,
+        level,
+        state_hash,
+        bytes,
+        label,
+    } = about;
     let cluster: String = meta.cluster.iter().map(|byte| format!("{byte:02x}")).collect();
+    let keys = counted(*count, "key");
     let taken = match label {
         None if log_time_ms > 0 => {
             format!("\ntime not recorded; the cluster's clock was at {}", time_text(log_time_ms))
@@ -300,7 +310,7 @@ fn summary(path: &Path, about: &Description, log_time_ms: u64, format: Format) -
     match format {
         Format::Text => format!(
             "{}: OK (checksums verified)\nrevision {revision} (oldest readable: {oldest}); Raft \
-             index {}, term {}\n{keys} keys, {} of keys and values, file size {}\ncluster \
+             index {}, term {}\n{keys}, {} of keys and values, file size {}\ncluster \
              {cluster}, feature level {level}, state hash {state_hash:016x}{taken}",
             path.display(),
             meta.index,
@@ -311,7 +321,7 @@ fn summary(path: &Path, about: &Description, log_time_ms: u64, format: Format) -
         Format::Json => json!({
             "file": path.display().to_string(), "revision": revision.0,
             "oldest_revision": oldest.0, "index": meta.index.0, "term": meta.term.0,
-            "level": level.0, "keys": keys, "live_bytes": live_bytes, "bytes": bytes,
+            "level": level.0, "keys": count, "live_bytes": live_bytes, "bytes": bytes,
             "cluster": cluster, "state_hash": format!("{state_hash:016x}"),
             "taken_at": label.as_ref().map(|label| time_text(label.taken_ms)),
             "cluster_name": label.as_ref().map(|label| &label.cluster),

@@ -15,8 +15,8 @@ use serde_json::{Value as Json, json};
 
 use super::{health, member};
 use crate::cli::console::{
-    Column, Format, Output, Result, Signals, human_bytes, table, terminal_text, terminal_width,
-    wrap,
+    Column, Format, Output, Result, Signals, eprint_line, human_bytes, table, terminal_text,
+    terminal_width, wrap,
 };
 use crate::client::{Client, MemberKind, RoleName, Status};
 use crate::health::{ClusterState, Evaluation, Finding, MemberView, Name, Severity, evaluate};
@@ -58,6 +58,9 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
         });
         output
             .line(|| text(&facts, lines, terminal_width()), || json_nodes(&facts, &evaluation))?;
+        if health::is_withheld(&facts) && !output.is_json() {
+            eprint_line(WITHHELD);
+        }
         before = facts;
         let over = match &mut signals {
             Some(signals) => tokio::select! {
@@ -88,6 +91,8 @@ async fn query(client: &Client, waits: bool, before: &ClusterState) -> (ClusterS
     }
 }
 
+const WITHHELD: &str = "statistics, and the findings about the store and the backups, are withheld \
+    from a confined client";
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Status table columns, each with a rank: a narrow terminal hides the highest first, never 0.
@@ -122,6 +127,8 @@ fn details(finding: &Finding) -> impl Iterator<Item = String> {
 
 /// Formats the status table, followed by the lines in `more`.
 fn text(facts: &ClusterState, more: impl Iterator<Item = String>, width: Option<u16>) -> String {
+    let is_withheld = health::is_withheld(facts);
+    let statistic = |text: String| if is_withheld { "-".to_owned() } else { text };
     let row = |node: &MemberView| {
         let name = terminal_text(node.member.name.as_bytes());
         let Some(status) = node.status() else { return vec![name, "unreachable".to_owned()] };
@@ -133,12 +140,12 @@ fn text(facts: &ClusterState, more: impl Iterator<Item = String>, width: Option<
             status.applied_index.to_string(),
             facts.lag(node).map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
             status.snapshot_index.to_string(),
-            human_bytes(status.log_bytes),
-            status.keys.to_string(),
+            statistic(human_bytes(status.log_bytes)),
+            statistic(status.keys.to_string()),
             status.revision.to_string(),
             status.level.to_string(),
-            status.leases.to_string(),
-            status.watches.to_string(),
+            statistic(status.leases.to_string()),
+            statistic(status.watches.to_string()),
         ]
     };
     let mut lines =
@@ -169,6 +176,11 @@ fn json_nodes(facts: &ClusterState, evaluation: &Evaluation) -> Json {
         if node.report.is_ok() {
             json["lag"] = facts.lag(node).into();
         }
+        if node.report.as_ref().is_ok_and(|report| report.is_withheld) {
+            for field in ["keys", "store_bytes", "log_bytes", "leases", "watches", "state_hash"] {
+                json[field] = Json::Null;
+            }
+        }
         json["id"] = node.member.id.into();
         json["name"] = node.member.name.as_str().into();
         json["client_address"] = node.member.client_address.as_str().into();
@@ -184,6 +196,7 @@ fn json_nodes(facts: &ClusterState, evaluation: &Evaluation) -> Json {
         "writes": evaluation.writes,
         "findings": evaluation.findings,
         "backup": evaluation.backup,
+        "withheld": health::is_withheld(facts),
         "nodes": nodes.collect::<Vec<_>>(),
     })
 }

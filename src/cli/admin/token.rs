@@ -6,15 +6,16 @@ use std::time::{Duration, SystemTime};
 use clap::Subcommand;
 use serde_json::json;
 
-use super::cert::role_parser;
-use super::client::{Prefixes, change, describe};
+use super::client::{Prefixes, change, describe, known_clients, ranges_of};
+use super::role::{RoleFlag, RoleParser};
 use crate::cli::console::{
     Column, Failure, Output, Result, eprint_line, print_line, table, terminal_text, terminal_width,
 };
-use crate::client::Client;
+use crate::client::{Client, Error};
 use crate::pki::{JoinToken, Role, token_digest};
 use crate::proto::certificates::{TokenInfo, token_id};
 use crate::proto::inspect::{AdminRequest, Pass};
+use crate::proto::level::{CONFINEMENT, TOKEN_GRANTS};
 use crate::proto::users::Permission;
 use crate::proto::users::access::AccessChange;
 
@@ -28,14 +29,16 @@ pub(crate) enum TokenCommand {
     },
     /// Create a join token for a client, and print the command to run on its machine
     ///
-    /// With --prefix or --read-prefix, first confines the client like `quicraft client grant`.
+    /// With --prefix or --read-prefix, using the token confines the client like
+    /// `quicraft client grant`.
     Client {
         /// Name of the client and of its certificate
         #[arg(default_value = "client")]
         name: String,
-        /// Role that determines the client's permissions
-        #[arg(long, default_value = "readwrite", value_parser = role_parser())]
-        role: Role,
+        /// Role that determines the client's permissions. Without it, a readonly client stays
+        /// readonly
+        #[arg(long, default_value = "readwrite", value_parser = RoleParser)]
+        role: RoleFlag,
         #[command(flatten)]
         prefixes: Prefixes,
     },
@@ -51,36 +54,20 @@ pub(crate) enum TokenCommand {
 }
 
 pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output) -> Result {
-    let (name, role, granted) = match command {
-        TokenCommand::Node { name } => (name.clone(), None, None),
+    let (line, pass) = match command {
+        TokenCommand::Node { name } => {
+            let pass =
+                client.invite(&AdminRequest::Invite { name: name.clone(), role: None }).await?;
+            // A named node may replace a member, or have data from before it was removed.
+            (node_line(&pass, name.is_some()), pass)
+        }
         TokenCommand::Client { name, role, prefixes } => {
-            (Some(name.clone()), Some(role.to_string()), Some(prefixes.permissions()))
+            let pass = invite_client(client, name, *role, prefixes.permissions()?).await?;
+            (client_line(&pass), pass)
         }
         TokenCommand::List => return list(client, output).await,
         TokenCommand::Revoke { token } => return revoke(token, client, output).await,
     };
-    let is_node = role.is_none();
-    // A named node may replace a member, or have data from before it was removed.
-    let rejoins = name.is_some();
-    let granted = name.clone().zip(granted).filter(|(_, granted)| !granted.is_empty());
-    if granted.is_some() && role == Some(Role::Admin.to_string()) {
-        return Err(Failure::usage("an administrator cannot be confined: omit --role admin"));
-    }
-    let is_read_only = role == Some(Role::ReadOnly.to_string());
-    let pass = client.invite(&AdminRequest::Invite { name, role }).await?;
-    // The token stays secret until the client is confined.
-    if let Some((name, granted)) = granted {
-        let ranges = change(client, &name, AccessChange::Grant(granted)).await;
-        if ranges.is_err()
-            && let Ok(token) = pass.token.parse::<JoinToken>()
-        {
-            // If this fails too, the token expires without anybody having seen it.
-            let _ = client.revoke_token(token_id(&token_digest(token.secret()))).await;
-        }
-        let ranges = if is_read_only { ranges?.map(Permission::read_only) } else { ranges? };
-        eprint_line(format_args!("{name} is confined to: {}", describe(ranges.as_deref())));
-    }
-    let line = if is_node { node_line(&pass, rejoins) } else { client_line(&pass) };
     let minutes = pass.ttl_s / 60;
     output.line(
         || line.clone(),
@@ -94,6 +81,103 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
          minutes."
     ));
     Ok(())
+}
+
+/// Creates a client's join token, and prints the ranges that the client will have.
+async fn invite_client(
+    client: &Client,
+    name: &str,
+    role: RoleFlag,
+    granted: Vec<Permission>,
+) -> Result<Pass> {
+    if !granted.is_empty() && role.0 == Some(Role::Admin) {
+        return Err(Failure::usage("an administrator cannot be confined: omit --role admin"));
+    }
+    let role = choose_role(client, name, role).await?;
+    let pass = if granted.is_empty() {
+        client.invite(&plain_invitation(name, role)).await?
+    } else {
+        invite_confined(client, name, role, &granted).await?
+    };
+    // An older cluster has no ranges.
+    let mut ranges = ranges_of(client, name).await.unwrap_or_default();
+    for permission in granted {
+        let ranges = ranges.get_or_insert_default();
+        ranges.retain(|it| it.keys != permission.keys);
+        ranges.push(permission);
+    }
+    if let Some(ranges) = ranges {
+        let ranges = if role == Role::ReadOnly { Permission::read_only(ranges) } else { ranges };
+        let advice = if ranges.is_empty() { " (use --prefix to grant some)" } else { "" };
+        eprint_line(format_args!(
+            "{name} will be confined to: {}{advice}",
+            describe(Some(&ranges))
+        ));
+    }
+    Ok(pass)
+}
+
+/// Resolves the default role, and warns if the client keeps a stronger one.
+async fn choose_role(client: &Client, name: &str, flag: RoleFlag) -> Result<Role> {
+    let known = known_clients(client).await?.into_iter().flat_map(|it| it.certificates);
+    let (accepted, rejected): (Vec<_>, Vec<_>) =
+        known.filter(|(_, it)| it.name == name).partition(|(state, _)| state.is_accepted());
+    let relevant = if accepted.is_empty() { &rejected } else { &accepted };
+    let roles: Vec<Role> =
+        relevant.iter().filter_map(|(_, it)| it.role.as_ref()?.parse().ok()).collect();
+    let role = flag.resolve(roles.contains(&Role::ReadOnly));
+    if flag.0.is_none() && role == Role::ReadOnly {
+        eprint_line(format_args!("{name} stays readonly (use --role to change its role)"));
+    }
+    let is_stronger =
+        |old: &&Role| **old != role && (**old == Role::Admin || role == Role::ReadOnly);
+    if let Some(old) = roles.iter().find(is_stronger).filter(|_| !accepted.is_empty()) {
+        eprint_line(format_args!(
+            "warning: the existing certificate of {name} keeps the {old} role. To withdraw it, \
+             run `quicraft cert revoke {name}`, and then create another token"
+        ));
+    }
+    Ok(role)
+}
+
+async fn invite_confined(
+    client: &Client,
+    name: &str,
+    role: Role,
+    granted: &[Permission],
+) -> Result<Pass> {
+    let (owned, ranges) = (name.to_owned(), granted.to_vec());
+    let request = AdminRequest::InviteConfined { name: owned, role: role.to_string(), ranges };
+    let error = match client.invite(&request).await {
+        Ok(pass) => return Ok(pass),
+        Err(error) => error,
+    };
+    match client.local_status().await.map(|status| status.level) {
+        Ok(CONFINEMENT) => {}
+        Ok(level) if level < CONFINEMENT => {
+            return Err(Error::LevelTooLow { needed: CONFINEMENT.0, level: level.0 }.into());
+        }
+        _ => return Err(error.into()),
+    }
+    // The token stays secret until the client is confined.
+    let pass = client.invite(&plain_invitation(name, role)).await?;
+    let changed = change(client, name, AccessChange::Grant(granted.to_vec())).await;
+    if changed.is_err()
+        && let Ok(token) = pass.token.parse::<JoinToken>()
+    {
+        // If this fails too, the token expires without anybody having seen it.
+        let _ = client.revoke_token(token_id(&token_digest(token.secret()))).await;
+    }
+    changed?;
+    eprint_line(format_args!(
+        "warning: below feature level {TOKEN_GRANTS}, the prefixes apply immediately, and remain \
+         if the token or the client is revoked"
+    ));
+    Ok(pass)
+}
+
+fn plain_invitation(name: &str, role: Role) -> AdminRequest {
+    AdminRequest::Invite { name: Some(name.to_owned()), role: Some(role.to_string()) }
 }
 
 const COLUMNS: [Column; 6] =

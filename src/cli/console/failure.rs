@@ -274,6 +274,7 @@ fn server_code(error: &server::Error) -> u8 {
         | Server::EtcdFiles(_)
         | Server::PeerFiles(_)
         | Server::WrongCertificate { .. }
+        | Server::DroppedCa { .. }
         | Server::NotAMember(_)
         | Server::ReadOnly(_)
         | Server::Data(
@@ -380,11 +381,12 @@ fn client_text(error: &Error) -> String {
             let oldest_time = SystemTime::now() - *ago + Duration::from_millis(999);
             format!(
                 "that time is before the start of the history: the oldest available time is {} \
-                 ({} ago), at revision {oldest}",
+                 ({} ago), at revision {oldest}; {FROM_BACKUP}",
                 humantime::format_rfc3339_seconds(oldest_time),
                 humantime::format_duration(Duration::from_secs(ago.as_secs())),
             )
         }
+        Error::Compacted { .. } => format!("{error}; {FROM_BACKUP}"),
         Error::TooManyLeases => format!(
             "{error}: run `quicraft lease revoke --unused 1h` to revoke leases that have no keys \
              and have had no keep-alive for an hour"
@@ -395,6 +397,9 @@ fn client_text(error: &Error) -> String {
         other => other.to_string(),
     }
 }
+
+const FROM_BACKUP: &str =
+    "to read older values from a backup, see `quicraft manual restore.md#restore-individual-keys`";
 
 /// Returns the user-facing message for a scan that failed after returning `rows` rows.
 fn rows_text(rows: u64, error: &Error) -> String {

@@ -51,7 +51,19 @@ fn correct(mut error: clap::Error, words: &[OsString], definition: &Command) -> 
         error.insert(ContextKind::SuggestedArg, flag);
         error.remove(ContextKind::Suggested);
     }
+    if let Some(tip) = scan_tip(&error, command.get_name()) {
+        error.remove(ContextKind::SuggestedArg);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
     error
+}
+
+/// Points to `scan` if `get` was given a flag for a range, as `etcdctl get` accepts.
+pub(crate) fn scan_tip(error: &clap::Error, command: &str) -> Option<&'static str> {
+    let ContextValue::String(flag) = error.get(ContextKind::InvalidArg)? else { return None };
+    let flags = ["--prefix", "--from", "--from-key", "--to", "--keys-only", "--limit"];
+    (command == "get" && flags.contains(&flag.as_str()))
+        .then_some("to read a range of keys, use `scan --prefix PREFIX`")
 }
 
 #[cfg(test)]

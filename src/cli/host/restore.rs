@@ -117,8 +117,11 @@ pub(super) fn reported(
         let bytes = dirs.flatten().filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum();
         format!("restoring: {} of {}", human_bytes(total.min(bytes)), human_bytes(total))
     };
-    let Restored { about, rebase, has_old_ca } =
+    let Restored { about, rebase, has_old_ca, dropped_cas } =
         with_progress(status, || restore(backup)).map_err(init_failure)?;
+    for id in dropped_cas {
+        eprint_line(format_args!("Carried forward: the dropped CA {id} is removed from ca.crt"));
+    }
     let taken = about.label.as_ref().map(|label| snapshot::time_text(label.taken_ms));
     eprint_line(format_args!(
         "Restored {} at revision {}{}. Revisions continue at {}.",

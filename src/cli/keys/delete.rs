@@ -11,6 +11,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::scan::print_rows;
+use super::undo;
 use crate::cli::console::{
     Failure, Output, Result, confirm, eprint_line, json_bytes, json_value, keys, print_bytes,
     print_line, push_field, terminal_text,
@@ -113,18 +114,26 @@ async fn with_prefix(
             return output.line(|| format!("{} removed", keys(0_u64)), || json!({"keys": 0}));
         }
     }
+    let range = prefix(from);
     if prev {
-        let done = client.txn().then(prefix(from).delete().previous()).commit().await?;
+        let done = client.txn().then(range.delete().previous()).commit().await?;
+        if done.results.is_none() || !done.rows(0).is_empty() {
+            undo::suggest(&range, done.revision, output);
+        }
         if done.results.is_none() {
             return Err(Error::ResultsLost { revision: done.revision }.into());
         }
         return print_rows(done.rows(0), output);
     }
-    let removed = client.delete_keys(prefix(from)).await?;
+    let removed = client.delete_keys(range.clone()).await?;
     let json = || json!({"keys": removed.count, "revision": removed.revision});
     let text = || match removed.count {
         0 => format!("{} removed", keys(0_u64)),
         count => format!("{} removed at revision {}", keys(count), removed.revision),
     };
-    output.line(text, json)
+    let printed = output.line(text, json);
+    if removed.count > 0 {
+        undo::suggest(&range, removed.revision, output);
+    }
+    printed
 }

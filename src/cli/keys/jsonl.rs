@@ -278,9 +278,9 @@ impl PendingWrites<'_> {
 
 /// A parsed line of an import.
 #[derive(Debug, PartialEq, Eq)]
-struct Line {
-    key: Vec<u8>,
-    value: Vec<u8>,
+pub(super) struct Line {
+    pub(super) key: Vec<u8>,
+    pub(super) value: Vec<u8>,
     has_lease: bool,
 }
 
@@ -303,7 +303,7 @@ struct Fields {
     _uncommitted: Option<IgnoredAny>,
 }
 
-fn parse(line: &[u8]) -> Result<Line, String> {
+pub(super) fn parse(line: &[u8]) -> Result<Line, String> {
     if let Err(error) = std::str::from_utf8(line) {
         return Err(format!("invalid UTF-8 at byte {} of the line", error.valid_up_to() + 1));
     }

@@ -10,4 +10,5 @@ pub(super) mod put;
 pub(super) mod scan;
 pub(super) mod txn;
 pub(super) mod undelete;
+mod undo;
 pub(super) mod watch;

@@ -16,6 +16,7 @@ use clap::Args;
 use serde_json::{Value as Json, json};
 
 use super::scan::{json_row, write_row};
+use super::undo;
 use crate::cli::console::{
     Failure, Output, Result, eprint_line, keys, print_bytes, print_line, source, terminal_text,
 };
@@ -85,12 +86,27 @@ pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Resu
         write_results(&mut lines, steps, results, output);
         print_bytes(&lines)?;
     }
+    for range in deleted_ranges(branch_of(&txn, done.succeeded).1, results.unwrap_or_default()) {
+        undo::suggest(range, done.revision, output);
+    }
     if results.is_none() {
         eprint_line(
             "the transaction was applied, but its results are too large or no longer available",
         );
     }
     if done.succeeded { Ok(()) } else { Err(Failure::ConditionFailed) }
+}
+
+/// The ranges in which the operations have deleted keys.
+fn deleted_ranges<'a>(steps: &'a [Action], results: &[StepResult]) -> Vec<&'a Keys> {
+    let each = steps.iter().zip(results).flat_map(|pair| match pair {
+        (Action::Txn(txn), StepResult::Txn { succeeded, results }) => {
+            deleted_ranges(branch_of(txn, *succeeded).1, results)
+        }
+        (Action::Delete(delete), StepResult::Deleted { count: 1.., .. }) => vec![&delete.keys],
+        _ => Vec::new(),
+    });
+    each.filter(|keys| keys.one().is_none()).collect()
 }
 
 fn read(path: &Path) -> Result<Txn> {

@@ -1,29 +1,47 @@
 //! `quicraft undelete`: restores deleted keys from an earlier revision.
 //!
-//! Keys are written with `--yes` or after confirmation, one transaction per page of keys. Keys that
-//! had a lease are skipped by default (`leased`). Each write is conditional on the key being
-//! absent, so an existing key is never overwritten, even if it is created concurrently.
+//! The command's own writes can make a nearly full store compact its history. It therefore copies
+//! all old values to this machine (`staging`) and checks the space before the first write, and
+//! keeps the copy unless it has finished.
+//!
+//! Without `--overwrite`, each write is conditional on the key being absent, so an existing key is
+//! never replaced, even if it is created concurrently.
+
+mod staging;
 
 use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 
 use clap::Args;
 use serde_json::json;
 
+use self::staging::Staging;
+use super::jsonl::Line;
+use super::scan::named_keys;
 use crate::cli::console::{
-    Failure, HistoryPoint, Leased, Output, Result, confirm, keys, terminal_text,
+    Failure, HistoryPoint, Leased, Output, Result, confirm, eprint_line, human_bytes, keys,
+    terminal_text,
 };
-use crate::client::{Client, Error, Row, ScanMode, ScanRequest, ScanStream, StepResult, Txn, key};
+use crate::client::{Client, Error, Keys, ScanRequest, StepResult, Txn, key};
+use crate::text::shell_quote;
 
 /// Arguments of `quicraft undelete`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct UndeleteArgs {
     /// Restore deleted keys that start with PREFIX
-    #[arg(long, value_name = "PREFIX")]
-    prefix: OsString,
+    #[arg(long, value_name = "PREFIX", required_unless_present_any = ["from", "to"])]
+    prefix: Option<OsString>,
+    /// Start of the key range (inclusive)
+    #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
+    from: Option<OsString>,
+    /// End of the key range (exclusive)
+    #[arg(long, value_name = "KEY", conflicts_with = "prefix")]
+    to: Option<OsString>,
     /// Point to restore from: a revision, a timestamp (2026-01-31T12:00:00Z) or an age (10m)
     #[arg(long, value_name = "TIME|REVISION", value_parser = HistoryPoint::parse)]
     at: HistoryPoint,
+    /// Also restore the keys that now have another value
+    #[arg(long)]
+    overwrite: bool,
     /// Restore the keys without asking for confirmation
     #[arg(long)]
     yes: bool,
@@ -33,130 +51,182 @@ pub(crate) struct UndeleteArgs {
 
 pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) -> Result {
     let revision = args.at.revision(client).await?;
-    let prefix = args.prefix.into_vec();
-    let find = async |mode| DeletedKeys::find(client, &prefix, revision, mode, args.leased).await;
-    let report = |written: u64, Leased { skipped: left_out, .. }| {
-        let json = || json!({"keys": written, "of_revision": revision, "left_out": left_out});
-        output.line(|| format!("{} restored from revision {revision}", keys(written)), json)
-    };
-    if !args.yes {
-        let mut missing = find(ScanMode::Keys).await?;
-        let count = missing.count().await?;
-        missing.leased.report();
-        let all = keys(count);
-        let prefix = terminal_text(&prefix);
-        let action = || format!("restore {all} with prefix '{prefix}' from revision {revision}");
-        if count == 0 || !confirm::prompt(&action()).await? {
-            return report(0, missing.leased);
+    let UndeleteArgs { prefix, from, to, overwrite, yes, leased, .. } = args;
+    let scope = prefix.as_ref().map_or_else(
+        || "in the range".to_owned(),
+        |it| format!("with prefix '{}'", terminal_text(it.as_encoded_bytes())),
+    );
+    let mut plan = Plan { overwrite, leased, ..Plan::default() };
+    plan.collect(client, &named_keys(None, prefix, from, to), revision).await?;
+    let mut progress = Progress { written: 0, skipped: plan.changed.keys };
+    let action = format!("restore {} {scope} from revision {revision}", keys(plan.wanted.keys));
+    if plan.wanted.keys > 0 && (yes || confirm::prompt(&action).await?) {
+        if let Err(failure) = plan.execute(client, &mut progress).await {
+            // A copy that cannot be saved must not hide the original failure.
+            let _ = announce(&mut plan.wanted, "the keys to restore");
+            return Err(failure);
         }
+        plan.wanted.discard();
     }
-    let mut missing = find(ScanMode::Rows).await?;
-    let written = write(client, &mut missing).await?;
-    if args.yes {
-        missing.leased.report();
-    }
-    report(written, missing.leased)
+    let (Progress { written, skipped }, left_out) = (progress, plan.leased.skipped);
+    let json = json!({
+        "keys": written, "of_revision": revision, "left_out": left_out, "skipped": skipped,
+    });
+    output.line(|| format!("{} restored from revision {revision}", keys(written)), || json)
 }
 
-/// Restores the deleted keys page by page, and returns how many were written.
-async fn write(client: &Client, missing: &mut DeletedKeys) -> Result<u64> {
-    let mut written = 0;
-    let stopped = |written, error| {
-        Failure::after(written, format_args!("{} restored before an error", keys(written)), error)
-    };
-    loop {
-        let page = missing.page().await.map_err(|error| stopped(written, error))?;
-        if page.is_empty() {
-            return Ok(written);
-        }
-        let mut parts = vec![page];
-        while let Some(mut part) = parts.pop() {
-            match restore(client, &part).await {
-                Ok(count) => written += count,
-                // The transaction may exceed the nodes' `txn_max`: split it in two and retry.
-                Err(Error::Invalid { .. }) if part.len() > 1 => {
-                    let rest = part.split_off(part.len() / 2);
-                    parts.extend([rest, part]);
-                }
-                Err(error) => return Err(stopped(written, error)),
+/// The old values that differ from the current state.
+#[derive(Default)]
+struct Plan {
+    overwrite: bool,
+    leased: Leased,
+    /// The keys to write.
+    wanted: Staging,
+    /// The keys that are skipped because they have another value.
+    changed: Staging,
+    /// An estimate of the memory that the writes take, and of what they make reclaimable.
+    added_bytes: u64,
+    replaced_bytes: u64,
+}
+
+struct Progress {
+    written: u64,
+    /// The number of keys that keep another value.
+    skipped: u64,
+}
+
+impl Plan {
+    /// Merges a scan of the old revision with one of the latest, and names the skipped keys.
+    async fn collect(&mut self, client: &Client, range: &Keys, revision: u64) -> Result {
+        let (from, to) = range.bounds();
+        let range = ScanRequest { to: to.map(<[u8]>::to_vec), ..ScanRequest::prefix(from) };
+        let mut old =
+            client.scan(ScanRequest { revision: Some(revision), ..range.clone() }).await?;
+        let mut latest = client.scan(range).await?;
+        let mut next = latest.next().await?;
+        while let Some(row) = old.next().await? {
+            while next.as_ref().is_some_and(|it| it.key < row.key) {
+                next = latest.next().await?;
+            }
+            let current = next.as_ref().filter(|it| it.key == row.key).map(|it| &it.value);
+            if current == Some(&row.value) {
+                continue;
+            }
+            if self.leased.skips(row.lease.is_some()) {
+                report_skipped(&row.key, "it had a lease");
+            } else if current.is_some() && !self.overwrite {
+                report_skipped(&row.key, HAS_CHANGED);
+                self.changed.push(&row)?;
+            } else {
+                let bytes = |value: &[u8]| (row.key.len() + value.len()) as u64 + KEY_BYTES;
+                self.added_bytes += bytes(&row.value);
+                self.replaced_bytes += current.map_or(0, |value| bytes(value));
+                self.wanted.push(&row)?;
             }
         }
+        self.leased.report();
+        Ok(())
+    }
+
+    async fn execute(&mut self, client: &Client, progress: &mut Progress) -> Result {
+        let may_compact = self.check_space(client).await?;
+        if may_compact && self.changed.keys > 0 {
+            announce(&mut self.changed, "the skipped keys")?;
+        }
+        if may_compact && self.wanted.is_large() {
+            let path = self.wanted.keep()?;
+            eprint_line(format_args!(
+                "restoring may compact the history: until it has finished, the old values are \
+                 kept in {}",
+                path.display()
+            ));
+        }
+        for page in self.wanted.pages()? {
+            let mut parts = vec![page?];
+            while let Some(mut part) = parts.pop() {
+                match restore(client, &part, self.overwrite, progress).await {
+                    Ok(()) => {}
+                    // The transaction may exceed the nodes' limits: split it in two and retry.
+                    Err(Error::Invalid { .. } | Error::TooLarge { .. }) if part.len() > 1 => {
+                        let rest = part.split_off(part.len() / 2);
+                        parts.extend([rest, part]);
+                    }
+                    Err(error) => {
+                        let done = format!("{} restored before an error", keys(progress.written));
+                        return Err(Failure::after(progress.written, done, error));
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if the keys do not fit in the store. Returns whether they may fill it so far that it
+    /// compacts its history.
+    async fn check_space(&self, client: &Client) -> Result<bool> {
+        let leader = match client.leader_report().await {
+            // A confined client may not read the size of the store, and an old node has no report.
+            Err(Error::Denied { .. } | Error::Invalid { .. }) => return Ok(self.wanted.is_large()),
+            report => report?,
+        };
+        let needed = self.added_bytes.saturating_sub(self.replaced_bytes);
+        if let Some(available) = leader.store_available_bytes.filter(|it| *it < needed) {
+            return Err(Failure::refused(format!(
+                "nothing was restored, because the keys need {} and the store has space for {}: \
+                 raise store_max, delete other keys, or restore a smaller range",
+                human_bytes(needed),
+                human_bytes(available)
+            )));
+        }
+        // The threshold is 75%, but other clients write too.
+        let is_tight = leader.status.store_bytes + self.added_bytes > leader.store_bytes_max / 2;
+        Ok(is_tight || leader.store_limited_by.is_some())
     }
 }
 
-/// Writes the keys of `page` that are still absent in one transaction, and returns their number.
-async fn restore(client: &Client, page: &[Row]) -> Result<u64, Error> {
-    let each = page.iter().map(|Row { key: name, value, .. }| {
-        Txn::new().when(key(&**name).is_missing()).then(key(&**name).put(&**value))
+/// Keeps a copy, and prints how to use it.
+fn announce(staging: &mut Staging, what: &str) -> Result {
+    let path = shell_quote(&staging.keep()?.to_string_lossy());
+    eprint_line(format_args!(
+        "the old values of {what} were saved: if the history has been compacted, write them with \
+         `quicraft import {path}`"
+    ));
+    Ok(())
+}
+
+/// Writes a page of keys in one transaction.
+async fn restore(
+    client: &Client,
+    page: &[Line],
+    overwrite: bool,
+    progress: &mut Progress,
+) -> Result<(), Error> {
+    let each = page.iter().map(|Line { key: name, value, .. }| {
+        let put = Txn::new().then(key(&**name).put(&**value));
+        if overwrite { put } else { put.when(key(&**name).is_missing()) }
     });
     let done = client.transact(&each.fold(Txn::new(), Txn::then)).await?;
-    let Some(results) = done.results else {
-        return Err(Error::ResultsLost { revision: done.revision });
-    };
-    let written = |result: &&StepResult| matches!(result, StepResult::Txn { succeeded: true, .. });
-    Ok(results.iter().filter(written).count() as u64)
+    for (index, line) in page.iter().enumerate() {
+        let is_written = match done.results.as_ref().and_then(|results| results.get(index)) {
+            _ if overwrite => true,
+            Some(result) => matches!(result, StepResult::Txn { succeeded: true, .. }),
+            // A compaction has discarded the results.
+            None => client.get(&line.key).await?.is_some_and(|it| it.bytes == line.value),
+        };
+        if is_written {
+            progress.written += 1;
+        } else {
+            progress.skipped += 1;
+            report_skipped(&line.key, HAS_CHANGED);
+        }
+    }
+    Ok(())
 }
 
-/// Yields the rows of an old revision whose keys no longer exist, by merging two sorted scans.
-struct DeletedKeys {
-    old: ScanStream,
-    now: ScanStream,
-    /// The next row from the scan of the latest revision.
-    current: Option<Row>,
-    leased: Leased,
+fn report_skipped(key: &[u8], reason: &str) {
+    eprint_line(format_args!("skipped {}: {reason}", terminal_text(key)));
 }
 
-impl DeletedKeys {
-    async fn find(
-        client: &Client,
-        prefix: &[u8],
-        revision: u64,
-        mode: ScanMode,
-        leased: Leased,
-    ) -> Result<DeletedKeys, Error> {
-        let range = ScanRequest::prefix(prefix);
-        let old = ScanRequest { revision: Some(revision), mode, ..range.clone() };
-        let old = client.scan(old).await?;
-        let mut now = client.scan(ScanRequest { mode: ScanMode::Keys, ..range }).await?;
-        let current = now.next().await?;
-        Ok(DeletedKeys { old, now, current, leased })
-    }
-
-    async fn next(&mut self) -> Result<Option<Row>, Error> {
-        while let Some(row) = self.old.next().await? {
-            while self.current.as_ref().is_some_and(|current| current.key < row.key) {
-                self.current = self.now.next().await?;
-            }
-            let is_missing = self.current.as_ref().is_none_or(|current| current.key != row.key);
-            if is_missing && !self.leased.skips(row.lease.is_some()) {
-                return Ok(Some(row));
-            }
-        }
-        Ok(None)
-    }
-
-    async fn count(&mut self) -> Result<u64, Error> {
-        let mut count = 0;
-        while self.next().await?.is_some() {
-            count += 1;
-        }
-        Ok(count)
-    }
-
-    /// Returns the next batch of rows to restore in one transaction.
-    async fn page(&mut self) -> Result<Vec<Row>, Error> {
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        while page.len() < PAGE_KEYS && bytes < PAGE_BYTES {
-            let Some(row) = self.next().await? else { break };
-            bytes += row.key.len() + row.value.len();
-            page.push(row);
-        }
-        Ok(page)
-    }
-}
-
-/// Maximum number of keys per transaction: the default `txn_max`.
-const PAGE_KEYS: usize = 128;
-/// Size at which a batch of keys to restore is complete. Its last key and value may exceed it.
-const PAGE_BYTES: usize = 256 << 10;
+const HAS_CHANGED: &str = "it has another value (use --overwrite to replace it)";
+/// The approximate memory of a key in the store, in addition to its name and value.
+const KEY_BYTES: u64 = 128;

@@ -2,24 +2,56 @@
 //!
 //! Revoking a lease deletes its keys, and a keep-alive extends their lifetime, so both require
 //! write permission for all of them. So does attaching a key, which would otherwise prevent the
-//! lease's owner from renewing it. A lease without keys is accessible to every client.
+//! lease's owner from renewing it.
+//!
+//! A confined client is also limited to the leases that it has created. An etcd user is not, as in
+//! etcd.
 
 use super::{ClientIdentity, denied};
 use crate::auth::{self, Access, Verb};
 use crate::node::Node;
 use crate::proto::client::Refusal;
-use crate::proto::command::Op;
+use crate::proto::command::{Op, Principal};
 use crate::proto::lease::LeaseId;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, Step};
 use crate::store::Lease;
 
+/// The leases that a client with key ranges may access.
+pub(in crate::node) struct LeaseAccess {
+    pub(super) client: Principal,
+    pub(super) ranges: auth::Principal,
+}
+
+impl LeaseAccess {
+    /// Checks that the client has this access to a lease and all of its keys.
+    ///
+    /// # Errors
+    /// [`Refusal::Denied`] if it does not.
+    pub(in crate::node) fn authorize(&self, verb: Verb, lease: &Lease) -> Result<(), Refusal> {
+        if self.is_confined() && lease.owner().is_some_and(|owner| owner != self.client) {
+            return Err(denied(Refusal::ROLE_CONFINED));
+        }
+        authorize_keys(&self.ranges, verb, lease)
+    }
+
+    /// Whether the client may learn the ID of a lease.
+    pub(in crate::node) fn lists(&self, lease: &Lease) -> bool {
+        let may_be_foreign = lease.owner().is_none() && lease.keys.is_empty();
+        !(may_be_foreign && self.is_confined()) && self.authorize(Verb::Read, lease).is_ok()
+    }
+
+    fn is_confined(&self) -> bool {
+        self.ranges.confinement.is_some()
+    }
+}
+
 impl Node {
     /// Checks that the client may use the existing leases that `op` revokes or attaches keys to.
     ///
     /// # Errors
-    /// [`Refusal::Denied`] if a lease has a key that the client may not write, and `Busy` if an
-    /// entry that is not applied yet may attach such a key.
+    /// [`Refusal::Denied`] if the client may not write to a lease, and `Busy` if an entry that is
+    /// not applied yet may have that effect.
     pub(in crate::node) fn authorize_leases(
         &mut self,
         client: &ClientIdentity,
@@ -28,19 +60,24 @@ impl Node {
         if !self.store.users().has_restrictions() {
             return Ok(());
         }
-        let revoked = if let Op::RevokeLease { id } = op { Some(*id) } else { None };
+        let revoked = match op {
+            Op::RevokeLease { id } | Op::RevokeUnused { id } => Some(*id),
+            _ => None,
+        };
         let mut ids: Vec<LeaseId> = attachments(op).map(|(id, _)| id).chain(revoked).collect();
         if ids.is_empty() {
             return Ok(());
         }
-        let Some(principal) = self.restricted_principal(client) else { return Ok(()) };
+        let Some(access) = self.lease_access(client) else { return Ok(()) };
         ids.sort_unstable();
         ids.dedup();
         for lease in ids.iter().filter_map(|id| self.store.lease(*id)) {
-            authorize_keys(&principal, Verb::Write, lease)?;
+            access.authorize(Verb::Write, lease)?;
         }
-        let is_foreign =
-            |key| auth::authorize(&principal, &[Access::key(Verb::Write, key)]).is_err();
+        let is_foreign = |key: &[u8]| match key {
+            [] => access.is_confined(),
+            key => auth::authorize(&access.ranges, &[Access::key(Verb::Write, key)]).is_err(),
+        };
         let mut pending = self.restrictions.attachments();
         if pending.any(|(id, key)| ids.contains(&id) && is_foreign(key)) {
             return Err(Refusal::BUSY);
@@ -61,14 +98,7 @@ pub(super) fn attachments<'a>(op: &'a Op<'_>) -> impl Iterator<Item = (LeaseId, 
 }
 
 /// Checks that the principal has this access to all keys of a lease.
-///
-/// # Errors
-/// [`Refusal::Denied`] if it does not.
-pub(in crate::node) fn authorize_keys(
-    principal: &auth::Principal,
-    verb: Verb,
-    lease: &Lease,
-) -> Result<(), Refusal> {
+fn authorize_keys(principal: &auth::Principal, verb: Verb, lease: &Lease) -> Result<(), Refusal> {
     let Some((first, last)) = lease.keys.first_and_last() else { return Ok(()) };
     // The keys usually lie within one granted range, and need not be visited then.
     let span = [Access::range(verb, KeyRange::between(first, Some(last))), Access::key(verb, last)];

@@ -68,6 +68,18 @@ impl Permission {
         all.into_iter().filter(|it| it.reads).map(|it| Permission { writes: false, ..it }).collect()
     }
 
+    /// What remains of these permissions if all of `denied` are taken away.
+    pub fn subtract(all: &[Permission], denied: &[Permission]) -> Vec<Permission> {
+        denied.iter().fold(all.to_vec(), |left, denied| {
+            left.iter().flat_map(|range| range.without(denied)).collect()
+        })
+    }
+
+    /// Whether both permissions allow the same access to some key.
+    pub fn overlaps(&self, other: &Permission) -> bool {
+        self.without(other) != std::slice::from_ref(self)
+    }
+
     /// What remains of this permission if `denied` is taken away.
     pub fn without(&self, denied: &Permission) -> Vec<Permission> {
         let (from, to) = self.bounds();

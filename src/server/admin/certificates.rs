@@ -131,7 +131,7 @@ impl Service {
             service.enrollment.issuer.certify(who, &[], &public_key, issued_at, confined_at)
         });
         let new = new.await.map_err(|_| Refusal::Unknown)?.map_err(invalid)?;
-        self.enrollment.seen.issued(&new.certificate, Some(presented));
+        self.enrollment.seen.issued(&new.certificate, Some(presented), &self.credentials());
         Ok([new.authorities, new.certificate])
     }
 

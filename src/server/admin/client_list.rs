@@ -9,18 +9,17 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::pki::Role;
+use super::acceptance::{Acceptance, role_rank};
 use crate::proto::certificate_use::{
     CertificateRecord, CertificateState, EXPIRING_CLIENTS_MAX, ExpiringClient,
 };
 use crate::proto::certificates::ClientInfo;
 use crate::proto::client::Refusal;
 use crate::proto::level;
-use crate::proto::users::{CertificateOwner, Permission, Revocations, revocation_of};
 use crate::server::activity::wall_clock_ms;
 use crate::server::service::Service;
 use crate::server::service::caller::Caller;
-use crate::store::{CertificateTable, ClusterMetadata};
+use crate::store::CertificateTable;
 
 impl Service {
     /// Lists the clients in the replicated table, by name. The caller must already be authorized.
@@ -37,11 +36,8 @@ impl Service {
         }
         let users = self.users().ok_or(Refusal::BUSY)?;
         let now_ms = wall_clock_ms();
-        let client = |records| {
-            let certificates = states(records, &users.enrollment.revocations, now_ms);
-            let permissions = certificates.first().and_then(|(_, it)| permissions(&users, it));
-            ClientInfo { permissions, certificates }
-        };
+        let acceptance = Acceptance::new(self, &users);
+        let client = |records| describe(records, &acceptance, now_ms);
         Ok(users.certificates.by_client().map(client).collect())
     }
 
@@ -55,37 +51,48 @@ impl Service {
         let replicated = users.certificates.by_client().flatten().filter(|it| is_late(it)).cloned();
         let names: BTreeSet<String> =
             replicated.chain(seen.records(is_late)).map(|it| it.name).collect();
+        if names.is_empty() {
+            return Vec::new();
+        }
         let mut merged = CertificateTable::default();
         let own = seen.records(|it| it.role.is_some() && names.contains(&it.name));
         let replicated = names.iter().flat_map(|name| users.certificates.of(name));
         replicated.chain(&own).for_each(|record| merged.merge(record));
-        let revocations = &users.enrollment.revocations;
-        let mut found: Vec<ExpiringClient> =
-            merged.by_client().filter_map(|all| expiring(all, revocations, now_ms)).collect();
+        let acceptance = Acceptance::new(self, &users);
+        let mut found: Vec<ExpiringClient> = merged
+            .by_client()
+            .filter_map(|all| expiring(all, |it| acceptance.rejects(it), now_ms))
+            .collect();
         found.sort_by_key(|client| client.expires_ms);
         found.truncate(EXPIRING_CLIENTS_MAX);
         found
     }
 }
 
-/// The ranges to which the holder of a certificate is confined.
-fn permissions(users: &ClusterMetadata, record: &CertificateRecord) -> Option<Vec<Permission>> {
-    let is_admin = record.role == Some(Role::Admin.to_string());
-    // With authentication, the common name of an external certificate selects an etcd user.
-    let user = record.common_name.as_deref().filter(|_| users.is_enabled);
-    let ranges = users.ranges_of_client(&record.name, is_admin);
-    let ranges = ranges.or_else(|| users.ranges_of_client(user?, false));
-    let is_read_only = record.role == Some(Role::ReadOnly.to_string());
-    if is_read_only { ranges.map(Permission::read_only) } else { ranges }
+/// Describes a client by the most that any of its certificates allows.
+fn describe(all: &[CertificateRecord], acceptance: &Acceptance<'_>, now_ms: u64) -> ClientInfo {
+    let certificates = states(all, |it| acceptance.rejects(it), now_ms);
+    let accepted = || certificates.iter().filter(|(state, _)| state.is_accepted());
+    let is_unconfined = accepted().any(|(_, it)| acceptance.ranges(it).is_none());
+    let first = certificates.first().filter(|_| !is_unconfined);
+    let untrusted = all.iter().filter(|it| acceptance.is_untrusted(it));
+    let mut needed = accepted()
+        .filter(|(state, it)| *state != CertificateState::Renewed && !is_replaced(it, all, now_ms));
+    ClientInfo {
+        permissions: first.and_then(|(_, it)| acceptance.ranges(it)),
+        untrusted: untrusted.map(|it| it.serial.clone()).collect(),
+        blocks_rotation: needed.any(|(_, it)| acceptance.blocks_rotation(it)),
+        certificates,
+    }
 }
 
 /// Describes the first of a client's certificates that is in use although it is overdue.
 fn expiring(
     all: &[CertificateRecord],
-    revocations: &Revocations,
+    is_rejected: impl Fn(&CertificateRecord) -> bool,
     now_ms: u64,
 ) -> Option<ExpiringClient> {
-    let record = all.iter().find(|it| !is_revoked(it, revocations) && is_stuck(it, all, now_ms))?;
+    let record = all.iter().find(|it| !is_rejected(it) && is_stuck(it, all, now_ms))?;
     Some(ExpiringClient {
         name: record.client().to_owned(),
         role: record.role.clone()?,
@@ -96,27 +103,25 @@ fn expiring(
     })
 }
 
-/// A client's certificates with their states, the most relevant first.
+/// A client's certificates with their states, starting with the strongest accepted role.
 fn states(
     all: &[CertificateRecord],
-    revocations: &Revocations,
+    is_rejected: impl Fn(&CertificateRecord) -> bool,
     now_ms: u64,
 ) -> Vec<(CertificateState, CertificateRecord)> {
     let state = |record: &CertificateRecord| match record {
-        _ if is_revoked(record, revocations) => CertificateState::Revoked,
+        _ if is_rejected(record) => CertificateState::Revoked,
         _ if now_ms > record.expires_ms => CertificateState::Expired,
         _ if is_stuck(record, all, now_ms) => CertificateState::Expiring,
         CertificateRecord { renewed_ms: Some(_), .. } => CertificateState::Renewed,
         CertificateRecord { renewed_ms: None, .. } => CertificateState::Valid,
     };
     let mut states: Vec<_> = all.iter().map(|record| (state(record), record.clone())).collect();
-    states.sort_by_key(|(state, record)| (*state, Reverse(record.expires_ms)));
+    states.sort_by_key(|(state, record)| {
+        let rank = if state.is_accepted() { role_rank(record) } else { u8::MAX };
+        (rank, *state, Reverse(record.expires_ms))
+    });
     states
-}
-
-fn is_revoked(record: &CertificateRecord, revocations: &Revocations) -> bool {
-    let owner = CertificateOwner { is_node: false, name: record.name.clone() };
-    revocation_of(revocations, &owner).is_some_and(|it| record.earliest_issue_ms < it.before_ms)
 }
 
 /// Whether a certificate was used recently, and after it became overdue.
@@ -128,6 +133,10 @@ fn is_used_late(record: &CertificateRecord, now_ms: u64) -> bool {
 
 /// Whether a client still depends on an overdue certificate. `all` has the client's certificates.
 fn is_stuck(record: &CertificateRecord, all: &[CertificateRecord], now_ms: u64) -> bool {
+    is_used_late(record, now_ms) && !is_replaced(record, all, now_ms)
+}
+
+fn is_replaced(record: &CertificateRecord, all: &[CertificateRecord], now_ms: u64) -> bool {
     // A newer certificate has taken over if it was first used after this one's last use. During a
     // rolling restart the two overlap, so it has also taken over if this one has been idle since.
     let is_idle = now_ms.saturating_sub(record.active_ms()) > REPLACED_IDLE_MS;
@@ -135,7 +144,7 @@ fn is_stuck(record: &CertificateRecord, all: &[CertificateRecord], now_ms: u64) 
         let is_used_later = |first_ms| first_ms >= record.active_ms() || is_idle;
         newer.expires_ms > record.expires_ms && newer.first_seen_ms.is_some_and(is_used_later)
     };
-    is_used_late(record, now_ms) && !all.iter().any(has_taken_over)
+    all.iter().any(has_taken_over)
 }
 
 /// How long a certificate counts as in use after its last connection, if a newer one is in use too.
@@ -146,7 +155,6 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 mod tests {
     use super::*;
     use crate::proto::certificate_use::DAY_MS;
-    use crate::proto::users::Revocation;
 
     /// A certificate as percentages of the lifetime: issued, first seen, last seen, and renewed.
     type Sample = (u64, u64, u64, Option<u64>);
@@ -181,15 +189,13 @@ mod tests {
 
     #[test]
     fn only_a_client_that_uses_an_overdue_certificate_is_reported_at_any_lifetime() {
-        let owner = CertificateOwner { is_node: false, name: "app".to_owned() };
-        let revoked = Revocations::from([(owner, Revocation { before_ms: 1, until_ms: 1 })]);
         for percent_ms in [300, 36_000, DAY_MS] {
             for (case, now, samples, is_reported) in CASES {
                 let (all, now_ms) = (records(samples, percent_ms), now * percent_ms);
-                let found = expiring(&all, &Revocations::new(), now_ms);
+                let found = expiring(&all, |_| false, now_ms);
                 assert_eq!(found.is_some(), *is_reported, "{case}, 1% = {percent_ms} ms");
-                assert_eq!(expiring(&all, &revoked, now_ms), None, "{case}");
-                let first = states(&all, &Revocations::new(), now_ms)[0].0;
+                assert_eq!(expiring(&all, |_| true, now_ms), None, "{case}");
+                let first = states(&all, |_| false, now_ms)[0].0;
                 assert_eq!(first == CertificateState::Expiring, *is_reported, "{case}");
             }
         }

@@ -10,10 +10,11 @@ use tokio::time::Instant;
 use crate::pki::check_name;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
-use crate::proto::limits::KEY_BYTES_MAX;
+use crate::proto::limits::{KEY_BYTES_MAX, PERMISSIONS_MAX};
 use crate::proto::range::End;
 use crate::proto::users::access::{AccessChange, ClientChange};
 use crate::proto::users::{MetadataOp, Permission, ROOT};
+use crate::server::audit::actions::describe_ranges;
 use crate::server::service::Service;
 use crate::server::service::caller::{Caller, invalid};
 use crate::store::ClusterMetadata;
@@ -33,14 +34,7 @@ impl Service {
         check_name(&name).map_err(|problem| invalid(problem.to_string()))?;
         let until = Instant::now() + TIMEOUT;
         if let Some(change) = change {
-            self.catch_up(caller, until).await?;
-            let users = self.users().ok_or(Refusal::BUSY)?;
-            check(&users, caller.identity.name(), &name, &change).map_err(invalid)?;
-            #[cfg(feature = "etcd")]
-            let external = Some(crate::pki::Identity::external_name(&name));
-            #[cfg(not(feature = "etcd"))]
-            let external = None;
-            let change = Box::new(ClientChange { name: name.clone(), external, change });
+            let change = self.checked_change(caller, &name, change).await?;
             let op = Op::Users(MetadataOp::ChangeClient(change));
             match self.apply(caller, &op, until).await? {
                 Outcome::Done => {}
@@ -51,12 +45,32 @@ impl Service {
         self.catch_up(caller, until).await?;
         Ok(self.users().ok_or(Refusal::BUSY)?.ranges_of_client(&name, false))
     }
+
+    /// Checks a change against the current permissions, and returns its replicated form.
+    pub(super) async fn checked_change(
+        &self,
+        caller: &Caller,
+        name: &str,
+        change: AccessChange,
+    ) -> Result<Box<ClientChange>, Refusal> {
+        self.catch_up(caller, Instant::now() + TIMEOUT).await?;
+        if name == caller.identity.name() && change != AccessChange::Reset {
+            let text = format!("{name} cannot confine itself: choose another name for the client");
+            return Err(invalid(text));
+        }
+        let users = self.users().ok_or(Refusal::BUSY)?;
+        check(&users, name, &change).map_err(invalid)?;
+        #[cfg(feature = "etcd")]
+        let external = Some(crate::pki::Identity::external_name(name));
+        #[cfg(not(feature = "etcd"))]
+        let external = None;
+        Ok(Box::new(ClientChange { name: name.to_owned(), external, change }))
+    }
 }
 
-/// Checks that `admin` may apply `change` to the client `name`, and that it has its usual effect.
-fn check(
+/// Checks that `change` has its usual effect on the client `name`.
+pub(super) fn check(
     users: &ClusterMetadata,
-    admin: &str,
     name: &str,
     change: &AccessChange,
 ) -> Result<(), String> {
@@ -67,8 +81,8 @@ fn check(
     if !ranges.iter().all(is_valid) {
         return Err(format!("a prefix is limited to {KEY_BYTES_MAX} bytes"));
     }
-    if name == admin {
-        return Err(format!("{name} cannot confine itself: choose another name for the client"));
+    if ranges.len() > PERMISSIONS_MAX {
+        return Err(format!("a client is limited to {PERMISSIONS_MAX} prefixes"));
     }
     if users.is_root(name) {
         return Err(format!(
@@ -82,14 +96,31 @@ fn check(
              edit the role with etcdctl"
         ));
     }
-    if matches!(change, AccessChange::Grant(_)) {
-        return Ok(());
+    if matches!(change, AccessChange::Deny(_)) { check_denial(users, name, ranges) } else { Ok(()) }
+}
+
+/// Checks that each range takes some access away from the client, and leaves none of it in place.
+fn check_denial(users: &ClusterMetadata, name: &str, ranges: &[Permission]) -> Result<(), String> {
+    let mut granted = users.ranges_of_client(name, false);
+    // A client that has not enrolled yet has only the ranges of its join tokens.
+    if granted.is_some() || users.certificates.of(name).is_empty() {
+        for pending in users.enrollment.grants.values().filter(|it| it.name == name) {
+            if let AccessChange::Grant(ranges) = &pending.change {
+                granted.get_or_insert_default().extend_from_slice(ranges);
+            }
+        }
     }
-    if users.ranges_of_client(name, false).is_none() {
+    let Some(granted) = granted else {
         return Err(format!("{name} is not confined: grant it the prefixes that it needs first"));
+    };
+    if let Some(unmatched) = ranges.iter().find(|it| !granted.iter().any(|own| own.overlaps(it))) {
+        return Err(format!(
+            "nothing was changed, because {name} does not have {}: see its prefixes in `quicraft \
+             client list`",
+            describe_ranges(std::slice::from_ref(unmatched))
+        ));
     }
-    let is_denied =
-        |it: &Permission| ranges.iter().any(|denied| it.without(denied) != [it.clone()]);
+    let is_denied = |it: &Permission| ranges.iter().any(|denied| it.overlaps(denied));
     let mut roles = users.users.get(name).into_iter().flat_map(|user| &user.roles);
     let grants_denied = |role: &&String| {
         *role != name && users.roles.get(*role).into_iter().flatten().any(is_denied)

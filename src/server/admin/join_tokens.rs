@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 use super::certificates::revoked_before;
+use super::grants;
 use crate::enrollment::{EnrollResponse, Request, check_clock, name_for};
 use crate::pki::{
     CLOCK_SKEW_MAX, Identity, IdentityKind, JoinKind, Role, check_leaf_name, token_digest,
@@ -17,7 +18,8 @@ use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
 use crate::proto::limits::INVITATION_MS;
-use crate::proto::users::{Invitation, Joiner, MetadataOp, UsersRefusal};
+use crate::proto::users::access::{AccessChange, ClientChange};
+use crate::proto::users::{Invitation, Joiner, MetadataOp, Permission, UsersRefusal};
 use crate::server::Action;
 use crate::server::activity::wall_clock_ms;
 use crate::server::audit::actions::grantee;
@@ -35,6 +37,31 @@ impl Service {
         creator: Option<&Caller>,
         name: Option<String>,
         role: Option<&str>,
+    ) -> Result<Pass, Refusal> {
+        self.create_token(creator, name, role, None).await
+    }
+
+    /// Creates a join token that confines its client and grants it these ranges, when it is used.
+    ///
+    /// # Errors
+    /// As [`Service::invite`] and [`Service::change_access`].
+    pub async fn invite_confined(
+        &self,
+        creator: &Caller,
+        name: String,
+        role: &str,
+        ranges: Vec<Permission>,
+    ) -> Result<Pass, Refusal> {
+        let grant = self.checked_change(creator, &name, AccessChange::Grant(ranges)).await?;
+        self.create_token(Some(creator), Some(name), Some(role), Some(grant)).await
+    }
+
+    async fn create_token(
+        &self,
+        creator: Option<&Caller>,
+        name: Option<String>,
+        role: Option<&str>,
+        grant: Option<Box<ClientChange>>,
     ) -> Result<Pass, Refusal> {
         if let Some(creator) = creator {
             // A leader of an older version does not authorize the write below.
@@ -59,7 +86,7 @@ impl Service {
         let digest = token_digest(token.secret());
         let recipient = grantee(name.as_deref(), role.as_deref());
         let invitation = Invitation { name, role, signer, until_ms, joiner: None };
-        if let Outcome::UsersRefused(_) = self.record_token(creator, digest, invitation).await? {
+        if self.record_token(creator, digest, invitation, grant).await? != Outcome::Done {
             return Err(invalid("too many outstanding tokens (each expires after 1 hour)"));
         }
         // A client's request is audited by its frontend.
@@ -81,6 +108,7 @@ impl Service {
         creator: Option<&Caller>,
         digest: [u8; 32],
         invitation: Invitation,
+        grant: Option<Box<ClientChange>>,
     ) -> Result<Outcome, Refusal> {
         let until = Instant::now() + TIMEOUT;
         let registrar = self.registrar();
@@ -88,6 +116,10 @@ impl Service {
         let credentials = self.credentials();
         let creator = Box::new(creator.map_or(credentials.identity(), |it| &it.identity).owner());
         let invitation = Box::new(invitation);
+        if let Some(grant) = grant {
+            let op = MetadataOp::InviteConfined { digest, invitation, creator, grant };
+            return self.apply(writer, &Op::Users(op), until).await;
+        }
         let op = MetadataOp::InviteBy { digest, invitation: invitation.clone(), creator };
         match self.apply(writer, &Op::Users(op), until).await {
             // A leader of an older version cannot decode the command, and rejects it as invalid.
@@ -177,7 +209,7 @@ impl Service {
             matches!(&who, IdentityKind::Client { name, .. } if users.confinements.contains(name));
         let confined_at = is_confined.then_some(users.revision);
         let files = self.enrollment.issuer.issue_files(request, who, issued_at, confined_at)?;
-        self.enrollment.seen.issued(&files.certificate, None);
+        self.enrollment.seen.issued(&files.certificate, None, &self.credentials());
         self.replicate_certificates().await;
         let members = self.members();
         let endpoints = members.into_iter().map(|member| member.client_address).collect();
@@ -207,6 +239,10 @@ impl Service {
             if self.credentials().signer().map(token_digest) != Some(known.signer) {
                 return Err(CA_ROTATED.to_owned());
             }
+            let grant = users.enrollment.grants.get(&digest);
+            if let Some(grant) = grant {
+                grants::check(&users, &grant.name, &grant.change)?;
+            }
             let members = self.members();
             let is_taken = |name: &str| {
                 let who = IdentityKind::Node { name: name.to_owned() };
@@ -227,7 +263,12 @@ impl Service {
                         Ok(Outcome::UsersRefused(
                             UsersRefusal::NameTaken | UsersRefusal::InvitationTaken,
                         )) => continue,
+                        Ok(Outcome::UsersRefused(UsersRefusal::Full)) => {
+                            return Err(FULL.to_owned());
+                        }
                         Ok(Outcome::UsersRefused(_)) => return Err(UNKNOWN.to_owned()),
+                        // Catch up again, so that the certificate says that it is confined.
+                        Ok(_) if grant.is_some() => continue,
                         Ok(_) => name,
                         Err(_) => return Err(LEADERLESS.to_owned()),
                     }
@@ -252,6 +293,7 @@ impl Service {
 
 const UNKNOWN: &str = "unknown token (it may have been revoked): create a new one \
     with `quicraft token node` or `quicraft token client NAME`";
+const FULL: &str = "cannot grant the token's prefixes: too many users, roles or permissions";
 const NO_SUCH_ID: &str =
     "no such token: it may have expired or been revoked. `quicraft token list` shows all tokens";
 const EXPIRED: &str = "the token has expired (tokens are valid for 1 hour): create a new one \

@@ -1,9 +1,10 @@
 //! The administrative operations of the [`Service`](super::Service).
 //!
 //! `certificates` and `join_tokens` issue credentials, and `node_joins` checks a node before its
-//! token is used up. `grants` changes a client's key ranges, `client_list` reports the clients, and
-//! `du` measures the data.
+//! token is used up. `grants` changes a client's key ranges, `client_list` reports the clients with
+//! the verdicts of `acceptance`, and `du` measures the data.
 
+mod acceptance;
 pub(super) mod certificates;
 mod client_list;
 mod du;

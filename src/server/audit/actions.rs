@@ -14,6 +14,7 @@ use crate::proto::client::{Manage, MemberInfo};
 use crate::proto::command::Op;
 use crate::proto::inspect::AdminRequest;
 use crate::proto::migration::MigrationOp;
+use crate::proto::users::Permission;
 use crate::proto::users::access::AccessChange;
 
 /// What a request does, without any secret or value.
@@ -138,6 +139,10 @@ impl Action {
             AdminRequest::Invite { name, role } => {
                 Action::change("token.create", grantee(name.as_deref(), role.as_deref()))
             }
+            AdminRequest::InviteConfined { name, role, ranges } => {
+                let client = grantee(Some(name), Some(role));
+                Action::change("token.create", format!("{client}: {}", describe_ranges(ranges)))
+            }
             AdminRequest::Certificates(request) => of_certificates(request),
             AdminRequest::Backup(request) => of_backup(request),
         }
@@ -191,9 +196,13 @@ fn of_access_change(name: &str, change: Option<&AccessChange>) -> Action {
         Some(AccessChange::Grant(permissions)) => ("client.grant", permissions),
         Some(AccessChange::Deny(permissions)) => ("client.deny", permissions),
     };
+    Action::change(action, format!("client {name}: {}", describe_ranges(permissions)))
+}
+
+pub(crate) fn describe_ranges(permissions: &[Permission]) -> String {
     let each =
         permissions.iter().map(|it| format!("{} {}", it.kind(), describe_range(&it.keys.range())));
-    Action::change(action, format!("client {name}: {}", each.collect::<Vec<_>>().join(", ")))
+    each.collect::<Vec<_>>().join(", ")
 }
 
 fn of_backup(request: &BackupRequest) -> Action {

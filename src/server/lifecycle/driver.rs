@@ -225,7 +225,7 @@ impl Driver {
         self.hold_writes(new_writes, started_ns);
         self.dispatch(output);
         self.report(output);
-        self.notices.log_due(&self.node);
+        self.notices.log_due(&self.node, &self.service.auditor);
         let Service { metrics, monitoring, .. } = &*self.service;
         self.causes.update(
             started_ns,

@@ -1,5 +1,6 @@
 //! Logs messages about the local node: completed recovery, dropped log lines, a store limit that is
-//! too small for the cluster, and a configuration that disagrees with the cluster's membership.
+//! too small for the cluster or for its history, and a configuration that disagrees with the
+//! cluster's membership.
 //!
 //! The driver calls this module after each turn. Cluster health is logged by `evaluation`, and
 //! events on individual connections and requests are logged where they occur.
@@ -10,8 +11,9 @@ use tokio::time::Instant;
 
 use crate::metrics::LOG_LINES_LOST;
 use crate::node::Node;
+use crate::proto::command::Revision;
 use crate::raft::Index;
-use crate::server::{Member, Settings};
+use crate::server::{Action, Auditor, Member, Settings};
 
 /// Tracks which operator messages are still to be logged.
 pub(crate) struct Notices {
@@ -25,6 +27,8 @@ pub(crate) struct Notices {
     store_bytes_max: u64,
     /// Whether the leader has paused replication because this node is too small.
     is_too_small: bool,
+    /// The last early compaction that was reported, and when.
+    early_compaction: Option<(Revision, Instant)>,
 }
 
 impl Notices {
@@ -39,22 +43,42 @@ impl Notices {
                 .filter(|_| settings.etcd_member.is_none()),
             store_bytes_max: settings.store_bytes_max,
             is_too_small: false,
+            early_compaction: None,
         }
     }
 
     /// Logs any operator messages that are due. Called after each event-loop iteration.
-    pub(crate) fn log_due(&mut self, node: &Node) {
+    pub(crate) fn log_due(&mut self, node: &Node, auditor: &Auditor) {
         if self.recovering.is_some_and(|last| node.applied().0 >= last) {
             self.recovering = None;
             let index = node.applied().0;
             let keys = node.status().keys;
             let seconds = self.started.elapsed().as_secs_f64();
-            tracing::info!("recovered {keys} keys at index {index} in {seconds:.1} s");
+            let noun = if keys == 1 { "key" } else { "keys" };
+            tracing::info!("recovered {keys} {noun} at index {index} in {seconds:.1} s");
         }
         self.log_lost_lines();
         self.log_too_small(node);
+        self.report_early_compaction(node, auditor);
         if self.configured.is_some() && self.started.elapsed() >= COMPARE_AFTER {
             self.compare(node);
+        }
+    }
+
+    /// Logs and audits that history was discarded before the end of its retention.
+    fn report_early_compaction(&mut self, node: &Node, auditor: &Auditor) {
+        let Some(below) = node.early_compaction() else { return };
+        let is_due = |(last, at): (Revision, Instant)| {
+            below > last && at.elapsed() >= EARLY_COMPACTION_INTERVAL
+        };
+        if self.early_compaction.is_none_or(is_due) {
+            self.early_compaction = Some((below, Instant::now()));
+            tracing::warn!(
+                "compacted the history before revision {below} early, because the store is nearly \
+                 full: raise store_max or delete keys"
+            );
+            let target = format!("{below}, early because the store is nearly full");
+            auditor.record_own(&Action::compaction(target), None);
         }
     }
 
@@ -146,6 +170,8 @@ fn differences(
 /// How often dropped log lines are reported. While standard error is blocked, each attempt evicts
 /// an older line from the diagnostics buffer.
 const LOST_LINES_INTERVAL: Duration = Duration::from_secs(60);
+/// The early compactions within this interval are reported together, at its end.
+const EARLY_COMPACTION_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay before comparing configured and actual members, so that peers can advertise addresses.
 const COMPARE_AFTER: Duration = Duration::from_secs(2);
 

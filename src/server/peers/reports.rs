@@ -118,6 +118,8 @@ impl Service {
             leaderless_ms: Some(self.monitoring.trends.leaderless_ms(steady_ms)),
             uncommitted_ms: Some(self.monitoring.trends.uncommitted_ms(steady_ms)),
             is_store_full: Some(numbers.is_store_full),
+            store_available_bytes: Some(numbers.store_available_bytes),
+            is_withheld: false,
             store_limited_by: numbers.store_limited_by,
             disks_limited_by: numbers.disks_limited_by,
             store_bytes_needed: numbers.store_bytes_needed,

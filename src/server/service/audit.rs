@@ -202,7 +202,7 @@ impl Service {
     }
 
     /// Encodes a write that is applied once, however often it is sent.
-    fn encode_once(&self, op: &Op<'_>) -> Bytes {
+    pub(super) fn encode_once(&self, op: &Op<'_>) -> Bytes {
         let mut id = [0; 8];
         rand::fill(&mut id).expect("the system's random number generator works");
         let since_index = self.published().status.applied_index;

@@ -59,6 +59,34 @@ pub(super) enum Ranges {
     Unknown,
 }
 
+/// Where the [`Ranges`] of a certificate come from.
+pub(crate) enum RangeSource<'a> {
+    Unconfined,
+    /// The permissions of this etcd user.
+    User(&'a str),
+    /// See [`Ranges::Unknown`].
+    Unknown,
+}
+
+impl<'a> RangeSource<'a> {
+    /// `confined_at` is the auth revision in the certificate, if it has one.
+    pub(crate) fn of(
+        users: &'a ClusterMetadata,
+        client: &'a str,
+        scope: Scope,
+        confined_at: Option<u64>,
+    ) -> RangeSource<'a> {
+        let is_lifted = |revision| users.confinements.was_reset_since(client, revision);
+        match users.confining_user(client, scope) {
+            Some(user) => RangeSource::User(user),
+            // The client's user has the root role.
+            None if users.confinements.contains(client) => RangeSource::Unconfined,
+            None if confined_at.is_none_or(is_lifted) => RangeSource::Unconfined,
+            None => RangeSource::Unknown,
+        }
+    }
+}
+
 /// The cached [`Ranges`] of one certificate.
 pub(super) struct Confinement {
     pub(super) rules: Arc<AccessRules>,
@@ -112,13 +140,10 @@ impl Confinement {
             return ranges.clone();
         }
         let users = Arc::clone(&self.rules.users.lock());
-        let is_lifted = |revision| users.confinements.was_reset_since(&self.client, revision);
-        let ranges = match users.confining_user(&self.client, self.scope) {
-            Some(user) => Ranges::Only(Arc::new(permissions_of(&users, user))),
-            // The client's user has the root role.
-            None if users.confinements.contains(&self.client) => Ranges::All,
-            None if self.confined_at.is_none_or(is_lifted) => Ranges::All,
-            None => Ranges::Unknown,
+        let ranges = match RangeSource::of(&users, &self.client, self.scope, self.confined_at) {
+            RangeSource::Unconfined => Ranges::All,
+            RangeSource::User(user) => Ranges::Only(Arc::new(permissions_of(&users, user))),
+            RangeSource::Unknown => Ranges::Unknown,
         };
         if matches!(ranges, Ranges::All) {
             self.unconfined_version.store(version, Ordering::Relaxed);

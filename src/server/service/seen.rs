@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rustls::pki_types::CertificateDer;
@@ -16,12 +17,13 @@ use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
 use crate::lock::Mutex;
-use crate::pki::{Certificate, IdentityKind};
+use crate::pki::{Certificate, Credentials, IdentityKind};
 use crate::proto::certificate_use::{
     CERTIFICATES_MAX, CertificateIssuer, CertificateRecord, TEXT_BYTES_MAX,
 };
 use crate::server::activity::wall_clock_ms;
 use crate::store::CertificateTable;
+use crate::tls::ExternalKeyring;
 
 /// The certificates that this node has issued or seen since it started. Beyond
 /// [`CERTIFICATES_MAX`], the least recently used one without a connection is forgotten.
@@ -30,6 +32,8 @@ pub struct SeenCertificates {
     entries: Mutex<BTreeMap<(String, u64, String), Entry>>,
     /// Notified when a record should be replicated without delay.
     pub(super) changed: Notify,
+    /// The external PKI of the etcd port, once that is open.
+    pub external: OnceLock<Arc<ExternalKeyring>>,
 }
 
 struct Entry {
@@ -66,8 +70,20 @@ impl CertificateUse {
 
 impl SeenCertificates {
     /// Records a connection with a verified certificate of this cluster.
-    pub fn connect(&self, certificate: &Certificate, from: Option<IpAddr>) -> CertificateUse {
-        record_of(certificate).map(|it| self.open(it, from, wall_clock_ms())).unwrap_or_default()
+    pub fn connect(
+        &self,
+        certificate: &Certificate,
+        chain: &[CertificateDer<'_>],
+        own: &Credentials,
+        from: Option<IpAddr>,
+    ) -> CertificateUse {
+        let Some(record) = record_of(certificate) else { return CertificateUse::default() };
+        // During a rotation, finding the CA means verifying the chain again, so do that only once.
+        let known =
+            self.entries.lock().get(&key_of(&record)).and_then(|it| it.record.authority.clone());
+        let known = known.filter(|id| own.authority_ids().contains(id));
+        let authority = known.or_else(|| own.authority_of(chain));
+        self.open(CertificateRecord { authority, ..record }, from, wall_clock_ms())
     }
 
     /// Records a connection with a verified certificate of an external CA.
@@ -75,15 +91,17 @@ impl SeenCertificates {
     pub fn connect_external(
         &self,
         who: &IdentityKind,
-        der: &[u8],
+        chain: &[CertificateDer<'_>],
         from: Option<IpAddr>,
     ) -> CertificateUse {
+        let Some(der) = chain.first() else { return CertificateUse::default() };
         let Some((serial, [issued_ms, expires_ms])) = crate::tls::serial_and_validity(der) else {
             return CertificateUse::default();
         };
         let record = CertificateRecord {
             serial: truncated(&serial),
             issuer: CertificateIssuer::External,
+            authority: self.external.get().and_then(|files| files.current().authority_of(chain)),
             common_name: crate::tls::common_name(der).as_deref().map(truncated),
             issued_ms,
             earliest_issue_ms: issued_ms,
@@ -106,9 +124,10 @@ impl SeenCertificates {
 
     /// Records that this node has issued the first certificate of a PEM chain, as the successor of
     /// `renewed` if that is given.
-    pub(crate) fn issued(&self, pem: &str, renewed: Option<&Certificate>) {
-        let der = CertificateDer::from_pem_slice(pem.as_bytes()).ok();
-        let new = der.and_then(|der| record_of(&Certificate::parse(&der).ok()?));
+    pub(crate) fn issued(&self, pem: &str, renewed: Option<&Certificate>, own: &Credentials) {
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect();
+        let new = chain.first().and_then(|der| record_of(&Certificate::parse(der).ok()?));
+        let new = new.map(|new| CertificateRecord { authority: own.authority_of(&chain), ..new });
         let renewed_ms = Some(wall_clock_ms());
         let old = renewed.and_then(record_of).map(|old| CertificateRecord { renewed_ms, ..old });
         new.iter().chain(&old).for_each(|record| self.update(record, |_| ()));
@@ -201,6 +220,7 @@ impl Entry {
             let is_overdue = |it: &CertificateRecord| it.last_seen_ms > Some(own.overdue_ms());
             let next_ms = known.last_seen_ms.map(|seen_ms| seen_ms.saturating_add(step_ms));
             own.last_seen_ms <= next_ms
+                && (known.authority.is_none() || known.authority == own.authority)
                 && (known.renewed_ms.is_some() || own.renewed_ms.is_none())
                 && (is_overdue(known) || !is_overdue(own))
         };

@@ -1,13 +1,12 @@
-//! Writes this node's certificate records to the replicated table when they are due.
+//! Writes this node's certificate records and trusted CAs to the Raft log when they are due.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::rand;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Service, encode};
-use crate::proto::command::{Command, Op, Outcome};
+use super::Service;
+use crate::proto::command::{Op, Outcome};
 use crate::proto::level;
 use crate::proto::users::MetadataOp;
 use crate::server::activity::wall_clock_ms;
@@ -17,6 +16,7 @@ pub(crate) async fn run(service: Arc<Service>) {
     loop {
         let _ = timeout(INTERVAL, service.enrollment.seen.changed.notified()).await;
         service.replicate_certificates().await;
+        service.replicate_authorities().await;
         sleep(PAUSE).await;
     }
 }
@@ -27,24 +27,42 @@ impl Service {
         let Some(table) = self.users().map(|users| Arc::clone(&users.certificates)) else { return };
         let (seen, now_ms) = (&self.enrollment.seen, wall_clock_ms());
         seen.refresh(&table, now_ms);
-        let (can_write, since_index) = {
+        let (leader, level) = {
             let status = &self.published().status;
-            let can_write = status.leader.is_some() && status.level >= level::CERTIFICATE_USE;
-            (can_write, status.applied_index)
+            (status.leader, status.level)
         };
+        let can_write = leader.is_some() && level >= level::CERTIFICATE_USE;
         let records = if can_write { seen.due(&table) } else { Vec::new() };
-        let mut id = [0; 8];
-        if records.is_empty() || rand::fill(&mut id).is_err() {
-            return;
-        }
-        // Use no session, because it would make an idle leader write clock entries for an hour.
-        let op = Op::Users(MetadataOp::RecordCertificates { records: records.clone(), now_ms });
-        let command = encode(&Command::WriteOnce { id: u64::from_le_bytes(id), since_index, op });
-        let registrar = self.registrar();
-        let written = self.write_with_retry(&registrar, command, Instant::now() + TIMEOUT).await;
-        if written == Ok(Some(Outcome::Done)) {
+        let op = if level >= level::AUTHORITIES {
+            let records = records.iter().map(|it| (it.clone(), it.authority.clone())).collect();
+            MetadataOp::RecordChains { records, now_ms }
+        } else {
+            MetadataOp::RecordCertificates { records: records.clone(), now_ms }
+        };
+        if !records.is_empty() && self.write_own(op).await {
             seen.mark_written(records);
         }
+    }
+
+    /// Has the leader record a change to its CAs, whether by `quicraft ca` or to its files.
+    pub(crate) async fn replicate_authorities(&self) {
+        let can_write = {
+            let status = &self.published().status;
+            status.leader == Some(status.node_id) && status.level >= level::AUTHORITIES
+        };
+        let Some(users) = self.users().filter(|_| can_write) else { return };
+        let trusted = self.credentials().authority_ids();
+        if users.authorities.is_outdated(&trusted) {
+            self.write_own(MetadataOp::SetAuthorities(trusted.into_iter().collect())).await;
+        }
+    }
+
+    /// Returns whether the operation was applied. Uses no session, because that would make an idle
+    /// leader write clock entries for an hour.
+    async fn write_own(&self, op: MetadataOp) -> bool {
+        let (registrar, command) = (self.registrar(), self.encode_once(&Op::Users(op)));
+        let written = self.write_with_retry(&registrar, command, Instant::now() + TIMEOUT).await;
+        written == Ok(Some(Outcome::Done))
     }
 }
 

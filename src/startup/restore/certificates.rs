@@ -14,7 +14,7 @@ use crate::startup::first_start::{self, CLUSTER_NAME, certificate_hosts};
 /// A CA that existed before the restore.
 pub(super) struct OldCa {
     /// The directory to copy it from, unless it is in the node's certificate directory.
-    from: Option<PathBuf>,
+    pub(super) from: Option<PathBuf>,
     root: Option<Authority>,
 }
 

@@ -191,6 +191,7 @@ pub(crate) fn state(
         state.push((Tag::LEASES, leases.encode()));
     }
     state.extend(leases.encode_implicit().map(|main| (Tag::IMPLICIT_LEASES, main)));
+    state.extend(leases.encode_owners().map(|owners| (Tag::LEASE_OWNERS, owners)));
     if *users != ClusterMetadata::default() {
         state.push((Tag::USERS, encode(users)));
     }
@@ -207,6 +208,10 @@ pub(crate) fn state(
     if !users.enrollment.creators.is_empty() {
         state.push((Tag::TOKEN_CREATORS, encode(&users.enrollment.creators)));
     }
+    if !users.enrollment.grants.is_empty() {
+        state.push((Tag::TOKEN_GRANTS, encode(&users.enrollment.grants)));
+    }
+    state.extend(users.encode_authorities().map(|section| (Tag::AUTHORITIES, section)));
     state.extend(users.backup.as_ref().map(|schedule| (Tag::BACKUP_SCHEDULE, encode(schedule))));
     if *users.audit != AuditLog::default() {
         state.push((Tag::AUDIT, encode(&users.audit)));

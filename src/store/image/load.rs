@@ -290,10 +290,13 @@ impl LoadedSnapshot {
         let index = header.meta.index.0;
         let sessions = Sessions::decode(self.section(Tag::SESSIONS)?, index)?;
         let once = DedupTable::decode(self.section(Tag::ONCE)?, index)?;
-        let leases = match self.section(Tag::LEASES) {
+        let mut leases = match self.section(Tag::LEASES) {
             Some(leases) => Leases::decode(leases, self.section(Tag::IMPLICIT_LEASES))?,
             None => Leases::default(),
         };
+        if let Some(owners) = self.section(Tag::LEASE_OWNERS) {
+            leases.decode_owners(owners)?;
+        }
         let mut users = ClusterMetadata::decode(
             self.section(Tag::USERS),
             self.section(Tag::ENROLLMENT),
@@ -305,6 +308,12 @@ impl LoadedSnapshot {
         }
         if let Some(certificates) = self.section(Tag::CERTIFICATES) {
             users.certificates = crate::proto::decode(certificates, "certificates").ok()?;
+        }
+        if let Some(authorities) = self.section(Tag::AUTHORITIES) {
+            users.decode_authorities(authorities)?;
+        }
+        if let Some(grants) = self.section(Tag::TOKEN_GRANTS) {
+            users.enrollment.grants = crate::proto::decode(grants, "token grants").ok()?;
         }
         if let Some(migration) = self.section(Tag::MIGRATION) {
             users.migration = Some(crate::proto::decode(migration, "migration").ok()?);

@@ -62,6 +62,9 @@ impl Rebase {
         users.enrollment.revocations = Arc::new(revocations);
         users.enrollment.invitations.clear();
         users.enrollment.creators.clear();
+        users.enrollment.grants.clear();
+        // A CA that is missing from the restored files was not dropped.
+        Arc::make_mut(&mut users.authorities).trusted.clear();
         Arc::make_mut(&mut users.audit).unreported.clone_from(&self.recovery);
     }
 }
@@ -81,6 +84,11 @@ impl Store {
             self.history.clock(self.revision, self.sessions.time_ms());
         }
         rebase.change_users(Arc::make_mut(&mut self.users));
+    }
+
+    /// Replaces the metadata of a store from which a new cluster is about to be restored.
+    pub(crate) fn replace_metadata(&mut self, metadata: ClusterMetadata) {
+        self.users = Arc::new(metadata);
     }
 
     /// Summarizes this store, which belongs to the cluster with the ID `cluster`.

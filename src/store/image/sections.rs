@@ -17,11 +17,14 @@
 //! | `ONCE` | cached outcomes of sessionless writes, in postcard |
 //! | `LEAS` | leases with their keys, in postcard; omitted if empty |
 //! | `OWNL` | IDs of the implicit leases, which are removed with their last key, in postcard; omitted if empty |
+//! | `LOWN` | the owner of each lease, in postcard; omitted if none has one, as before feature level 10 |
 //! | `USER` | users and roles, in postcard; omitted if empty |
 //! | `MIGR` | the state of the migration from etcd, in postcard; omitted if there has been none |
 //! | `NEWC` | certificate revocations and join tokens, in postcard; omitted if empty |
 //! | `CERT` | the known client certificates, in postcard; omitted if empty, as before feature level 9 |
 //! | `TOKC` | the creators of the join tokens, in postcard; omitted if empty, as before feature level 8 |
+//! | `TOKG` | the ranges that unused join tokens grant, in postcard; omitted if empty, as before feature level 10 |
+//! | `AUTH` | the trusted and dropped CAs, and the CA of each certificate in `CERT`, in postcard; omitted if empty; readers may skip it |
 //! | `BKUP` | the backup schedule, in postcard; omitted if there is none, as before feature level 8 |
 //! | `AUDT` | the audit log, in postcard; omitted if empty; readers may skip it |
 //! | `CONF` | the clients that are confined to key ranges, in postcard; omitted if empty, as before feature level 9 |
@@ -69,6 +72,9 @@ impl Tag {
     pub(crate) const ENROLLMENT: Tag = Tag(*b"NEWC");
     pub(crate) const CERTIFICATES: Tag = Tag(*b"CERT");
     pub(crate) const TOKEN_CREATORS: Tag = Tag(*b"TOKC");
+    pub(crate) const TOKEN_GRANTS: Tag = Tag(*b"TOKG");
+    pub(crate) const LEASE_OWNERS: Tag = Tag(*b"LOWN");
+    pub(crate) const AUTHORITIES: Tag = Tag(*b"AUTH");
     pub(crate) const BACKUP_SCHEDULE: Tag = Tag(*b"BKUP");
     pub(crate) const AUDIT: Tag = Tag(*b"AUDT");
     pub(crate) const HISTORY: Tag = Tag(*b"HIST");
@@ -95,6 +101,9 @@ impl Tag {
             Tag::USERS,
             Tag::CONFINEMENTS,
             Tag::CERTIFICATES,
+            Tag::TOKEN_GRANTS,
+            Tag::LEASE_OWNERS,
+            Tag::AUTHORITIES,
             Tag::HISTORY,
             Tag::STAMPS,
             Tag::MIGRATION,
@@ -111,8 +120,9 @@ impl Tag {
 impl Section {
     /// The table entry for a new section of this length.
     pub(crate) fn of(tag: Tag, bytes: u64) -> Section {
-        // Older releases may skip `AUDT`, which a restore writes at any feature level.
-        Section { tag, is_required: ![Tag::DEAD, Tag::AUDIT].contains(&tag), version: 0, bytes }
+        // Older releases may skip `AUDT` and `AUTH`, which a restore writes at any feature level.
+        let is_required = ![Tag::DEAD, Tag::AUDIT, Tag::AUTHORITIES].contains(&tag);
+        Section { tag, is_required, version: 0, bytes }
     }
 
     /// Whether this build supports the section's tag and version.

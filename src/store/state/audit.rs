@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::proto::audit::{AuditPage, AuditQuery, AuditQuota, AuditRecord, TEXT_BYTES_MAX};
+use crate::proto::audit::{
+    AuditPage, AuditQuery, AuditQuota, AuditRecord, AuditResult, TEXT_BYTES_MAX,
+};
 use crate::proto::users::UsersRefusal;
 
 /// The retained audit records.
@@ -78,6 +80,13 @@ impl AuditLog {
         let next = found.get(PAGE_RECORDS_MAX).map(|(sequence, _)| *sequence);
         let records = found.iter().take(PAGE_RECORDS_MAX).map(|(_, it)| AuditRecord::clone(it));
         AuditPage { records: records.collect(), next }
+    }
+
+    /// The targets of the retained records in which this action has succeeded.
+    pub(super) fn targets_of<'a>(&'a self, action: &'a str) -> impl Iterator<Item = &'a str> {
+        let records = self.rings.values().flatten().map(|(_, record)| record);
+        let done = records.filter(move |it| it.action == action && it.result == AuditResult::Ok);
+        done.map(|record| record.target.as_str())
     }
 
     /// An estimate of the memory that the records use.

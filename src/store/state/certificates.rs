@@ -79,6 +79,17 @@ impl CertificateTable {
         Ok(())
     }
 
+    /// The CA of each record, which is not part of the table's own encoding.
+    pub(super) fn authorities(&self) -> Vec<Option<&String>> {
+        self.0.iter().map(|record| record.authority.as_ref()).collect()
+    }
+
+    /// Loads the result of [`CertificateTable::authorities`]. Returns `None` if it does not match.
+    pub(super) fn set_authorities(&mut self, all: Vec<Option<String>>) -> Option<()> {
+        (all.len() == self.0.len())
+            .then(|| self.0.iter_mut().zip(all).for_each(|(record, id)| record.authority = id))
+    }
+
     fn search(&self, record: &CertificateRecord) -> Result<usize, usize> {
         self.0.binary_search_by(|it| it.key().cmp(&record.key()))
     }
@@ -104,7 +115,9 @@ impl CertificateTable {
 }
 
 fn is_valid(record: &CertificateRecord) -> bool {
-    let optional = [&record.role, &record.common_name, &record.address].into_iter().flatten();
+    let optional = [&record.role, &record.common_name, &record.address, &record.authority]
+        .into_iter()
+        .flatten();
     let mut texts = optional.chain([&record.name, &record.serial]);
     record.role.is_some() && texts.all(|text| text.len() <= TEXT_BYTES_MAX)
 }

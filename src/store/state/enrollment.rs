@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::proto::limits::{INVITATION_MS, INVITATIONS_MAX, REVOCATIONS_MAX};
+use crate::proto::users::access::ClientChange;
 use crate::proto::users::{
     CertificateOwner, Invitation, Invitations, Joiner, MetadataOp, Revocation, Revocations,
     UsersRefusal,
@@ -21,12 +22,17 @@ pub struct Enrollment {
     /// The creator of each join token, if it is known. Snapshots store it in a separate section.
     #[serde(skip)]
     pub creators: BTreeMap<[u8; 32], CertificateOwner>,
+    /// The ranges that each unused join token grants. Snapshots store them in a separate section.
+    #[serde(skip)]
+    pub grants: BTreeMap<[u8; 32], Arc<ClientChange>>,
 }
 
 impl Enrollment {
     pub(super) fn change(&mut self, op: &MetadataOp) -> Result<(), UsersRefusal> {
         let changed = self.apply(op);
         self.creators.retain(|digest, _| self.invitations.contains_key(digest));
+        let is_unused = |it: &Invitation| it.joiner.is_none();
+        self.grants.retain(|digest, _| self.invitations.get(digest).is_some_and(is_unused));
         changed
     }
 
@@ -47,9 +53,13 @@ impl Enrollment {
             MetadataOp::Invite { digest, invitation } => {
                 add_invitation(&mut self.invitations, *digest, invitation)
             }
-            MetadataOp::InviteBy { digest, invitation, creator } => {
+            MetadataOp::InviteBy { digest, invitation, creator }
+            | MetadataOp::InviteConfined { digest, invitation, creator, .. } => {
                 add_invitation(&mut self.invitations, *digest, invitation)?;
                 self.creators.entry(*digest).or_insert_with(|| (**creator).clone());
+                if let MetadataOp::InviteConfined { grant, .. } = op {
+                    self.grants.insert(*digest, grant.clone().into());
+                }
                 Ok(())
             }
             MetadataOp::RevokeInvitation { digest } => match self.invitations.get(digest) {

@@ -60,7 +60,7 @@ impl Import {
         ttl_s: u64,
         left_ms: Option<u64>,
     ) -> Result<(), ImportError> {
-        match self.leases.grant(id, ttl_s) {
+        match self.leases.grant(id, ttl_s, None) {
             Outcome::LeaseGranted { ttl_s } => {
                 let left_ms = left_ms.map(|left_ms| left_ms.min(ttl_s * 1000));
                 left_ms.into_iter().for_each(|left_ms| self.leases.checkpoint_ttl(id, left_ms));

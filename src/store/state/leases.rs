@@ -9,13 +9,14 @@
 //! is assumed to have its full TTL left.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_bytes::{ByteBuf, Bytes};
 
-use crate::proto::command::Outcome;
+use crate::proto::command::{Outcome, Principal};
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{LEASE_TTL_S_MAX, LEASE_TTL_S_MIN, LEASES_MAX};
 
@@ -43,9 +44,17 @@ pub struct Lease {
     /// Snapshots list implicit leases in a separate section.
     #[serde(skip)]
     pub is_implicit: bool,
+    /// The client that created the lease. Snapshots list the owners in a separate section.
+    #[serde(skip)]
+    owner: Option<NonZeroU64>,
 }
 
 impl Lease {
+    /// The client that created the lease; `None` if it was imported or predates feature level 10.
+    pub fn owner(&self) -> Option<Principal> {
+        self.owner.map(|owner| Principal(owner.get()))
+    }
+
     /// An upper bound on the lease's remaining time, in milliseconds.
     pub fn left_ms(&self) -> u64 {
         self.left_ms.unwrap_or(self.ttl_s * 1000)
@@ -54,9 +63,9 @@ impl Lease {
 
 impl Leases {
     /// Creates a lease, clamping its TTL to the allowed range.
-    pub(crate) fn grant(&mut self, id: LeaseId, ttl_s: u64) -> Outcome {
+    pub(crate) fn grant(&mut self, id: LeaseId, ttl_s: u64, owner: Option<Principal>) -> Outcome {
         match self.check_new(id) {
-            Ok(()) => Outcome::LeaseGranted { ttl_s: self.insert(id, ttl_s, false) },
+            Ok(()) => Outcome::LeaseGranted { ttl_s: self.insert(id, ttl_s, false, owner) },
             Err(refused) => refused,
         }
     }
@@ -73,15 +82,22 @@ impl Leases {
 
     /// Creates the lease for a put with a TTL, unless an earlier step of the transaction already
     /// did. The lease limit is checked before the first step, so one transaction may exceed it.
-    pub(crate) fn grant_implicit(&mut self, id: LeaseId, ttl_s: u64) {
+    pub(crate) fn grant_implicit(&mut self, id: LeaseId, ttl_s: u64, owner: Option<Principal>) {
         if !self.all.contains_key(&id) {
-            self.insert(id, ttl_s, true);
+            self.insert(id, ttl_s, true, owner);
         }
     }
 
-    fn insert(&mut self, id: LeaseId, ttl_s: u64, is_implicit: bool) -> u64 {
+    fn insert(
+        &mut self,
+        id: LeaseId,
+        ttl_s: u64,
+        is_implicit: bool,
+        owner: Option<Principal>,
+    ) -> u64 {
         let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX);
-        let lease = Lease { ttl_s, left_ms: None, keys: Keys::default(), is_implicit };
+        let owner = owner.and_then(|owner| NonZeroU64::new(owner.0));
+        let lease = Lease { ttl_s, left_ms: None, keys: Keys::default(), is_implicit, owner };
         self.all.insert(id, Arc::new(lease));
         self.changed.push(id);
         ttl_s
@@ -90,7 +106,7 @@ impl Leases {
     /// Creates a lease, or replaces the TTL of an existing one and makes it explicit.
     pub(crate) fn set(&mut self, id: LeaseId, ttl_s: u64) {
         let Some(lease) = self.all.get_mut(&id) else {
-            self.insert(id, ttl_s, false);
+            self.insert(id, ttl_s, false, None);
             return;
         };
         let ttl_s = ttl_s.clamp(LEASE_TTL_S_MIN, LEASE_TTL_S_MAX);
@@ -205,6 +221,22 @@ impl Leases {
         let encode =
             || postcard::to_allocvec(&implicit).expect("serializing to memory cannot fail");
         (!implicit.is_empty()).then(encode)
+    }
+
+    /// Encodes the owner of each lease, in ID order; `None` if no lease has an owner.
+    pub(crate) fn encode_owners(&self) -> Option<Vec<u8>> {
+        let owners: Vec<_> = self.all.values().map(|lease| lease.owner).collect();
+        let encode = || postcard::to_allocvec(&owners).expect("serializing to memory cannot fail");
+        owners.iter().any(Option::is_some).then(encode)
+    }
+
+    /// Loads the output of [`Leases::encode_owners`]. Returns `None` if it is invalid.
+    pub(crate) fn decode_owners(&mut self, bytes: &[u8]) -> Option<()> {
+        let owners: Vec<Option<NonZeroU64>> = crate::proto::decode(bytes, "lease owners").ok()?;
+        for (lease, owner) in self.all.values_mut().zip(&owners) {
+            Arc::make_mut(lease).owner = *owner;
+        }
+        (owners.len() == self.all.len()).then_some(())
     }
 
     /// Decodes the output of [`Leases::encode`] and [`Leases::encode_implicit`]. Returns `None` if

@@ -123,7 +123,7 @@ impl WriteContext<'_> {
             let (key, value, header) = match record {
                 Record::Put { key, value, create_revision, version, lease } => {
                     if lease.is_some() {
-                        self.leases.grant_implicit(lease, UNKNOWN_LEASE_TTL_S);
+                        self.leases.grant_implicit(lease, UNKNOWN_LEASE_TTL_S, None);
                     }
                     let (lease, tombstone) = (lease.0, false);
                     let header =

@@ -7,6 +7,7 @@
 //! history through the log. `authors` determines who created a revision.
 
 pub(super) mod audit;
+pub(super) mod authorities;
 pub(super) mod authors;
 pub(super) mod certificates;
 pub(super) mod enrollment;

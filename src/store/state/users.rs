@@ -10,6 +10,7 @@
 //! - While authentication is enabled, the root user exists and has the root role.
 
 mod confinement;
+mod withdrawals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,12 +19,16 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::confinement::Confinements;
+pub use self::withdrawals::Withdrawal;
 use super::audit::AuditLog;
+use super::authorities::AuthorityHistory;
 use super::certificates::CertificateTable;
 use super::enrollment::Enrollment;
 use super::migration::Migration;
 use crate::proto::backup::{Schedule, TARGET_BYTES_MAX};
-use crate::proto::command::Outcome;
+use crate::proto::certificate_use::CertificateRecord;
+use crate::proto::command::{Level, Outcome};
+use crate::proto::level;
 use crate::proto::limits::{
     ALARMS_MAX, PERMISSIONS_MAX, ROLES_MAX, TOKENS_MAX, URL_BYTES_MAX, URLS_MAX, USERS_MAX,
 };
@@ -66,6 +71,9 @@ pub struct ClusterMetadata {
     /// share it.
     #[serde(skip)]
     pub audit: Arc<AuditLog>,
+    /// The trusted and the dropped CAs, which snapshots store in a separate section.
+    #[serde(skip)]
+    pub authorities: Arc<AuthorityHistory>,
 }
 
 /// Maps an auth token's digest to its user and its creation sequence number.
@@ -104,6 +112,7 @@ impl Default for ClusterMetadata {
             backup: None,
             confinements: Arc::default(),
             audit: Arc::default(),
+            authorities: Arc::default(),
         }
     }
 }
@@ -122,6 +131,36 @@ impl ClusterMetadata {
         let creators = creators.map_or(Some(BTreeMap::new()), decode_exact)?;
         let backup = backup.map_or(Some(None), |bytes| decode_exact(bytes).map(Some))?;
         Some(ClusterMetadata { enrollment: Enrollment { creators, ..enrollment }, backup, ..users })
+    }
+
+    /// Encodes what is known about CAs for its snapshot section; `None` if nothing is.
+    pub(crate) fn encode_authorities(&self) -> Option<Vec<u8>> {
+        let of_records = self.certificates.authorities();
+        let is_known = of_records.iter().any(Option::is_some)
+            || *self.authorities != AuthorityHistory::default();
+        let mut bytes = Vec::new();
+        crate::proto::encode(&(&self.authorities, of_records), &mut bytes);
+        is_known.then_some(bytes)
+    }
+
+    /// Loads the output of [`ClusterMetadata::encode_authorities`], after the certificates.
+    pub(crate) fn decode_authorities(&mut self, bytes: &[u8]) -> Option<()> {
+        let of_records;
+        (self.authorities, of_records) = decode_exact(bytes)?;
+        Arc::make_mut(&mut self.certificates).set_authorities(of_records)
+    }
+
+    /// Applies an operation by the rules of a feature level.
+    pub(crate) fn apply_at(&mut self, level: Level, op: &MetadataOp) -> Outcome {
+        let outcome =
+            if level >= level::CONFINEMENT { self.apply_and_record(op) } else { self.apply(op) };
+        if let (MetadataOp::RevokeCertificates { owner, .. }, Outcome::Done) = (op, outcome)
+            && !owner.is_node
+            && level >= level::TOKEN_GRANTS
+        {
+            self.end_grants(&owner.name);
+        }
+        outcome
     }
 
     /// Applies an operation, and increments the auth revision if permissions changed.
@@ -195,14 +234,7 @@ impl ClusterMetadata {
                 self.user(name)?.change_password(password);
                 self.revoke_tokens(name);
             }
-            MetadataOp::GrantRole { user, role } => {
-                let is_known = role == ROOT || self.roles.contains_key(role);
-                let user = self.user(user)?;
-                if !is_known {
-                    return Err(UsersRefusal::RoleUnknown);
-                }
-                return Ok(user.roles.insert(role.clone()));
-            }
+            MetadataOp::GrantRole { user, role } => return self.grant_role(user, role),
             MetadataOp::RevokeRole { user, role } => {
                 self.check_lockout(user == ROOT && role == ROOT)?;
                 if !self.user(user)?.roles.remove(role) {
@@ -228,6 +260,9 @@ impl ClusterMetadata {
             MetadataOp::RecordCertificates { records, now_ms } => {
                 Arc::make_mut(&mut self.certificates).record(records, *now_ms)?;
             }
+            MetadataOp::RecordChains { records, now_ms } => self.record_chains(records, *now_ms)?,
+            MetadataOp::SetAuthorities(ids) => Arc::make_mut(&mut self.authorities).set(ids)?,
+            MetadataOp::Admit { digest, .. } => return self.admit(digest, op),
             MetadataOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
             MetadataOp::SetBackupSchedule(schedule) => self.set_backup(schedule)?,
             MetadataOp::Audit(records) => Arc::make_mut(&mut self.audit).append(records)?,
@@ -237,9 +272,40 @@ impl ClusterMetadata {
             | MetadataOp::Invite { .. }
             | MetadataOp::InviteBy { .. }
             | MetadataOp::RevokeInvitation { .. }
-            | MetadataOp::Admit { .. } => self.enrollment.change(op)?,
+            | MetadataOp::InviteConfined { .. } => self.enrollment.change(op)?,
         }
         Ok(op.changes_permissions())
+    }
+
+    /// Redeems a join token and grants its ranges, atomically. Returns whether it had ranges.
+    fn admit(&mut self, digest: &[u8; 32], op: &MetadataOp) -> Result<bool, UsersRefusal> {
+        let mut redeemed = self.enrollment.clone();
+        redeemed.change(op)?;
+        let grant = self.enrollment.grants.get(digest).cloned();
+        if let Some(grant) = &grant {
+            self.change_client(grant)?;
+        }
+        self.enrollment = redeemed;
+        Ok(grant.is_some())
+    }
+
+    fn record_chains(
+        &mut self,
+        records: &[(CertificateRecord, Option<String>)],
+        now_ms: u64,
+    ) -> Result<(), UsersRefusal> {
+        let complete = |(record, authority)| CertificateRecord { authority, ..record };
+        let records: Vec<_> = records.iter().cloned().map(complete).collect();
+        Arc::make_mut(&mut self.certificates).record(&records, now_ms)
+    }
+
+    fn grant_role(&mut self, user: &str, role: &str) -> Result<bool, UsersRefusal> {
+        let is_known = role == ROOT || self.roles.contains_key(role);
+        let user = self.user(user)?;
+        if !is_known {
+            return Err(UsersRefusal::RoleUnknown);
+        }
+        Ok(user.roles.insert(role.to_owned()))
     }
 
     fn enable(&mut self) -> Result<(), UsersRefusal> {

@@ -12,7 +12,7 @@ use super::leases::Leases;
 use super::txn::TxnPath;
 use super::users::ClusterMetadata;
 use crate::proto::author::Author;
-use crate::proto::command::{Level, Op, Outcome, Revision};
+use crate::proto::command::{Level, Op, Outcome, Principal, Revision};
 use crate::proto::lease::LeaseId;
 use crate::proto::level;
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING, key_is_valid};
@@ -33,6 +33,8 @@ pub(crate) struct WriteContext<'s> {
     /// The author and time of the entry.
     pub(crate) stamp: RawStamp<'s>,
     pub(crate) level: Level,
+    /// The sender of the command.
+    pub(crate) owner: Principal,
 }
 
 impl WriteContext<'_> {
@@ -53,7 +55,7 @@ impl WriteContext<'_> {
                 Outcome::Written { revision: self.revision.0, existed }
             }
             Op::Transact(ref txn) => self.transact(txn),
-            Op::GrantLease { id, ttl_s } => self.leases.grant(id, ttl_s),
+            Op::GrantLease { id, ttl_s } => self.leases.grant(id, ttl_s, self.lease_owner()),
             Op::RevokeLease { id } => {
                 if self.remove_lease(id) {
                     Outcome::Written { revision: self.revision.0, existed: true }
@@ -71,11 +73,12 @@ impl WriteContext<'_> {
             },
             Op::Compact { revision } => self.compact(Revision(revision)),
             Op::Migrate { runner, ref op } => self.migrate(runner, op),
-            Op::Users(ref op) if self.level >= level::CONFINEMENT => {
-                Arc::make_mut(self.users).apply_and_record(op)
-            }
-            Op::Users(ref op) => Arc::make_mut(self.users).apply(op),
+            Op::Users(ref op) => Arc::make_mut(self.users).apply_at(self.level, op),
         }
+    }
+
+    fn lease_owner(&self) -> Option<Principal> {
+        (self.level >= level::LEASE_OWNERS).then_some(self.owner)
     }
 
     /// Removes an expired lease, which is the author of the revision that deletes its keys.
@@ -92,6 +95,7 @@ impl WriteContext<'_> {
             revision: self.revision,
             stamp: RawStamp { time_ms, author: &author },
             level: self.level,
+            owner: self.owner,
         };
         expiry.remove_lease(id);
     }
@@ -148,7 +152,7 @@ impl WriteContext<'_> {
     /// Sets a key at the next revision and returns whether the key existed.
     fn set(&mut self, key: &[u8], value: NewValue<'_>, lease: NewLease) -> bool {
         if let NewLease::Own { id, ttl_s } = lease {
-            self.leases.grant_implicit(id, ttl_s);
+            self.leases.grant_implicit(id, ttl_s, self.lease_owner());
         }
         let (old, new) = self.space.put(self.revision.next().0, key, value, lease);
         self.leases.move_key(key, old.unwrap_or_default(), new);

@@ -232,7 +232,7 @@ async fn check_commands(native: &Native, kind: FrameKind) {
                 continue;
             }
             Command::Write { op, .. } | Command::WriteOnce { op, .. } => {
-                is_one_of(op, &["GrantLease", "RevokeUnused"])
+                is_one_of(op, &["GrantLease"])
             }
             command => is_one_of(command, &["OpenSession", "CloseSession"]),
         };

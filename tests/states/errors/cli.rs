@@ -156,3 +156,20 @@ async fn a_member_list_of_other_machines_starts_a_node_on_each() {
     deployment.start_node_with(0, &suggested(&error, "node --members-from --init-or-join"));
     deployment.until_logged(0, "became leader").await;
 }
+
+#[tokio::test]
+async fn an_undelete_without_space_writes_nothing_and_saves_the_values() {
+    let settings = "store_max = \"16MiB\"\nhistory_age = \"unlimited\"\n";
+    let deployment = Deployment::start_by(Bootstrap::Tokens, 1, settings).await;
+    let client = deployment.cluster.client().await;
+    for i in 0..100 {
+        client.put(format!("big/{i}"), vec![b'v'; 100_000]).await.unwrap();
+    }
+    let revision = client.delete_keys(quicraft::client::prefix("big/")).await.unwrap().revision;
+    let line = format!("env TMPDIR=. quicraft undelete --prefix big/ --at {} --yes", revision - 1);
+    let import = deployment.until_suggested(0, &line, "import").await;
+    assert!(client.get("big/0").await.unwrap().is_none());
+    client.compact(revision).await.unwrap();
+    deployment.until_succeeds(0, &import).await;
+    assert!(client.get("big/99").await.unwrap().is_some());
+}

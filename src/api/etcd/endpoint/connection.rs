@@ -83,8 +83,10 @@ pub(crate) async fn serve(
     let who = caller.identity.who.clone();
     let from = remote.address.map(|address| address.ip());
     let in_use = match &caller.certificate {
-        Some(certificate) => service.enrollment.seen.connect(certificate, from),
-        None => service.enrollment.seen.connect_external(&who, &chain[0], from),
+        Some(certificate) => {
+            service.enrollment.seen.connect(certificate, &chain, &service.credentials(), from)
+        }
+        None => service.enrollment.seen.connect_external(&who, &chain, from),
     };
     tokio::select! {
         result = serve_http(stream, chose_http2, &permit, caller, &in_use, &shared) => result,

@@ -255,7 +255,7 @@ impl Renewal<'_> {
     async fn has_other_authorities(&self, client: &Client, own: &Credentials) -> Result<bool> {
         let request = CertificateRequest::Authority(AuthorityStep::Status);
         let theirs: Authorities = client.query_leader(request).await?;
-        let ours = pki::trusted(&self.args.cluster.certs, own)?;
+        let ours = pki::trusted(own);
         Ok(ours.iter().any(|it| it.is_own && it.id != theirs.own)
             || !ours.iter().map(|it| &it.id).eq(theirs.trusted.iter().map(|it| &it.id)))
     }

@@ -12,8 +12,10 @@ use clap::Args;
 use serde_json::json;
 
 use super::{certificates_in, read};
+use crate::cli::admin::client::{describe, known_clients, ranges_of};
 use crate::cli::console::{ClientFlags, Failure, Result, counted, eprint_line};
 use crate::client::Client;
+use crate::proto::certificate_use::{CertificateIssuer, CertificateRecord};
 use crate::proto::certificates::{CertificateRequest, KnownOwners, TokenInfo};
 use crate::proto::users::CertificateOwner;
 use crate::text::sanitize_fragment;
@@ -50,10 +52,24 @@ pub(super) fn run(args: &RevokeArgs) -> Result {
     args.cluster.with_client(false, async |client, output| {
         let evidence = Evidence::collect(client, &args.cluster).await?;
         let is_known = evidence.owners.contains(&owner);
-        if !is_known && !args.node && !args.is_client {
-            evidence.check_not_a_node(name)?;
+        if !is_known && !args.is_client {
+            if args.node {
+                evidence.check_not_a_client(name)?;
+            } else {
+                evidence.check_not_a_node(name)?;
+            }
+            check_not_external(client, name).await?;
         }
+        // An older cluster has no ranges.
+        let ranges = async || ranges_of(client, name).await.unwrap_or_default();
+        let before = ranges().await;
         client.revoke(owner.clone()).await?;
+        if before.is_some() && ranges().await != before {
+            eprint_line(format_args!(
+                "Also withdrew its prefixes: {}",
+                describe(before.as_deref())
+            ));
+        }
         let kind = if args.node { "node" } else { "client" };
         let text = || match is_known {
             true => format!("revoked all existing certificates of {name}"),
@@ -71,6 +87,21 @@ pub(super) fn run(args: &RevokeArgs) -> Result {
             _ => Ok(()),
         }
     })
+}
+
+/// Fails if `name` is a client of an external CA, whose certificate the cluster cannot revoke.
+async fn check_not_external(client: &Client, name: &str) -> Result {
+    let is_external = |it: &CertificateRecord| {
+        it.issuer == CertificateIssuer::External && [it.client(), &it.name].contains(&name)
+    };
+    let mut known = known_clients(client).await?.into_iter().flat_map(|it| it.certificates);
+    if known.any(|(_, record)| is_external(&record)) {
+        return Err(Failure::refused(format!(
+            "nothing was revoked, because an external CA issued the certificate of {name}: list \
+             it in etcd_crl (etcd's --client-crl-file)"
+        )));
+    }
+    Ok(())
 }
 
 impl Evidence {
@@ -96,6 +127,17 @@ impl Evidence {
             evidence.members.push(member.name);
         }
         Ok(evidence)
+    }
+
+    /// Fails if `name` is a client's, because revoking a node of that name does not affect it.
+    fn check_not_a_client(&self, name: &str) -> Result {
+        if self.owners.contains(&CertificateOwner { is_node: false, name: name.to_owned() }) {
+            return Err(Failure::refused(format!(
+                "nothing was revoked, because {name} is a client: use `quicraft cert revoke \
+                 {name}` to revoke its access"
+            )));
+        }
+        Ok(())
     }
 
     /// Fails if `name` is a node's, because revoking a client of that name does not affect it.

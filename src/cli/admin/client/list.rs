@@ -1,6 +1,7 @@
 //! `quicraft client list`: the clients whose certificates the cluster has issued or seen in use.
 //!
-//! A row describes a client by its most relevant certificate. The JSON output has all of them.
+//! A row has the strongest role and the most relevant state among a client's certificates. The JSON
+//! output has all of them.
 
 use std::time::{Duration, SystemTime};
 
@@ -46,14 +47,15 @@ pub(super) async fn run(client: &Client, output: &Output) -> Result {
 }
 
 fn row(client: &ClientInfo) -> Option<Vec<String>> {
-    let (state, record) = client.certificates.first()?;
+    let (_, strongest) = client.certificates.first()?;
+    let (state, record) = client.certificates.iter().min_by_key(|(state, _)| *state)?;
     let last = last_used(client, record);
     let text = |text: Option<&str>| terminal_text(text.unwrap_or("-").as_bytes());
     Some(vec![
         text(Some(record.client())),
-        text(record.role.as_deref()),
+        text(strongest.role.as_deref()),
         describe(client.permissions.as_deref()),
-        text(json!(state).as_str()),
+        text(state_json(client, *state, record).as_str()),
         time(record.expires_ms),
         last.last_seen_ms.map_or_else(|| "never".to_owned(), time),
         text(last.address.as_deref()),
@@ -61,21 +63,30 @@ fn row(client: &ClientInfo) -> Option<Vec<String>> {
 }
 
 fn client_json(client: &ClientInfo) -> Option<Json> {
-    let (state, record) = client.certificates.first()?;
+    let (_, strongest) = client.certificates.first()?;
+    let (state, record) = client.certificates.iter().min_by_key(|(state, _)| *state)?;
     let last = last_used(client, record);
+    let certificates = client.certificates.iter().map(|it| certificate_json(client, it));
     Some(json!({
-        "name": record.client(), "role": record.role,
+        "name": record.client(), "role": strongest.role,
         "permissions": permissions_json(client.permissions.as_deref()),
-        "state": state, "expires": time(record.expires_ms),
+        "state": state_json(client, *state, record), "expires": time(record.expires_ms),
         "last_seen": last.last_seen_ms.map(time), "address": last.address,
-        "certificates": client.certificates.iter().map(certificate_json).collect::<Vec<_>>(),
+        "certificates": certificates.collect::<Vec<_>>(),
     }))
 }
 
-fn certificate_json((state, record): &(CertificateState, CertificateRecord)) -> Json {
+fn state_json(client: &ClientInfo, state: CertificateState, record: &CertificateRecord) -> Json {
+    if client.untrusted.contains(&record.serial) { json!("untrusted") } else { json!(state) }
+}
+
+fn certificate_json(
+    client: &ClientInfo,
+    (state, record): &(CertificateState, CertificateRecord),
+) -> Json {
     json!({
         "serial": record.serial, "issuer": record.issuer, "role": record.role,
-        "state": state, "expires": time(record.expires_ms),
+        "state": state_json(client, *state, record), "expires": time(record.expires_ms),
         "last_seen": record.last_seen_ms.map(time), "address": record.address,
     })
 }

@@ -15,7 +15,6 @@ use crate::datadir;
 use crate::disk::{Disk, OsDisk, ReadDisk, parent};
 use crate::migration;
 use crate::node::{self, State};
-use crate::proto::users::Revocations;
 use crate::startup::Backup;
 use crate::store::Store;
 use crate::store::snapshot::{Dir, Preview};
@@ -95,7 +94,7 @@ impl Backup {
 
     fn of(state: State, about: Preview) -> Backup {
         let highest_revision = about.revision;
-        Backup { state, about, etcd: None, highest_revision, later_revocations: Revocations::new() }
+        Backup { state, about, etcd: None, highest_revision }
     }
 
     /// Returns a directory in which `path` is the backup as a snapshot file. The conversion is

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use crate::backup::{self, Location, Progress, RecoveryOptions, RecoveryTarget, Target};
+use crate::cli::admin::client::print_withdrawal;
 use crate::cli::console::{Failure, HistoryPoint, Result, eprint_line, human_bytes, with_progress};
 use crate::lock::Mutex;
 use crate::proto::command::Revision;
-use crate::proto::users::Revocations;
 use crate::server::Settings;
 use crate::startup::Backup;
 use crate::store::{self, snapshot::Label};
@@ -51,51 +51,18 @@ pub(super) fn recover(
     let load_bytes_max = limits.memory.deleting_store_bytes(store_bytes_max);
     let options = RecoveryOptions { store, store_bytes_max, load_bytes_max, now_ms: unix_ms(now) };
     let recover = || {
-        let recovered = target.recover(wanted, &options)?;
-        let later = point.map(|_| latest_revocations(&target, &recovered.backup)).transpose()?;
-        Ok((recovered, later.unwrap_or_default()))
+        let mut recovered = target.recover(wanted, &options)?;
+        let withdrawals = target.carry_withdrawals(&mut recovered)?;
+        Ok((recovered, withdrawals))
     };
-    let (recovered, later_revocations) = with_progress(status, recover).map_err(failure)?;
+    let (recovered, withdrawals) = with_progress(status, recover).map_err(failure)?;
+    withdrawals.iter().for_each(print_withdrawal);
     recovered.warnings.iter().for_each(|text| eprint_line(format_args!("warning: {text}")));
     let mut backup = Backup::of_store(recovered.store, recovered.meta.cluster);
     backup.about.last_member_id = recovered.meta.last_member_id();
     let cluster = recovered.backup.timeline.cluster;
     backup.about.label = Some(Label { taken_ms: recovered.time_ms, cluster });
-    Ok(Backup { highest_revision: recovered.highest_revision, later_revocations, ..backup })
-}
-
-/// The revocations in the latest state of the cluster that `loaded` is a backup of, and of the
-/// clusters with the same CA that have replaced it.
-fn latest_revocations(
-    target: &Target,
-    loaded: &backup::Backup,
-) -> Result<Revocations, backup::Error> {
-    let read = |backup: &backup::Backup| {
-        let (dir, path) = target.open_backup(backup).ok()?;
-        Some(Revocations::clone(&dir.preview(&path).ok()?.users.enrollment.revocations))
-    };
-    let mut all = Revocations::new();
-    for timeline in target.timelines()? {
-        let is_own = timeline.id == loaded.timeline.id;
-        if !is_own && timeline.cluster != loaded.timeline.cluster {
-            continue;
-        }
-        let is_newer = |backup: &&backup::Backup| {
-            if is_own { backup.index > loaded.index } else { backup.time_ms > loaded.time_ms }
-        };
-        // The archive after an older backup has the revocations of an unreadable newer one.
-        let backups = target.backups(&timeline)?.backups;
-        let mut newer = backups.iter().rev().filter(is_newer);
-        let newest = newer.find_map(|backup| Some((backup, read(backup)?)));
-        let base = newest.or_else(|| is_own.then(|| (loaded, Revocations::new())));
-        let Some((base, stored)) = base else { continue };
-        for (owner, new) in stored.into_iter().chain(target.revocations_after(base)?) {
-            let known = all.entry(owner).or_insert(new);
-            known.before_ms = known.before_ms.max(new.before_ms);
-            known.until_ms = known.until_ms.max(new.until_ms);
-        }
-    }
-    Ok(all)
+    Ok(Backup { highest_revision: recovered.highest_revision, ..backup })
 }
 
 fn unix_ms(time: SystemTime) -> u64 {

@@ -8,7 +8,8 @@
 //!
 //! - Only [`AccessChange::Reset`] removes a record. A client that loses its last range, its role or
 //!   its user therefore has access to no key, rather than to all keys.
-//! - The records are empty below feature level [`CONFINEMENT`](crate::proto::level::CONFINEMENT).
+//! - The records are empty below feature level [`CONFINEMENT`](crate::proto::level::CONFINEMENT),
+//!   unless a restore has carried them forward.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,11 +26,11 @@ use crate::proto::users::{MetadataOp, Permission, ROOT, UsersRefusal};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Confinements {
     /// The clients that are always confined, each with its user.
-    confined: BTreeMap<String, String>,
+    pub(super) confined: BTreeMap<String, String>,
     /// The users that have lost their last range while authentication was enabled.
-    emptied: BTreeSet<String>,
+    pub(super) emptied: BTreeSet<String>,
     /// The auth revision at which each formerly confined client was last reset.
-    resets: BTreeMap<String, u64>,
+    pub(super) resets: BTreeMap<String, u64>,
 }
 
 impl Confinements {
@@ -92,12 +93,12 @@ impl ClusterMetadata {
         holders.map(|(user, _)| user.as_str()).filter(move |user| *user != name)
     }
 
-    fn has_ranges(&self, user: &str) -> bool {
+    pub(super) fn has_ranges(&self, user: &str) -> bool {
         self.permissions_of(user).next().is_some()
     }
 
     /// Like [`ClusterMetadata::apply`], but also records the users that lose their last range.
-    pub(crate) fn apply_and_record(&mut self, op: &MetadataOp) -> Outcome {
+    pub(super) fn apply_and_record(&mut self, op: &MetadataOp) -> Outcome {
         let mut affected: Vec<String> = match op {
             _ if !self.is_enabled => Vec::new(),
             MetadataOp::DeleteUser { name: user } | MetadataOp::RevokeRole { user, .. } => {
@@ -133,11 +134,7 @@ impl ClusterMetadata {
                 return Ok(());
             }
             AccessChange::Grant(granted) => ranges.extend(granted.iter().cloned()),
-            AccessChange::Deny(denied) => {
-                for denied in denied {
-                    ranges = ranges.iter().flat_map(|range| range.without(denied)).collect();
-                }
-            }
+            AccessChange::Deny(denied) => ranges = Permission::subtract(&ranges, denied),
         }
         let ranges = normalize(ranges, matches!(change, AccessChange::Deny(_)));
         if ranges.iter().any(|range| range.keys.range().is_empty()) {
@@ -157,7 +154,29 @@ impl ClusterMetadata {
         let records = Arc::make_mut(&mut self.confinements);
         records.resets.remove(name);
         records.confined.extend(client.names().map(|it| (it.clone(), name.clone())));
+        if let AccessChange::Deny(denied) = change {
+            // Otherwise, an unused join token would grant the ranges again.
+            for pending in self.enrollment.grants.values_mut().filter(|it| it.name == *name) {
+                if let AccessChange::Grant(ranges) = &mut Arc::make_mut(pending).change {
+                    *ranges = normalize(Permission::subtract(ranges, denied), true);
+                }
+            }
+        }
         Ok(())
+    }
+
+    /// Takes the granted ranges from a revoked client, which stays confined, so that the next
+    /// client with its name does not inherit them.
+    pub(super) fn end_grants(&mut self, name: &str) {
+        if !self.confinements.contains(name) {
+            return;
+        }
+        let has_changed = if self.others_with_role(name).next().is_some() {
+            self.users.get_mut(name).is_some_and(|user| user.roles.remove(name))
+        } else {
+            self.roles.get_mut(name).is_some_and(|ranges| !std::mem::take(ranges).is_empty())
+        };
+        self.revision += u64::from(has_changed);
     }
 
     /// Removes a client's records, and the role and the user that `change_client` maintains.
@@ -183,7 +202,7 @@ impl ClusterMetadata {
 
 /// Sorts a role's permissions. Of those on the same range the last one is kept, as in etcd, unless
 /// they are to be merged.
-fn normalize(ranges: Vec<Permission>, merges: bool) -> Vec<Permission> {
+pub(super) fn normalize(ranges: Vec<Permission>, merges: bool) -> Vec<Permission> {
     let mut all = BTreeMap::new();
     for Permission { reads, writes, keys } in ranges {
         let known: &mut (bool, bool) = all.entry(keys).or_default();

@@ -1,0 +1,147 @@
+//! Finds the access that was withdrawn after a recovery point, so that a restore never widens it.
+//!
+//! The latest permissions of a timeline are those of its newest readable backup, changed by the
+//! archived entries after it, even beyond gaps. No keys are loaded.
+
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+use super::error::Error;
+use super::manifest::Backup;
+use super::recovery::Recovered;
+use super::target::Target;
+use crate::proto::command::{Command, Level, Op, Principal, SessionId, decode_stamped_entry};
+use crate::raft::{EntryKind, Index};
+use crate::store::{ClusterMetadata, Withdrawal};
+
+/// The metadata of a cluster at one log index.
+struct MetadataReplay {
+    metadata: ClusterMetadata,
+    level: Level,
+    index: Index,
+    /// The time of the last replayed write; 0 if there was none.
+    written_ms: u64,
+    /// The permission changes that were applied. The log also has their retries.
+    applied: BTreeSet<(Principal, Option<SessionId>, u64)>,
+}
+
+impl Target {
+    /// Withdraws from a recovered state all access that its cluster, or a successor with the same
+    /// CA, has withdrawn since. Returns what was withdrawn.
+    ///
+    /// # Errors
+    /// If the target cannot be read.
+    pub fn carry_withdrawals(&self, recovered: &mut Recovered) -> Result<Vec<Withdrawal>, Error> {
+        let Recovered { store, backup: loaded, warnings, .. } = recovered;
+        let mut metadata = ClusterMetadata::clone(store.users());
+        let own = self.backups(&loaded.timeline)?.backups;
+        let newer = own.iter().filter(|backup| backup.index > store.applied_index());
+        let base = self.newest_readable(newer);
+        let base = base.unwrap_or_else(|| {
+            MetadataReplay::new(&metadata, store.level(), store.applied_index())
+        });
+        let latest = self.replay_metadata(own.last().unwrap_or(loaded), base, warnings)?;
+        metadata.carry_revocations(&latest.metadata);
+        metadata.carry_permissions(&latest.metadata);
+
+        let ended_ms = own.last().unwrap_or(loaded).time_ms.max(latest.written_ms);
+        for timeline in self.all_timelines()? {
+            if timeline.id == loaded.timeline.id || timeline.cluster != loaded.timeline.cluster {
+                continue;
+            }
+            let backups = match self.backups(&timeline) {
+                Ok(listing) => listing.backups,
+                Err(error) => {
+                    warnings.push(format!("{error}: {REPEAT}"));
+                    continue;
+                }
+            };
+            let newer = backups.iter().filter(|backup| backup.time_ms > loaded.time_ms);
+            let Some((base, newest)) = self.newest_readable(newer).zip(backups.last()) else {
+                continue;
+            };
+            let latest = self.replay_metadata(newest, base, warnings)?;
+            metadata.carry_revocations(&latest.metadata);
+            // A rehearsal, which ran next to this cluster, lacks grants that were never withdrawn.
+            if backups[0].time_ms >= ended_ms.max(recovered.time_ms) {
+                metadata.carry_permissions(&latest.metadata);
+            }
+        }
+        let withdrawals = metadata.withdrawals_since(store.users());
+        store.replace_metadata(metadata);
+        Ok(withdrawals)
+    }
+
+    /// The archive after an older backup also has the changes in an unreadable newer one.
+    fn newest_readable<'a>(
+        &self,
+        backups: impl DoubleEndedIterator<Item = &'a Backup>,
+    ) -> Option<MetadataReplay> {
+        backups.rev().find_map(|backup| {
+            let (dir, path) = self.open_backup(backup).ok()?;
+            let about = dir.preview(&path).ok()?;
+            Some(MetadataReplay::new(&about.users, about.level, about.index))
+        })
+    }
+
+    /// Replays the rest of the timeline whose last backup is `newest`. Warns of missing entries.
+    fn replay_metadata(
+        &self,
+        newest: &Backup,
+        mut replay: MetadataReplay,
+        warnings: &mut Vec<String>,
+    ) -> Result<MetadataReplay, Error> {
+        let timeline = &newest.timeline;
+        let mut from = Some(replay.index.next());
+        while let Some(first) = from {
+            let end = self.read_run(timeline, first, &mut |segment, _| {
+                for (entry, body) in segment.batches.iter().flat_map(|batch| batch.borrowed()) {
+                    if entry.index > replay.index && entry.kind == EntryKind::Command {
+                        replay.apply(body);
+                    }
+                    replay.index = replay.index.max(entry.index);
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+            from = end.and_then(|end| end.resume);
+            if from.is_some() || replay.index < newest.index {
+                let last = replay.index;
+                warnings.push(format!("{timeline} lacks entries after {last}: {REPEAT}"));
+            }
+        }
+        Ok(replay)
+    }
+}
+
+impl MetadataReplay {
+    fn new(metadata: &ClusterMetadata, level: Level, index: Index) -> MetadataReplay {
+        MetadataReplay {
+            metadata: metadata.clone(),
+            level,
+            index,
+            written_ms: 0,
+            applied: BTreeSet::new(),
+        }
+    }
+
+    fn apply(&mut self, body: &[u8]) {
+        let Ok((owner, command, stamp)) = decode_stamped_entry(body) else { return };
+        self.written_ms = stamp.and_then(|stamp| stamp.time_ms).unwrap_or(self.written_ms);
+        let (id, op) = match command {
+            Command::Write { session, seq, op: Op::Users(op), .. } => {
+                ((owner, Some(session), seq), op)
+            }
+            Command::WriteOnce { id, op: Op::Users(op), .. } => ((owner, None, id), op),
+            Command::RaiseLevel { to } => {
+                self.level = self.level.max(to);
+                return;
+            }
+            _ => return,
+        };
+        if !op.changes_permissions() || self.applied.insert(id) {
+            self.metadata.apply_at(self.level, &op);
+        }
+    }
+}
+
+const REPEAT: &str = "repeat any revocation or withdrawal of permissions that was recorded there";

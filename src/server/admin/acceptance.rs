@@ -1,0 +1,109 @@
+//! Evaluates recorded certificates against the CAs, revocations and ranges that this node enforces.
+
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use crate::pki::{self, Certificate, Credentials, Role, Trusted};
+use crate::proto::certificate_use::{CertificateIssuer, CertificateRecord};
+use crate::proto::users::access::Scope;
+use crate::proto::users::{CertificateOwner, Permission, revocation_of};
+use crate::server::service::Service;
+use crate::server::service::confinement::RangeSource;
+use crate::store::ClusterMetadata;
+use crate::tls::External;
+
+/// What a node currently accepts.
+pub(super) struct Acceptance<'a> {
+    users: &'a ClusterMetadata,
+    credentials: Arc<Credentials>,
+    /// The trusted CAs, oldest first.
+    authorities: Vec<Trusted>,
+    /// The external PKI, if the node has an etcd port.
+    external: Option<Arc<External>>,
+}
+
+impl<'a> Acceptance<'a> {
+    pub(super) fn new(service: &Service, users: &'a ClusterMetadata) -> Acceptance<'a> {
+        let credentials = service.credentials();
+        let mut authorities = pki::trusted(&credentials);
+        authorities.sort_by_key(|it| it.certificate.issued_at());
+        let external = service.enrollment.seen.external.get().map(|files| files.current());
+        Acceptance { users, credentials, authorities, external }
+    }
+
+    /// Whether the certificate is rejected for another reason than its expiry.
+    pub(super) fn rejects(&self, record: &CertificateRecord) -> bool {
+        self.is_revoked(record) || self.is_untrusted(record)
+    }
+
+    fn is_revoked(&self, record: &CertificateRecord) -> bool {
+        if record.issuer == CertificateIssuer::External {
+            return self.external.as_ref().is_some_and(|it| it.lists_serial(&record.serial));
+        }
+        let owner = CertificateOwner { is_node: false, name: record.name.clone() };
+        let revocation = revocation_of(&self.users.enrollment.revocations, &owner);
+        revocation.is_some_and(|it| it.covers(record.earliest_issue_ms))
+            || self.credentials.lists_serial(&record.serial)
+    }
+
+    /// Whether the certificate's CA is no longer trusted.
+    pub(super) fn is_untrusted(&self, record: &CertificateRecord) -> bool {
+        if record.issuer == CertificateIssuer::External {
+            let known = self.external.as_ref().zip(record.authority.as_ref());
+            return known.is_some_and(|(external, id)| !external.trusts(id));
+        }
+        self.authorities.iter().all(|authority| match &record.authority {
+            Some(id) => *id != authority.id,
+            None => predates(record, authority),
+        })
+    }
+
+    /// Whether the next step of a CA rotation would lock out the holder of the certificate.
+    pub(super) fn blocks_rotation(&self, record: &CertificateRecord) -> bool {
+        let [_, .., new] = &self.authorities[..] else { return false };
+        match &record.authority {
+            _ if record.issuer == CertificateIssuer::External => false,
+            Some(id) if new.is_own => *id != new.id,
+            // A client receives the new CA together with a certificate.
+            Some(_) | None => predates(record, new),
+        }
+    }
+
+    /// The ranges to which the holder of a certificate is confined.
+    pub(super) fn ranges(&self, record: &CertificateRecord) -> Option<Vec<Permission>> {
+        let (users, role) = (self.users, role_of(record));
+        let scope = if role == Some(Role::Admin) { Scope::Granted } else { Scope::Any };
+        let confined_at = Certificate::second_field_of(&record.serial)
+            .filter(|_| record.issuer == CertificateIssuer::Cluster);
+        let of_user = |user| users.permissions_of(user).cloned().collect();
+        let ranges = match RangeSource::of(users, &record.name, scope, confined_at) {
+            RangeSource::User(user) => of_user(user),
+            RangeSource::Unknown => Vec::new(),
+            RangeSource::Unconfined => {
+                // With authentication, an external certificate's common name selects an etcd user.
+                let user = record.common_name.as_deref();
+                of_user(user.filter(|user| users.is_enabled && !users.is_root(user))?)
+            }
+        };
+        Some(if role == Some(Role::ReadOnly) { Permission::read_only(ranges) } else { ranges })
+    }
+}
+
+/// Orders certificates by their role, the most privileged first.
+pub(super) fn role_rank(record: &CertificateRecord) -> u8 {
+    match role_of(record) {
+        Some(Role::Admin) => 0,
+        Some(Role::ReadWrite) => 1,
+        Some(Role::ReadOnly) | None => 2,
+    }
+}
+
+fn role_of(record: &CertificateRecord) -> Option<Role> {
+    record.role.as_ref()?.parse().ok()
+}
+
+/// Whether a certificate existed before a CA. After a revocation, its issue time is postdated.
+fn predates(record: &CertificateRecord, authority: &Trusted) -> bool {
+    let existed_ms = record.issued_ms.min(record.first_seen_ms.unwrap_or(u64::MAX));
+    UNIX_EPOCH + Duration::from_millis(existed_ms) < authority.certificate.issued_at()
+}

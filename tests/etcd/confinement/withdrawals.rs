@@ -1,0 +1,123 @@
+//! Access begins and ends when the commands say so, and is shown as it is enforced.
+
+use std::fs;
+
+use serde_json::Value as Json;
+
+use super::{DENIED, Fixture, Mode, call, enroll, fails, run_as, succeeds};
+use crate::harness::{Cluster, until};
+
+fn json(cluster: &Cluster, name: &str, line: &str) -> Json {
+    serde_json::from_str(&succeeds(cluster, name, &format!("{line} -o json"))).unwrap()
+}
+
+fn listed(cluster: &Cluster, name: &str) -> Json {
+    let list = json(cluster, "client", "client list");
+    list["clients"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap().clone()
+}
+
+async fn enroll_again(cluster: &Cluster, name: &str, flags: &str) {
+    fs::remove_dir_all(cluster.path(name)).unwrap();
+    enroll(cluster, name, flags).await;
+}
+
+async fn restart_from_snapshot(cluster: &mut Cluster) {
+    succeeds(cluster, "client", "snapshot save backup.snap");
+    cluster.kill9(0);
+    cluster.spawn(0);
+    cluster.leader().await;
+}
+
+#[tokio::test]
+async fn prefixes_begin_with_the_use_of_a_token_and_end_with_the_revocation() {
+    let Fixture { mut cluster, .. } = Fixture::start(Mode::Token).await;
+    let pass = json(&cluster, "client", "token client app --prefix new/ --prefix out/");
+    fails(&cluster, "app", "put new/a 1", DENIED);
+    succeeds(&cluster, "client", "client deny app --prefix out/");
+    restart_from_snapshot(&mut cluster).await;
+    let [address, token] = ["address", "token"].map(|field| pass[field].as_str().unwrap());
+    let login = cluster.cli(&["login", address, "--token", token, "--certs", "second"]);
+    assert!(login.status.success(), "{login:?}");
+    succeeds(&cluster, "app", "put new/a 1");
+    fails(&cluster, "app", "get out/secret", DENIED);
+
+    succeeds(&cluster, "client", "cert revoke app");
+    enroll_again(&cluster, "app", "--prefix public/").await;
+    succeeds(&cluster, "app", "put public/a 1");
+    fails(&cluster, "app", "get in/a", DENIED);
+}
+
+#[tokio::test]
+async fn enrolling_again_neither_promotes_a_client_nor_hides_its_role() {
+    let Fixture { cluster, .. } = Fixture::start(Mode::Token).await;
+    enroll(&cluster, "ann", "--role admin").await;
+    for flags in ["--role readonly", ""] {
+        enroll_again(&cluster, "ann", flags).await;
+        fails(&cluster, "ann", "put a 1", DENIED);
+        assert_eq!(listed(&cluster, "ann")["role"], "admin");
+    }
+    enroll_again(&cluster, "ann", "--role readwrite").await;
+    succeeds(&cluster, "ann", "put a 1");
+
+    cluster.cli(&["cert", "client", "bob", "--role", "readonly"]);
+    let again = cluster.cli(&["cert", "client", "bob", "--overwrite"]);
+    assert!(String::from_utf8_lossy(&again.stderr).contains("readonly role"), "{again:?}");
+}
+
+#[tokio::test]
+async fn the_leases_of_other_clients_are_out_of_reach() {
+    let mut fixture = Fixture::start(Mode::Token).await;
+    fixture.admin("Lease/LeaseGrant", "ID: 9 TTL: 3600").await;
+    succeeds(&fixture.cluster, "client", "put in/foreign 1 --ttl 1h");
+    restart_from_snapshot(&mut fixture.cluster).await;
+    let cluster = &fixture.cluster;
+    assert_eq!(json(cluster, "app", "lease list")["leases"].as_array().unwrap().len(), 1);
+    for line in ["lease revoke 9", "lease keep 9 --once", "put in/b 1 --lease 9"] {
+        fails(cluster, "app", line, DENIED);
+    }
+    let mut grpc = fixture.grpc("app").await;
+    for (method, request) in [
+        ("Lease/LeaseRevoke", "ID: 9"),
+        ("KV/Put", "key: \"in/b\" lease: 9"),
+        ("Lock/Lock", "name: \"in/lock\" lease: 9"),
+    ] {
+        assert!(call(&mut grpc, method, request).await.contains(DENIED), "{method}");
+    }
+    succeeds(cluster, "app", "lease grant 1h");
+    assert_eq!(json(cluster, "app", "lease revoke --unused 0s --yes")["leases"], 1);
+    succeeds(cluster, "client", "lease keep 9 --once");
+}
+
+#[tokio::test]
+async fn a_confined_client_is_told_what_is_withheld() {
+    let Fixture { cluster, .. } = Fixture::start(Mode::Token).await;
+    for (name, is_withheld) in [("app", true), ("client", false)] {
+        until("the status", async || {
+            let status = json(&cluster, name, "status");
+            let is_missing = status["nodes"][0]["keys"].is_null();
+            (status["withheld"] == is_withheld && is_missing == is_withheld).then_some(())
+        })
+        .await;
+    }
+    until("the rejection", async || {
+        let output = run_as(&cluster, "app", "backup status");
+        String::from_utf8_lossy(&output.stderr).contains("withheld").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_rotation_names_the_clients_that_it_locks_out() {
+    let Fixture { mut cluster, .. } = Fixture::start(Mode::Token).await;
+    enroll(&cluster, "renewing", "").await;
+    for (step, next) in [("ca add", "ca use"), ("ca use --now", "ca drop")] {
+        succeeds(&cluster, "client", step);
+        fails(&cluster, "client", next, "(app, renewing)");
+        succeeds(&cluster, "renewing", "cert renew");
+        assert!(succeeds(&cluster, "client", "ca status").ends_with("would lock out: app\n"));
+    }
+    succeeds(&cluster, "client", "ca drop --now");
+    restart_from_snapshot(&mut cluster).await;
+    assert_eq!(listed(&cluster, "app")["state"], "untrusted");
+    assert_eq!(listed(&cluster, "renewing")["state"], "valid");
+}
