@@ -20,6 +20,7 @@ use std::sync::Arc;
 use self::leases::{LeaseAccess, attachments};
 use super::Node;
 use crate::auth::{self, Access, Permissions, Verb};
+use crate::pki::Role;
 use crate::proto::client::Refusal;
 use crate::proto::command::{Command, Level, Op, Principal, decode_entry};
 use crate::proto::lease::LeaseId;
@@ -37,6 +38,8 @@ pub struct ClientIdentity {
     pub principal: Principal,
     /// The identity URI, which contains the name and the role.
     pub uri: Arc<str>,
+    /// The client's role; `None` for a node.
+    pub role: Option<Role>,
     /// The name under which the client's certificates are revoked.
     pub owner: CertificateOwner,
     /// The earliest time at which the client's certificate may have been issued, in Unix
@@ -63,6 +66,7 @@ impl ClientIdentity {
         Arc::new(ClientIdentity {
             principal,
             uri: "".into(),
+            role: None,
             owner: CertificateOwner { is_node: false, name: String::new() },
             issued_ms: None,
             login: Login::Exempt,
@@ -83,7 +87,7 @@ impl ClientIdentity {
     }
 
     fn is_admin(&self) -> bool {
-        self.uri.ends_with("?role=admin")
+        self.role == Some(Role::Admin)
     }
 
     fn is_revoked_by(&self, before_ms: u64) -> bool {

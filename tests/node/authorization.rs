@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use quicraft::node::{ClientIdentity, Origin, RequestBody};
+use quicraft::pki::Role;
 use quicraft::proto;
 use quicraft::proto::client::{Manage, Refusal};
 use quicraft::proto::command::{Command, Level, Op, Outcome, Principal};
@@ -31,6 +32,7 @@ fn ann(issued_ms: u64) -> ClientIdentity {
     ClientIdentity {
         principal: Principal(7),
         uri: "".into(),
+        role: None,
         owner: CertificateOwner { is_node: false, name: "ann".to_owned() },
         issued_ms: Some(issued_ms),
         login: Login::Exempt,
@@ -192,7 +194,7 @@ fn a_confinement_takes_effect_when_it_is_appended() {
         assert_eq!(cluster.put_as(leader, client), denied(Refusal::ROLE_CONFINED));
     }
     assert!(is_applied(&cluster.put_as(leader, internal)), "a node's own write");
-    let admin = ClientIdentity { uri: "quicraft://c/client/ann?role=admin".into(), ..ann(0) };
+    let admin = ClientIdentity { role: Some(Role::Admin), ..ann(0) };
     let confirmation = cluster.send(leader, RequestBody::Authorize(Arc::new(admin)));
     assert_eq!(cluster.wait(leader, confirmation), denied(Refusal::ROLE_CONFINED));
     cluster.change(leader, confine_ann(AccessChange::Grant, b"k"));

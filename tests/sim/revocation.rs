@@ -84,6 +84,7 @@ impl World {
         let client = ClientIdentity {
             principal: Principal(FIRST_CERTIFICATE + certificate),
             uri: "".into(),
+            role: None,
             owner: owner(),
             issued_ms: Some(certificate),
             login: Login::Exempt,

@@ -24,7 +24,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
     ("tls", &["pki"]),
     ("quic", &["text.rs", "proto", "pki", "tls"]),
     ("enrollment", &["text.rs", "proto", "pki", "tls"]),
-    ("node", &["metrics", "raft", "disk", "proto", "auth", "wal", "datadir", "store"]),
+    ("node", &["metrics", "raft", "disk", "proto", "auth", "pki", "wal", "datadir", "store"]),
     ("watch", &["proto", "store"]),
     ("client", &["text.rs", "proto", "pki", "tls", "quic"]),
     (

@@ -71,6 +71,10 @@ impl Caller {
             IdentityKind::Client { role: Role::ReadWrite, .. } => auth::Principal::READ_WRITE,
             IdentityKind::Client { role: Role::ReadOnly, .. } => auth::Principal::READ_ONLY,
         };
+        let role = match identity.who {
+            IdentityKind::Node { .. } => None,
+            IdentityKind::Client { role, .. } => Some(role),
+        };
         let uri: Arc<str> = identity.to_string().into();
         let account = accounts.of(&uri);
         let load = accounts.loads.of(identity.name(), None);
@@ -78,6 +82,7 @@ impl Caller {
         let client = Arc::new(ClientIdentity {
             principal: identity.principal(),
             uri,
+            role,
             owner: identity.owner(),
             issued_ms,
             login,

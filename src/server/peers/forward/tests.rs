@@ -106,6 +106,7 @@ fn sender() -> ClientIdentity {
     ClientIdentity {
         principal: identity.principal(),
         uri: identity.to_string().into(),
+        role: Some(Role::ReadWrite),
         owner: identity.owner(),
         issued_ms: Some(7),
         login: Login::User { name: "app".to_owned(), token: Some([3; 32]), auth_revision: 5 },
