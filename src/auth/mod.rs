@@ -16,7 +16,7 @@ mod permissions;
 use std::sync::Arc;
 
 pub use self::permissions::Permissions;
-use crate::proto::client::Refusal;
+use crate::proto::client::Denial;
 use crate::proto::range::KeyRange;
 
 /// The kinds of access to keys or to the cluster.
@@ -66,29 +66,21 @@ pub struct Principal {
     pub confinement: Option<Arc<Permissions>>,
 }
 
-/// An access that is not allowed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("permission denied for role {role}")]
-pub struct Denied {
-    /// The role of the principal, or [`Refusal::ROLE_CONFINED`].
-    pub role: &'static str,
-}
-
 /// Checks that the principal is allowed to perform all these accesses.
 ///
 /// # Errors
-/// [`Denied`] if any of the accesses is not allowed.
-pub fn authorize(principal: &Principal, accesses: &[Access<'_>]) -> Result<(), Denied> {
+/// If any of the accesses is not allowed.
+pub fn authorize(principal: &Principal, accesses: &[Access<'_>]) -> Result<(), Denial<'static>> {
     let is_allowed = |access: &Access<'_>| {
         principal.verbs.contains(&access.verb)
             && principal.user.as_ref().is_none_or(|permissions| permissions.allow(access))
     };
     if !accesses.iter().all(is_allowed) {
-        return Err(Denied { role: principal.role });
+        return Err(Denial::Role(principal.role));
     }
     match &principal.confinement {
         Some(ranges) if !accesses.iter().all(|access| ranges.allow(access)) => {
-            Err(Denied { role: Refusal::ROLE_CONFINED })
+            Err(Denial::Confined)
         }
         _ => Ok(()),
     }
@@ -154,7 +146,7 @@ mod tests {
         assert_eq!(allowed(&Principal::READ_ONLY), [yes, yes, no, no, no, no, no]);
         assert_eq!(allowed(&Principal::NODE), [yes, no, no, no, no, yes, no]);
         let both = [Access::key(Read, b"k"), Access::key(Write, b"k")];
-        assert_eq!(authorize(&Principal::READ_ONLY, &both), Err(Denied { role: "readonly" }));
+        assert_eq!(authorize(&Principal::READ_ONLY, &both), Err(Denial::Role("readonly")));
         assert_eq!(authorize(&Principal::of_role("none", &[]), &[]), Ok(()));
     }
 }

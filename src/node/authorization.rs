@@ -21,7 +21,7 @@ use self::leases::{LeaseAccess, attachments};
 use super::Node;
 use crate::auth::{self, Access, Permissions, Verb};
 use crate::pki::Role;
-use crate::proto::client::Refusal;
+use crate::proto::client::{Denial, Refusal};
 use crate::proto::command::{Command, Level, Op, Principal, decode_entry};
 use crate::proto::lease::LeaseId;
 use crate::proto::level;
@@ -340,7 +340,7 @@ impl Node {
         let users = self.store.users();
         let revocation = revocation_of(&users.enrollment.revocations, &client.owner);
         if revocation.is_some_and(|revocation| client.is_revoked_by(revocation.before_ms)) {
-            return Err(denied(Refusal::ROLE_REVOKED));
+            return Err(Denial::Revoked.into());
         }
         if self.raft.role() != RoleKind::Leader {
             return Ok(());
@@ -353,7 +353,7 @@ impl Node {
         let last_restriction = known.last;
         if let confinement @ Some(_) = self.restrictions.cache.confinement(users, client) {
             let principal = auth::Principal { confinement, ..auth::Principal::ADMIN };
-            auth::authorize(&principal, &accesses()).map_err(|it| denied(it.role))?;
+            auth::authorize(&principal, &accesses())?;
         }
         if let Origin::Legacy(follower) = client.origin
             && (revocation.is_some() || users.is_enabled)
@@ -412,7 +412,7 @@ fn authorize_login<'a>(
 ) -> Result<(), Refusal> {
     let (name, token) = match login {
         Login::Exempt => return Ok(()),
-        Login::Anonymous => return Err(denied(Refusal::ROLE_UNAUTHENTICATED)),
+        Login::Anonymous => return Err(Denial::Unauthenticated.into()),
         Login::User { auth_revision, .. } if *auth_revision == users.revision => return Ok(()),
         // The follower has applied a change before the leader.
         Login::User { auth_revision, .. } if *auth_revision > users.revision => {
@@ -421,12 +421,12 @@ fn authorize_login<'a>(
         Login::User { name, token, .. } => (name, token),
     };
     if token.is_some_and(|token| users.user_of(&token) != Some(&**name)) {
-        return Err(denied(Refusal::ROLE_UNAUTHENTICATED));
+        return Err(Denial::Unauthenticated.into());
     }
     // The role in the certificate cannot change, and has been checked already.
     let user = Some(Arc::new(permissions_of(users, name)));
     let principal = auth::Principal { user, ..auth::Principal::ADMIN };
-    auth::authorize(&principal, &accesses()).map_err(|auth::Denied { role }| denied(role))
+    auth::authorize(&principal, &accesses()).map_err(Refusal::from)
 }
 
 /// The effective permissions of an etcd user.
@@ -436,10 +436,6 @@ pub fn permissions_of(users: &ClusterMetadata, name: &str) -> Permissions {
     } else {
         Permissions::of(users.permissions_of(name).collect::<Vec<_>>().into_iter())
     }
-}
-
-fn denied(role: &str) -> Refusal {
-    Refusal::Denied { role: role.to_owned() }
 }
 
 /// Approximate maximum number of bytes that a new leader searches per event-loop iteration.

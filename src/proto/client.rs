@@ -477,7 +477,7 @@ pub enum Refusal {
     },
     /// The certificate's role does not permit the request; nothing was done.
     Denied {
-        /// The role of the certificate.
+        /// The encoded [`Denial`].
         role: String,
     },
     /// The request is invalid; nothing was done.
@@ -523,12 +523,6 @@ pub enum ChangeCause {
 impl Refusal {
     /// The rejection for a brief overload.
     pub const BUSY: Refusal = Refusal::Busy { retry_after_ms: 20 };
-    /// The role in [`Refusal::Denied`] if the client's certificate has been revoked.
-    pub const ROLE_REVOKED: &str = "revoked";
-    /// The role in [`Refusal::Denied`] if the request is outside the client's key ranges.
-    pub const ROLE_CONFINED: &str = "confined";
-    /// The role in [`Refusal::Denied`] if an etcd client must authenticate again.
-    pub const ROLE_UNAUTHENTICATED: &str = "unauthenticated";
 
     /// The form for native clients and older nodes, which cannot decode [`Refusal::Change`].
     pub fn without_cause(self) -> Refusal {
@@ -536,5 +530,49 @@ impl Refusal {
             Refusal::Change { reason, .. } => Refusal::Invalid { reason },
             refusal => refusal,
         }
+    }
+
+    /// Why access was denied, if it was.
+    pub fn denial(&self) -> Option<Denial<'_>> {
+        match self {
+            Refusal::Denied { role } => Some(Denial::decode(role)),
+            _ => None,
+        }
+    }
+}
+
+/// Why access was denied. On the wire, it is the `role` of [`Refusal::Denied`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Denial<'a> {
+    /// The client's role, or its etcd user, lacks the permission.
+    Role(&'a str),
+    /// The client's certificate has been revoked.
+    Revoked,
+    /// The request is outside the client's key ranges.
+    Confined,
+    /// An etcd client must authenticate again.
+    Unauthenticated,
+}
+
+impl<'a> Denial<'a> {
+    /// Reads the `role` of a denial.
+    pub fn decode(role: &'a str) -> Denial<'a> {
+        let causes = [Denial::Revoked, Denial::Confined, Denial::Unauthenticated];
+        causes.into_iter().find(|cause| cause.encode() == role).unwrap_or(Denial::Role(role))
+    }
+
+    fn encode(self) -> &'a str {
+        match self {
+            Denial::Role(role) => role,
+            Denial::Revoked => "revoked",
+            Denial::Confined => "confined",
+            Denial::Unauthenticated => "unauthenticated",
+        }
+    }
+}
+
+impl From<Denial<'_>> for Refusal {
+    fn from(denial: Denial<'_>) -> Refusal {
+        Refusal::Denied { role: denial.encode().to_owned() }
     }
 }

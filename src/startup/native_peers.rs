@@ -30,7 +30,7 @@ pub(super) async fn check_paths(settings: &Settings, endpoints: &[String]) -> Re
 }
 
 pub(super) fn refused(error: ClientError) -> Error {
-    if is_revoked(&error) {
+    if error.is_revoked() {
         return Error::Rejected(
             "cannot join: the cluster has revoked this node's certificate, as it does after a \
              restore or forced recovery. To add this machine, run the command that `quicraft token \
@@ -41,11 +41,6 @@ pub(super) fn refused(error: ClientError) -> Error {
     Error::Failed(format!("cannot join: {error}"))
 }
 
-fn is_revoked(error: &ClientError) -> bool {
-    let ClientError::Rejected { reason, .. } = error else { return false };
-    reason.contains("our certificate was revoked")
-}
-
 /// Whether the node's data does not belong to the cluster at `endpoints`. If that cluster is
 /// unreachable, the data is assumed to belong to it.
 pub(super) async fn has_foreign_data(settings: &Settings, endpoints: &[String]) -> Result<bool> {
@@ -54,7 +49,7 @@ pub(super) async fn has_foreign_data(settings: &Settings, endpoints: &[String]) 
     }
     let client = match probe(settings, endpoints.to_vec()).await {
         Ok(client) => client,
-        Err(error) if is_revoked(&error) => return Err(refused(error)),
+        Err(error) if error.is_revoked() => return Err(refused(error)),
         Err(_) => return Ok(false),
     };
     let mark = client.cluster_fingerprint();

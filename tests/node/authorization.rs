@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quicraft::node::{ClientIdentity, Origin, RequestBody};
 use quicraft::pki::Role;
 use quicraft::proto;
-use quicraft::proto::client::{Manage, Refusal};
+use quicraft::proto::client::{Denial, Manage, Refusal};
 use quicraft::proto::command::{Command, Level, Op, Outcome, Principal};
 use quicraft::proto::lease::{LeaseId, LeaseRequest};
 use quicraft::proto::level::Levels;
@@ -24,8 +24,8 @@ use crate::responses::Response;
 
 const BUSY: Response = Response::Refused(Refusal::BUSY);
 
-fn denied(role: &str) -> Response {
-    Response::Refused(Refusal::Denied { role: role.to_owned() })
+fn denied(denial: Denial<'_>) -> Response {
+    Response::Refused(denial.into())
 }
 
 fn ann(issued_ms: u64) -> ClientIdentity {
@@ -96,7 +96,7 @@ fn a_revocation_takes_effect_when_it_is_appended() {
     assert_eq!(cluster.put_as(leader, ann(99)), BUSY, "while it is not committed");
     cluster.heal();
     cluster.run(20);
-    assert_eq!(cluster.put_as(leader, ann(99)), denied(Refusal::ROLE_REVOKED));
+    assert_eq!(cluster.put_as(leader, ann(99)), denied(Denial::Revoked));
     assert!(is_applied(&cluster.put_as(leader, ann(100))), "a newer certificate");
 }
 
@@ -116,7 +116,7 @@ fn a_revoked_client_gets_nothing_else_from_the_leader() {
         ] {
             let request = cluster.send(leader, body);
             let response = cluster.wait(leader, request);
-            assert_eq!(response == denied(Refusal::ROLE_REVOKED), is_revoked, "{response:?}");
+            assert_eq!(response == denied(Denial::Revoked), is_revoked, "{response:?}");
             assert_eq!(matches!(response, Response::Refused(_)), is_revoked, "{response:?}");
         }
     }
@@ -160,13 +160,13 @@ fn an_etcd_user_is_authorized_against_the_users_of_the_leader() {
     };
     assert!(is_applied(&cluster.put_as(leader, anonymous.clone())));
     cluster.change(leader, MetadataOp::Enable);
-    assert_eq!(cluster.put_as(leader, anonymous), denied(Refusal::ROLE_UNAUTHENTICATED));
-    assert_eq!(cluster.put_as(leader, user(Some([1; 32]))), denied(Refusal::ROLE_UNAUTHENTICATED));
+    assert_eq!(cluster.put_as(leader, anonymous), denied(Denial::Unauthenticated));
+    assert_eq!(cluster.put_as(leader, user(Some([1; 32]))), denied(Denial::Unauthenticated));
     assert!(is_applied(&cluster.put_as(leader, user(None))), "unrelated changes do not matter");
     cluster.send_change(leader, MetadataOp::RevokeRole { user: app(), role: app() });
     assert_eq!(cluster.put_as(leader, user(None)), BUSY);
     cluster.run(5);
-    assert_eq!(cluster.put_as(leader, user(None)), denied("admin"));
+    assert_eq!(cluster.put_as(leader, user(None)), denied(Denial::Role("admin")));
     assert!(is_applied(&cluster.put_as(leader, ann(0))), "a native client");
 }
 
@@ -191,19 +191,19 @@ fn a_confinement_takes_effect_when_it_is_appended() {
     assert_eq!(cluster.put_as(leader, ann(0)), BUSY);
     cluster.run(5);
     for client in [ann(0), on_etcd_port] {
-        assert_eq!(cluster.put_as(leader, client), denied(Refusal::ROLE_CONFINED));
+        assert_eq!(cluster.put_as(leader, client), denied(Denial::Confined));
     }
     assert!(is_applied(&cluster.put_as(leader, internal)), "a node's own write");
     let admin = ClientIdentity { role: Some(Role::Admin), ..ann(0) };
     let confirmation = cluster.send(leader, RequestBody::Authorize(Arc::new(admin)));
-    assert_eq!(cluster.wait(leader, confirmation), denied(Refusal::ROLE_CONFINED));
+    assert_eq!(cluster.wait(leader, confirmation), denied(Denial::Confined));
     cluster.change(leader, confine_ann(AccessChange::Grant, b"k"));
     assert!(is_applied(&cluster.put_as(leader, ann(0))));
     cluster.send_change(leader, MetadataOp::DeleteUser { name: "ann".to_owned() });
     let other = cluster.send_op(leader, bob, Op::Put { key: b"k", value: b"v" });
     assert_eq!(cluster.put_as(leader, ann(0)), BUSY);
     assert!(is_applied(&cluster.wait(leader, other)));
-    assert_eq!(cluster.put_as(leader, ann(0)), denied(Refusal::ROLE_CONFINED));
+    assert_eq!(cluster.put_as(leader, ann(0)), denied(Denial::Confined));
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn a_lease_cannot_be_revoked_while_a_foreign_key_is_being_attached() {
     let steps = vec![Step::Put { key: b"foreign", value, lease, previous: false }];
     let other = (*ClientIdentity::unrestricted(Principal(1))).clone();
     cluster.send_op(leader, other, Op::Transact(Txn { steps }));
-    for expected in [BUSY, denied(Refusal::ROLE_CONFINED)] {
+    for expected in [BUSY, denied(Denial::Confined)] {
         let revoke = cluster.send_op(leader, ann(0), Op::RevokeLease { id });
         assert_eq!(cluster.wait(leader, revoke), expected);
         cluster.run(5);

@@ -4,7 +4,7 @@ use tonic::{Code, Status};
 
 use crate::metrics::CODES;
 use crate::proto::audit::AuditResult;
-use crate::proto::client::{ChangeCause, Refusal};
+use crate::proto::client::{ChangeCause, Denial, Refusal};
 use crate::proto::command::Outcome;
 use crate::proto::txn::TxnError;
 use crate::proto::users::UsersRefusal;
@@ -161,7 +161,7 @@ pub(super) fn of_write(refusal: Refusal) -> Status {
         Refusal::TooLarge { .. } => TOO_LARGE,
         Refusal::NoSpace => NO_SPACE,
         Refusal::Compacted { .. } => COMPACTED,
-        Refusal::Denied { role } if role == Refusal::ROLE_UNAUTHENTICATED => AUTH_OLD_REVISION,
+        _ if refusal.denial() == Some(Denial::Unauthenticated) => AUTH_OLD_REVISION,
         Refusal::Denied { .. } => DENIED,
         Refusal::Invalid { reason } => {
             return Status::invalid_argument(format!("etcdserver: {reason}"));

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use super::stderr;
 use crate::client::Error;
+use crate::proto::client::Denial;
 use crate::{config, node, pki, server, wal};
 
 /// All exit codes and their meanings, as listed in `docs/exit-codes.md` and the man page.
@@ -364,14 +365,16 @@ fn client_text(error: &Error) -> String {
                 format!("{error}: {hint}")
             }
         }
-        Error::Denied { role } if role == crate::proto::client::Refusal::ROLE_REVOKED => {
-            format!("{error}: ask an administrator to run `quicraft token client NAME`")
-        }
-        Error::Denied { role } if role == crate::proto::client::Refusal::ROLE_CONFINED => format!(
-            "{error}: stay within its prefixes, or ask an administrator to run `quicraft client \
-             grant NAME --prefix PREFIX`"
-        ),
-        Error::Denied { role } => format!("{error}: {}", role_advice(role)),
+        Error::Denied { role } => match Denial::decode(role) {
+            Denial::Revoked => {
+                format!("{error}: ask an administrator to run `quicraft token client NAME`")
+            }
+            Denial::Confined => format!(
+                "{error}: stay within its prefixes, or ask an administrator to run `quicraft \
+                 client grant NAME --prefix PREFIX`"
+            ),
+            Denial::Role(_) | Denial::Unauthenticated => format!("{error}: {}", role_advice(role)),
+        },
         Error::OtherCluster { .. } => format!(
             "{error}: remove the wrong cluster's addresses from --endpoints or client.toml; to \
              move a node to the other cluster, run `quicraft node --join HOST:PORT --rejoin` on it"

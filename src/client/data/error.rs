@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::client::Value;
-use crate::proto::client::Refusal;
+use crate::proto::client::{Denial, Refusal};
 use crate::proto::command::Outcome;
 use crate::proto::handshake::Versions;
 use crate::proto::limits::KEY_BYTES_MAX;
@@ -231,6 +231,19 @@ impl Error {
         }
     }
 
+    /// Whether the cluster has revoked this client's certificate.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_revoked(&self) -> bool {
+        match self {
+            Error::Denied { role } => Denial::decode(role) == Denial::Revoked,
+            // The variant's fields are part of the released API, so it holds its cause as text.
+            Error::Rejected { reason, .. } => {
+                *reason == crate::quic::Disconnect::CertificateRevoked.to_string()
+            }
+            _ => false,
+        }
+    }
+
     /// Converts the outcome of a write that was not applied to an error; `None` for other outcomes.
     pub(in crate::client) fn from_outcome(outcome: Outcome, key_bytes: usize) -> Option<Error> {
         Some(match outcome {
@@ -271,12 +284,12 @@ impl Error {
 }
 
 fn denial_text(role: &str) -> String {
-    match role {
-        Refusal::ROLE_REVOKED => "permission denied: the certificate was revoked".to_owned(),
-        Refusal::ROLE_CONFINED => {
-            "permission denied: this client is confined to other keys".to_owned()
+    match Denial::decode(role) {
+        Denial::Revoked => "permission denied: the certificate was revoked".to_owned(),
+        Denial::Confined => "permission denied: this client is confined to other keys".to_owned(),
+        Denial::Role(_) | Denial::Unauthenticated => {
+            format!("permission denied for a certificate with role {role:?}")
         }
-        role => format!("permission denied for a certificate with role {role:?}"),
     }
 }
 

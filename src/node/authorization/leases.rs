@@ -7,10 +7,10 @@
 //! A confined client is also limited to the leases that it has created. An etcd user is not, as in
 //! etcd.
 
-use super::{ClientIdentity, denied};
+use super::ClientIdentity;
 use crate::auth::{self, Access, Verb};
 use crate::node::Node;
-use crate::proto::client::Refusal;
+use crate::proto::client::{Denial, Refusal};
 use crate::proto::command::{Op, Principal};
 use crate::proto::lease::LeaseId;
 use crate::proto::range::KeyRange;
@@ -30,7 +30,7 @@ impl LeaseAccess {
     /// [`Refusal::Denied`] if it does not.
     pub(in crate::node) fn authorize(&self, verb: Verb, lease: &Lease) -> Result<(), Refusal> {
         if self.is_confined() && lease.owner().is_some_and(|owner| owner != self.client) {
-            return Err(denied(Refusal::ROLE_CONFINED));
+            return Err(Denial::Confined.into());
         }
         authorize_keys(&self.ranges, verb, lease)
     }
@@ -106,5 +106,5 @@ fn authorize_keys(principal: &auth::Principal, verb: Verb, lease: &Lease) -> Res
         return Ok(());
     }
     let authorize = |key| auth::authorize(principal, &[Access::key(verb, key)]);
-    lease.keys.iter().try_for_each(authorize).map_err(|auth::Denied { role }| denied(role))
+    lease.keys.iter().try_for_each(authorize).map_err(Refusal::from)
 }

@@ -12,7 +12,7 @@ use crate::node::{RequestBody, Response};
 use crate::pki::{IdentityKind, check_name};
 use crate::proto::certificate_use::CertificateIssuer;
 use crate::proto::certificates::{Authorities, AuthorityStep, KnownOwners, Revoked};
-use crate::proto::client::Refusal;
+use crate::proto::client::{Denial, Refusal};
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
 use crate::proto::users::{CertificateOwner, MetadataOp, Revocation, revocation_of};
@@ -41,7 +41,7 @@ impl Service {
     /// [`Refusal::Denied`] if the caller is revoked, or another refusal if there is no quorum.
     pub async fn confirm_certificate(&self, caller: &Caller) -> Result<(), Refusal> {
         match self.confirm_access(caller).await {
-            Err(Refusal::Denied { role }) if role == Refusal::ROLE_CONFINED => Ok(()),
+            Err(refusal) if refusal.denial() == Some(Denial::Confined) => Ok(()),
             confirmed => confirmed,
         }
     }

@@ -11,7 +11,7 @@ use super::confinement::{AccessRules, Confinement, Ranges};
 use crate::auth::{self, Access, Permissions, Verb, accesses, authorize};
 use crate::node::{ClientIdentity, Origin, ReadView, Request, RequestBody, Responder};
 use crate::pki::{Certificate, Identity, IdentityKind, Role};
-use crate::proto::client::Refusal;
+use crate::proto::client::{Denial, Refusal};
 use crate::proto::command::{Command, Op, Principal};
 use crate::proto::lease::LeaseRequest;
 use crate::proto::users::Login;
@@ -137,20 +137,19 @@ impl Caller {
     /// Like [`Caller::authorize`], for a request that records its own result in the audit log.
     #[inline]
     pub(crate) fn check(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
-        let denied = |auth::Denied { role }| Refusal::Denied { role: role.to_owned() };
         match self.confinement.ranges() {
-            Ranges::All => authorize(&self.principal, accesses).map_err(denied),
+            Ranges::All => authorize(&self.principal, accesses).map_err(Refusal::from),
             Ranges::Only(ranges) => {
                 let within =
                     auth::Principal { confinement: Some(ranges), ..self.principal.clone() };
-                authorize(&within, accesses).map_err(denied)
+                authorize(&within, accesses).map_err(Refusal::from)
             }
             // Not even leases are left to the leader, which after a restore has no record either.
             Ranges::Unknown if accesses.iter().all(|access| access.verb == Verb::Status) => Ok(()),
             Ranges::Unknown if self.confinement.rules.may_be_stale() => {
                 Err(Refusal::NotLeader { leader: None })
             }
-            Ranges::Unknown => Err(denied(auth::Denied { role: Refusal::ROLE_CONFINED })),
+            Ranges::Unknown => Err(Denial::Confined.into()),
         }
     }
 

@@ -26,7 +26,6 @@ use crate::client::{self, Client};
 use crate::config::count;
 use crate::pki::{self, AUTHORITY_DAYS, Authority, Credentials, LEAF_DAYS_DEFAULT, Stamp};
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
-use crate::proto::client::Refusal;
 use crate::text::sanitize_line;
 
 /// Arguments of `quicraft cert renew`.
@@ -264,11 +263,8 @@ impl Renewal<'_> {
 /// Whether retrying is futile. Any other rejection may be the fault of a single node.
 fn is_permanent(failure: &Failure) -> bool {
     match failure {
-        Failure::Client(client::Error::Denied { role }) => role == Refusal::ROLE_REVOKED,
-        Failure::Client(client::Error::Rejected { reason, .. }) => {
-            reason.contains("our certificate was revoked")
-        }
         Failure::Client(client::Error::Endpoint { .. }) => true,
+        Failure::Client(error) => error.is_revoked(),
         _ => false,
     }
 }
