@@ -113,6 +113,7 @@ pub mod text;
 mod text_input;
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod tls;
+mod unix_time;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod wal;

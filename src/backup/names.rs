@@ -17,6 +17,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use crate::proto::command::Revision;
 use crate::raft::{INDEX_MAX, Index};
+use crate::unix_time::unix_ms;
 
 /// The history of one cluster. A restored cluster starts a new timeline, even under the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,10 +70,10 @@ impl BackupName {
         for (at, separator) in [(13, ':'), (11, ':'), (6, '-'), (4, '-')] {
             time.insert(at, separator);
         }
-        let time = humantime::parse_rfc3339(&time).ok()?.duration_since(UNIX_EPOCH).ok()?;
+        let time = humantime::parse_rfc3339(&time).ok()?;
         let parsed = BackupName {
             index: parse_index(index)?,
-            time_ms: time.as_millis().try_into().ok()?,
+            time_ms: unix_ms(time),
             revision: Revision(revision.parse().ok()?),
             nonce: u64::from_str_radix(nonce, 16).ok()?,
         };

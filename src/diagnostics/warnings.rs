@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use tracing::callsite::Identifier;
 use tracing::{Event, Level, Subscriber};
@@ -16,6 +16,7 @@ use tracing_subscriber::layer::Context;
 
 use crate::lock::Mutex;
 use crate::metrics::LOG_LINES;
+use crate::unix_time::unix_ms;
 
 /// A warning or an error that was logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,7 +48,7 @@ pub(super) struct WarningLayer<F> {
 impl Warnings {
     /// The warnings that are at most this old, oldest first.
     pub(super) fn last(&self, time: Duration) -> Vec<Warning> {
-        let now_ms = now_ms();
+        let now_ms = unix_ms(SystemTime::now());
         let entries = self.0.lock();
         let ages = entries.iter().map(|one| (one.at.elapsed(), one));
         let recent = ages.filter(|(age, _)| *age <= time);
@@ -97,10 +98,6 @@ where
             self.warnings.add(about.callsite(), text);
         }
     }
-}
-
-fn now_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
 }
 
 /// Maximum number of warnings kept; more than the status page shows.

@@ -14,6 +14,7 @@ use crate::pki::{
 use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
 use crate::proto::users::Invitation;
 use crate::text;
+use crate::unix_time::unix_time;
 
 /// Issues certificates with the node's intermediate CA.
 pub struct Issuer {
@@ -207,7 +208,7 @@ fn free_name(host_name: Option<&str>, is_taken: impl Fn(&str) -> bool) -> String
 /// # Errors
 /// A message for the operator of the joining machine.
 pub fn check_clock(request: &Request) -> Result<(), String> {
-    let ours = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let ours = unix_time(SystemTime::now());
     let theirs = Duration::from_millis(request.now_ms);
     let (difference, way) = match theirs.checked_sub(ours) {
         Some(ahead) => (ahead, "ahead of"),
@@ -227,7 +228,7 @@ pub fn check_clock(request: &Request) -> Result<(), String> {
 
 /// Converts a time to Unix seconds.
 fn seconds(moment: SystemTime) -> u64 {
-    moment.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()
+    unix_time(moment).as_secs()
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::pki::{Enrolled, JoinToken};
+use crate::unix_time::unix_ms;
 
 /// The ALPN name of the enrollment protocol.
 pub const ALPN: &[u8] = b"quicraft-join/1";
@@ -35,14 +36,13 @@ pub struct Request {
 impl Request {
     /// Creates a request without a name, hosts or proof.
     pub fn new(token: &JoinToken, public_key: Vec<u8>) -> Request {
-        let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         Request {
             secret: token.secret(),
             name: None,
             host_name: None,
             hosts: Vec::new(),
             public_key,
-            now_ms: u64::try_from(now.as_millis()).unwrap_or(u64::MAX),
+            now_ms: unix_ms(SystemTime::now()),
             proof: Vec::new(),
         }
     }

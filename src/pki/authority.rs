@@ -29,6 +29,7 @@ use super::files::{certificates_in, check_private, inherit_access, read, read_ce
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
 use super::{Certificate, Error, Identity, Problem, Role, Subject};
 use crate::proto::address::is_host_name;
+use crate::unix_time::unix_ms;
 use crate::{disk, text};
 
 /// How far certificates are backdated, to tolerate machines whose clocks are behind.
@@ -472,8 +473,7 @@ fn serial_number(
     renews: bool,
     second: Option<u64>,
 ) -> Result<SerialNumber, Error> {
-    let time = issued_at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    let issued_ms = u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let issued_ms = unix_ms(issued_at);
     let (bytes, times) = match (renews, second) {
         (true, Some(second)) => (SERIAL_BYTES_RENEWED, vec![issued_ms, second]),
         (true, None) => (SERIAL_BYTES_RENEWING, vec![issued_ms]),

@@ -12,6 +12,7 @@ use super::identity::parse_authority_uri;
 use super::{Identity, IdentityKind, Problem};
 use crate::proto::users::CertificateOwner;
 use crate::text;
+use crate::unix_time::unix_time;
 
 /// The parsed contents of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +85,7 @@ impl Certificate {
     /// no node escapes a revocation by renewing.
     pub(crate) fn earliest_issue_ms(&self) -> u64 {
         let margin = if self.is_auto_renewed() { CLOCK_SKEW_MAX } else { Duration::ZERO };
-        let issued_at = self.issued_at().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let issued_at = unix_time(self.issued_at());
         let own_ms = u64::try_from(issued_at.saturating_sub(margin).as_millis());
         own_ms.unwrap_or(u64::MAX).min(self.inherited_ms().unwrap_or(u64::MAX))
     }

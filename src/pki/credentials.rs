@@ -10,7 +10,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use aws_lc_rs::hmac;
 use rustls::crypto::aws_lc_rs::default_provider;
@@ -30,6 +30,7 @@ use crate::text;
 
 #[cfg(feature = "server")]
 use crate::proto::users::Revocations;
+use crate::unix_time::unix_time;
 
 /// A certificate, its private key, and the trusted CAs.
 #[derive(Clone)]
@@ -360,7 +361,7 @@ pub(super) fn check_validity(certificate: &Certificate, path: &Path) -> Result<(
 
 /// Formats a time in UTC for a message.
 fn date(moment: SystemTime) -> String {
-    let seconds = moment.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO).as_secs();
+    let seconds = unix_time(moment).as_secs();
     let time = i64::try_from(seconds).ok().and_then(|s| ASN1Time::from_timestamp(s).ok());
     time.map_or_else(|| "an unknown date".to_owned(), |time| time.to_string())
 }

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use tokio::sync::watch;
 
@@ -15,6 +15,7 @@ use crate::lock::Mutex;
 use crate::metrics::Counter;
 use crate::node::run::clock_ns;
 use crate::raft::Index;
+use crate::unix_time::unix_ms;
 
 /// The lifecycle phase of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -231,7 +232,7 @@ pub(super) fn clock_ms() -> u64 {
 
 /// Milliseconds since the Unix epoch. This clock can jump.
 pub(super) fn wall_clock_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
+    unix_ms(SystemTime::now())
 }
 
 /// Liveness timeout for an event-loop iteration, which can take seconds on an overloaded machine.

@@ -9,7 +9,7 @@
 //!   which the restored state can know.
 
 use std::collections::BTreeMap;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use crate::node::NewCluster;
 use crate::pki;
@@ -19,6 +19,7 @@ use crate::raft::NodeId;
 use crate::server::{Error, Settings, generate_data_id, load_credentials, own_member};
 use crate::store::Rebase;
 use crate::store::snapshot::Preview;
+use crate::unix_time::unix_time;
 
 /// What a successor does with the node certificates that its CA has already issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,7 +74,7 @@ fn first_revision(old: Revision, now_us: u64) -> Revision {
 }
 
 fn unix_us(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = unix_time(time);
     u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 use tonic::Status;
@@ -15,6 +15,7 @@ use super::errors::Result;
 use crate::lock::Mutex;
 use crate::pki::generate_token;
 use crate::proto::limits::TOKENS_MAX;
+use crate::unix_time::unix_ms;
 
 /// The time at which each auth token was last used on this node.
 pub(super) struct Tokens {
@@ -71,7 +72,7 @@ fn created_ms(token: &str) -> Option<u64> {
 }
 
 fn wall_ms() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
+    unix_ms(SystemTime::now())
 }
 
 #[cfg(test)]

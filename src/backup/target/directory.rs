@@ -8,7 +8,6 @@ use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use rustix::fs::{Advice, fadvise};
@@ -16,6 +15,7 @@ use rustix::fs::{Advice, fadvise};
 use super::backend::{Backend, Object, ObjectReader, Page, Source, TOO_LARGE};
 use crate::backup::error::Error;
 use crate::disk::{NewFile, PacedWriter, parent};
+use crate::unix_time::unix_ms;
 
 pub(super) struct Directory {
     root: PathBuf,
@@ -172,8 +172,7 @@ fn stat(dir: &Path, name: String) -> Result<Option<Object>, Error> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         metadata => metadata.map_err(failed("list", dir))?,
     };
-    let modified = metadata.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-    let modified_ms = modified.map_or(u64::MAX, |since| since.as_millis() as u64);
+    let modified_ms = metadata.modified().map_or(u64::MAX, unix_ms);
     Ok(Some(Object { name, bytes: metadata.len(), modified_ms }))
 }
 

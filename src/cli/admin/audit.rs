@@ -12,6 +12,7 @@ use crate::client::Client;
 use crate::proto::audit::{AuditPage, AuditQuery};
 use crate::server::record_json;
 use crate::text::sanitize_line;
+use crate::unix_time::unix_ms;
 
 /// Arguments of `quicraft audit`.
 #[derive(Clone, Debug, Args)]
@@ -48,8 +49,7 @@ const COLUMNS: [Column; 8] = [
 ];
 
 pub(crate) async fn run(args: AuditArgs, client: &Client, output: &Output) -> Result {
-    let since = args.since.and_then(|since| since.duration_since(SystemTime::UNIX_EPOCH).ok());
-    let since_ms = u64::try_from(since.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+    let since_ms = args.since.map_or(0, unix_ms);
     let mut query = AuditQuery { from: 0, since_ms, client: args.client };
     let mut all = Vec::new();
     loop {

@@ -7,7 +7,7 @@
 
 use std::fs::File;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
@@ -19,6 +19,7 @@ use super::{member, status};
 use crate::cli::console::{ClientFlags, Failure, Format, Output, Result, Target, human_bytes};
 use crate::client::Client;
 use crate::config::TIMEOUT_OR_ZERO;
+use crate::unix_time::unix_time;
 
 /// Arguments of `quicraft debug`.
 #[derive(Clone, Debug, Args)]
@@ -91,7 +92,7 @@ impl Archive {
         let Archive { node, file, target, staged } = self;
         let failed = |error| target.staging_failure(Failure::Output(error));
         let mut archive = tar::Builder::new(GzEncoder::new(staged, Compression::default()));
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs());
+        let now = unix_time(SystemTime::now()).as_secs();
         let mut bytes = 0;
         for (name, content) in files {
             let mut header = tar::Header::new_gnu();

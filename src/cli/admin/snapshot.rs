@@ -34,6 +34,7 @@ use crate::proto::level;
 use crate::server::{self, Settings};
 use crate::startup::{self, Backup};
 use crate::store::snapshot::{Description, Dir, Label, Preview};
+use crate::unix_time::unix_time;
 
 /// Subcommands of `quicraft snapshot`.
 #[derive(Clone, Debug, Subcommand)]
@@ -146,7 +147,7 @@ fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
         return Err(Failure::usage("refusing to write a snapshot to a terminal: specify a file"));
     }
     let mut staged = target.staging_file()?;
-    let started = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let started = unix_time(SystemTime::now());
     let saved =
         flags.with_client(false, async |client, _| match download(client, &mut staged).await {
             Err(Failure::Client(Error::NoSpace)) => Err(snapshot_failed(client)),

@@ -16,6 +16,7 @@ use crate::proto::command::{Op, Outcome};
 use crate::proto::frame::FrameKind;
 use crate::proto::lease::{LeaseReply, LeaseRequest};
 use crate::task::Boxed;
+use crate::unix_time::unix_ms;
 
 /// The low-level lease API, returned by [`Client::leases`].
 #[derive(Clone, Copy, Debug)]
@@ -229,11 +230,6 @@ fn parse_revision(reply: LeaseReply, is_by_clock: bool) -> Option<Result<Revisio
 
 /// The maximum skew between cluster time and the local clock for a lookup by absolute time.
 const DRIFT_MS_MAX: u64 = 30_000;
-
-fn unix_ms(time: SystemTime) -> u64 {
-    let since_epoch = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
-}
 
 /// Generates a random lease ID. It fits in 63 bits because etcd clients use signed IDs.
 pub(in crate::client) fn new_id() -> LeaseId {

@@ -23,6 +23,7 @@ use crate::server::service::retry::retry_until;
 use crate::store::ClusterMetadata;
 use crate::store::snapshot::Label;
 use crate::task;
+use crate::unix_time::unix_ms;
 
 impl Service {
     /// Confirms with the leader that the caller has not been revoked. This precedes every action
@@ -79,7 +80,7 @@ impl Service {
     /// The label for a backup that is taken now, with the cluster name from the certificate.
     pub fn backup_label(&self) -> Label {
         let cluster = self.credentials().identity().cluster.clone();
-        Label { taken_ms: milliseconds(SystemTime::now()), cluster }
+        Label { taken_ms: unix_ms(SystemTime::now()), cluster }
     }
 
     /// The clients and nodes that this node knows to have a certificate or a join token.
@@ -172,7 +173,7 @@ impl Service {
         let credentials = self.credentials();
         // No certificate outlives its CA, so the revocation can expire with the CA.
         let ends = credentials.authorities().iter().map(|authority| authority.not_after);
-        let until_ms = ends.max().map_or(u64::MAX, milliseconds);
+        let until_ms = ends.max().map_or(u64::MAX, unix_ms);
         // Revoke twice: the owner can still renew its certificate until the first revocation is
         // committed, and the second revocation covers a certificate renewed in that interval.
         for _ in 0..2 {
@@ -182,7 +183,7 @@ impl Service {
             });
             // Also cover a certificate from a machine with a fast clock, if it has been in use.
             let seen = self.known_certificates().get(&owner).map(|issued_ms| issued_ms + 1);
-            let before_ms = milliseconds(SystemTime::now()).max(known.max(seen).unwrap_or(0));
+            let before_ms = unix_ms(SystemTime::now()).max(known.max(seen).unwrap_or(0));
             let owner = owner.clone();
             let revocation = Revocation { before_ms, until_ms };
             let op = Op::Users(MetadataOp::RevokeCertificates { owner, revocation });
@@ -262,12 +263,6 @@ pub(super) fn revoked_before(users: &ClusterMetadata, who: &IdentityKind) -> Opt
     let owner = CertificateOwner { is_node, name: name.clone() };
     let before_ms = revocation_of(&users.enrollment.revocations, &owner)?.before_ms;
     Some(SystemTime::UNIX_EPOCH + Duration::from_millis(before_ms))
-}
-
-/// Milliseconds since the Unix epoch.
-fn milliseconds(moment: SystemTime) -> u64 {
-    let since = moment.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Timeout for each step that needs a quorum.

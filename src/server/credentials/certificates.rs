@@ -19,6 +19,7 @@ use crate::quic::{self, Keyring, PortKind};
 use crate::server::settings::setup::{load_credentials, renew};
 use crate::server::{Action, Auditor, Error, Settings};
 use crate::task::{self, Boxed};
+use crate::unix_time::{unix_ms, unix_time};
 
 /// Watches the certificate files for changes. `seen` is their state when `keyring` was loaded.
 pub(crate) fn watch(
@@ -182,13 +183,10 @@ fn warn(credentials: &Credentials) {
 
 /// Certificate expiry information for the `status` response.
 pub(crate) fn status(credentials: &Credentials) -> Vec<CertificateStatus> {
-    let each = certificates(credentials).map(|(name, certificate)| {
-        let since_1970 = certificate.not_after.duration_since(SystemTime::UNIX_EPOCH);
-        CertificateStatus {
-            name,
-            not_after_s: since_1970.map_or(0, |moment| moment.as_secs()),
-            days_left: days_left(certificate.not_after),
-        }
+    let each = certificates(credentials).map(|(name, certificate)| CertificateStatus {
+        name,
+        not_after_s: unix_time(certificate.not_after).as_secs(),
+        days_left: days_left(certificate.not_after),
     });
     each.collect()
 }
@@ -196,8 +194,7 @@ pub(crate) fn status(credentials: &Credentials) -> Vec<CertificateStatus> {
 /// When the node is due to renew its certificate (Unix milliseconds), if it does so automatically.
 pub(crate) fn renewal_ms(credentials: &Credentials) -> Option<u64> {
     let certificate = Some(credentials.certificate()).filter(|it| it.is_auto_renewed())?;
-    let since_1970 = certificate.renewal_at().duration_since(SystemTime::UNIX_EPOCH).ok()?;
-    u64::try_from(since_1970.as_millis()).ok()
+    Some(unix_ms(certificate.renewal_at()))
 }
 
 /// The node's certificate and the CA certificates, each with its file stem.

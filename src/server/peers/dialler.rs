@@ -28,6 +28,7 @@ use crate::quic::{self, EtcdPeers, FrameWriter, PortKind, Purpose};
 use crate::raft::{DataId, NodeId};
 use crate::server::service::pulse::Pulse;
 use crate::server::{Member, Phase, Service};
+use crate::unix_time::unix_time;
 use crate::{proto, server, task, text};
 
 /// State shared by all peer links.
@@ -314,9 +315,7 @@ async fn open(
 
 /// Returns 50% to 100% of `wait`, so that nodes disconnected together do not redial in lockstep.
 fn jittered(wait: Duration) -> Duration {
-    let nanos = std::time::SystemTime::now()
-        .duration_since(std::time::UNIX_EPOCH)
-        .map_or(0, |now| now.subsec_nanos());
+    let nanos = unix_time(std::time::SystemTime::now()).subsec_nanos();
     wait / 2 + wait.mul_f64(f64::from(nanos % 1000) / 2000.0)
 }
 

@@ -24,6 +24,7 @@ use crate::proto::certificate_use::{
 use crate::server::activity::wall_clock_ms;
 use crate::store::CertificateTable;
 use crate::tls::ExternalKeyring;
+use crate::unix_time::unix_ms;
 
 /// The certificates that this node has issued or seen since it started. Beyond
 /// [`CERTIFICATES_MAX`], the least recently used one without a connection is forgotten.
@@ -230,16 +231,13 @@ impl Entry {
 
 /// Describes an unused certificate of this cluster; `None` for a CA.
 fn record_of(certificate: &Certificate) -> Option<CertificateRecord> {
-    let milliseconds = |time: std::time::SystemTime| {
-        time.duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
-    };
     let is_manual = !certificate.is_auto_renewed();
     Some(CertificateRecord {
         serial: truncated(&certificate.serial),
         issuer: if is_manual { CertificateIssuer::Manual } else { CertificateIssuer::Cluster },
-        issued_ms: milliseconds(certificate.issued_at()),
+        issued_ms: unix_ms(certificate.issued_at()),
         earliest_issue_ms: certificate.earliest_issue_ms(),
-        expires_ms: milliseconds(certificate.not_after),
+        expires_ms: unix_ms(certificate.not_after),
         ..owned_by(&certificate.identity().ok()?.who)
     })
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
@@ -16,6 +16,7 @@ use crate::quic::EtcdPeers;
 use crate::raft::{Config, Contact, DataId, MemberKey, NodeId, TICK_MS};
 use crate::server::{Error, Member, Settings};
 use crate::tls::PeerTls;
+use crate::unix_time::unix_time;
 use crate::{store, wal};
 
 /// This node's entry in the configured member list.
@@ -124,7 +125,7 @@ pub(crate) fn open_options(
         u32::try_from(time.as_millis() / TICK.as_millis()).unwrap_or(u32::MAX).max(1)
     };
     let heartbeat_ticks = ticks(settings.heartbeat);
-    let seed = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_nanos() as u64);
+    let seed = unix_time(SystemTime::now()).as_nanos() as u64;
     let cluster = &credentials.identity().cluster;
     let secret = credentials.derive_secret(b"quicraft store hash");
     // Initial members use the configured IDs. A node that joined was assigned a different one.

@@ -22,6 +22,7 @@ use crate::raft::Index;
 use crate::server::ChunkReader;
 use crate::store::snapshot::Label;
 use crate::task;
+use crate::unix_time::unix_ms;
 
 /// Opens a target whose transfers appear on a progress bar.
 fn open(target: &str, bar: &ProgressBar) -> Result<Target> {
@@ -208,7 +209,7 @@ async fn upload_once(client: &Client, target: &Target) -> Result<Backup> {
     let has_label = client.local_status().await?.level >= level::LABELS;
     let mut stream = client.snapshot().await?;
     stream.header().await?;
-    let taken_ms = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    let taken_ms = unix_ms(SystemTime::now());
     let label = has_label.then(|| Label { taken_ms, cluster: cluster.clone() }.encode());
     let (sender, mut source) = ChunkReader::new();
     let (target, timeline) = (target.clone(), Timeline { cluster, id: lineage.timeline });

@@ -1,7 +1,7 @@
 //! Recovers a state from a backup target, for a restore.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use crate::backup::{self, Location, Progress, RecoveryOptions, RecoveryTarget, Target};
 use crate::cli::admin::client::print_withdrawal;
@@ -11,6 +11,7 @@ use crate::proto::command::Revision;
 use crate::server::Settings;
 use crate::startup::Backup;
 use crate::store::{self, snapshot::Label};
+use crate::unix_time::unix_ms;
 
 /// Loads the newest backup before `point` and replays the archive on it, within the memory limits
 /// of a node with these settings.
@@ -63,10 +64,6 @@ pub(super) fn recover(
     let cluster = recovered.backup.timeline.cluster;
     backup.about.label = Some(Label { taken_ms: recovered.time_ms, cluster });
     Ok(Backup { highest_revision: recovered.highest_revision, ..backup })
-}
-
-fn unix_ms(time: SystemTime) -> u64 {
-    time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
 }
 
 fn failure(error: backup::Error) -> Failure {
