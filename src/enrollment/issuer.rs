@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use super::message::Request;
 use crate::pki::{
-    Authority, CLOCK_SKEW_MAX, Certificate, Credentials, Enrolled, Identity, IdentityKind,
-    IssueParams, JoinKind, JoinToken, check_leaf_name, distrust, has_signer, read,
+    Authority, CA_CERT_FILE, CLOCK_SKEW_MAX, Certificate, Credentials, Enrolled, Identity,
+    IdentityKind, IssueParams, JoinKind, JoinToken, check_leaf_name, distrust, has_signer, read,
     signer_certificate, trust, trusted, use_signer,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
@@ -96,7 +96,7 @@ impl Issuer {
         let identity = Identity { cluster: signer.cluster().to_owned(), who };
         let terms = IssueParams { issued_at, confined_at, ..IssueParams::now(self.lifetime, true) };
         let certificate = signer.certify(&identity, hosts, public_key, terms).map_err(bad)?;
-        let authorities = self.text("ca.crt")?;
+        let authorities = self.text(CA_CERT_FILE)?;
         Ok(Enrolled { name: identity.name().to_owned(), authorities, certificate, signer: None })
     }
 

@@ -27,7 +27,7 @@ use super::certificate::{
 use super::credentials::check_validity;
 use super::files::{certificates_in, check_private, inherit_access, read, read_certificates};
 use super::identity::{CLUSTER_SUFFIX_DIGITS, authority_uri, check_name, node_dns_name};
-use super::{Certificate, Error, Identity, Problem, Role, Subject};
+use super::{CA_CERT_FILE, CA_KEY_FILE, Certificate, Error, Identity, Problem, Role, Subject};
 use crate::proto::address::is_host_name;
 use crate::unix_time::unix_ms;
 use crate::{disk, text};
@@ -108,8 +108,8 @@ impl Authority {
     /// [`Error`] if the name is invalid, a CA already exists, or the files cannot be written.
     pub fn create(dir: &Path, cluster_name: &str) -> Result<Authority, Error> {
         check_name(cluster_name)?;
-        let certificate_path = dir.join("ca.crt");
-        let key_path = dir.join("ca.key");
+        let certificate_path = dir.join(CA_CERT_FILE);
+        let key_path = dir.join(CA_KEY_FILE);
         let hint = ": this directory already belongs to a cluster; choose another with --certs";
         refuse_existing(&[&certificate_path, &key_path], hint)?;
         DirBuilder::new()
@@ -128,10 +128,10 @@ impl Authority {
     /// Loads the root CA in `dir`, or creates one. A key without a certificate, which an
     /// interrupted creation leaves, is kept with the suffix `.old`.
     pub(crate) fn load_or_create(dir: &Path, cluster_name: &str) -> Result<Authority, Error> {
-        if dir.join("ca.crt").exists() {
+        if dir.join(CA_CERT_FILE).exists() {
             return Authority::load_root(dir);
         }
-        let key = dir.join("ca.key");
+        let key = dir.join(CA_KEY_FILE);
         if key.exists() {
             fs::rename(&key, key.with_extension("key.old")).map_err(Error::io("rename", &key))?;
         }
@@ -144,7 +144,7 @@ impl Authority {
     /// [`Error`] if a file is missing or corrupt, or the key is readable by others.
     #[cfg_attr(not(interior), doc(hidden))]
     pub fn load_root(dir: &Path) -> Result<Authority, Error> {
-        Authority::load_from(dir, "ca.crt", "ca.key")
+        Authority::load_from(dir, CA_CERT_FILE, CA_KEY_FILE)
     }
 
     /// Loads a CA from the given certificate and key files in `dir`.
@@ -253,7 +253,7 @@ impl Authority {
                 })
             })
         };
-        let authorities = read(&self.dir.join("ca.crt"), HINT)?;
+        let authorities = read(&self.dir.join(CA_CERT_FILE), HINT)?;
         if certificates_in(&authorities).iter().flatten().any(is_root) {
             return Ok(());
         }
@@ -419,7 +419,7 @@ impl Authority {
         let old = Certificate::parse(&der).map_err(at)?;
         let identity = old.identity().map_err(at)?;
         if identity.cluster != self.cluster() || identity.name() != name {
-            let authority = self.dir.join("ca.crt");
+            let authority = self.dir.join(CA_CERT_FILE);
             return Err(Error::Foreign { path, authority, left_out: String::new() });
         }
         self.check_trusted()?;

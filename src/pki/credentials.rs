@@ -25,7 +25,7 @@ use super::files::{
     REVOCATION_LISTS, certificates_in, check_key_mode, inherit_access, parse_certificates,
     parse_lists, read,
 };
-use super::{Certificate, Error, Identity, Problem, Subject, Trust};
+use super::{CA_CERT_FILE, Certificate, Error, Identity, Problem, Subject, Trust};
 use crate::text;
 
 #[cfg(feature = "server")]
@@ -57,7 +57,7 @@ impl Credentials {
     pub fn load(dir: &Path, name: &str) -> Result<Credentials, Error> {
         super::check_name(name)?;
         let files = Files {
-            authorities: &dir.join("ca.crt"),
+            authorities: &dir.join(CA_CERT_FILE),
             certificate: &dir.join(format!("{name}.crt")),
             key: &dir.join(format!("{name}.key")),
             lists: &dir.join(REVOCATION_LISTS),
@@ -383,7 +383,7 @@ pub(crate) fn replace(
     let key = read(&dir.join(format!("{name}.key")), "the file was deleted while in use")?;
     Credentials::from_pem(authorities, certificate, key)?;
     for (file, content) in
-        [("ca.crt".to_owned(), authorities), (format!("{name}.crt"), certificate)]
+        [(CA_CERT_FILE.to_owned(), authorities), (format!("{name}.crt"), certificate)]
     {
         let path = dir.join(file);
         if read(&path, "the file was deleted while in use")? != content {

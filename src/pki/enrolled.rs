@@ -15,7 +15,7 @@ use super::authority::{
 };
 use super::files::{check_private, read, read_certificates};
 use super::rotation::cluster_of;
-use super::{Certificate, Credentials, Error};
+use super::{CA_CERT_FILE, Certificate, Credentials, Error};
 
 /// The PEM files that a machine receives for its join token. Does not implement `Debug`, because it
 /// may contain the intermediate CA's private key.
@@ -114,7 +114,7 @@ impl Enrolled {
         let credentials = Credentials::from_pem(&self.authorities, &self.certificate, &key.pem)?;
         check_leaf_name(&self.name)?;
         let identity = credentials.identity();
-        let authorities = dir.join("ca.crt");
+        let authorities = dir.join(CA_CERT_FILE);
         if identity.name() != self.name {
             let path = dir.join(format!("{}.crt", self.name));
             let authority = authorities;
@@ -153,7 +153,7 @@ impl Enrolled {
 
 /// Whether a certificate directory has a `ca.crt` without a CA of this cluster.
 pub fn is_foreign(dir: &Path, cluster: &str) -> bool {
-    let authorities = dir.join("ca.crt");
+    let authorities = dir.join(CA_CERT_FILE);
     let is_own = |der: &[u8]| cluster_of(der).as_deref() == Some(cluster);
     authorities.symlink_metadata().is_ok()
         && !read_certificates(&authorities, "").is_ok_and(|all| all.iter().any(|der| is_own(der)))

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 
-use super::Error;
+use super::{CA_CERT_FILE, Error};
 use crate::text_input;
 
 /// The optional file that contains the CAs' certificate revocation lists (CRLs).
@@ -125,7 +125,7 @@ impl Stamp {
     pub fn of(dir: &Path, name: &str) -> Stamp {
         let certificate = format!("{name}.crt");
         let key = format!("{name}.key");
-        Stamp(["ca.crt", REVOCATION_LISTS, &certificate, &key].map(|file| {
+        Stamp([CA_CERT_FILE, REVOCATION_LISTS, &certificate, &key].map(|file| {
             let found = fs::metadata(dir.join(file)).ok()?;
             Some((found.mtime(), found.mtime_nsec(), found.ino(), found.len()))
         }))

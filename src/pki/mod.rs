@@ -86,6 +86,12 @@ pub use identity::{Identity, IdentityKind, Role, check_name, node_dns_name};
 pub use token::{Token, generate_token, token_digest};
 pub(crate) use trust::Trust;
 
+/// The file in a certificate directory that holds the trusted CA certificates.
+pub(crate) const CA_CERT_FILE: &str = "ca.crt";
+/// The file in a certificate directory that holds the CA's private key.
+#[cfg(feature = "server")]
+pub(crate) const CA_KEY_FILE: &str = "ca.key";
+
 /// Former name of [`IdentityKind`].
 #[doc(hidden)]
 pub use identity::IdentityKind as Who;

@@ -23,9 +23,11 @@ use super::authority::{
 };
 use super::credentials::check_authority;
 use super::files::{certificates_in, parse_certificates, read, read_certificates};
-use super::{Authority, Certificate, Credentials, Error, Subject, Trust, token_digest};
+use super::{
+    Authority, CA_CERT_FILE, CA_KEY_FILE, Certificate, Credentials, Error, Subject, Trust,
+    token_digest,
+};
 
-const AUTHORITIES: &str = "ca.crt";
 const NEXT: [&str; 2] = ["next.ca.crt", "next.ca.key"];
 const NEXT_SIGNER: [&str; 2] = ["next.signer.ca.crt", "next.signer.ca.key"];
 const HINT: &str = "it should contain the cluster's CA";
@@ -78,10 +80,10 @@ pub(crate) fn serial_bytes(hex: &str) -> Vec<u8> {
 /// # Errors
 /// [`Error`] if the files cannot be read.
 pub(crate) fn issuing_authorities(dir: &Path) -> Result<Vec<String>, Error> {
-    if dir.join("ca.key").exists() {
+    if dir.join(CA_KEY_FILE).exists() {
         return Ok(vec![id_of(&Authority::load_root(dir)?.certificate)]);
     }
-    Ok(read_certificates(&dir.join(AUTHORITIES), HINT)?.iter().map(|der| id_of(der)).collect())
+    Ok(read_certificates(&dir.join(CA_CERT_FILE), HINT)?.iter().map(|der| id_of(der)).collect())
 }
 
 pub(crate) fn chains_to(authority: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> bool {
@@ -101,7 +103,7 @@ pub(crate) fn id_of(der: &[u8]) -> String {
 /// # Errors
 /// [`Error`] if it is not a valid CA of this cluster, or if the file cannot be written.
 pub(crate) fn trust(dir: &Path, authority: &str) -> Result<(), Error> {
-    let path = dir.join(AUTHORITIES);
+    let path = dir.join(CA_CERT_FILE);
     let given = Path::new("<authority>");
     let new = parse_certificates(given, authority.as_bytes())?;
     let [new] = &new[..] else {
@@ -137,7 +139,7 @@ pub(super) fn cluster_of(authority: &[u8]) -> Option<String> {
 /// [`Error`] if the node's own certificate depends on that CA, or if the file cannot be written.
 pub(crate) fn distrust(dir: &Path, name: &str, id: &str) -> Result<(), Error> {
     const END: &str = "-----END CERTIFICATE-----";
-    let path = dir.join(AUTHORITIES);
+    let path = dir.join(CA_CERT_FILE);
     let old = read(&path, HINT)?;
     let old = String::from_utf8_lossy(&old);
     let is_other = |part: &&str| {
@@ -178,7 +180,7 @@ pub(crate) fn use_signer(
         (old.certificate().is_auto_renewed(), old.certificate().enrolled_ms());
     let terms = IssueParams { issued_at, lifetime, renews, enrolled_ms, confined_at: None };
     let own = signer.certify(old.identity(), hosts, &old.public_key(), terms)?;
-    let authorities = read(&dir.join(AUTHORITIES), HINT)?;
+    let authorities = read(&dir.join(CA_CERT_FILE), HINT)?;
     let key = read(&dir.join(format!("{name}.key")), HINT)?;
     Credentials::from_pem(authorities, &own, key)?;
     for (from, to) in [(next, SIGNER_CERTIFICATE), (next_key, SIGNER_KEY)] {
@@ -196,9 +198,9 @@ pub(crate) fn use_signer(
 pub(crate) fn next_authority(dir: &Path) -> Result<(String, String), Error> {
     let [certificate, key] = NEXT.map(|file| dir.join(file));
     if !has_next(dir) {
-        let known = read_certificates(&dir.join(AUTHORITIES), HINT)?;
+        let known = read_certificates(&dir.join(CA_CERT_FILE), HINT)?;
         let cluster = known.iter().find_map(|der| cluster_of(der));
-        let none = || Error::Pem { path: dir.join(AUTHORITIES), what: "CA certificate" };
+        let none = || Error::Pem { path: dir.join(CA_CERT_FILE), what: "CA certificate" };
         let (new, new_key) = generate_root(&cluster.ok_or_else(none)?)?;
         // If only one of the two files exists, it is an unused leftover of an interrupted step.
         replace_file(&key, 0o600, new_key.as_bytes())?;
@@ -220,7 +222,7 @@ pub(crate) fn has_next(dir: &Path) -> bool {
 /// # Errors
 /// [`Error`] if the root CA's key is not in the directory.
 pub(crate) fn newest_signer(dir: &Path) -> Result<(String, [String; 2]), Error> {
-    let [certificate, key] = if has_next(dir) { NEXT } else { [AUTHORITIES, "ca.key"] };
+    let [certificate, key] = if has_next(dir) { NEXT } else { [CA_CERT_FILE, CA_KEY_FILE] };
     let authority = Authority::load_from(dir, certificate, key)?;
     Ok((id_of(&authority.certificate), authority.generate_signer()?))
 }
@@ -231,7 +233,7 @@ pub(crate) fn newest_signer(dir: &Path) -> Result<(String, [String; 2]), Error> 
 /// [`Error`] if the files cannot be renamed.
 pub(crate) fn promote_next(dir: &Path) -> Result<(), Error> {
     let [certificate, key] = NEXT.map(|file| dir.join(file));
-    let own = dir.join("ca.key");
+    let own = dir.join(CA_KEY_FILE);
     let old = dir.join("ca.key.old");
     if !key.exists() {
         return Ok(());

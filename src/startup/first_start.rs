@@ -16,7 +16,9 @@ use super::plan::{Action, Intent};
 use crate::config::{Config, ConfigArgs, client_file};
 use crate::disk;
 use crate::enrollment::{Listeners, check_node_name};
-use crate::pki::{Authority, Identity, IssueParams, Role, has_signer, signer_certificate};
+use crate::pki::{
+    Authority, CA_KEY_FILE, Identity, IssueParams, Role, has_signer, signer_certificate,
+};
 use crate::proto::address::{check_address, host_of};
 use crate::server::{Member, Settings};
 
@@ -78,7 +80,7 @@ fn check_new(settings: &Settings) -> Result {
     }
     // `client.toml` is written after the data directory, so if only it exists, the data was lost.
     if !has_data
-        && (client_file::exists(certs) || has_signer(certs) && !certs.join("ca.key").exists())
+        && (client_file::exists(certs) || has_signer(certs) && !certs.join(CA_KEY_FILE).exists())
     {
         return Err(Error::Invalid(format!(
             "{} belongs to an existing cluster: to bootstrap another cluster, use an empty \

@@ -207,6 +207,15 @@ const PATH_LITERALS: [&str; 6] =
     ["join(\"", "join(format!(\"", "file_name(\"", "Path::new(\"", "PathBuf::from(\"", "&str = \""];
 
 #[test]
+fn only_pki_names_the_files_of_the_ca() {
+    let sources = source_tree().iter().filter(|source| {
+        let code = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        code.contains("\"ca.crt\"") || code.contains("\"ca.key\"")
+    });
+    assert_eq!(Vec::from_iter(sources.map(|source| &source.name)), ["pki/mod.rs"]);
+}
+
+#[test]
 fn referenced_files_exist() {
     let mut violations = Vec::new();
     let mut all: Vec<_> = files(Path::new("docs"), "md");

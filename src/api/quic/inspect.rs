@@ -10,7 +10,7 @@ use crate::api::metrics;
 use crate::auth::accesses;
 use crate::diagnostics::{self, BundleFile, Diagnostics};
 use crate::node::ReadView;
-use crate::pki::{JoinToken, token_digest};
+use crate::pki::{CA_CERT_FILE, JoinToken, token_digest};
 use crate::proto::certificates::{AuthorityStep, CertificateRequest, token_id};
 use crate::proto::client::{Consistency, Refusal, Reply};
 use crate::proto::inspect::{AdminRequest, Finding, ReportFile};
@@ -153,7 +153,7 @@ fn respond_to_certificates(pending: PendingReply, request: CertificateRequest) {
     match request {
         CertificateRequest::Renew { public_key } => send_later(pending, async move {
             let [authorities, certificate] = service.renew(&caller, public_key).await?;
-            let authorities = BundleFile { name: "ca.crt", content: authorities.into_bytes() };
+            let authorities = BundleFile { name: CA_CERT_FILE, content: authorities.into_bytes() };
             let content = certificate.into_bytes();
             Ok(vec![authorities, BundleFile { name: "client.crt", content }])
         }),

@@ -19,7 +19,7 @@ use crate::cli::console::{
     terminal_width,
 };
 use crate::client::{self, Client};
-use crate::pki::{self, Credentials};
+use crate::pki::{self, CA_CERT_FILE, Credentials};
 use crate::proto::certificates::{
     Authorities, AuthorityStep, CertificateRequest, TrustedAuthority,
 };
@@ -185,7 +185,7 @@ impl Rotation<'_> {
             "Clients that enrolled with a token receive the new CA when they renew their \
              certificates (`quicraft cert renew`). Copy the updated {} to all other clients. \
              Next: `quicraft ca use`.",
-            certs.join("ca.crt").display()
+            certs.join(CA_CERT_FILE).display()
         ));
         Ok(format!("all nodes now also trust CA {id}"))
     }

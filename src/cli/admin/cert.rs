@@ -23,8 +23,8 @@ use crate::cli::console::{
 };
 use crate::config::count;
 use crate::pki::{
-    self, AUTHORITY_DAYS, Authority, Certificate, Error, Identity, IdentityKind, Issue,
-    LEAF_DAYS_DEFAULT, Role, Subject,
+    self, AUTHORITY_DAYS, Authority, CA_CERT_FILE, Certificate, Error, Identity, IdentityKind,
+    Issue, LEAF_DAYS_DEFAULT, Role, Subject,
 };
 
 /// Subcommands of `quicraft cert`.
@@ -317,7 +317,7 @@ fn certificates_in(dir: &Path) -> Result<Vec<PathBuf>> {
         return Err(Failure::usage(format!(
             "{} does not exist: specify the certificate directory with --certs, or create a CA \
              for a new cluster with `quicraft cert init`",
-            dir.join("ca.crt").display()
+            dir.join(CA_CERT_FILE).display()
         )));
     }
     Ok(files)

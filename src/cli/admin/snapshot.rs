@@ -29,7 +29,7 @@ use crate::client::{Client, Error};
 use crate::config::{KEYS, SKIPPED_REVISIONS};
 use crate::disk::PacedWriter;
 use crate::node;
-use crate::pki::{self, Credentials};
+use crate::pki::{self, CA_CERT_FILE, Credentials};
 use crate::proto::level;
 use crate::server::{self, Settings};
 use crate::startup::{self, Backup};
@@ -255,7 +255,7 @@ fn restore_failure(error: startup::Error, file: &Path, settings: &Settings) -> F
     let certs = settings.certs.display();
     match error {
         server::Error::Credentials(pki::Error::Missing { path, .. })
-            if path.ends_with("ca.crt") =>
+            if path.ends_with(CA_CERT_FILE) =>
         {
             Failure::usage(format!(
                 "{certs} has no certificates. To restore in one step, run `{command}`, and add \

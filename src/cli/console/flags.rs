@@ -16,6 +16,7 @@ use super::tasks::runtime;
 use crate::client::{Builder, Client, Credentials, Options};
 use crate::config::TIMEOUT;
 use crate::config::client_file;
+use crate::pki::CA_CERT_FILE;
 use crate::task::LocalBoxed;
 
 /// Connection and output flags.
@@ -117,7 +118,7 @@ impl ClientFlags {
     fn check_certs(&self, name: &str) -> Result {
         let dir = self.certs.display();
         let is_missing = |file: &str| matches!(self.certs.join(file).try_exists(), Ok(false));
-        if is_missing("ca.crt") {
+        if is_missing(CA_CERT_FILE) {
             return Err(Failure::usage(format!(
                 "{dir}/ca.crt not found: specify the cluster's certificate directory with --certs \
                  or QUICRAFT_CERTS"

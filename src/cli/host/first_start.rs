@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::cli::admin::token::node_line;
 use crate::cli::console::{eprint_line, print_line};
+use crate::pki::CA_KEY_FILE;
 use crate::proto::client::Refusal;
 use crate::server::{Overview, Phase, Settings};
 use crate::task;
@@ -14,7 +15,7 @@ pub(super) fn print_bootstrapped(settings: &Settings) {
     eprint_line(format_args!(
         "Bootstrapped a new cluster. The nodes do not need {}: move it to a safe place, with a \
          copy of ca.crt. A restore needs both files to keep the clients' certificates valid.",
-        settings.certs.join("ca.key").display()
+        settings.certs.join(CA_KEY_FILE).display()
     ));
 }
 

@@ -15,7 +15,7 @@ use clap::Args;
 use crate::cli::console::{Failure, Result, eprint_line, print_line, write_text};
 use crate::config::{Config, client_file};
 use crate::disk;
-use crate::pki::{Authority, Identity, IssueParams, Role};
+use crate::pki::{Authority, CA_CERT_FILE, Identity, IssueParams, Role};
 use crate::proto::address::{check_address, is_name};
 use crate::server::Member;
 use crate::startup::{CLUSTER_NAME, certificate_hosts, listen_ip, with_port};
@@ -76,7 +76,7 @@ pub(crate) fn run(PlanArgs { nodes, output }: &PlanArgs) -> Result {
     let issue_for = |owner: &Identity, hosts: &[String]| -> Result<PathBuf> {
         let certs = output.join(owner.name()).join("certs");
         fs::create_dir_all(&certs).map_err(Failure::io("create", &certs))?;
-        ["ca.crt"].iter().chain(&SIGNER).try_for_each(|file| copy(&ca_dir, &certs, file))?;
+        [CA_CERT_FILE].iter().chain(&SIGNER).try_for_each(|file| copy(&ca_dir, &certs, file))?;
         let terms = IssueParams::now(config.settings.certificate_life, true);
         Authority::load_signer(&certs)?.issue(owner, hosts, terms, false)?;
         Ok(certs)

@@ -5,7 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use crate::disk::{self, Disk, OsDisk};
-use crate::pki::{Authority, CLOCK_SKEW_MAX, Credentials, Identity, IssueParams, Role, has_signer};
+use crate::pki::{
+    Authority, CA_CERT_FILE, CA_KEY_FILE, CLOCK_SKEW_MAX, Credentials, Identity, IssueParams, Role,
+    has_signer,
+};
 use crate::proto::address::host_of;
 use crate::server::Settings;
 use crate::startup::error::{Error, Result};
@@ -47,8 +50,8 @@ pub(super) fn create(settings: &Settings, old: Option<&OldCa>) -> Result {
 
 /// Whether the certificate directory has a CA. Fails if it has only the CA's key.
 fn check_ca_files(certs: &Path, is_resumed: bool) -> Result<bool> {
-    let has_certificate = certs.join("ca.crt").exists();
-    if !has_certificate && !is_resumed && (certs.join("ca.key").exists() || has_signer(certs)) {
+    let has_certificate = certs.join(CA_CERT_FILE).exists();
+    if !has_certificate && !is_resumed && (certs.join(CA_KEY_FILE).exists() || has_signer(certs)) {
         return Err(Error::Invalid(format!(
             "{} has a CA key but no ca.crt: copy ca.crt from any client of the old cluster, or \
              empty the directory to create a new CA",
@@ -61,7 +64,7 @@ fn check_ca_files(certs: &Path, is_resumed: bool) -> Result<bool> {
 /// Loads the root CA in `dir`. Returns `None` if the node can do without its key, because it has an
 /// intermediate CA or a certificate of its own.
 fn load_ca(dir: &Path, settings: &Settings) -> Result<Option<Authority>> {
-    if dir.join("ca.key").exists() {
+    if dir.join(CA_KEY_FILE).exists() {
         let root = Authority::load_root(dir)?;
         return Ok((root.allows_signer() || dir != settings.certs).then_some(root));
     }
@@ -85,8 +88,8 @@ fn copy_ca(from: &Path, certs: &Path, with_signer: bool) -> Result {
         let path = dir.join(name);
         fs::read(&path).map_err(Error::io("read", &path))
     };
-    let authorities = read(from, "ca.crt")?;
-    if read(certs, "ca.crt").is_ok_and(|known| known != authorities) {
+    let authorities = read(from, CA_CERT_FILE)?;
+    if read(certs, CA_CERT_FILE).is_ok_and(|known| known != authorities) {
         return Err(Error::Invalid(format!(
             "{} already has a different CA from {}: use an empty directory with --certs",
             certs.display(),
@@ -96,7 +99,7 @@ fn copy_ca(from: &Path, certs: &Path, with_signer: bool) -> Result {
     OsDisk.create_dir(certs).map_err(|error| Error::Invalid(error.to_string()))?;
     let lists = from.join("crl.pem").exists().then_some("crl.pem");
     let signer = ["signer.ca.crt", "signer.ca.key"].into_iter().filter(|_| with_signer);
-    for name in ["ca.crt"].into_iter().chain(lists).chain(signer) {
+    for name in [CA_CERT_FILE].into_iter().chain(lists).chain(signer) {
         let path = certs.join(name);
         let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
         let written = disk::write_new(&path, mode, true, &read(from, name)?);
@@ -108,7 +111,7 @@ fn copy_ca(from: &Path, certs: &Path, with_signer: bool) -> Result {
 /// Issues a new certificate to the node, and one to an administrator unless there is a usable one.
 fn issue_certificates(settings: &Settings, has_old_ca: bool) -> Result {
     let Settings { certs, name, members, certificate_life, .. } = settings;
-    if !has_signer(certs) && !certs.join("ca.key").exists() {
+    if !has_signer(certs) && !certs.join(CA_KEY_FILE).exists() {
         return Ok(());
     }
     first_start::remember_signer(certs);

@@ -24,7 +24,9 @@ use super::{read, short_validity_warning};
 use crate::cli::console::{ClientFlags, Failure, Output, Result, Signals, eprint_line, runtime};
 use crate::client::{self, Client};
 use crate::config::count;
-use crate::pki::{self, AUTHORITY_DAYS, Authority, Credentials, LEAF_DAYS_DEFAULT, Stamp};
+use crate::pki::{
+    self, AUTHORITY_DAYS, Authority, CA_KEY_FILE, Credentials, LEAF_DAYS_DEFAULT, Stamp,
+};
 use crate::proto::certificates::{Authorities, AuthorityStep, CertificateRequest};
 use crate::text::sanitize_line;
 
@@ -89,7 +91,7 @@ impl Renewal<'_> {
         let name = args.name.clone().map_or_else(|| args.cluster.name(), Ok)?;
         pki::check_name(&name).map_err(pki::Error::from)?;
         let mut renewal = Renewal { args, name, is_by_cluster: false };
-        let has_ca_key = pki::has_signer(dir) || dir.join("ca.key").exists();
+        let has_ca_key = pki::has_signer(dir) || dir.join(CA_KEY_FILE).exists();
         if has_ca_key && args.name.is_some() && !args.watch {
             return Ok(renewal);
         }

@@ -15,7 +15,7 @@ use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, source, write_text};
 use crate::cli::host::restore;
 use crate::config::{Config, MEMORY_BYTES_MIN};
-use crate::pki::{Authority, Issue, Role};
+use crate::pki::{Authority, CA_CERT_FILE, Issue, Role};
 use crate::server::{Member, Settings};
 use crate::startup::{self, certificate_hosts};
 
@@ -61,7 +61,7 @@ pub(super) fn prepare(args: &ClusterArgs, new: Option<NewCluster>) -> Result<Pla
 
 fn create(args: &ClusterArgs, new: NewCluster) -> Result<Plan> {
     let NewCluster { members, reserved, note, backup, has_data } = new;
-    let has_old_ca = exists(&args.certs.join("ca.crt"))?;
+    let has_old_ca = exists(&args.certs.join(CA_CERT_FILE))?;
     create_certificates(args, &members, has_data)?;
     if let (Some(backup), Some(request)) = (backup, args.restore.request()?) {
         let settings = |member: &Member| {
@@ -133,7 +133,7 @@ fn create_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Res
             missing.push(name);
         }
     }
-    let has_authority = has("ca.crt")?;
+    let has_authority = has(CA_CERT_FILE)?;
     if has_authority && missing.is_empty() {
         return Ok(());
     }
@@ -141,7 +141,7 @@ fn create_certificates(args: &ClusterArgs, members: &[Member], old: bool) -> Res
         return Err(Failure::usage(format!(
             "{} is missing, but the cluster in {} requires it: restore the file, or use another \
              --data directory",
-            args.certs.join("ca.crt").display(),
+            args.certs.join(CA_CERT_FILE).display(),
             args.data.display()
         )));
     }

@@ -12,6 +12,7 @@ use super::control::Control;
 use super::files::Plan;
 use super::show::{self, format_log_line, shell_word};
 use crate::cli::console::{Failure, Result, Signals, counted, runtime};
+use crate::pki::CA_CERT_FILE;
 use crate::startup::{self, Intent, Obstacle};
 
 /// Capacity of the event channel. When it is full, log lines are dropped and other events block.
@@ -117,7 +118,7 @@ impl Supervisor {
             let file = |name| shell_word(&self.plan.args.certs.join(name));
             let cert = file("client.crt");
             let key = file("client.key");
-            line += &format!(" --cacert {} --cert {cert} --key {key}", file("ca.crt"));
+            line += &format!(" --cacert {} --cert {cert} --key {key}", file(CA_CERT_FILE));
         }
         show::line(line);
     }
