@@ -4,12 +4,11 @@
 //! the [`MemberFile`], so that the same command line restarts the node.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 use aws_lc_rs::digest::{SHA256, digest};
 
 use super::options::{InitialMember, Options, TlsOptions};
-use super::url::Url;
 use crate::cli::console::{Failure, Result};
 use crate::config::Config;
 use crate::datadir::MemberFile;
@@ -17,7 +16,7 @@ use crate::migration::{self, MemberState};
 use crate::proto::address::check_address;
 use crate::proto::limits::MEMBERS_MAX;
 use crate::raft::Contact;
-use crate::server::{self, EtcdMember, ExternalFiles, Member, PeerFiles, Settings};
+use crate::server::{self, EtcdMember, EtcdUrl, ExternalFiles, Member, PeerFiles, Settings};
 use crate::startup::EtcdStart;
 
 /// Builds the node's configuration from the other settings in `keys` and from the cluster flags.
@@ -47,7 +46,7 @@ pub(super) fn config(
         .advertise_client_urls
         .iter()
         .chain(&options.listen_client_urls)
-        .map(Url::host)
+        .map(EtcdUrl::host)
         .chain(["localhost", "127.0.0.1"]);
     let hosts = hosts.map(|host| host.trim_end_matches('.').to_owned()).collect();
     config.settings = Settings {
@@ -72,7 +71,8 @@ pub(super) fn adopt_members(options: &mut Options, state: &MemberState) -> Resul
         return Ok(());
     }
     let member = |migration::EtcdMember { name, peer_urls, .. }: &_| {
-        let peer_urls = peer_urls.iter().map(|url| url.parse()).collect::<Result<_, String>>()?;
+        let peer_urls =
+            peer_urls.iter().map(|url| EtcdUrl::parse_flag(url)).collect::<Result<_, String>>()?;
         Ok(InitialMember { name: name.clone(), peer_urls })
     };
     let own = state.members.iter().find(|member| member.id == state.member_id);
@@ -156,14 +156,16 @@ fn cluster_name(options: &Options) -> String {
     format!("etcd-{}-{}", hex(&hash.as_ref()[..4]), hex(&hash.as_ref()[4..8]))
 }
 
-fn joined(urls: &[Url]) -> String {
-    urls.iter().map(Url::to_string).collect::<Vec<_>>().join(",")
+fn joined(urls: &[EtcdUrl]) -> String {
+    urls.iter().map(EtcdUrl::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// The certificates with which members authenticate each other, if they do.
 fn peer_files(options: &Options) -> Result<Option<PeerFiles>> {
     let tls = &options.peer_tls;
-    let Some(url) = options.listen_peer_urls.iter().find(|url| url.is_tls) else { return Ok(None) };
+    let Some(url) = options.listen_peer_urls.iter().find(|url| url.is_https()) else {
+        return Ok(None);
+    };
     let TlsOptions { trusted_ca_file: ca, crl_file: crl, allowed_names, allowed_hosts, .. } =
         tls.clone();
     let is_restricted = tls.client_cert_auth
@@ -189,13 +191,21 @@ fn peer_files(options: &Options) -> Result<Option<PeerFiles>> {
     Ok(Some(PeerFiles { server, client, skips_client_hosts: tls.skip_san_verification }))
 }
 
+/// The address of a URL whose host is an IP address or `localhost`.
+fn literal_address(url: &EtcdUrl) -> Option<SocketAddr> {
+    match url.host() {
+        "localhost" => Some((Ipv4Addr::LOCALHOST, url.port()).into()),
+        _ => url.socket_address(),
+    }
+}
+
 /// Chooses the one UDP address of the peer port: a wildcard address, an advertised address, or
 /// another address that is not a loopback address, in this order.
 fn peer_listen(options: &Options, warnings: &mut Vec<String>) -> Result<SocketAddr> {
     let mut found = Vec::new();
     for url in &options.listen_peer_urls {
         let resolve = || url.address.to_socket_addrs().ok()?.next();
-        let address = url.socket_address().or_else(resolve);
+        let address = literal_address(url).or_else(resolve);
         found.push(address.ok_or_else(|| {
             Failure::usage(format!("invalid --listen-peer-urls: cannot resolve {url}"))
         })?);
@@ -203,7 +213,7 @@ fn peer_listen(options: &Options, warnings: &mut Vec<String>) -> Result<SocketAd
     let advertised = &options.advertise_peer_urls;
     let rank = |address: &SocketAddr| {
         let has_port = advertised.iter().any(|url| url.port() == address.port());
-        let is_advertised = advertised.iter().any(|url| url.socket_address() == Some(*address));
+        let is_advertised = advertised.iter().any(|url| literal_address(url) == Some(*address));
         let ip = address.ip();
         let is_dual = ip == Ipv6Addr::UNSPECIFIED;
         (!has_port, !is_dual, !ip.is_unspecified(), !is_advertised, ip.is_loopback())

@@ -18,7 +18,6 @@ mod flags;
 mod options;
 mod settings;
 mod sources;
-mod url;
 mod values;
 
 use std::ffi::OsString;

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use super::url::Url;
 use super::values::Values;
 use crate::cli::console::Result;
+use crate::server::EtcdUrl;
 
 /// The options that identify a member and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,14 +14,14 @@ pub(super) struct Options {
     pub(super) name: String,
     pub(super) data_dir: PathBuf,
     /// Never empty. A port may be 0.
-    pub(super) listen_peer_urls: Vec<Url>,
+    pub(super) listen_peer_urls: Vec<EtcdUrl>,
     /// `--initial-advertise-peer-urls`. Never empty.
-    pub(super) advertise_peer_urls: Vec<Url>,
+    pub(super) advertise_peer_urls: Vec<EtcdUrl>,
     /// `--listen-client-urls` and `--listen-client-http-urls`. Never empty.
-    pub(super) listen_client_urls: Vec<Url>,
-    pub(super) listen_metrics_urls: Vec<Url>,
+    pub(super) listen_client_urls: Vec<EtcdUrl>,
+    pub(super) listen_metrics_urls: Vec<EtcdUrl>,
     /// Never empty. A host may be a wildcard address.
-    pub(super) advertise_client_urls: Vec<Url>,
+    pub(super) advertise_client_urls: Vec<EtcdUrl>,
     /// The members, sorted by name. The default is this member with `advertise_peer_urls`.
     pub(super) initial_cluster: Vec<InitialMember>,
     /// Whether `--initial-cluster-state` is `existing`.
@@ -38,7 +38,7 @@ pub(super) struct Options {
 pub(super) struct InitialMember {
     pub(super) name: String,
     /// Never empty.
-    pub(super) peer_urls: Vec<Url>,
+    pub(super) peer_urls: Vec<EtcdUrl>,
 }
 
 /// The TLS flags of the client port, or their `--peer-*` counterparts.
@@ -98,7 +98,7 @@ impl Options {
     fn check_client_tls(&self, values: &Values) -> Result {
         let tls = &self.client_tls;
         let mut listeners = self.listen_client_urls.iter().chain(&self.listen_metrics_urls);
-        if let Some(url) = listeners.find(|url| url.is_tls)
+        if let Some(url) = listeners.find(|url| url.is_https())
             && tls.cert_file.is_none()
             && !tls.auto_tls
         {
@@ -158,9 +158,13 @@ fn file_pair(values: &Values, [cert, key]: [&str; 2]) -> Result<[Option<PathBuf>
 }
 
 /// Rejects a restriction on certificates if no listener uses TLS. etcd would ignore it.
-fn check_enforceable(values: &Values, restrictions: &[&'static str], listeners: &[Url]) -> Result {
+fn check_enforceable(
+    values: &Values,
+    restrictions: &[&'static str],
+    listeners: &[EtcdUrl],
+) -> Result {
     match first_set(values, restrictions) {
-        Some(flag) if listeners.iter().all(|url| !url.is_tls) => Err(values.error(
+        Some(flag) if listeners.iter().all(|url| !url.is_https()) => Err(values.error(
             flag,
             format!("{} does not use TLS: use https://, or remove this flag", listeners[0]),
         )),
@@ -173,18 +177,18 @@ fn first_set(values: &Values, names: &[&'static str]) -> Option<&'static str> {
 }
 
 /// Reads a list of URLs, which defaults to `default_port` on `localhost`.
-fn urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Vec<Url>> {
-    let parse = |text: &String| text.parse::<Url>().map_err(|why| values.error(name, why));
+fn urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Vec<EtcdUrl>> {
+    let parse = |text: &String| EtcdUrl::parse_flag(text).map_err(|why| values.error(name, why));
     let mut urls = values.list(name).iter().map(parse).collect::<Result<Vec<_>>>()?;
     if urls.is_empty() {
-        let local = |port| Url { is_tls: false, address: format!("localhost:{port}") };
+        let local = |port| EtcdUrl { is_tls: Some(false), address: format!("localhost:{port}") };
         urls.extend(default_port.map(local));
     }
     Ok(urls)
 }
 
 /// Like [`urls`], for client and metrics URLs, whose ports are not chosen by the system.
-fn tcp_urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Vec<Url>> {
+fn tcp_urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Vec<EtcdUrl>> {
     let urls = urls(values, name, default_port)?;
     match urls.iter().find(|url| url.port() == 0) {
         Some(url) => Err(values.error(name, format!("{url} needs a port from 1 to 65535"))),
@@ -195,11 +199,11 @@ fn tcp_urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Ve
 /// Reads `NAME=URL,…`, in which a member with several URLs appears once for each.
 fn initial_cluster(values: &Values) -> Result<Vec<InitialMember>> {
     let error = |why: String| values.error("initial-cluster", why);
-    let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
+    let mut members: BTreeMap<String, Vec<EtcdUrl>> = BTreeMap::new();
     for item in values.list("initial-cluster") {
         let pair = item.split_once('=');
         let (name, url) = pair.ok_or_else(|| error(format!("{item:?} is not NAME=URL")))?;
-        members.entry(name.to_owned()).or_default().push(url.parse().map_err(error)?);
+        members.entry(name.to_owned()).or_default().push(EtcdUrl::parse_flag(url).map_err(error)?);
     }
     Ok(members.into_iter().map(|(name, peer_urls)| InitialMember { name, peer_urls }).collect())
 }

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::options::Options;
-use super::url::Url;
 use super::values::{self, Values};
 use crate::cli::console::Result;
 use crate::config::{Config, KEYS, show_size};
 use crate::datadir::EtcdDir;
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
+use crate::server::EtcdUrl;
 
 /// Node settings in the form that [`Config::load`] takes.
 #[derive(Debug, Default)]
@@ -82,11 +82,12 @@ impl Translation {
         self.set("client_listen", "off");
         // In etcd, 0.0.0.0 also accepts IPv6.
         let is_ipv6 = options.advertise_client_urls.iter().any(|url| url.address.starts_with('['));
-        let bound = |urls: &[Url]| -> Vec<Url> {
-            let dual = |url: &Url| match url.address.strip_prefix("0.0.0.0:").filter(|_| is_ipv6) {
-                Some(port) => Url { is_tls: url.is_tls, address: format!("[::]:{port}") },
-                None => url.clone(),
-            };
+        let bound = |urls: &[EtcdUrl]| -> Vec<EtcdUrl> {
+            let dual =
+                |url: &EtcdUrl| match url.address.strip_prefix("0.0.0.0:").filter(|_| is_ipv6) {
+                    Some(port) => EtcdUrl { is_tls: url.is_tls, address: format!("[::]:{port}") },
+                    None => url.clone(),
+                };
             urls.iter().map(dual).collect()
         };
         self.set_list("etcd_listen", &bound(&options.listen_client_urls));
@@ -104,7 +105,7 @@ impl Translation {
         if max.is_some() && min > max {
             return Err(values.error("tls-max-version", "it is lower than --tls-min-version"));
         }
-        let is_tls = |url: &Url| url.is_tls;
+        let is_tls = |url: &EtcdUrl| url.is_https();
         if !options.listen_client_urls.iter().chain(&options.listen_metrics_urls).any(is_tls) {
             self.set("etcd_tls", "off");
             return Ok(());

@@ -4,10 +4,10 @@ use std::fmt;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 
-use crate::proto::address::{Undialable, check_address, host_of};
+use crate::proto::address::{Undialable, check_address, host_of, is_host_name};
 
-/// One entry of `etcd_listen`, `etcd_advertise` or `etcd_metrics_listen`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// One entry of `etcd_listen`, `etcd_advertise` or `etcd_metrics_listen`, or a URL in etcd's flags.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EtcdUrl {
     /// Whether the scheme is `https`; `None` without a scheme.
     pub is_tls: Option<bool>,
@@ -28,6 +28,40 @@ impl EtcdUrl {
         is_valid.then(|| EtcdUrl { is_tls, address: address.to_owned() })
     }
 
+    /// Parses a URL in one of etcd's flags, which needs a scheme and may have port 0.
+    ///
+    /// # Errors
+    /// Why the URL is invalid.
+    pub fn parse_flag(text: &str) -> Result<EtcdUrl, String> {
+        let text = text.trim();
+        let (is_tls, address) = match text.split_once("://") {
+            Some((scheme, address)) if scheme.eq_ignore_ascii_case("http") => (false, address),
+            Some((scheme, address)) if scheme.eq_ignore_ascii_case("https") => (true, address),
+            _ if text.starts_with("unix:") || text.starts_with("unixs:") => {
+                return Err(format!("{text:?}: Unix sockets are not supported; use a TCP port"));
+            }
+            _ => return Err(format!("{text:?} does not start with http:// or https://")),
+        };
+        let is_port = |port: &str| !port.starts_with('+') && port.parse::<u16>().is_ok();
+        let is_named = address
+            .rsplit_once(':')
+            .is_some_and(|(host, port)| is_host_name(host) && is_port(port));
+        if is_named || address.parse::<SocketAddr>().is_ok() {
+            Ok(EtcdUrl { is_tls: Some(is_tls), address: address.to_owned() })
+        } else {
+            Err(format!("{text:?} needs a host, a port and no path, as in http://10.0.0.1:2379"))
+        }
+    }
+
+    pub fn is_https(&self) -> bool {
+        self.is_tls == Some(true)
+    }
+
+    /// The host, without the brackets of an IPv6 address.
+    pub fn host(&self) -> &str {
+        host_of(&self.address)
+    }
+
     /// The address, if its host is an IP address.
     pub fn socket_address(&self) -> Option<SocketAddr> {
         self.address.parse().ok()
@@ -43,7 +77,7 @@ impl EtcdUrl {
 
     /// Whether only this machine can reach a listener at this address.
     pub fn is_loopback(&self) -> bool {
-        host_of(&self.address).eq_ignore_ascii_case("localhost")
+        self.host().eq_ignore_ascii_case("localhost")
             || self.socket_address().is_some_and(|address| address.ip().is_loopback())
     }
 
