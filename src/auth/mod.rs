@@ -2,7 +2,7 @@
 //! bypasses it.
 //!
 //! A frontend converts a request to a list of [`Access`]es. [`authorize`] checks them against the
-//! role of the [`Principal`], against the [`Permissions`] to which its certificate is confined, and
+//! role of the [`Privileges`], against the [`Permissions`] to which its certificate is confined, and
 //! against those of the etcd user that it has logged in as.
 //!
 //! Anything that is not explicitly allowed is denied. A role grants a type of access to all keys;
@@ -53,9 +53,9 @@ pub struct Access<'a> {
     pub range: KeyRange<'a>,
 }
 
-/// The subject of an authorization check: a role, and optionally an etcd user.
+/// What a principal may do: a role, and optionally an etcd user.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Principal {
+pub struct Privileges {
     /// The name of the role, for error messages.
     pub role: &'static str,
     /// The types of access that the role grants, for all keys.
@@ -70,15 +70,15 @@ pub struct Principal {
 ///
 /// # Errors
 /// If any of the accesses is not allowed.
-pub fn authorize(principal: &Principal, accesses: &[Access<'_>]) -> Result<(), Denial<'static>> {
+pub fn authorize(privileges: &Privileges, accesses: &[Access<'_>]) -> Result<(), Denial<'static>> {
     let is_allowed = |access: &Access<'_>| {
-        principal.verbs.contains(&access.verb)
-            && principal.user.as_ref().is_none_or(|permissions| permissions.allow(access))
+        privileges.verbs.contains(&access.verb)
+            && privileges.user.as_ref().is_none_or(|permissions| permissions.allow(access))
     };
     if !accesses.iter().all(is_allowed) {
-        return Err(Denial::Role(principal.role));
+        return Err(Denial::Role(privileges.role));
     }
-    match &principal.confinement {
+    match &privileges.confinement {
         Some(ranges) if !accesses.iter().all(|access| ranges.allow(access)) => {
             Err(Denial::Confined)
         }
@@ -101,31 +101,31 @@ impl<'a> Access<'a> {
     }
 }
 
-impl Principal {
+impl Privileges {
     /// The role that may read and write all keys and manage the cluster.
-    pub const ADMIN: Principal = {
+    pub const ADMIN: Privileges = {
         use Verb::*;
         let verbs = &[Write, Read, Session, Status, Monitor, List, Snapshot, Compact, Join, Manage];
-        Principal::of_role("admin", verbs)
+        Privileges::of_role("admin", verbs)
     };
     /// The role that may read and write all keys.
-    pub const READ_WRITE: Principal = {
+    pub const READ_WRITE: Privileges = {
         use Verb::*;
         let verbs = &[Write, Read, Session, Status, Monitor, List, Snapshot, Compact];
-        Principal::of_role("readwrite", verbs)
+        Privileges::of_role("readwrite", verbs)
     };
     /// The role that may read all keys.
-    pub const READ_ONLY: Principal = {
+    pub const READ_ONLY: Privileges = {
         use Verb::*;
-        Principal::of_role("readonly", &[Read, Status, Monitor, List, Snapshot])
+        Privileges::of_role("readonly", &[Read, Status, Monitor, List, Snapshot])
     };
     /// The role of a node certificate on the native port: it may join and read the cluster status.
     /// Forwarded writes use the peer port instead.
-    pub const NODE: Principal =
-        Principal::of_role("node", &[Verb::Status, Verb::Monitor, Verb::Join]);
+    pub const NODE: Privileges =
+        Privileges::of_role("node", &[Verb::Status, Verb::Monitor, Verb::Join]);
 
-    const fn of_role(role: &'static str, verbs: &'static [Verb]) -> Principal {
-        Principal { role, verbs, user: None, confinement: None }
+    const fn of_role(role: &'static str, verbs: &'static [Verb]) -> Privileges {
+        Privileges { role, verbs, user: None, confinement: None }
     }
 }
 
@@ -138,15 +138,15 @@ mod tests {
         use Verb::*;
         let verbs = [Status, Read, Write, Session, Compact, Join, Manage];
         let allowed =
-            |who: &Principal| verbs.map(|verb| authorize(who, &[Access::key(verb, b"k")]).is_ok());
+            |who: &Privileges| verbs.map(|verb| authorize(who, &[Access::key(verb, b"k")]).is_ok());
         let yes = true;
         let no = false;
-        assert_eq!(allowed(&Principal::ADMIN), [yes; 7]);
-        assert_eq!(allowed(&Principal::READ_WRITE), [yes, yes, yes, yes, yes, no, no]);
-        assert_eq!(allowed(&Principal::READ_ONLY), [yes, yes, no, no, no, no, no]);
-        assert_eq!(allowed(&Principal::NODE), [yes, no, no, no, no, yes, no]);
+        assert_eq!(allowed(&Privileges::ADMIN), [yes; 7]);
+        assert_eq!(allowed(&Privileges::READ_WRITE), [yes, yes, yes, yes, yes, no, no]);
+        assert_eq!(allowed(&Privileges::READ_ONLY), [yes, yes, no, no, no, no, no]);
+        assert_eq!(allowed(&Privileges::NODE), [yes, no, no, no, no, yes, no]);
         let both = [Access::key(Read, b"k"), Access::key(Write, b"k")];
-        assert_eq!(authorize(&Principal::READ_ONLY, &both), Err(Denial::Role("readonly")));
-        assert_eq!(authorize(&Principal::of_role("none", &[]), &[]), Ok(()));
+        assert_eq!(authorize(&Privileges::READ_ONLY, &both), Err(Denial::Role("readonly")));
+        assert_eq!(authorize(&Privileges::of_role("none", &[]), &[]), Ok(()));
     }
 }

@@ -21,7 +21,7 @@ use crate::client::{Client, Error, LogLevel, Status, unexpected};
 use crate::proto::client::{Manage, MemberInfo};
 use crate::proto::frame::FrameKind;
 use crate::proto::handshake::Hello;
-use crate::proto::inspect::{AdminRequest, Finding, Pass};
+use crate::proto::inspect::{AdminRequest, CheckResult, Pass};
 use crate::task::Boxed;
 
 #[cfg(feature = "server")]
@@ -71,7 +71,7 @@ pub struct EndpointHealth {
     /// The endpoint.
     pub address: String,
     /// The result of each health check, or the reason the request failed.
-    pub checks: Result<Vec<Finding>, Error>,
+    pub checks: Result<Vec<CheckResult>, Error>,
 }
 
 /// A temporary token that gives a browser read access to a node.
@@ -570,7 +570,10 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::current_members`]; [`Error::Invalid`] if the leader runs an older version.
-    pub(crate) async fn dial_back(&self, request: &AdminRequest) -> Result<Vec<Finding>, Error> {
+    pub(crate) async fn dial_back(
+        &self,
+        request: &AdminRequest,
+    ) -> Result<Vec<CheckResult>, Error> {
         // Ensures that the leader is known and connected, through an endpoint if necessary.
         self.current_members().await?;
         let what = "a dial-back request";

@@ -99,7 +99,7 @@ pub use crate::proto::client::{
 };
 pub use crate::proto::command::Level;
 pub use crate::proto::handshake::Versions;
-pub use crate::proto::inspect::Finding;
+pub use crate::proto::inspect::CheckResult;
 pub use crate::proto::inspect::{LogLevel, ParseLogLevelError};
 pub use crate::proto::lease::{LeaseId, LeaseInfo};
 pub use crate::proto::txn::{Filter, Relation, Sort};
@@ -107,8 +107,8 @@ pub use crate::proto::txn::{Filter, Relation, Sort};
 /// Former names of types.
 #[doc(hidden)]
 pub use self::{
-    FrontendStats as Doors, NodeReport as Look, ParseLogLevelError as NoLevel, PortStats as Door,
-    UiToken as BrowserPass,
+    CheckResult as Finding, FrontendStats as Doors, NodeReport as Look,
+    ParseLogLevelError as NoLevel, PortStats as Door, UiToken as BrowserPass,
 };
 
 /// How long [`Client::close`] waits for background lease revocations. Unit tests check that this

@@ -11,7 +11,7 @@ use super::forms::{
     Bounds, Choice, CustomFormat, List, Optional, ValueFormat, blocks, count, size, time,
 };
 use super::{Config, Error, Origin};
-use crate::diagnostics::LogFormat as LineForm;
+use crate::diagnostics::LogFormat;
 use crate::pki::Role;
 use crate::proto::address::{check_address, is_host_name, is_name};
 use crate::proto::limits::{TXN_OPERATIONS_CEILING, VALUE_BYTES_CEILING};
@@ -280,7 +280,8 @@ const HOSTS: CustomFormat<Vec<String>> = CustomFormat {
 const ETCD_TLS: Choice<EtcdTls> =
     Choice(&[("mutual", EtcdTls::Mutual), ("server", EtcdTls::Server), ("off", EtcdTls::Off)]);
 const LOG_IO: Choice<LogIo> = Choice(&[("write", LogIo::Write), ("map", LogIo::Map)]);
-const LOG_FORMAT: Choice<LineForm> = Choice(&[("text", LineForm::Text), ("json", LineForm::Json)]);
+const LOG_FORMAT: Choice<LogFormat> =
+    Choice(&[("text", LogFormat::Text), ("json", LogFormat::Json)]);
 const LOG_LEVEL: Choice<LevelFilter> = Choice(&[
     ("error", LevelFilter::ERROR),
     ("warn", LevelFilter::WARN),

@@ -352,8 +352,8 @@ impl Node {
         }
         let last_restriction = known.last;
         if let confinement @ Some(_) = self.restrictions.cache.confinement(users, client) {
-            let principal = auth::Principal { confinement, ..auth::Principal::ADMIN };
-            auth::authorize(&principal, &accesses())?;
+            let privileges = auth::Privileges { confinement, ..auth::Privileges::ADMIN };
+            auth::authorize(&privileges, &accesses())?;
         }
         if let Origin::Legacy(follower) = client.origin
             && (revocation.is_some() || users.is_enabled)
@@ -392,7 +392,7 @@ impl Node {
         };
         let user = user.filter(|permissions| !permissions.is_root());
         let is_restricted = user.is_some() || confinement.is_some();
-        let ranges = auth::Principal { user, confinement, ..auth::Principal::ADMIN };
+        let ranges = auth::Privileges { user, confinement, ..auth::Privileges::ADMIN };
         is_restricted.then_some(LeaseAccess { client: client.principal, ranges })
     }
 
@@ -425,8 +425,8 @@ fn authorize_login<'a>(
     }
     // The role in the certificate cannot change, and has been checked already.
     let user = Some(Arc::new(permissions_of(users, name)));
-    let principal = auth::Principal { user, ..auth::Principal::ADMIN };
-    auth::authorize(&principal, &accesses()).map_err(Refusal::from)
+    let privileges = auth::Privileges { user, ..auth::Privileges::ADMIN };
+    auth::authorize(&privileges, &accesses()).map_err(Refusal::from)
 }
 
 /// The effective permissions of an etcd user.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::author::Stamp;
 use super::command::{Level, Outcome};
 use super::handshake::TailWith;
-use super::inspect::{Finding, Pass, ReportFile};
+use super::inspect::{CheckResult, Pass, ReportFile};
 use super::lease::{LeaseId, LeaseReply};
 use super::range::KeyRange;
 use super::select::Filter;
@@ -412,7 +412,7 @@ pub enum Reply<'a> {
         changes: Vec<Change<'a>>,
     },
     /// The reply to [`AdminRequest::Health`](super::inspect::AdminRequest::Health).
-    Health(Vec<Finding>),
+    Health(Vec<CheckResult>),
     /// The reply to [`AdminRequest::Pass`](super::inspect::AdminRequest::Pass).
     Pass(Pass),
     /// The reply to [`AdminRequest::Report`](super::inspect::AdminRequest::Report) and

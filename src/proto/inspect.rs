@@ -90,7 +90,7 @@ pub const CLIENT_ADDRESS: &str = "client_address";
 /// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Finding {
+pub struct CheckResult {
     /// The name of the check.
     pub check: String,
     /// Why the check failed; `None` if it passed.

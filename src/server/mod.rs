@@ -74,13 +74,14 @@ pub use settings::etcd_url::EtcdUrl;
 pub use settings::memory::MemoryBudget;
 pub use settings::setup::renew_if_invalid;
 pub use settings::{
-    EtcdMember, EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, PeerFiles, Settings,
+    EtcdMemberSettings, EtcdPort, EtcdTls, ExternalFiles, HttpPort, LogIo, Member, PeerFiles,
+    Settings,
 };
 pub use usage::clients::{ClientLoad, ClientLoads};
 pub use usage::prefixes::PrefixSampler;
 
 pub(crate) use self::{
-    admission::{Membership, binding, fingerprint_of},
+    admission::{AdmissionState, binding, fingerprint_of},
     credentials::ui_tokens::Tokens,
     lifecycle::replacement::{finish_replacing, join_request, known_endpoints},
     limits::{budget::Accounts, gate::Gate, ports::Gates},

@@ -9,7 +9,7 @@ use super::local_member::{all_endpoints, is_foreign, member_id, other_endpoints}
 use super::retry::{RETRY_INTERVAL, retry};
 use crate::client::{Client, Error as ClientError, Manage, Options};
 use crate::proto::address::check_address;
-use crate::proto::inspect::{AdminRequest, CLIENT_ADDRESS, Finding, PEER_ADDRESS};
+use crate::proto::inspect::{AdminRequest, CLIENT_ADDRESS, CheckResult, PEER_ADDRESS};
 use crate::raft::Contact;
 use crate::server::{self, JoinListener, JoinResponse, Member, PathError, PathProbe, Settings};
 
@@ -126,7 +126,7 @@ async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]
             Err(error) => break Err(refused(error)),
         };
         let problem = |check: &str| {
-            let found = findings.iter().find(|finding: &&Finding| finding.check == check);
+            let found = findings.iter().find(|finding: &&CheckResult| finding.check == check);
             found.and_then(|finding| finding.problem.clone())
         };
         let Some(unreached) = problem(PEER_ADDRESS) else {

@@ -13,7 +13,7 @@ use crate::node::ReadView;
 use crate::pki::{CA_CERT_FILE, JoinToken, token_digest};
 use crate::proto::certificates::{AuthorityStep, CertificateRequest, token_id};
 use crate::proto::client::{Consistency, Refusal, Reply};
-use crate::proto::inspect::{AdminRequest, Finding, ReportFile};
+use crate::proto::inspect::{AdminRequest, CheckResult, ReportFile};
 use crate::proto::limits::WAIT_MAX;
 use crate::proto::migration::MigrationStatus;
 use crate::proto::report::Question;
@@ -255,8 +255,8 @@ fn json(name: &'static str, content: &impl Serialize) -> BundleFile {
     BundleFile { name, content: written.expect("cannot serialize a report file to JSON") }
 }
 
-fn findings(facts: &CheckInputs) -> Vec<Finding> {
-    let all = Check::READY.iter().map(|&check| Finding {
+fn findings(facts: &CheckInputs) -> Vec<CheckResult> {
+    let all = Check::READY.iter().map(|&check| CheckResult {
         check: check.name().to_owned(),
         problem: facts.evaluate(check).err().map(str::to_owned),
     });

@@ -258,8 +258,8 @@ fn check_fence(service: &Service, identity: &Identity) -> Result<(), Refusal> {
     if !service.membership.is_fenced(&identity.who) {
         return Ok(());
     }
-    let batch_id = identity.name().to_owned();
-    Err(invalid(&ChangeRefused::Fenced { name: batch_id }.to_string()))
+    let name = identity.name().to_owned();
+    Err(invalid(&ChangeRefused::Fenced { name }.to_string()))
 }
 
 fn invalid(reason: &str) -> Refusal {
@@ -275,8 +275,8 @@ fn decode<'a, T: serde::Deserialize<'a>>(
 
 /// Validates a join request: a node certificate permits joining only under its own name.
 fn check_manage(manage: &Manage, who: &IdentityKind) -> Result<(), String> {
-    let Manage::Add { name: batch_id, peer_address, client_address, .. } = manage else {
+    let Manage::Add { name, peer_address, client_address, .. } = manage else {
         return Ok(());
     };
-    check_joining(batch_id, [peer_address, client_address], who)
+    check_joining(name, [peer_address, client_address], who)
 }

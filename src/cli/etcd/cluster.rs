@@ -16,7 +16,9 @@ use crate::migration::{self, MemberState};
 use crate::proto::address::check_address;
 use crate::proto::limits::MEMBERS_MAX;
 use crate::raft::Contact;
-use crate::server::{self, EtcdMember, EtcdUrl, ExternalFiles, Member, PeerFiles, Settings};
+use crate::server::{
+    self, EtcdMemberSettings, EtcdUrl, ExternalFiles, Member, PeerFiles, Settings,
+};
 use crate::startup::EtcdStart;
 
 /// Builds the node's configuration from the other settings in `keys` and from the cluster flags.
@@ -54,7 +56,11 @@ pub(super) fn config(
         members: (1..).zip(members).map(member).collect(),
         peer_listen: peer_listen(options, &mut config.warnings)?,
         client_listen: None,
-        etcd_member: Some(EtcdMember { dir: config.settings.data.clone(), peer_files, hosts }),
+        etcd_member: Some(EtcdMemberSettings {
+            dir: config.settings.data.clone(),
+            peer_files,
+            hosts,
+        }),
         ..config.settings
     };
     start.keep_peer_urls(&mut config.settings)?;

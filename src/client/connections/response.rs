@@ -12,7 +12,7 @@ use crate::client::data::steps::{StepResult, Transacted};
 use crate::proto::client::{HelloReply, Refusal, Reply, Status};
 use crate::proto::command::Outcome;
 use crate::proto::frame::{Frame, FrameKind};
-use crate::proto::inspect::{Finding, Pass, ReportFile};
+use crate::proto::inspect::{CheckResult, Pass, ReportFile};
 use crate::proto::lease::LeaseReply;
 use crate::proto::{Malformed, decode};
 use crate::quic::FrameReader;
@@ -86,7 +86,7 @@ pub(in crate::client) enum Response {
         more: bool,
     },
     /// The results of a node's health checks.
-    Health(Vec<Finding>),
+    Health(Vec<CheckResult>),
     /// A join token, or a token for the node's HTTP port.
     Pass(Pass),
     /// The names and contents of the requested files.

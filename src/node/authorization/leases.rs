@@ -20,7 +20,7 @@ use crate::store::Lease;
 /// The leases that a client with key ranges may access.
 pub(in crate::node) struct LeaseAccess {
     pub(super) client: Principal,
-    pub(super) ranges: auth::Principal,
+    pub(super) ranges: auth::Privileges,
 }
 
 impl LeaseAccess {
@@ -98,13 +98,13 @@ pub(super) fn attachments<'a>(op: &'a Op<'_>) -> impl Iterator<Item = (LeaseId, 
 }
 
 /// Checks that the principal has this access to all keys of a lease.
-fn authorize_keys(principal: &auth::Principal, verb: Verb, lease: &Lease) -> Result<(), Refusal> {
+fn authorize_keys(privileges: &auth::Privileges, verb: Verb, lease: &Lease) -> Result<(), Refusal> {
     let Some((first, last)) = lease.keys.first_and_last() else { return Ok(()) };
     // The keys usually lie within one granted range, and need not be visited then.
     let span = [Access::range(verb, KeyRange::between(first, Some(last))), Access::key(verb, last)];
-    if auth::authorize(principal, &span).is_ok() {
+    if auth::authorize(privileges, &span).is_ok() {
         return Ok(());
     }
-    let authorize = |key| auth::authorize(principal, &[Access::key(verb, key)]);
+    let authorize = |key| auth::authorize(privileges, &[Access::key(verb, key)]);
     lease.keys.iter().try_for_each(authorize).map_err(Refusal::from)
 }

@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::pki::Credentials;
 use crate::proto::closing::Closing;
-use crate::proto::inspect::{CLIENT_ADDRESS, Finding, PEER_ADDRESS};
+use crate::proto::inspect::{CLIENT_ADDRESS, CheckResult, PEER_ADDRESS};
 use crate::quic::{self, PortKind};
 use crate::server::limits::ports::Ports;
 use crate::server::settings::setup::{generate_data_id, load_credentials};
@@ -141,7 +141,7 @@ impl DialBack {
         peer: String,
         client: String,
         nonce: u64,
-    ) -> Option<Vec<Finding>> {
+    ) -> Option<Vec<CheckResult>> {
         let _permit = self.permits.try_acquire().ok()?;
         // Also try the configured address, because peer links prefer it.
         let configured = self.configured.get(name).filter(|known| **known != peer);
@@ -151,7 +151,7 @@ impl DialBack {
             self.verify_port(credentials, name, &peers, PortKind::Peer, nonce),
             self.verify_port(credentials, name, &clients, PortKind::Client, nonce),
         );
-        let finding = |check: &str, result: Result<(), String>| Finding {
+        let finding = |check: &str, result: Result<(), String>| CheckResult {
             check: check.to_owned(),
             problem: result.err(),
         };

@@ -29,7 +29,7 @@ use crate::server::error::Error;
 use crate::{proto, text};
 
 /// The cluster's members and leader, as seen by connection tasks.
-pub struct Membership {
+pub struct AdmissionState {
     /// Decides which connections may act as which member.
     pub(super) admission: watch::Sender<Arc<Admission>>,
     /// The leader and its term, if known.
@@ -59,10 +59,10 @@ impl RemotePeer {
     }
 }
 
-impl Membership {
+impl AdmissionState {
     /// Creates the state with no known leader.
-    pub(super) fn new(admission: Admission) -> Membership {
-        Membership {
+    pub(super) fn new(admission: Admission) -> AdmissionState {
+        AdmissionState {
             admission: watch::Sender::new(Arc::new(admission)),
             leader: Mutex::default(),
             revocations: watch::Sender::default(),

@@ -17,7 +17,7 @@ use crate::server::service::confinement::AccessRules;
 use crate::server::service::urls;
 use crate::server::service::{EnrollmentServices, UiAccess};
 use crate::server::{
-    Accounts, Auditor, DialBack, Findings, Gates, Inbox, Membership, Overview, ProbeCache,
+    Accounts, AdmissionState, Auditor, DialBack, Findings, Gates, Inbox, Overview, ProbeCache,
     Published, Recorder, Service, SessionPool, Settings, SlowClients, SlowSyncs, SnapshotSource,
     Traffic, TransferFailures, Trends, Watches,
 };
@@ -41,7 +41,7 @@ impl Service {
         state: InitialState,
     ) -> Service {
         let metrics = Arc::default();
-        let membership = Membership::new(state.admission);
+        let membership = AdmissionState::new(state.admission);
         let access_rules = Arc::<AccessRules>::default();
         if let Some(users) = &state.published.users {
             access_rules.update(users);

@@ -34,7 +34,7 @@ pub struct Caller {
     pub(super) source: Option<(Arc<Auditor>, Remote)>,
     /// What the leader needs to authorize the caller's requests.
     client: Arc<ClientIdentity>,
-    principal: auth::Principal,
+    privileges: auth::Privileges,
     confinement: Arc<Confinement>,
 }
 
@@ -65,11 +65,11 @@ impl Caller {
         accounts: &Accounts,
         rules: &Arc<AccessRules>,
     ) -> Caller {
-        let principal = match &identity.who {
-            IdentityKind::Node { .. } => auth::Principal::NODE,
-            IdentityKind::Client { role: Role::Admin, .. } => auth::Principal::ADMIN,
-            IdentityKind::Client { role: Role::ReadWrite, .. } => auth::Principal::READ_WRITE,
-            IdentityKind::Client { role: Role::ReadOnly, .. } => auth::Principal::READ_ONLY,
+        let privileges = match &identity.who {
+            IdentityKind::Node { .. } => auth::Privileges::NODE,
+            IdentityKind::Client { role: Role::Admin, .. } => auth::Privileges::ADMIN,
+            IdentityKind::Client { role: Role::ReadWrite, .. } => auth::Privileges::READ_WRITE,
+            IdentityKind::Client { role: Role::ReadOnly, .. } => auth::Privileges::READ_ONLY,
         };
         let role = match identity.who {
             IdentityKind::Node { .. } => None,
@@ -98,13 +98,13 @@ impl Caller {
             account,
             load,
             client,
-            principal,
+            privileges,
         }
     }
 
     /// Limits the caller to the accesses of the `readonly` role.
     pub(crate) fn read_only(self) -> Caller {
-        Caller { principal: auth::Principal::READ_ONLY, ..self }
+        Caller { privileges: auth::Privileges::READ_ONLY, ..self }
     }
 
     /// The principal that owns the caller's sessions.
@@ -138,10 +138,10 @@ impl Caller {
     #[inline]
     pub(crate) fn check(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
         match self.confinement.ranges() {
-            Ranges::All => authorize(&self.principal, accesses).map_err(Refusal::from),
+            Ranges::All => authorize(&self.privileges, accesses).map_err(Refusal::from),
             Ranges::Only(ranges) => {
                 let within =
-                    auth::Principal { confinement: Some(ranges), ..self.principal.clone() };
+                    auth::Privileges { confinement: Some(ranges), ..self.privileges.clone() };
                 authorize(&within, accesses).map_err(Refusal::from)
             }
             // Not even leases are left to the leader, which after a restore has no record either.
@@ -192,13 +192,13 @@ impl Caller {
             load: Arc::clone(&self.load),
             source: self.source.clone(),
             client,
-            principal: auth::Principal { user, ..self.principal.clone() },
+            privileges: auth::Privileges { user, ..self.privileges.clone() },
         }
     }
 
     /// The permissions of the etcd user on whose behalf the caller acts.
     pub fn user(&self) -> Option<&Permissions> {
-        self.principal.user.as_deref()
+        self.privileges.user.as_deref()
     }
 }
 

@@ -68,7 +68,7 @@ use crate::server::limits::budget::WatchPermit;
 use crate::server::limits::pace::Permit;
 use crate::server::monitoring::Monitoring;
 use crate::server::usage::clients::OpenWatch;
-use crate::server::{Activity, Auditor, DialBack, HttpPort, Membership, Tokens};
+use crate::server::{Activity, AdmissionState, Auditor, DialBack, HttpPort, Tokens};
 use crate::store::ClusterMetadata;
 use crate::wal::Batch;
 use crate::watch::{Notifier, WatchSpec, Watcher};
@@ -79,7 +79,7 @@ pub struct Service {
     pub(crate) pulse: Pulse,
     pub(crate) published: Mutex<Published>,
     /// The current members, leader and revoked certificates.
-    pub membership: Membership,
+    pub membership: AdmissionState,
     pub(crate) keyring: Keyring,
     pub(crate) access_rules: Arc<AccessRules>,
     /// Shared sessions for clients whose protocol has none.

@@ -93,7 +93,7 @@ pub struct HttpPort {
 /// The additional settings of a node that `quicraft etcd` started. Such a node has no `certs`
 /// directory and no native port, and the peer address of each member is a list of URLs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EtcdMember {
+pub struct EtcdMemberSettings {
     /// The directory that contains the [`MemberFile`](crate::datadir::MemberFile). It differs from
     /// `data` while new data is staged in a subdirectory.
     pub dir: PathBuf,
@@ -122,7 +122,7 @@ pub struct Settings {
     pub http: HttpPort,
     /// All members of the cluster, this one included.
     pub members: Vec<Member>,
-    pub etcd_member: Option<EtcdMember>,
+    pub etcd_member: Option<EtcdMemberSettings>,
     /// Interval between the leader's heartbeats.
     pub heartbeat: Duration,
     /// Minimum time without a leader before an election starts.
