@@ -86,7 +86,7 @@ pub fn of_inspect(request: &AdminRequest) -> Access<'static> {
         AdminRequest::LogLevel { .. }
         | AdminRequest::Report
         | AdminRequest::Audit(_)
-        | AdminRequest::Invite { .. }
+        | AdminRequest::CreateJoinToken { .. }
         | AdminRequest::InviteConfined { .. }
         | AdminRequest::Backup(_)
         | AdminRequest::Certificates(_) => Verb::Manage,

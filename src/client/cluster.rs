@@ -589,7 +589,7 @@ impl Client {
     /// # Errors
     /// [`Error::Invalid`] if the node cannot issue certificates, [`Error::Unreachable`] if no node
     /// responds.
-    pub(crate) async fn invite(&self, request: &AdminRequest) -> Result<Pass, Error> {
+    pub(crate) async fn create_join_token(&self, request: &AdminRequest) -> Result<Pass, Error> {
         Ok(self.request_token(request).await?.0)
     }
 

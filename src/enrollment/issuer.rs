@@ -12,7 +12,7 @@ use crate::pki::{
     signer_certificate, trust, trusted, use_signer,
 };
 use crate::proto::certificates::{Authorities, AuthorityStep, TrustedAuthority};
-use crate::proto::users::Invitation;
+use crate::proto::users::JoinTokenRecord;
 use crate::text;
 use crate::unix_time::unix_time;
 
@@ -152,11 +152,11 @@ impl Issuer {
 /// # Errors
 /// A message for the operator.
 pub fn name_for(
-    invitation: &Invitation,
+    join_token: &JoinTokenRecord,
     request: &Request,
     is_taken: impl Fn(&str) -> bool,
 ) -> Result<String, String> {
-    let name = match (&invitation.name, &request.name) {
+    let name = match (&join_token.name, &request.name) {
         (Some(name), _) => name.clone(),
         (None, None) => free_name(request.host_name.as_deref(), &is_taken),
         (None, Some(name)) if is_taken(name) => {
@@ -170,7 +170,7 @@ pub fn name_for(
     };
     check_leaf_name(&name).map_err(|error| error.to_string())?;
     // An existing member may have a reserved name.
-    if invitation.role.is_none() && !is_taken(&name) {
+    if join_token.role.is_none() && !is_taken(&name) {
         check_node_name(&name)?;
     }
     if request.name.as_ref().is_some_and(|wanted| *wanted != name) {
@@ -311,18 +311,18 @@ mod tests {
     fn the_name_comes_from_the_token_or_the_request() {
         let (_certs, issuer) = issuer();
         let taken = |name: &str| name == "n1";
-        let named = |invited: Option<&str>, wanted: Option<&str>| {
-            let name = invited.map(str::to_owned);
-            let invitation = Invitation { name, ..Invitation::default() };
-            name_for(&invitation, &request(&issuer, wanted).2, taken)
+        let named = |reserved: Option<&str>, wanted: Option<&str>| {
+            let name = reserved.map(str::to_owned);
+            let join_token = JoinTokenRecord { name, ..JoinTokenRecord::default() };
+            name_for(&join_token, &request(&issuer, wanted).2, taken)
         };
-        for (invited, wanted, name) in [
+        for (reserved, wanted, name) in [
             (None, None, "n2"),
             (None, Some("db"), "db"),
             (Some("n1"), None, "n1"),
             (Some("n1"), Some("n1"), "n1"),
         ] {
-            assert_eq!(named(invited, wanted).as_deref(), Ok(name));
+            assert_eq!(named(reserved, wanted).as_deref(), Ok(name));
         }
         assert!(named(None, Some("n1")).unwrap_err().contains("n1 is taken"));
         assert!(named(Some("n3"), Some("db")).unwrap_err().contains("the token is for n3"));

@@ -150,9 +150,9 @@ impl Restriction {
             | MetadataOp::SetUrl { .. }
             | MetadataOp::Audit(_)
             | MetadataOp::SetBackupSchedule(_)
-            | MetadataOp::Invite { .. }
-            | MetadataOp::InviteBy { .. }
-            | MetadataOp::RevokeInvitation { .. }
+            | MetadataOp::CreateJoinToken { .. }
+            | MetadataOp::CreateJoinTokenBy { .. }
+            | MetadataOp::RevokeJoinToken { .. }
             | MetadataOp::InviteConfined { .. }
             | MetadataOp::RecordChains { .. }
             | MetadataOp::SetAuthorities(_) => None,

@@ -50,7 +50,7 @@ pub enum AdminRequest {
     Facts,
     /// Creates a join token (admin only). The reply is as for [`AdminRequest::Pass`], with the
     /// address at which the token can be redeemed.
-    Invite {
+    CreateJoinToken {
         /// The name to issue the certificate for. `None` lets a node use any free name.
         name: Option<String>,
         /// The role of a client; `None` for a node.
@@ -71,7 +71,7 @@ pub enum AdminRequest {
     /// Measures the node's data by prefix. The reply is a report of one file that contains a
     /// [`Du`](super::usage::Du) as JSON.
     Du(Grouping),
-    /// Like [`AdminRequest::Invite`], for a token that confines a client when it is used.
+    /// Like [`AdminRequest::CreateJoinToken`], for a token that confines a client when it is used.
     InviteConfined {
         /// The name of the client.
         name: String,

@@ -96,12 +96,12 @@ pub fn needed(command: &Command<'_>) -> Level {
             | Op::Compact { .. } => Level(1),
             Op::Users(
                 MetadataOp::RevokeCertificates { .. }
-                | MetadataOp::Invite { .. }
+                | MetadataOp::CreateJoinToken { .. }
                 | MetadataOp::Admit { .. },
             ) => Level(3),
-            Op::Users(MetadataOp::InviteBy { .. } | MetadataOp::RevokeInvitation { .. }) => {
-                AUTHORIZATION
-            }
+            Op::Users(
+                MetadataOp::CreateJoinTokenBy { .. } | MetadataOp::RevokeJoinToken { .. },
+            ) => AUTHORIZATION,
             Op::Users(MetadataOp::RecordCertificates { .. }) => CERTIFICATE_USE,
             Op::Users(MetadataOp::SetBackupSchedule(_)) => BACKUPS,
             Op::Users(MetadataOp::Audit(_)) => AUDIT,

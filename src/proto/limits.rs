@@ -88,9 +88,9 @@ pub const TOKENS_MAX: usize = 65_536;
 /// Maximum number of clients and nodes with revoked certificates (2 MiB).
 pub const REVOCATIONS_MAX: usize = 16_384;
 /// Maximum number of join tokens.
-pub const INVITATIONS_MAX: usize = 1024;
+pub const JOIN_TOKENS_MAX: usize = 1024;
 /// The lifetime of a join token.
-pub const INVITATION_MS: u64 = 3_600_000;
+pub const JOIN_TOKEN_TTL_MS: u64 = 3_600_000;
 /// Maximum length of a member's name or address.
 pub const CONTACT_BYTES_MAX: usize = 255;
 pub use crate::raft::MEMBERS_MAX;

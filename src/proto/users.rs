@@ -113,12 +113,12 @@ pub enum MetadataOp {
         revocation: Revocation,
     },
     /// Records a join token for a node or client.
-    Invite {
+    CreateJoinToken {
         /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
         /// What the token grants. Boxed, like `joiner` below, to keep every [`MetadataOp`] and
         /// therefore every command small.
-        invitation: Box<Invitation>,
+        join_token: Box<JoinTokenRecord>,
     },
     /// Redeems a join token.
     Admit {
@@ -129,17 +129,17 @@ pub enum MetadataOp {
         /// The current time in Unix milliseconds.
         now_ms: u64,
     },
-    /// Like [`MetadataOp::Invite`], for a token that is revoked together with its creator.
-    InviteBy {
+    /// Like [`MetadataOp::CreateJoinToken`], for a token that is revoked together with its creator.
+    CreateJoinTokenBy {
         /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
         /// What the token grants.
-        invitation: Box<Invitation>,
+        join_token: Box<JoinTokenRecord>,
         /// The administrator or node that created the token.
         creator: Box<CertificateOwner>,
     },
     /// Revokes a join token that has not been redeemed.
-    RevokeInvitation {
+    RevokeJoinToken {
         /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
     },
@@ -156,12 +156,13 @@ pub enum MetadataOp {
     Audit(Vec<AuditRecord>),
     /// Changes the key ranges to which a client is confined.
     ChangeClient(Box<ClientChange>),
-    /// Like [`MetadataOp::InviteBy`], for a token that confines its client when it is redeemed.
+    /// Like [`MetadataOp::CreateJoinTokenBy`], for a token that confines its client when it is
+    /// redeemed.
     InviteConfined {
         /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
         /// The name and the role that the token grants.
-        invitation: Box<Invitation>,
+        join_token: Box<JoinTokenRecord>,
         /// The administrator that created the token.
         creator: Box<CertificateOwner>,
         /// The change that redeeming the token applies.
@@ -180,7 +181,7 @@ pub enum MetadataOp {
 
 /// The replicated state of a join token.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Invitation {
+pub struct JoinTokenRecord {
     /// The name to issue the certificate for. `None` lets a node use any free name.
     pub name: Option<String>,
     /// The role of a client; `None` for a node.
@@ -203,7 +204,7 @@ pub struct Joiner {
 }
 
 /// All join tokens, by the digests of their secrets.
-pub type Invitations = BTreeMap<[u8; 32], Invitation>;
+pub type JoinTokens = BTreeMap<[u8; 32], JoinTokenRecord>;
 
 impl MetadataOp {
     /// Whether the operation may change a user's permissions.
@@ -220,10 +221,10 @@ impl MetadataOp {
                 | MetadataOp::AddToken { .. }
                 | MetadataOp::Audit(_)
                 | MetadataOp::RevokeCertificates { .. }
-                | MetadataOp::Invite { .. }
+                | MetadataOp::CreateJoinToken { .. }
                 | MetadataOp::Admit { .. }
-                | MetadataOp::InviteBy { .. }
-                | MetadataOp::RevokeInvitation { .. }
+                | MetadataOp::CreateJoinTokenBy { .. }
+                | MetadataOp::RevokeJoinToken { .. }
         )
     }
 }
@@ -343,9 +344,9 @@ pub enum UsersRefusal {
     /// There are too many users, roles or permissions.
     Full,
     /// The join token does not exist or has expired.
-    InvitationUnknown,
+    JoinTokenUnknown,
     /// Another joiner has already redeemed the token.
-    InvitationTaken,
+    JoinTokenTaken,
     /// Another joiner already uses this name.
     NameTaken,
 }

@@ -15,7 +15,7 @@ use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 use quicraft::proto::users::access::{AccessChange, ClientChange};
 use quicraft::proto::users::{
-    CertificateOwner, Invitation, Login, MetadataOp, Permission, ROOT, Revocation,
+    CertificateOwner, JoinTokenRecord, Login, MetadataOp, Permission, ROOT, Revocation,
 };
 use quicraft::raft::NodeId;
 
@@ -240,9 +240,9 @@ fn a_lease_cannot_be_revoked_while_a_foreign_key_is_being_attached() {
 fn a_snapshot_keeps_the_creator_of_a_join_token() {
     let mut cluster = Cluster::with_snapshots_every(1, 1);
     let leader = start(&mut cluster);
-    let invitation = Box::new(Invitation { until_ms: 1, ..Invitation::default() });
+    let join_token = Box::new(JoinTokenRecord { until_ms: 1, ..JoinTokenRecord::default() });
     let creator = Box::new(ann(0).owner);
-    cluster.change(leader, MetadataOp::InviteBy { digest: [1; 32], invitation, creator });
+    cluster.change(leader, MetadataOp::CreateJoinTokenBy { digest: [1; 32], join_token, creator });
     let created = cluster.status(leader).applied_index;
     while cluster.status(leader).snapshot_index < created {
         assert!(is_applied(&cluster.put_as(leader, ann(0))));
@@ -252,7 +252,7 @@ fn a_snapshot_keeps_the_creator_of_a_join_token() {
     cluster.start(leader);
     cluster.elect();
     let tokens = |cluster: &Cluster| {
-        cluster.cells[leader].running.as_ref().unwrap().0.users().enrollment.invitations.len()
+        cluster.cells[leader].running.as_ref().unwrap().0.users().enrollment.join_tokens.len()
     };
     assert_eq!(tokens(&cluster), 1);
     cluster.change(leader, revoke_ann());

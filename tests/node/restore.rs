@@ -96,7 +96,7 @@ fn store_with_credentials() -> Store {
     let ops = [
         revoke(false),
         revoke(true),
-        MetadataOp::Invite { digest: [1; 32], invitation: Box::default() },
+        MetadataOp::CreateJoinToken { digest: [1; 32], join_token: Box::default() },
         MetadataOp::AddUser { name: root(), password: None },
         MetadataOp::GrantRole { user: root(), role: root() },
         MetadataOp::Enable,
@@ -149,7 +149,7 @@ fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
         };
         assert_eq!((before_ms(false), before_ms(true)), (keeps_ca.then_some(5), Some(9)));
         assert_eq!(users.user_of(&[2; 32]).is_some(), keeps_ca);
-        assert!(users.is_enabled && users.enrollment.invitations.is_empty());
+        assert!(users.is_enabled && users.enrollment.join_tokens.is_empty());
     }
 }
 

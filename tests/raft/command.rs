@@ -161,7 +161,7 @@ pub(crate) enum Command {
         node: Id,
         name: String,
         #[arg(key, optional)]
-        stays: bool,
+        manual: bool,
         #[arg(key, optional)]
         rejoins: bool,
         /// The new member's data directory: by default the number in its name, or 0 to add the

@@ -201,7 +201,7 @@ fn on_event(cluster: &mut Cluster, command: &Command) {
         Command::Forge { .. } => forge(cluster, command),
         Command::BroadcastCommit { node } => cluster.step(node.0, Event::BroadcastCommit),
         Command::Transfer { node } => cluster.step(node.0, Event::Transfer(None)),
-        Command::Add { node, name, stays, rejoins, data } => {
+        Command::Add { node, name, manual, rejoins, data } => {
             let number = || name.trim_start_matches('n').parse().expect("names are n and a number");
             let data = DataId(data.unwrap_or_else(number));
             let contact = Contact {
@@ -209,7 +209,7 @@ fn on_event(cluster: &mut Cluster, command: &Command) {
                 peer_address: format!("{name}.{}:1", data.0),
                 client_address: format!("{name}.{}:2", data.0),
             };
-            let manual = *stays;
+            let manual = *manual;
             let add = match Some(data).filter(|data| *data != DataId(0)) {
                 data if *rejoins => Change::Replace { contact, data, manual },
                 Some(data) => Change::Add { contact, data, manual },

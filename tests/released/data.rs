@@ -140,7 +140,7 @@ impl Expected {
         let disk: Arc<dyn Disk> = Arc::new(OsDisk);
         let store = salvage(&disk, data).unwrap().store;
         assert!(store.shards() > 1, "the snapshot has only one shard");
-        self.0[0]["tokens"] = store.users().enrollment.invitations.len().into();
+        self.0[0]["tokens"] = store.users().enrollment.join_tokens.len().into();
     }
 
     pub(crate) fn read(path: &Path) -> Expected {
@@ -159,7 +159,7 @@ impl Expected {
         let current = json!({
             "index": salvaged.last.0.0,
             "state_hash": format!("{:016x}", salvaged.store.state_hash()),
-            "tokens": salvaged.store.users().enrollment.invitations.len(),
+            "tokens": salvaged.store.users().enrollment.join_tokens.len(),
         });
         assert!(
             is_compatible(&self.0[0], &current),

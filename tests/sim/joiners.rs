@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use quicraft::proto::command::{Op, Outcome};
-use quicraft::proto::limits::INVITATION_MS;
-use quicraft::proto::users::{Invitation, Joiner, MetadataOp};
+use quicraft::proto::limits::JOIN_TOKEN_TTL_MS;
+use quicraft::proto::users::{JoinTokenRecord, Joiner, MetadataOp};
 
 use crate::coverage::Coverage;
 use crate::history::{Invocation, OpResult};
@@ -37,10 +37,10 @@ impl JoinWorkload {
         }
         let op = match rng.below(4) {
             0 => {
-                let until_ms = now_ms + INVITATION_MS;
-                MetadataOp::Invite {
+                let until_ms = now_ms + JOIN_TOKEN_TTL_MS;
+                MetadataOp::CreateJoinToken {
                     digest,
-                    invitation: Box::new(Invitation { until_ms, ..Default::default() }),
+                    join_token: Box::new(JoinTokenRecord { until_ms, ..Default::default() }),
                 }
             }
             _ => {

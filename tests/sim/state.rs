@@ -8,7 +8,9 @@ use std::ops::RangeInclusive;
 
 use quicraft::proto::command::{Op, Outcome};
 use quicraft::proto::lease::LeaseId;
-use quicraft::proto::limits::{INVITATION_MS, INVITATIONS_MAX, LEASE_TTL_S_MAX, LEASE_TTL_S_MIN};
+use quicraft::proto::limits::{
+    JOIN_TOKEN_TTL_MS, JOIN_TOKENS_MAX, LEASE_TTL_S_MAX, LEASE_TTL_S_MIN,
+};
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step};
 use quicraft::proto::users::{Joiner, MetadataOp, UsersRefusal};
@@ -135,10 +137,10 @@ impl State {
     /// Applies the creation or redemption of a join token.
     fn enrol(&mut self, op: &MetadataOp) -> Outcome {
         let refusal = match op {
-            MetadataOp::Invite { digest, invitation } => {
-                let until_ms = invitation.until_ms;
-                self.tokens.retain(|_, (end_ms, _)| *end_ms + INVITATION_MS > until_ms);
-                if self.tokens.len() >= INVITATIONS_MAX {
+            MetadataOp::CreateJoinToken { digest, join_token } => {
+                let until_ms = join_token.until_ms;
+                self.tokens.retain(|_, (end_ms, _)| *end_ms + JOIN_TOKEN_TTL_MS > until_ms);
+                if self.tokens.len() >= JOIN_TOKENS_MAX {
                     return Outcome::UsersRefused(UsersRefusal::Full);
                 }
                 self.tokens.entry(*digest).or_insert((until_ms, None));
@@ -151,14 +153,14 @@ impl State {
                 match self.tokens.get_mut(digest) {
                     Some((end_ms, user)) if now_ms < end_ms => match user {
                         Some(user) if *user == **joiner => return Outcome::Done,
-                        Some(_) => UsersRefusal::InvitationTaken,
+                        Some(_) => UsersRefusal::JoinTokenTaken,
                         None if is_taken => UsersRefusal::NameTaken,
                         None => {
                             *user = Some((**joiner).clone());
                             return Outcome::Done;
                         }
                     },
-                    _ => UsersRefusal::InvitationUnknown,
+                    _ => UsersRefusal::JoinTokenUnknown,
                 }
             }
             // The oracle tracks revocations, and they concern no token.

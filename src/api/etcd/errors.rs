@@ -209,8 +209,8 @@ pub(super) fn of_outcome(outcome: Outcome) -> Status {
 fn of_users(refusal: UsersRefusal) -> Error {
     let text = match refusal {
         UsersRefusal::Invalid
-        | UsersRefusal::InvitationUnknown
-        | UsersRefusal::InvitationTaken
+        | UsersRefusal::JoinTokenUnknown
+        | UsersRefusal::JoinTokenTaken
         | UsersRefusal::NameTaken => return INVALID_AUTH,
         UsersRefusal::Full => {
             return Error(Code::ResourceExhausted, "too many users, roles or permissions");

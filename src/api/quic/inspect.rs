@@ -41,8 +41,8 @@ pub(super) fn respond(
             service.confirm_access_if_possible(&caller).await?;
             service.issue_ui_token(&caller).map(Reply::Pass)
         }),
-        AdminRequest::Invite { name, role } => reply_later(pending, async move {
-            service.invite(Some(&caller), name, role.as_deref()).await.map(Reply::Pass)
+        AdminRequest::CreateJoinToken { name, role } => reply_later(pending, async move {
+            service.create_join_token(Some(&caller), name, role.as_deref()).await.map(Reply::Pass)
         }),
         AdminRequest::InviteConfined { name, role, ranges } => reply_later(pending, async move {
             service.invite_confined(&caller, name, &role, ranges).await.map(Reply::Pass)

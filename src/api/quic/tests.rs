@@ -128,7 +128,7 @@ fn open_session(request_id: u64) -> Frame {
 #[tokio::test]
 async fn an_administrator_cannot_write_a_join_token_directly() {
     let (frontend, _certs) = Frontend::new();
-    let op = Op::Users(MetadataOp::Invite { digest: [1; 32], invitation: Box::default() });
+    let op = Op::Users(MetadataOp::CreateJoinToken { digest: [1; 32], join_token: Box::default() });
     let mut body = Vec::new();
     proto::encode(&Command::WriteOnce { id: 1, since_index: 0, op }, &mut body);
     let mut stream = frontend.open(true);

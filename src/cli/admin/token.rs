@@ -56,8 +56,12 @@ pub(crate) enum TokenCommand {
 pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output) -> Result {
     let (line, pass) = match command {
         TokenCommand::Node { name } => {
-            let pass =
-                client.invite(&AdminRequest::Invite { name: name.clone(), role: None }).await?;
+            let pass = client
+                .create_join_token(&AdminRequest::CreateJoinToken {
+                    name: name.clone(),
+                    role: None,
+                })
+                .await?;
             // A named node may replace a member, or have data from before it was removed.
             (node_line(&pass, name.is_some()), pass)
         }
@@ -95,7 +99,7 @@ async fn invite_client(
     }
     let role = choose_role(client, name, role).await?;
     let pass = if granted.is_empty() {
-        client.invite(&plain_invitation(name, role)).await?
+        client.create_join_token(&plain_invitation(name, role)).await?
     } else {
         invite_confined(client, name, role, &granted).await?
     };
@@ -148,7 +152,7 @@ async fn invite_confined(
 ) -> Result<Pass> {
     let (owned, ranges) = (name.to_owned(), granted.to_vec());
     let request = AdminRequest::InviteConfined { name: owned, role: role.to_string(), ranges };
-    let error = match client.invite(&request).await {
+    let error = match client.create_join_token(&request).await {
         Ok(pass) => return Ok(pass),
         Err(error) => error,
     };
@@ -160,7 +164,7 @@ async fn invite_confined(
         _ => return Err(error.into()),
     }
     // The token stays secret until the client is confined.
-    let pass = client.invite(&plain_invitation(name, role)).await?;
+    let pass = client.create_join_token(&plain_invitation(name, role)).await?;
     let changed = change(client, name, AccessChange::Grant(granted.to_vec())).await;
     if changed.is_err()
         && let Ok(token) = pass.token.parse::<JoinToken>()
@@ -177,7 +181,7 @@ async fn invite_confined(
 }
 
 fn plain_invitation(name: &str, role: Role) -> AdminRequest {
-    AdminRequest::Invite { name: Some(name.to_owned()), role: Some(role.to_string()) }
+    AdminRequest::CreateJoinToken { name: Some(name.to_owned()), role: Some(role.to_string()) }
 }
 
 const COLUMNS: [Column; 6] =

@@ -36,7 +36,7 @@ pub(super) async fn print_join_command(overview: Arc<Overview>) {
                  are not written to the journal"
             );
         }
-        let pass = match service.invite(None, None, None).await {
+        let pass = match service.create_join_token(None, None, None).await {
             Ok(pass) => pass,
             Err(Refusal::Invalid { reason }) => {
                 return tracing::warn!("cannot create a join token for the next machine: {reason}");

@@ -17,9 +17,9 @@ use crate::proto::certificates::{TokenInfo, token_id};
 use crate::proto::client::Refusal;
 use crate::proto::command::{Op, Outcome};
 use crate::proto::inspect::Pass;
-use crate::proto::limits::INVITATION_MS;
+use crate::proto::limits::JOIN_TOKEN_TTL_MS;
 use crate::proto::users::access::{AccessChange, ClientChange};
-use crate::proto::users::{Invitation, Joiner, MetadataOp, Permission, UsersRefusal};
+use crate::proto::users::{JoinTokenRecord, Joiner, MetadataOp, Permission, UsersRefusal};
 use crate::server::Action;
 use crate::server::activity::wall_clock_ms;
 use crate::server::audit::actions::grantee;
@@ -32,7 +32,7 @@ impl Service {
     ///
     /// # Errors
     /// If the name or role is invalid, or the token cannot be created or committed.
-    pub async fn invite(
+    pub async fn create_join_token(
         &self,
         creator: Option<&Caller>,
         name: Option<String>,
@@ -44,7 +44,7 @@ impl Service {
     /// Creates a join token that confines its client and grants it these ranges, when it is used.
     ///
     /// # Errors
-    /// As [`Service::invite`] and [`Service::change_access`].
+    /// As [`Service::create_join_token`] and [`Service::change_access`].
     pub async fn invite_confined(
         &self,
         creator: &Caller,
@@ -82,11 +82,11 @@ impl Service {
             self.enrollment.issuer.generate_token(joins, credentials.signer()).map_err(invalid)?;
         let signer = credentials.signer().map(token_digest).unwrap_or_default();
         let role = role.map(|role| role.to_string());
-        let until_ms = wall_clock_ms() + INVITATION_MS;
+        let until_ms = wall_clock_ms() + JOIN_TOKEN_TTL_MS;
         let digest = token_digest(token.secret());
         let recipient = grantee(name.as_deref(), role.as_deref());
-        let invitation = Invitation { name, role, signer, until_ms, joiner: None };
-        if self.record_token(creator, digest, invitation, grant).await? != Outcome::Done {
+        let join_token = JoinTokenRecord { name, role, signer, until_ms, joiner: None };
+        if self.record_token(creator, digest, join_token, grant).await? != Outcome::Done {
             return Err(invalid("too many outstanding tokens (each expires after 1 hour)"));
         }
         // A client's request is audited by its frontend.
@@ -98,7 +98,7 @@ impl Service {
             is_tls: true,
             address: own.client_address,
             token: token.to_string(),
-            ttl_s: u32::try_from(INVITATION_MS / 1000).unwrap_or(u32::MAX),
+            ttl_s: u32::try_from(JOIN_TOKEN_TTL_MS / 1000).unwrap_or(u32::MAX),
         })
     }
 
@@ -107,7 +107,7 @@ impl Service {
         &self,
         creator: Option<&Caller>,
         digest: [u8; 32],
-        invitation: Invitation,
+        join_token: JoinTokenRecord,
         grant: Option<Box<ClientChange>>,
     ) -> Result<Outcome, Refusal> {
         let until = Instant::now() + TIMEOUT;
@@ -115,17 +115,21 @@ impl Service {
         let writer = creator.unwrap_or(&registrar);
         let credentials = self.credentials();
         let creator = Box::new(creator.map_or(credentials.identity(), |it| &it.identity).owner());
-        let invitation = Box::new(invitation);
+        let join_token = Box::new(join_token);
         if let Some(grant) = grant {
-            let op = MetadataOp::InviteConfined { digest, invitation, creator, grant };
+            let op = MetadataOp::InviteConfined { digest, join_token, creator, grant };
             return self.apply(writer, &Op::Users(op), until).await;
         }
-        let op = MetadataOp::InviteBy { digest, invitation: invitation.clone(), creator };
+        let op = MetadataOp::CreateJoinTokenBy { digest, join_token: join_token.clone(), creator };
         match self.apply(writer, &Op::Users(op), until).await {
             // A leader of an older version cannot decode the command, and rejects it as invalid.
             Err(Refusal::LevelTooLow { .. } | Refusal::Invalid { .. }) => {
-                self.apply(writer, &Op::Users(MetadataOp::Invite { digest, invitation }), until)
-                    .await
+                self.apply(
+                    writer,
+                    &Op::Users(MetadataOp::CreateJoinToken { digest, join_token }),
+                    until,
+                )
+                .await
             }
             applied => applied,
         }
@@ -145,7 +149,7 @@ impl Service {
     pub(super) fn join_tokens(&self) -> Vec<TokenInfo> {
         let Some(users) = self.users() else { return Vec::new() };
         let now_ms = wall_clock_ms();
-        let unexpired = users.enrollment.invitations.iter().filter(|(_, it)| now_ms < it.until_ms);
+        let unexpired = users.enrollment.join_tokens.iter().filter(|(_, it)| now_ms < it.until_ms);
         let mut tokens: Vec<TokenInfo> = unexpired
             .map(|(digest, it)| TokenInfo {
                 id: token_id(digest),
@@ -170,13 +174,13 @@ impl Service {
             self.confirm_access(caller).await?;
             self.catch_up(caller, until).await?;
             let users = self.users().ok_or(Refusal::BUSY)?;
-            let mut all = users.enrollment.invitations.iter();
-            let (digest, invitation) = all
+            let mut all = users.enrollment.join_tokens.iter();
+            let (digest, join_token) = all
                 .find(|(digest, _)| token_id(digest) == id)
                 .ok_or_else(|| invalid(NO_SUCH_ID))?;
-            if let Some(Joiner { name, .. }) = &invitation.joiner {
+            if let Some(Joiner { name, .. }) = &join_token.joiner {
                 let is_member = self.members().iter().any(|member| member.name == *name);
-                let command = match invitation.role {
+                let command = match join_token.role {
                     Some(_) => format!("`quicraft cert revoke {name}`"),
                     None if is_member => format!("`quicraft member remove {name}`"),
                     None => format!("`quicraft cert revoke {name} --node`"),
@@ -185,7 +189,7 @@ impl Service {
                     "{name} has already used the token: revoke its certificate with {command}"
                 )));
             }
-            let op = Op::Users(MetadataOp::RevokeInvitation { digest: *digest });
+            let op = Op::Users(MetadataOp::RevokeJoinToken { digest: *digest });
             // If the token was redeemed or revoked meanwhile, the next iteration reports which.
             if self.apply(caller, &op, until).await? == Outcome::Done {
                 return Ok(());
@@ -231,8 +235,8 @@ impl Service {
             // Catch up with the leader first, because another node may have issued the token.
             self.catch_up(&registrar, until).await.map_err(|_| LEADERLESS)?;
             let users = self.users().ok_or(LEADERLESS)?;
-            let invitations = &users.enrollment.invitations;
-            let known = invitations.get(&digest).ok_or(UNKNOWN)?;
+            let join_tokens = &users.enrollment.join_tokens;
+            let known = join_tokens.get(&digest).ok_or(UNKNOWN)?;
             if wall_clock_ms() >= known.until_ms {
                 return Err(EXPIRED.to_owned());
             }
@@ -246,7 +250,7 @@ impl Service {
             let members = self.members();
             let is_taken = |name: &str| {
                 let who = IdentityKind::Node { name: name.to_owned() };
-                let mut joiners = invitations.values().filter_map(|it| it.joiner.as_ref());
+                let mut joiners = join_tokens.values().filter_map(|it| it.joiner.as_ref());
                 members.iter().any(|member| member.name == name)
                     || self.membership.is_fenced(&who)
                     || joiners.any(|joiner| joiner.name == name)
@@ -261,7 +265,7 @@ impl Service {
                     let op = MetadataOp::Admit { digest, joiner, now_ms: wall_clock_ms() };
                     match self.apply(&registrar, &Op::Users(op), until).await {
                         Ok(Outcome::UsersRefused(
-                            UsersRefusal::NameTaken | UsersRefusal::InvitationTaken,
+                            UsersRefusal::NameTaken | UsersRefusal::JoinTokenTaken,
                         )) => continue,
                         Ok(Outcome::UsersRefused(UsersRefusal::Full)) => {
                             return Err(FULL.to_owned());

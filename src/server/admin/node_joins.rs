@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::enrollment::{JoinPlan, Listeners, NodeRequest, NodeResponse, Step, check_clock};
 use crate::pki::{IdentityKind, token_digest};
 use crate::proto::client::{Manage, MemberInfo, Refusal};
-use crate::proto::users::Invitation;
+use crate::proto::users::JoinTokenRecord;
 use crate::raft::NodeId;
 use crate::server::admission::check_contact;
 use crate::server::service::Service;
@@ -24,7 +24,7 @@ impl Service {
     pub async fn enroll_node(&self, node: &NodeRequest) -> NodeResponse {
         self.try_enroll_node(node).await.unwrap_or_else(|why| {
             let is_removed = node.request.name.as_deref().is_some_and(|it| self.is_removed(it));
-            if is_removed && self.invitation(node).is_some() {
+            if is_removed && self.join_token(node).is_some() {
                 NodeResponse::Removed(why)
             } else {
                 NodeResponse::Refused(why)
@@ -46,7 +46,7 @@ impl Service {
         }
         let is_removed = self.is_removed(&name);
         // Only an unused token readmits a name, or a removed node could undo its own removal.
-        if is_removed && self.invitation(node).is_none_or(|it| it.joiner.is_some()) {
+        if is_removed && self.join_token(node).is_none_or(|it| it.joiner.is_some()) {
             return Err(format!(
                 "{name} was removed from the cluster: to add it again, run the command that \
                  `quicraft token node {name}` prints"
@@ -151,8 +151,8 @@ impl Service {
         self.membership.is_fenced(&IdentityKind::Node { name: name.to_owned() })
     }
 
-    fn invitation(&self, node: &NodeRequest) -> Option<Invitation> {
-        self.users()?.enrollment.invitations.get(&token_digest(node.request.secret)).cloned()
+    fn join_token(&self, node: &NodeRequest) -> Option<JoinTokenRecord> {
+        self.users()?.enrollment.join_tokens.get(&token_digest(node.request.secret)).cloned()
     }
 }
 

@@ -136,7 +136,7 @@ impl Action {
                 let time = humantime::format_duration(Duration::from_millis(*for_ms));
                 Action::change("log-level.set", format!("{of}{level} for {time}"))
             }
-            AdminRequest::Invite { name, role } => {
+            AdminRequest::CreateJoinToken { name, role } => {
                 Action::change("token.create", grantee(name.as_deref(), role.as_deref()))
             }
             AdminRequest::InviteConfined { name, role, ranges } => {

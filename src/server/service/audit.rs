@@ -141,7 +141,7 @@ impl Service {
     pub fn enrollment_attempt(&self, remote: Remote, request: &Request) -> Attempt {
         let digest = token_digest(request.secret);
         let users = self.users();
-        let known = users.as_ref().and_then(|users| users.enrollment.invitations.get(&digest));
+        let known = users.as_ref().and_then(|users| users.enrollment.join_tokens.get(&digest));
         let mut target = format!("token {}", token_id(&digest));
         if let Some(known) = known {
             target += &format!(" for {}", grantee(known.name.as_deref(), known.role.as_deref()));

@@ -60,7 +60,7 @@ impl Rebase {
         }
         revocations.extend(self.revocations.clone());
         users.enrollment.revocations = Arc::new(revocations);
-        users.enrollment.invitations.clear();
+        users.enrollment.join_tokens.clear();
         users.enrollment.creators.clear();
         users.enrollment.grants.clear();
         // A CA that is missing from the restored files was not dropped.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::proto::limits::{INVITATION_MS, INVITATIONS_MAX, REVOCATIONS_MAX};
+use crate::proto::limits::{JOIN_TOKEN_TTL_MS, JOIN_TOKENS_MAX, REVOCATIONS_MAX};
 use crate::proto::users::access::ClientChange;
 use crate::proto::users::{
-    CertificateOwner, Invitation, Invitations, Joiner, MetadataOp, Revocation, Revocations,
+    CertificateOwner, JoinTokenRecord, JoinTokens, Joiner, MetadataOp, Revocation, Revocations,
     UsersRefusal,
 };
 
@@ -18,7 +18,7 @@ pub struct Enrollment {
     /// The revoked certificates, by owner.
     pub revocations: Arc<Revocations>,
     /// The join tokens issued within the last hour.
-    pub invitations: Invitations,
+    pub join_tokens: JoinTokens,
     /// The creator of each join token, if it is known. Snapshots store it in a separate section.
     #[serde(skip)]
     pub creators: BTreeMap<[u8; 32], CertificateOwner>,
@@ -30,9 +30,9 @@ pub struct Enrollment {
 impl Enrollment {
     pub(super) fn change(&mut self, op: &MetadataOp) -> Result<(), UsersRefusal> {
         let changed = self.apply(op);
-        self.creators.retain(|digest, _| self.invitations.contains_key(digest));
-        let is_unused = |it: &Invitation| it.joiner.is_none();
-        self.grants.retain(|digest, _| self.invitations.get(digest).is_some_and(is_unused));
+        self.creators.retain(|digest, _| self.join_tokens.contains_key(digest));
+        let is_unused = |it: &JoinTokenRecord| it.joiner.is_none();
+        self.grants.retain(|digest, _| self.join_tokens.get(digest).is_some_and(is_unused));
         changed
     }
 
@@ -41,8 +41,8 @@ impl Enrollment {
             MetadataOp::RevokeCertificates { owner, revocation } => {
                 // Drop the join tokens for the owner and by the owner, with which it could obtain a
                 // new certificate. A redeemed token is included, because its joiner may retry.
-                self.invitations.retain(|digest, _| self.creators.get(digest) != Some(owner));
-                self.invitations.retain(|_, it| {
+                self.join_tokens.retain(|digest, _| self.creators.get(digest) != Some(owner));
+                self.join_tokens.retain(|_, it| {
                     let joiner = it.joiner.as_ref().map(|joiner| &joiner.name);
                     let is_for = |name: Option<&String>| name == Some(&owner.name);
                     let is_of_kind = it.role.is_none() == owner.is_node;
@@ -50,28 +50,28 @@ impl Enrollment {
                 });
                 add_revocation(Arc::make_mut(&mut self.revocations), owner, *revocation)
             }
-            MetadataOp::Invite { digest, invitation } => {
-                add_invitation(&mut self.invitations, *digest, invitation)
+            MetadataOp::CreateJoinToken { digest, join_token } => {
+                add_join_token(&mut self.join_tokens, *digest, join_token)
             }
-            MetadataOp::InviteBy { digest, invitation, creator }
-            | MetadataOp::InviteConfined { digest, invitation, creator, .. } => {
-                add_invitation(&mut self.invitations, *digest, invitation)?;
+            MetadataOp::CreateJoinTokenBy { digest, join_token, creator }
+            | MetadataOp::InviteConfined { digest, join_token, creator, .. } => {
+                add_join_token(&mut self.join_tokens, *digest, join_token)?;
                 self.creators.entry(*digest).or_insert_with(|| (**creator).clone());
                 if let MetadataOp::InviteConfined { grant, .. } = op {
                     self.grants.insert(*digest, grant.clone().into());
                 }
                 Ok(())
             }
-            MetadataOp::RevokeInvitation { digest } => match self.invitations.get(digest) {
-                None => Err(UsersRefusal::InvitationUnknown),
-                Some(Invitation { joiner: Some(_), .. }) => Err(UsersRefusal::InvitationTaken),
+            MetadataOp::RevokeJoinToken { digest } => match self.join_tokens.get(digest) {
+                None => Err(UsersRefusal::JoinTokenUnknown),
+                Some(JoinTokenRecord { joiner: Some(_), .. }) => Err(UsersRefusal::JoinTokenTaken),
                 Some(_) => {
-                    self.invitations.remove(digest);
+                    self.join_tokens.remove(digest);
                     Ok(())
                 }
             },
             MetadataOp::Admit { digest, joiner, now_ms } => {
-                redeem(&mut self.invitations, digest, joiner, *now_ms)
+                redeem(&mut self.join_tokens, digest, joiner, *now_ms)
             }
             _ => Err(UsersRefusal::Invalid),
         }
@@ -82,14 +82,14 @@ impl Enrollment {
 ///
 /// # Errors
 /// [`UsersRefusal::Full`].
-fn add_invitation(
-    all: &mut Invitations,
+fn add_join_token(
+    all: &mut JoinTokens,
     digest: [u8; 32],
-    new: &Invitation,
+    new: &JoinTokenRecord,
 ) -> Result<(), UsersRefusal> {
-    let now_ms = new.until_ms.saturating_sub(INVITATION_MS);
+    let now_ms = new.until_ms.saturating_sub(JOIN_TOKEN_TTL_MS);
     all.retain(|_, old| now_ms < old.until_ms);
-    if all.len() >= INVITATIONS_MAX {
+    if all.len() >= JOIN_TOKENS_MAX {
         return Err(UsersRefusal::Full);
     }
     all.entry(digest).or_insert_with(|| new.clone());
@@ -101,20 +101,20 @@ fn add_invitation(
 /// # Errors
 /// If the token is unknown, expired or used, or another joiner has just claimed the name.
 fn redeem(
-    all: &mut Invitations,
+    all: &mut JoinTokens,
     digest: &[u8; 32],
     joiner: &Joiner,
     now_ms: u64,
 ) -> Result<(), UsersRefusal> {
-    let has_name = |it: &Invitation| {
+    let has_name = |it: &JoinTokenRecord| {
         it.role.is_none() && it.joiner.as_ref().is_some_and(|used| used.name == joiner.name)
     };
     let is_taken = all.iter().any(|(other, it)| other != digest && has_name(it));
     let known = all.get_mut(digest).filter(|known| now_ms < known.until_ms);
-    let known = known.ok_or(UsersRefusal::InvitationUnknown)?;
+    let known = known.ok_or(UsersRefusal::JoinTokenUnknown)?;
     match &known.joiner {
         Some(used) if used == joiner => Ok(()),
-        Some(_) => Err(UsersRefusal::InvitationTaken),
+        Some(_) => Err(UsersRefusal::JoinTokenTaken),
         None if known.name.is_none() && is_taken => Err(UsersRefusal::NameTaken),
         None => {
             known.joiner = Some(joiner.clone());
@@ -151,28 +151,28 @@ mod tests {
 
     #[test]
     fn a_join_token_is_single_use_and_expires_but_allows_retries() {
-        let mut all = Invitations::new();
-        let invite = |name: Option<&str>, until_ms| Invitation {
+        let mut all = JoinTokens::new();
+        let record = |name: Option<&str>, until_ms| JoinTokenRecord {
             name: name.map(str::to_owned),
             until_ms,
-            ..Invitation::default()
+            ..JoinTokenRecord::default()
         };
         let new = |key, name: &str| Joiner { key: [key; 32], name: name.to_owned() };
-        assert_eq!(add_invitation(&mut all, [1; 32], &invite(None, INVITATION_MS + 5)), Ok(()));
-        assert_eq!(add_invitation(&mut all, [2; 32], &invite(None, INVITATION_MS + 5)), Ok(()));
+        assert_eq!(add_join_token(&mut all, [1; 32], &record(None, JOIN_TOKEN_TTL_MS + 5)), Ok(()));
+        assert_eq!(add_join_token(&mut all, [2; 32], &record(None, JOIN_TOKEN_TTL_MS + 5)), Ok(()));
         assert_eq!(
-            add_invitation(&mut all, [3; 32], &invite(Some("n1"), INVITATION_MS + 5)),
+            add_join_token(&mut all, [3; 32], &record(Some("n1"), JOIN_TOKEN_TTL_MS + 5)),
             Ok(())
         );
         for (token, joiner, now_ms, outcome) in [
-            (9, new(1, "n1"), 5, Err(UsersRefusal::InvitationUnknown)),
+            (9, new(1, "n1"), 5, Err(UsersRefusal::JoinTokenUnknown)),
             (1, new(1, "n1"), 5, Ok(())),
             (1, new(1, "n1"), 6, Ok(())),
-            (1, new(2, "n1"), 6, Err(UsersRefusal::InvitationTaken)),
-            (1, new(1, "n2"), 6, Err(UsersRefusal::InvitationTaken)),
+            (1, new(2, "n1"), 6, Err(UsersRefusal::JoinTokenTaken)),
+            (1, new(1, "n2"), 6, Err(UsersRefusal::JoinTokenTaken)),
             // Two joining machines may pick the same name concurrently.
             (2, new(2, "n1"), 6, Err(UsersRefusal::NameTaken)),
-            (2, new(2, "n2"), INVITATION_MS + 5, Err(UsersRefusal::InvitationUnknown)),
+            (2, new(2, "n2"), JOIN_TOKEN_TTL_MS + 5, Err(UsersRefusal::JoinTokenUnknown)),
             (2, new(2, "n2"), 7, Ok(())),
             // A token issued for an existing name lets a replacement machine take that name.
             (3, new(3, "n1"), 7, Ok(())),
@@ -180,7 +180,10 @@ mod tests {
             let redeemed = redeem(&mut all, &[token; 32], &joiner, now_ms);
             assert_eq!(redeemed, outcome, "{token} {joiner:?}");
         }
-        assert_eq!(add_invitation(&mut all, [4; 32], &invite(None, 2 * INVITATION_MS + 5)), Ok(()));
+        assert_eq!(
+            add_join_token(&mut all, [4; 32], &record(None, 2 * JOIN_TOKEN_TTL_MS + 5)),
+            Ok(())
+        );
         assert_eq!(all.len(), 1, "the other tokens have expired");
     }
 
@@ -191,28 +194,26 @@ mod tests {
         for (token, is_node, name) in
             [(1, false, "ann"), (2, false, "ann"), (3, true, "ann"), (4, false, "bob")]
         {
-            let invitation = Box::new(Invitation { until_ms: 9, ..Invitation::default() });
+            let join_token =
+                Box::new(JoinTokenRecord { until_ms: 9, ..JoinTokenRecord::default() });
             let creator = Box::new(owner(is_node, name));
             state
-                .change(&MetadataOp::InviteBy { digest: [token; 32], invitation, creator })
+                .change(&MetadataOp::CreateJoinTokenBy { digest: [token; 32], join_token, creator })
                 .unwrap();
         }
         let joiner = Box::new(Joiner { key: [0; 32], name: "n2".to_owned() });
         state.change(&MetadataOp::Admit { digest: [2; 32], joiner, now_ms: 1 }).unwrap();
         for (token, outcome) in [
-            (2, Err(UsersRefusal::InvitationTaken)),
+            (2, Err(UsersRefusal::JoinTokenTaken)),
             (4, Ok(())),
-            (4, Err(UsersRefusal::InvitationUnknown)),
+            (4, Err(UsersRefusal::JoinTokenUnknown)),
         ] {
-            assert_eq!(
-                state.change(&MetadataOp::RevokeInvitation { digest: [token; 32] }),
-                outcome
-            );
+            assert_eq!(state.change(&MetadataOp::RevokeJoinToken { digest: [token; 32] }), outcome);
         }
         let revocation = Revocation { before_ms: 1, until_ms: 2 };
         let owner = owner(false, "ann");
         state.change(&MetadataOp::RevokeCertificates { owner, revocation }).unwrap();
-        assert_eq!(state.invitations.keys().collect::<Vec<_>>(), [&[3; 32]], "the node's token");
+        assert_eq!(state.join_tokens.keys().collect::<Vec<_>>(), [&[3; 32]], "the node's token");
         assert_eq!(state.creators.len(), 1);
     }
 

@@ -269,9 +269,9 @@ impl ClusterMetadata {
             MetadataOp::ChangeClient(change) => self.change_client(change)?,
             MetadataOp::AddToken { user, digest } => self.add_token(user, *digest)?,
             MetadataOp::RevokeCertificates { .. }
-            | MetadataOp::Invite { .. }
-            | MetadataOp::InviteBy { .. }
-            | MetadataOp::RevokeInvitation { .. }
+            | MetadataOp::CreateJoinToken { .. }
+            | MetadataOp::CreateJoinTokenBy { .. }
+            | MetadataOp::RevokeJoinToken { .. }
             | MetadataOp::InviteConfined { .. } => self.enrollment.change(op)?,
         }
         Ok(op.changes_permissions())

@@ -189,8 +189,8 @@ async fn a_change_for_an_unknown_name_and_a_reset_explain_their_effect() {
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
-    succeeds(&cluster, "client", "token client invited");
-    for (name, is_known) in [("app", true), ("invited", true), ("apq", false), ("n1", false)] {
+    succeeds(&cluster, "client", "token client reserved");
+    for (name, is_known) in [("app", true), ("reserved", true), ("apq", false), ("n1", false)] {
         let printed = notes(&format!("client grant {name} --prefix a/"));
         assert_eq!(printed.contains("no client named"), !is_known, "{name}: {printed}");
     }
