@@ -87,7 +87,7 @@ pub fn of_inspect(request: &AdminRequest) -> Access<'static> {
         | AdminRequest::Report
         | AdminRequest::Audit(_)
         | AdminRequest::CreateJoinToken { .. }
-        | AdminRequest::InviteConfined { .. }
+        | AdminRequest::CreateConfinedToken { .. }
         | AdminRequest::Backup(_)
         | AdminRequest::Certificates(_) => Verb::Manage,
         AdminRequest::DialBack { .. } => Verb::Join,

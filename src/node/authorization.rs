@@ -153,7 +153,7 @@ impl Restriction {
             | MetadataOp::CreateJoinToken { .. }
             | MetadataOp::CreateJoinTokenBy { .. }
             | MetadataOp::RevokeJoinToken { .. }
-            | MetadataOp::InviteConfined { .. }
+            | MetadataOp::CreateConfinedToken { .. }
             | MetadataOp::RecordChains { .. }
             | MetadataOp::SetAuthorities(_) => None,
         }

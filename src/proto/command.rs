@@ -284,7 +284,7 @@ impl<'a> Op<'a> {
     pub fn conflicts_with_migration(&self) -> bool {
         match self {
             Op::Migrate { .. } => false,
-            Op::Users(MetadataOp::InviteConfined { .. }) => true,
+            Op::Users(MetadataOp::CreateConfinedToken { .. }) => true,
             Op::Users(op) => op.changes_permissions(),
             _ => true,
         }

@@ -72,7 +72,7 @@ pub enum AdminRequest {
     /// [`Du`](super::usage::Du) as JSON.
     Du(Grouping),
     /// Like [`AdminRequest::CreateJoinToken`], for a token that confines a client when it is used.
-    InviteConfined {
+    CreateConfinedToken {
         /// The name of the client.
         name: String,
         /// The role of the client.

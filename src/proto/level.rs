@@ -106,7 +106,7 @@ pub fn needed(command: &Command<'_>) -> Level {
             Op::Users(MetadataOp::SetBackupSchedule(_)) => BACKUPS,
             Op::Users(MetadataOp::Audit(_)) => AUDIT,
             Op::Users(MetadataOp::ChangeClient(_)) => CONFINEMENT,
-            Op::Users(MetadataOp::InviteConfined { .. }) => TOKEN_GRANTS,
+            Op::Users(MetadataOp::CreateConfinedToken { .. }) => TOKEN_GRANTS,
             Op::Users(MetadataOp::RecordChains { .. } | MetadataOp::SetAuthorities(_)) => {
                 AUTHORITIES
             }

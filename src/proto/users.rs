@@ -158,7 +158,7 @@ pub enum MetadataOp {
     ChangeClient(Box<ClientChange>),
     /// Like [`MetadataOp::CreateJoinTokenBy`], for a token that confines its client when it is
     /// redeemed.
-    InviteConfined {
+    CreateConfinedToken {
         /// The SHA-256 digest of the token's secret.
         digest: [u8; 32],
         /// The name and the role that the token grants.
@@ -215,7 +215,7 @@ impl MetadataOp {
                 | MetadataOp::RecordCertificates { .. }
                 | MetadataOp::RecordChains { .. }
                 | MetadataOp::SetAuthorities(_)
-                | MetadataOp::InviteConfined { .. }
+                | MetadataOp::CreateConfinedToken { .. }
                 | MetadataOp::SetUrl { .. }
                 | MetadataOp::SetBackupSchedule(_)
                 | MetadataOp::AddToken { .. }

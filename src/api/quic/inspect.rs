@@ -44,9 +44,11 @@ pub(super) fn respond(
         AdminRequest::CreateJoinToken { name, role } => reply_later(pending, async move {
             service.create_join_token(Some(&caller), name, role.as_deref()).await.map(Reply::Pass)
         }),
-        AdminRequest::InviteConfined { name, role, ranges } => reply_later(pending, async move {
-            service.invite_confined(&caller, name, &role, ranges).await.map(Reply::Pass)
-        }),
+        AdminRequest::CreateConfinedToken { name, role, ranges } => {
+            reply_later(pending, async move {
+                service.create_confined_token(&caller, name, &role, ranges).await.map(Reply::Pass)
+            })
+        }
         AdminRequest::LogLevel { target, level, for_ms } => reply_later(pending, async move {
             service.confirm_access_if_possible(&caller).await?;
             let time = Duration::from_millis(for_ms).min(WAIT_MAX);

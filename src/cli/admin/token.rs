@@ -66,7 +66,7 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
             (node_line(&pass, name.is_some()), pass)
         }
         TokenCommand::Client { name, role, prefixes } => {
-            let pass = invite_client(client, name, *role, prefixes.permissions()?).await?;
+            let pass = create_client_token(client, name, *role, prefixes.permissions()?).await?;
             (client_line(&pass), pass)
         }
         TokenCommand::List => return list(client, output).await,
@@ -88,7 +88,7 @@ pub(crate) async fn run(command: &TokenCommand, client: &Client, output: &Output
 }
 
 /// Creates a client's join token, and prints the ranges that the client will have.
-async fn invite_client(
+async fn create_client_token(
     client: &Client,
     name: &str,
     role: RoleFlag,
@@ -99,9 +99,9 @@ async fn invite_client(
     }
     let role = choose_role(client, name, role).await?;
     let pass = if granted.is_empty() {
-        client.create_join_token(&plain_invitation(name, role)).await?
+        client.create_join_token(&plain_token_request(name, role)).await?
     } else {
-        invite_confined(client, name, role, &granted).await?
+        create_confined_token(client, name, role, &granted).await?
     };
     // An older cluster has no ranges.
     let mut ranges = ranges_of(client, name).await.unwrap_or_default();
@@ -144,14 +144,14 @@ async fn choose_role(client: &Client, name: &str, flag: RoleFlag) -> Result<Role
     Ok(role)
 }
 
-async fn invite_confined(
+async fn create_confined_token(
     client: &Client,
     name: &str,
     role: Role,
     granted: &[Permission],
 ) -> Result<Pass> {
     let (owned, ranges) = (name.to_owned(), granted.to_vec());
-    let request = AdminRequest::InviteConfined { name: owned, role: role.to_string(), ranges };
+    let request = AdminRequest::CreateConfinedToken { name: owned, role: role.to_string(), ranges };
     let error = match client.create_join_token(&request).await {
         Ok(pass) => return Ok(pass),
         Err(error) => error,
@@ -164,7 +164,7 @@ async fn invite_confined(
         _ => return Err(error.into()),
     }
     // The token stays secret until the client is confined.
-    let pass = client.create_join_token(&plain_invitation(name, role)).await?;
+    let pass = client.create_join_token(&plain_token_request(name, role)).await?;
     let changed = change(client, name, AccessChange::Grant(granted.to_vec())).await;
     if changed.is_err()
         && let Ok(token) = pass.token.parse::<JoinToken>()
@@ -180,7 +180,7 @@ async fn invite_confined(
     Ok(pass)
 }
 
-fn plain_invitation(name: &str, role: Role) -> AdminRequest {
+fn plain_token_request(name: &str, role: Role) -> AdminRequest {
     AdminRequest::CreateJoinToken { name: Some(name.to_owned()), role: Some(role.to_string()) }
 }
 

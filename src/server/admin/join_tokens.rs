@@ -45,7 +45,7 @@ impl Service {
     ///
     /// # Errors
     /// As [`Service::create_join_token`] and [`Service::change_access`].
-    pub async fn invite_confined(
+    pub async fn create_confined_token(
         &self,
         creator: &Caller,
         name: String,
@@ -117,7 +117,7 @@ impl Service {
         let creator = Box::new(creator.map_or(credentials.identity(), |it| &it.identity).owner());
         let join_token = Box::new(join_token);
         if let Some(grant) = grant {
-            let op = MetadataOp::InviteConfined { digest, join_token, creator, grant };
+            let op = MetadataOp::CreateConfinedToken { digest, join_token, creator, grant };
             return self.apply(writer, &Op::Users(op), until).await;
         }
         let op = MetadataOp::CreateJoinTokenBy { digest, join_token: join_token.clone(), creator };

@@ -139,7 +139,7 @@ impl Action {
             AdminRequest::CreateJoinToken { name, role } => {
                 Action::change("token.create", grantee(name.as_deref(), role.as_deref()))
             }
-            AdminRequest::InviteConfined { name, role, ranges } => {
+            AdminRequest::CreateConfinedToken { name, role, ranges } => {
                 let client = grantee(Some(name), Some(role));
                 Action::change("token.create", format!("{client}: {}", describe_ranges(ranges)))
             }

@@ -54,10 +54,10 @@ impl Enrollment {
                 add_join_token(&mut self.join_tokens, *digest, join_token)
             }
             MetadataOp::CreateJoinTokenBy { digest, join_token, creator }
-            | MetadataOp::InviteConfined { digest, join_token, creator, .. } => {
+            | MetadataOp::CreateConfinedToken { digest, join_token, creator, .. } => {
                 add_join_token(&mut self.join_tokens, *digest, join_token)?;
                 self.creators.entry(*digest).or_insert_with(|| (**creator).clone());
-                if let MetadataOp::InviteConfined { grant, .. } = op {
+                if let MetadataOp::CreateConfinedToken { grant, .. } = op {
                     self.grants.insert(*digest, grant.clone().into());
                 }
                 Ok(())

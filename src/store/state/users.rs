@@ -272,7 +272,7 @@ impl ClusterMetadata {
             | MetadataOp::CreateJoinToken { .. }
             | MetadataOp::CreateJoinTokenBy { .. }
             | MetadataOp::RevokeJoinToken { .. }
-            | MetadataOp::InviteConfined { .. } => self.enrollment.change(op)?,
+            | MetadataOp::CreateConfinedToken { .. } => self.enrollment.change(op)?,
         }
         Ok(op.changes_permissions())
     }
