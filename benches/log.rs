@@ -135,7 +135,7 @@ fn subject<'a>(name: &'static str, append: Box<dyn FnMut() + 'a>) -> Subject<'a>
 
 fn recovery(dir: &Path, mebibytes: usize) {
     let path = dir.join("long");
-    let mut log = open(&path, LogIo::Write);
+    let mut log = open(&path, LogIo::default());
     let batch = (1 << 20) / (BODY_BYTES + 64);
     for _ in 0..mebibytes {
         append(&mut log, batch, BODY_BYTES);
@@ -150,7 +150,7 @@ fn recovery(dir: &Path, mebibytes: usize) {
     for _ in 0..3 {
         (bytes, best_read) = read_all(&path, best_read);
         let started = Instant::now();
-        let log = open(&path, LogIo::Write);
+        let log = open(&path, LogIo::default());
         best_open = best_open.min(started.elapsed().as_secs_f64());
         assert_eq!(log.log.last_index(), last);
         assert_eq!(log.log.first_index(), Index(1));

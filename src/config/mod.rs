@@ -174,7 +174,7 @@ impl Config {
                 store_address_bytes: 0,
                 store_shard_bytes: 0,
                 store_split_bytes_max: 0,
-                log_io: LogIo::Write,
+                log_io: LogIo::default(),
                 lease_reads: false,
                 slow_request: Duration::from_millis(100),
             },

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
+use super::file_system::overwrites_in_place;
 use super::handle::Handle;
 use super::{Access, Error, Map, Result};
 
@@ -25,8 +26,7 @@ use super::{Access, Error, Map, Result};
 #[derive(Debug)]
 pub(super) struct OsMap {
     memory: Handle<MmapRaw>,
-    writable: bool,
-    /// The mapped file, if the map is writable and the file system overwrites blocks in place.
+    /// The mapped file, if the map is writable.
     in_place: Option<Handle<fs::File>>,
     /// The length of the prefix that is completely written and has been released.
     released: AtomicUsize,
@@ -36,14 +36,11 @@ pub(super) struct OsMap {
 impl OsMap {
     /// Maps the file at its current length.
     pub(super) fn new(file: &fs::File, path: &Path, access: Access) -> Result<OsMap> {
-        let memory = match access {
-            Access::Read => MmapOptions::new().map_raw_read_only(file),
-            Access::ReadWrite => MmapOptions::new().map_raw(file),
-        }
-        .map_err(|e| Error::from_io("map", path, e))?;
-        let writable = access == Access::ReadWrite;
-        let system = rustix::fs::fstatfs(file).map_or(0, |system| system.f_type as u64);
-        let is_in_place = writable && IN_PLACE.contains(&system);
+        let is_in_place = access == Access::ReadWrite && overwrites_in_place(file);
+        let options = MmapOptions::new();
+        let memory =
+            if is_in_place { options.map_raw(file) } else { options.map_raw_read_only(file) };
+        let memory = memory.map_err(|e| Error::from_io("map", path, e))?;
         let in_place = is_in_place.then(|| file.try_clone()).transpose();
         let in_place = in_place.map_err(|e| Error::from_io("map", path, e))?;
         if is_in_place {
@@ -52,7 +49,7 @@ impl OsMap {
         let memory = Handle::new(memory);
         let in_place = in_place.map(Handle::new);
         let released = AtomicUsize::new(0);
-        Ok(OsMap { memory, writable, in_place, released, path: path.to_owned() })
+        Ok(OsMap { memory, in_place, released, path: path.to_owned() })
     }
 
     /// Unmaps the written pages below `offset`, a step at a time, and enables readahead for them.
@@ -91,6 +88,10 @@ impl Map for OsMap {
         self.memory.len()
     }
 
+    fn is_writable(&self) -> bool {
+        self.in_place.is_some()
+    }
+
     fn read_at(&self, offset: usize, buffer: &mut [u8]) {
         self.check(offset, buffer.len());
         // SAFETY: the source range is within the mapping (checked), which lives as long as `self`.
@@ -104,10 +105,11 @@ impl Map for OsMap {
     }
 
     fn write_at(&self, offset: usize, bytes: &[u8]) -> bool {
-        assert!(self.writable, "cannot write to read-only map of {}", self.path.display());
+        let Some(file) = &self.in_place else {
+            panic!("cannot write to read-only map of {}", self.path.display());
+        };
         self.check(offset, bytes.len());
         assert!(offset.is_multiple_of(8) && bytes.len().is_multiple_of(8), "unaligned {offset}");
-        let Some(file) = &self.in_place else { return false };
         self.release_below(offset);
         let page = offset / PAGE_BYTES * PAGE_BYTES;
         let length = offset + bytes.len() - page;
@@ -147,9 +149,6 @@ impl Map for OsMap {
     }
 }
 
-/// The `statfs(2)` magic numbers of file systems that overwrite allocated blocks in place: ext2 to
-/// ext4, XFS and tmpfs.
-const IN_PLACE: [u64; 3] = [0xEF53, 0x5846_5342, 0x0102_1994];
 /// The number of written bytes that are unmapped at a time.
 const RELEASE_STEP_BYTES: usize = 256 << 10;
 /// The smallest page size of the supported platforms. Larger pages only cause some redundant work.

@@ -25,6 +25,7 @@
 
 mod aligned_buffer;
 mod counted;
+mod file_system;
 mod handle;
 mod map;
 mod memory;
@@ -245,6 +246,11 @@ pub enum Access {
 pub trait Map: Debug + Send + Sync {
     /// The length of the map.
     fn bytes(&self) -> usize;
+    /// Whether a map with [`Access::ReadWrite`] may be written. It is read-only on a file system
+    /// that can need space for an overwrite.
+    fn is_writable(&self) -> bool {
+        true
+    }
     /// Copies the bytes at `offset` into `buffer`.
     ///
     /// # Panics

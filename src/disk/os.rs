@@ -3,6 +3,7 @@
 
 use std::fmt::Debug;
 use std::fs;
+use std::hint::black_box;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
@@ -12,6 +13,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use rustix::fs::{Advice, FallocateFlags, IFlags, OFlags};
 
 use super::counted::{CountedDisk, IoCounters};
+use super::file_system::{allows_direct_io, overwrites_in_place};
 use super::handle::{Handle, LARGE_BYTES, UnlinkedFile, may_defer};
 use super::map::OsMap;
 use super::process::{self, Space};
@@ -237,7 +239,9 @@ impl File for OsFile {
             Err(e) => return self.done("allocate", Err(e.into())),
         };
         let is_aligned = bytes.is_multiple_of(BLOCK_BYTES as u64);
-        let is_direct = access == Access::Read && is_aligned && self.open_direct()?;
+        let is_mapped = access == Access::ReadWrite && overwrites_in_place(&self.file);
+        let is_direct =
+            !is_mapped && is_aligned && allows_direct_io(&self.file) && self.open_direct()?;
         self.zero(if is_direct { first } else { 0 }, zeroed)?;
         self.done("sync", self.file.sync_all())?;
         Ok(zeroed)
@@ -332,8 +336,12 @@ impl OsFile {
 /// Up to [`ALLOCATE_STEP_BYTES`] zeros at a block-aligned address. The buffer is shared, because
 /// faulting in a new one costs more than writing it.
 fn aligned_zeros(bytes: usize) -> &'static [u8] {
-    static ZEROS: LazyLock<Vec<u8>> =
-        LazyLock::new(|| vec![0; ALLOCATE_STEP_BYTES as usize + BLOCK_BYTES]);
+    static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let zeros = vec![0; ALLOCATE_STEP_BYTES as usize + BLOCK_BYTES];
+        // Reading faults the pages in, so that no direct write has to.
+        black_box(black_box(&zeros).iter().step_by(BLOCK_BYTES / 2).chain(zeros.last()).max());
+        zeros
+    });
     &ZEROS[ZEROS.as_ptr().align_offset(BLOCK_BYTES)..][..bytes]
 }
 

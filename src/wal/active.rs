@@ -65,6 +65,7 @@ impl ActiveSegment {
             return Ok(());
         }
         self.zero_ahead()?;
+        let io = if self.map.is_writable() { io } else { LogIo::Write };
         match io {
             LogIo::Write => {
                 self.blocks.extend(&self.buffer);

@@ -115,10 +115,11 @@ struct LogDir {
 /// How the WAL is written. Both modes produce identical files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogIo {
-    /// Writes with pwrite, and syncs with fdatasync.
-    #[default]
+    /// Writes with pwrite, using direct I/O where that is safe.
     Write,
-    /// Writes through the memory map, and syncs with msync.
+    /// Writes through the memory map, and syncs with msync. Falls back to `Write` on a file system
+    /// where a full disk could raise SIGBUS.
+    #[default]
     Map,
 }
 

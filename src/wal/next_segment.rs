@@ -5,8 +5,8 @@
 //! written only if the appends to the active segment would benefit from them (see `active.rs`).
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::thread::JoinHandle;
 
 use super::segment::{self, TEMPORARY};
@@ -62,6 +62,16 @@ impl SegmentSpec {
         };
         let zeroed = file.allocate(self.bytes, access)?;
         let map = file.map(access)?;
+        if self.io == LogIo::Map && !map.is_writable() {
+            static REPORT: Once = Once::new();
+            REPORT.call_once(|| {
+                tracing::info!(
+                    "the WAL in {} is written with system calls, not through a memory map, because \
+                     its file system may need free space for an overwrite",
+                    self.log_dir.dir.display()
+                );
+            });
+        }
         Ok(BlankSegment { path: path.to_owned(), file, map, bytes: self.bytes, zeroed })
     }
 }

@@ -57,6 +57,20 @@ impl Supervisor {
         Self(command.current_dir(dir).stdin(Stdio::null()).stdout(out).stderr(err).spawn().unwrap())
     }
 
+    pub fn pid(&self) -> u32 {
+        self.0.id()
+    }
+
+    /// The process IDs of the nodes.
+    pub fn nodes(&self) -> Vec<u32> {
+        let parent = format!("\nPPid:\t{}\n", self.pid());
+        let is_child = |pid: &u32| {
+            fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|it| it.contains(&parent))
+        };
+        let all = fs::read_dir("/proc").unwrap().flatten();
+        all.filter_map(|it| it.file_name().to_str()?.parse().ok()).filter(is_child).collect()
+    }
+
     pub fn stop(&mut self) -> Option<i32> {
         let pid = rustix::process::Pid::from_child(&self.0);
         rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();

@@ -14,6 +14,7 @@ pub mod etcd_dir;
 pub mod floods;
 pub mod isolated_init;
 pub mod joiner;
+pub mod mapped_wal;
 pub mod partition;
 pub mod peer_hello;
 pub mod ports;

@@ -149,7 +149,7 @@ impl Cluster {
             },
             log: wal::Options {
                 segment_bytes: 64 << 10,
-                io: wal::LogIo::Write,
+                io: wal::LogIo::default(),
                 cache_bytes: wal::MEMORY_BYTES,
                 prepare_on_thread: false,
                 salt_seed: self.starts,

@@ -13,6 +13,7 @@ mod full_disk;
 mod harness;
 mod memory;
 mod mounts;
+mod power_cuts;
 #[allow(dead_code, reason = "only the simulator uses every method")]
 #[path = "../sim/rng.rs"]
 mod rng;
@@ -20,6 +21,7 @@ mod rng;
 #[path = "../etcd/rpc.rs"]
 mod rpc;
 mod small_followers;
+mod wal_modes;
 
 use std::fs;
 use std::pin::Pin;
@@ -53,6 +55,7 @@ fn main() -> ExitCode {
         };
     add("kills_under_load", None, |log_io| Box::pin(kills(log_io)));
     add("power_cuts", Some(&EXT4), |log_io| Box::pin(power_cuts(log_io)));
+    add("power_cut_on_btrfs", Some(&BTRFS), |log_io| Box::pin(power_cuts::btrfs(log_io)));
     add("full_disk_of_the_leader", Some(&EXT4), |log_io| Box::pin(full_leader_disk(log_io)));
     add("writeback_errors", Some(&EXT4), |log_io| Box::pin(writeback_errors(log_io)));
     add("slow_disk", Some(&EXT4), |log_io| Box::pin(slow_disk(log_io)));
@@ -64,6 +67,12 @@ fn main() -> ExitCode {
     add("filled_xfs", Some(&XFS), |log_io| Box::pin(filled_by_others(&XFS, log_io)));
     add("filled_btrfs", Some(&BTRFS), |log_io| Box::pin(filled_by_others(&BTRFS, log_io)));
     add("filled_tmpfs", Some(&TMPFS), |log_io| Box::pin(filled_by_others(&TMPFS, log_io)));
+    for (fs_type, is_mapped) in [(&EXT4, true), (&XFS, true), (&BTRFS, false)] {
+        let test = move || -> Test { Box::pin(wal_modes::default_mode(fs_type, is_mapped)) };
+        trials.push(trial(format!("default_wal_mode::{}", fs_type.name), Some(fs_type), test));
+    }
+    let quick_start = || -> Test { Box::pin(power_cuts::quick_start()) };
+    trials.push(trial("quick_start_survives_a_power_cut".to_owned(), Some(&EXT4), quick_start));
     let backups = || -> Test { Box::pin(backup_directory::full_or_unmounted()) };
     trials.push(trial("full_or_unmounted_backup_directory".to_owned(), Some(&TMPFS), backups));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()

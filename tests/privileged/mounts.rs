@@ -27,6 +27,8 @@ const fn file_system(
 }
 
 pub(crate) const EXT4: FileSystem = file_system("ext4", &["mkfs.ext4", "-q", "-F", "-m", "0"], 48);
+/// An ext4 with space for three nodes with default settings.
+pub(crate) const LARGE_EXT4: FileSystem = FileSystem { mebibytes: 4096, ..EXT4 };
 /// An ext4 with all its metadata in the first `EXT4_METADATA_SIZE` bytes of the device.
 pub(crate) const EXT4_PACKED: FileSystem = file_system(
     "ext4",
@@ -114,6 +116,11 @@ impl Mount {
         };
         mount.try_mount()?;
         Ok(mount)
+    }
+
+    /// The path of the loop device.
+    pub(crate) fn device(&self) -> &str {
+        self.device.as_ref().unwrap()
     }
 
     pub(crate) fn mount(&self) {

@@ -112,8 +112,8 @@ async fn three_nodes_with_different_corrupt_entries_repair_each_other(bootstrap:
 }
 
 #[tokio::test]
-async fn three_nodes_with_memory_mapped_wals_repair_each_other() {
-    repair_disjoint_corruption(Bootstrap::Configuration, "log_io = \"map\"\n").await;
+async fn three_nodes_without_memory_mapped_wals_repair_each_other() {
+    repair_disjoint_corruption(Bootstrap::Configuration, "log_io = \"write\"\n").await;
 }
 
 async fn a_node_whose_data_is_all_corrupt_rejoins_as_a_new_member(bootstrap: Bootstrap) {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::process::Command;
+use std::time::Instant;
 
 use crate::harness::{Cluster, WAIT_TIMEOUT};
 
@@ -19,6 +20,10 @@ static void delay(void) {
 int fdatasync(int fd) {
     delay();
     return ((int (*)(int))dlsym(RTLD_NEXT, "fdatasync"))(fd);
+}
+int msync(void *at, size_t count, int flags) {
+    delay();
+    return ((int (*)(void *, size_t, int))dlsym(RTLD_NEXT, "msync"))(at, count, flags);
 }
 ssize_t pwrite64(int fd, const void *bytes, size_t count, off64_t at) {
     if (fcntl(fd, F_GETFL) & O_DSYNC) delay();
@@ -39,7 +44,9 @@ async fn writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow
     assert!(compiler.status().unwrap().success());
     for i in 0..3 {
         let log = fs::File::create(cluster.path(&format!("n{}.log", i + 1))).unwrap();
-        let node = cluster.node_command(i).env("LD_PRELOAD", &library).stderr(log).spawn();
+        let mut node = cluster.node_command(i);
+        node.args(["--log-io", ["map", "write"][i % 2]]);
+        let node = node.env("LD_PRELOAD", &library).stderr(log).spawn();
         cluster.adopt(i, node.unwrap());
     }
     cluster.converge().await;
@@ -49,7 +56,9 @@ async fn writes_continue_and_a_lost_leader_is_replaced_while_all_fsyncs_are_slow
 
     fs::write(cluster.path("slow"), "").unwrap();
     for _ in 0..5 {
+        let started = Instant::now();
         client.put("key", "slow").await.unwrap();
+        assert!(started.elapsed().as_millis() >= 400, "the library did not delay the write");
     }
     let leader = cluster.leader().await;
     cluster.kill9(leader);

@@ -78,6 +78,11 @@ fn log_targets() -> impl Iterator<Item = String> {
 pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String> {
     let is_provided = |line: &&str| match line.strip_prefix("call ") {
         Some(call) => definition().try_get_matches_from(call.split(' ')).is_ok(),
+        // The default only selects how identical files are written, so no program depends on it.
+        None if line.starts_with("setting log_io = ") => {
+            let value = line.split('"').nth(1).unwrap().to_owned();
+            Config::load(None, |_| None, &[("log_io", value)], None).is_ok()
+        }
         None => renames::contains(current, line),
     };
     released.lines().filter(|line| !is_provided(line)).map(str::to_owned).collect()

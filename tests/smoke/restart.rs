@@ -33,8 +33,8 @@ async fn no_acknowledged_write_is_lost_when_the_only_node_is_killed() {
 }
 
 #[tokio::test]
-async fn no_acknowledged_write_is_lost_with_a_memory_mapped_wal() {
-    kill_all_under_load(&mut Cluster::start_with(1, "log_io = \"map\"").await).await;
+async fn no_acknowledged_write_is_lost_without_the_memory_map() {
+    kill_all_under_load(&mut Cluster::start_with(1, "log_io = \"write\"").await).await;
 }
 
 #[tokio::test]

@@ -273,7 +273,7 @@ fn salvage(data: &Path, log: &Path, yes: bool, output: &Output) -> Result {
             covered.0
         )));
     }
-    let options = wal::Options::new(wal::LogIo::Write);
+    let options = wal::Options::new(wal::LogIo::default());
     let disk: Arc<dyn Disk> = Arc::new(OsDisk);
     let Some(last) = node::truncate_log(&disk, data, options).map_err(Failure::refused)? else {
         return Err(Failure::refused(

@@ -42,7 +42,7 @@ struct Args {
     /// Path of the etcd binary to compare with. The row check-perf needs etcdctl next to it
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Also measure the new binary with each of these settings, such as log_io=map
+    /// Also measure the new binary with each of these settings, such as log_io=write
     #[arg(long, value_name = "SETTING=VALUE", value_delimiter = ',')]
     variants: Vec<String>,
     /// Do not measure the floor
