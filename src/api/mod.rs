@@ -5,7 +5,7 @@ mod blocking;
 #[cfg(feature = "etcd")]
 pub mod etcd;
 #[cfg(feature = "etcd")]
-mod etcd_ids;
+pub(crate) mod etcd_ids;
 pub mod http;
 #[cfg(feature = "etcd")]
 mod http2;

@@ -118,7 +118,7 @@ enum ClientCommand {
     /// system information. It contains no private keys, passwords or client data. Requires the
     /// admin role.
     Debug(admin::debug::DebugArgs),
-    /// Move a running etcd cluster into this cluster
+    /// Move a running etcd cluster into this cluster, or return to etcd
     #[cfg(feature = "etcd")]
     #[command(subcommand)]
     Migrate(admin::migrate::MigrateCommand),

@@ -9,6 +9,7 @@
 //!   directory in a takeover, and restores it in a conversion to etcd.
 //! - A joining node creates `member` only after the cluster has admitted it.
 
+mod owner;
 mod released;
 
 use std::fs;
@@ -62,6 +63,11 @@ impl EtcdDir {
     /// etcd's WAL directory.
     pub fn etcd_wal(&self) -> PathBuf {
         parent(&self.member().join(SEGMENT)).to_owned()
+    }
+
+    /// The database and the first WAL segment in a directory from [`EtcdDir::stage_etcd`].
+    pub fn staged_files(staging: &Path) -> [PathBuf; 2] {
+        [DATABASE, SEGMENT].map(|file| staging.join(file))
     }
 
     /// Where a takeover keeps etcd's files.

@@ -1,4 +1,4 @@
-//! Errors of importing data. The caller adds the file name to the message.
+//! Errors of importing and exporting data. The caller adds the file name to the message.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,7 +10,8 @@ use crate::raft::Index;
 use crate::store::{self, ImportError};
 use crate::{bolt, disk, text, wal};
 
-/// Why an etcd snapshot, or data from an older Quicraft version, cannot be imported.
+/// Why an etcd snapshot, or data from an older Quicraft version, cannot be imported, or a member
+/// cannot be converted to etcd.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The file is truncated or corrupt, or was not created by `etcdctl snapshot save`.
@@ -30,6 +31,11 @@ pub enum Error {
     /// The WAL of an etcd member cannot be interpreted.
     #[error("cannot read etcd's WAL in {}: {reason}", .dir.display())]
     EtcdWal { dir: PathBuf, reason: &'static str },
+    /// An entry that may be uncommitted has no exact equivalent in etcd.
+    #[error("it stopped before it knew whether {0} was committed")]
+    Uncommitted(&'static str),
+    #[error("cannot write {}: {source}", .path.display())]
+    Write { path: PathBuf, source: io::Error },
     /// The file cannot be read.
     #[error(transparent)]
     Disk(#[from] disk::Error),

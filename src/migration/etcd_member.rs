@@ -10,11 +10,13 @@ use serde::Deserialize;
 use super::database::EtcdDatabase;
 use super::error::Error;
 use super::etcd_wal;
-use super::records::{ALARMS, AUTH, KEYS, LEASES, META, OLDEST, ROLES, USERS};
+use super::records::{
+    ALARMS, AUTH, CONSISTENT_INDEX, KEYS, LEASES, MEMBERS, META, OLDEST, ROLES, USERS,
+};
 use crate::disk::Disk;
 
 /// A member of an etcd cluster.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct EtcdMember {
     pub id: u64,
     #[serde(default)]
@@ -52,7 +54,7 @@ impl EtcdDatabase {
         let database = self.bolt()?;
         let mut consistent_index = 0;
         database.rows(META.as_bytes(), |row| {
-            if row.key == b"consistent_index" {
+            if row.key == CONSISTENT_INDEX {
                 let index = row.value.try_into().map(u64::from_be_bytes);
                 consistent_index = index.map_err(|_| Error::corrupt(row, "invalid index"))?;
             }
@@ -62,7 +64,7 @@ impl EtcdDatabase {
         let has_run = found.initial_members.is_none();
         let mut members = found.initial_members.unwrap_or_default();
         if has_run {
-            database.rows(b"members", |row| {
+            database.rows(MEMBERS.as_bytes(), |row| {
                 members.push(row.value.to_vec());
                 Ok::<_, Error>(())
             })?;

@@ -28,31 +28,33 @@ pub(super) struct WalSummary {
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Record {
+pub(super) struct Record {
     #[prost(int64, tag = "1")]
-    kind: i64,
+    pub(super) kind: i64,
+    #[prost(uint32, required, tag = "2")]
+    pub(super) crc: u32,
     #[prost(bytes = "vec", tag = "3")]
-    data: Vec<u8>,
+    pub(super) data: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Metadata {
+pub(super) struct Metadata {
     #[prost(uint64, tag = "1")]
-    member_id: u64,
+    pub(super) member_id: u64,
     #[prost(uint64, tag = "2")]
-    cluster_id: u64,
+    pub(super) cluster_id: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
-struct Entry {
-    #[prost(int32, tag = "1")]
-    kind: i32,
+pub(super) struct Entry {
+    #[prost(int32, required, tag = "1")]
+    pub(super) kind: i32,
     #[prost(uint64, tag = "2")]
-    term: u64,
+    pub(super) term: u64,
     #[prost(uint64, tag = "3")]
-    index: u64,
+    pub(super) index: u64,
     #[prost(bytes = "vec", tag = "4")]
-    data: Vec<u8>,
+    pub(super) data: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -131,7 +133,7 @@ impl WalSummary {
         fn decode<M: Message + Default>(bytes: &[u8]) -> Result<M, ()> {
             M::decode(bytes).map_err(drop)
         }
-        let Record { kind, data } = decode(record)?;
+        let Record { kind, data, .. } = decode(record)?;
         match kind {
             METADATA => {
                 let Metadata { member_id, cluster_id } = decode(&data)?;
@@ -182,12 +184,13 @@ fn next_record(file: &dyn File, offset: &mut u64) -> Result<Option<Vec<u8>>, Err
 }
 
 /// The kinds of records.
-const METADATA: i64 = 1;
-const ENTRY: i64 = 2;
-const HARD_STATE: i64 = 3;
-const SNAPSHOT: i64 = 5;
+pub(super) const METADATA: i64 = 1;
+pub(super) const ENTRY: i64 = 2;
+pub(super) const HARD_STATE: i64 = 3;
+pub(super) const CRC: i64 = 4;
+pub(super) const SNAPSHOT: i64 = 5;
 /// The kinds of entries.
-const NORMAL: i32 = 0;
+pub(super) const NORMAL: i32 = 0;
 const CONF_CHANGE: i32 = 1;
 /// Larger than any request whose value could be imported.
 const RECORD_BYTES_MAX: u64 = 256 << 20;

@@ -4,10 +4,10 @@
 //! a Quicraft snapshot. A [`Snapshot`] exports a store as a file for `etcdutl snapshot restore`.
 //! [`load_backup`] and [`load_directory`] read data from older versions.
 //! An [`EtcdDatabase`] yields the [`Batch`]es of a live migration, and the [`MemberState`] that
-//! decides whether etcd's data directory can be taken over.
+//! decides whether etcd's data directory can be taken over. A [`MemberWriter`] writes one.
 //!
 //! Keys keep their revisions, versions and leases, and the readable history is preserved, as are
-//! users, roles and whether authentication is enabled. Alarms and members are never migrated. A
+//! users, roles and whether authentication is enabled. Alarms and members are never imported. A
 //! file is imported only if its checksum matches, or the caller skips that check. Export is
 //! streamed: it buffers one 32 KiB chunk, one page per tree level, and one row.
 //!
@@ -43,6 +43,7 @@ mod records;
 mod save;
 #[cfg(test)]
 mod tests;
+mod to_etcd;
 mod users;
 
 pub use batch::{Batch, Oversized};
@@ -52,3 +53,4 @@ pub use etcd_member::{EtcdMember, MemberState};
 pub use legacy::{load_backup, load_directory};
 pub use load::{ImportSummary, is_snapshot, load, write};
 pub use save::Snapshot;
+pub use to_etcd::{EtcdCluster, MemberWriter};

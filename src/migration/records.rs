@@ -103,14 +103,17 @@ impl RevisionKey {
 
 /// The names of etcd's buckets, sorted.
 pub(super) const BUCKETS: [&str; 10] =
-    [ALARMS, AUTH, ROLES, USERS, "cluster", KEYS, LEASES, "members", "members_removed", META];
+    [ALARMS, AUTH, ROLES, USERS, "cluster", KEYS, LEASES, MEMBERS, "members_removed", META];
 pub(super) const ALARMS: &str = "alarm";
 pub(super) const AUTH: &str = "auth";
 pub(super) const ROLES: &str = "authRoles";
 pub(super) const USERS: &str = "authUsers";
 pub(super) const KEYS: &str = "key";
 pub(super) const LEASES: &str = "lease";
+pub(super) const MEMBERS: &str = "members";
 pub(super) const META: &str = "meta";
+/// The key in `meta` that holds the index of the last entry that the database includes.
+pub(super) const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 /// The bucket that only Quicraft writes. It sorts after all of etcd's.
 pub(super) const QUICRAFT: &str = "quicraft";
 pub(super) const LABEL: &[u8] = b"label";

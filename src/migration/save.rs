@@ -26,9 +26,12 @@ pub struct Snapshot {
     history: History,
     leases: Vec<LeaseInfo>,
     users: Arc<ClusterMetadata>,
-    label: Option<Label>,
+    rows: Rows,
     layout: Layout,
 }
+
+/// The values, by bucket and key, of the rows that describe no key, lease or user.
+pub(super) type Rows = BTreeMap<(&'static str, Vec<u8>), Vec<u8>>;
 
 impl Snapshot {
     /// Prepares an export at revision `at`. `leases` and `users` must be from that revision or
@@ -50,9 +53,27 @@ impl Snapshot {
     pub fn with_label(
         reader: Reader,
         at: Revision,
-        mut leases: Vec<LeaseInfo>,
+        leases: Vec<LeaseInfo>,
         users: Arc<ClusterMetadata>,
         label: Option<Label>,
+    ) -> Snapshot {
+        let mut rows = Rows::new();
+        if let Some(label) = label {
+            let mut revocations = Vec::new();
+            proto::encode(&users.enrollment.revocations, &mut revocations);
+            rows.insert((QUICRAFT, LABEL.to_vec()), label.encode());
+            rows.insert((QUICRAFT, REVOCATIONS.to_vec()), revocations);
+        }
+        Snapshot::with_rows(reader, at, leases, users, rows)
+    }
+
+    /// Like [`Snapshot::new`], with additional rows.
+    pub(super) fn with_rows(
+        reader: Reader,
+        at: Revision,
+        mut leases: Vec<LeaseInfo>,
+        users: Arc<ClusterMetadata>,
+        mut rows: Rows,
     ) -> Snapshot {
         let newest = at.min(reader.latest());
         leases.sort_unstable_by_key(|lease| lease.id);
@@ -68,7 +89,11 @@ impl Snapshot {
         }));
         leases.sort_unstable_by_key(|lease| lease.id);
         let history = History { oldest: reader.oldest().min(newest), newest, reader };
-        let mut snapshot = Snapshot { history, leases, users, label, layout: Layout::default() };
+        if history.oldest != Revision::default() {
+            let oldest = RevisionKey { revision: history.oldest, sub: 0, is_tombstone: false };
+            rows.extend(OLDEST.map(|key| ((META, key.into()), oldest.encode())));
+        }
+        let mut snapshot = Snapshot { history, leases, users, rows, layout: Layout::default() };
         snapshot.layout = snapshot.database(io::sink()).expect("writing to io::sink never fails");
         snapshot
     }
@@ -106,9 +131,17 @@ impl Snapshot {
         each(hash.finish().as_ref().to_vec())
     }
 
+    /// Writes the file without the trailing checksum, as etcd stores it in a data directory.
+    pub(super) fn write_database(&self, out: impl Write) -> io::Result<()> {
+        let mut out = io::BufWriter::with_capacity(CHUNK_BYTES, out);
+        self.database(&mut out)?;
+        out.flush()
+    }
+
     fn database(&self, out: impl Write) -> io::Result<Layout> {
         let mut file = Writer::new(out, self.layout)?;
-        for bucket in BUCKETS {
+        let additional = self.rows.keys().map(|(bucket, _)| *bucket);
+        for bucket in BUCKETS.into_iter().chain(additional).collect::<BTreeSet<_>>() {
             file.bucket(bucket.as_bytes())?;
             match bucket {
                 AUTH => self.auth(&mut file)?,
@@ -116,16 +149,8 @@ impl Snapshot {
                 USERS => self.users(&mut file)?,
                 KEYS => self.keys(&mut file)?,
                 LEASES => self.leases(&mut file)?,
-                META => self.meta(&mut file)?,
-                _ => {}
+                _ => self.rows(bucket, &mut file)?,
             }
-        }
-        if let Some(label) = &self.label {
-            let mut revocations = Vec::new();
-            proto::encode(&self.users.enrollment.revocations, &mut revocations);
-            file.bucket(QUICRAFT.as_bytes())?;
-            file.put(LABEL, &label.encode())?;
-            file.put(REVOCATIONS, &revocations)?;
         }
         file.finish()
     }
@@ -186,13 +211,9 @@ impl Snapshot {
         })
     }
 
-    fn meta<W: Write>(&self, file: &mut Writer<W>) -> io::Result<()> {
-        let revision = self.history.oldest;
-        if revision == Revision::default() {
-            return Ok(());
-        }
-        let oldest = RevisionKey { revision, sub: 0, is_tombstone: false }.encode();
-        OLDEST.iter().try_for_each(|key| file.put(key.as_bytes(), &oldest))
+    fn rows<W: Write>(&self, bucket: &str, file: &mut Writer<W>) -> io::Result<()> {
+        let mut rows = self.rows.iter().filter(|((name, _), _)| *name == bucket);
+        rows.try_for_each(|((_, key), value)| file.put(key, value))
     }
 }
 
@@ -282,6 +303,23 @@ impl History {
         self.reader
             .changes_within(self.oldest..=self.newest)
             .try_for_each(|change| visit(change.revision(), change.key(), change.value()))
+    }
+
+    /// Whether a version that survives a compaction to `newest` would afterwards be exported with
+    /// another sub-revision. The store does not keep the sub-revisions of compacted history.
+    pub(super) fn is_renumbered_by_compaction(&self) -> bool {
+        let mut is_renumbered = false;
+        let mut previous = (Revision::default(), Vec::new(), false);
+        let visited = self.each(|revision, key, _| {
+            let survives = revision < self.newest
+                && self.reader.row(key, self.newest).is_some_and(|row| row.revision == revision);
+            let (at, previous_key, has_survived) = &previous;
+            let is_in_order = *has_survived && previous_key[..] < *key;
+            is_renumbered |= survives && *at == revision && !is_in_order;
+            previous = (revision, key.to_vec(), survives);
+            Ok(())
+        });
+        visited.is_ok() && is_renumbered
     }
 
     /// The next `max` live versions written before the oldest readable revision, in revision order

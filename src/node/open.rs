@@ -9,6 +9,7 @@ pub(super) mod repair;
 mod replay;
 pub(super) mod restore;
 pub(super) mod salvage;
+pub(super) mod stopped;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};

@@ -33,6 +33,7 @@ mod rpc;
 mod server;
 mod takeover;
 mod tls;
+mod to_etcd;
 mod usage;
 
 use std::error::Error;

@@ -22,7 +22,7 @@ pub struct DropIn {
     root: TempDir,
     name: String,
     pub client: SocketAddr,
-    peer_url: String,
+    pub peer_url: String,
     initial_cluster: String,
     /// The etcd auth token that requests carry.
     token: Option<String>,
@@ -101,7 +101,7 @@ impl DropIn {
         let send = || web::send(self.client, &request);
         let response =
             until(path, async || send().filter(|it| ![429, 503, 504].contains(&it.code))).await;
-        let json: Json = serde_json::from_str(&response.body).expect(&response.body);
+        let json: Json = serde_json::from_str(&response.body).map_err(|_| response.body.clone())?;
         if response.code == 200 { Ok(json) } else { Err(json["message"].as_str().unwrap().into()) }
     }
 

@@ -15,9 +15,12 @@ mod rpc;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use quicraft::disk::{Disk, OsDisk};
 use quicraft::proto::command::Level;
 use quicraft::proto::level::Levels;
+use quicraft::{datadir, node};
 use rustix::process::Signal;
 
 use crate::harness::drop_in::DropIn;
@@ -58,6 +61,12 @@ async fn a_cluster_with_etcds_flags_is_upgraded_under_load() {
 
     load.until_progress().await;
     println!("etcd's flags: {}", load.finish().await);
+
+    // The etcd API does not report the feature level.
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk);
+    members[0].stop(Signal::TERM).await;
+    let stored = node::salvage(&disk, &datadir::node_dir(&members[0].data())).unwrap();
+    assert_eq!(stored.store.level(), Levels::OWN.highest);
 }
 
 async fn upgrade(bootstrap: Bootstrap) {

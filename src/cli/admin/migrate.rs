@@ -3,6 +3,7 @@
 //! `load` copies a snapshot of the `source`, `mirror` then follows its watch stream, and `cutover`
 //! verifies the copy, fences the source and makes the `target` writable. All progress is stored in
 //! the target, so after any interruption the work continues from the target's revision.
+//! `to_etcd` is the offline conversion in the other direction.
 //!
 //! # Invariants
 //!
@@ -18,9 +19,11 @@ mod mirror;
 mod progress;
 mod source;
 mod target;
+mod to_etcd;
 mod verify;
 
 use std::cell::Cell;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -47,6 +50,15 @@ pub(crate) enum MigrateCommand {
     /// is read-only until the cutover. The command runs until it is interrupted, and resumes when
     /// it is run again. Requires the admin role, and etcd 3.5 or later.
     FromEtcd(Box<FromEtcdArgs>),
+    /// Convert the data directory of a stopped `quicraft etcd` member, so that etcd starts on it
+    ///
+    /// Keys, history, leases, users and member IDs are preserved, even if the member was killed.
+    /// Stop all members, run this command for each, and start etcd with the same flags. If the
+    /// command is interrupted, run it again. It does not connect to a cluster.
+    ToEtcd {
+        /// The member's --data-dir
+        data_dir: PathBuf,
+    },
     /// Show the progress of the migration
     Status,
     /// End the migration without verifying it, because etcd is lost
@@ -86,6 +98,9 @@ pub(crate) fn run(command: &MigrateCommand, flags: &ClientFlags) -> Result {
                 let target = Target::new(client.with_timeout(timeout))?;
                 from_etcd(args, endpoints, target, output).await
             })
+        }
+        MigrateCommand::ToEtcd { data_dir } => {
+            to_etcd::run(data_dir, &Output::stdout(flags.output))
         }
         MigrateCommand::Status => flags.with_client(false, status),
         MigrateCommand::Detach { yes } => {

@@ -63,6 +63,7 @@ const EXAMPLES: &[&str] = &[
     "quicraft migrate from-etcd http://10.0.0.1:2379 --cutover",
     "quicraft migrate status",
     "quicraft migrate detach --yes  # only if etcd is lost",
+    "quicraft migrate to-etcd /var/lib/etcd  # on each stopped member",
     "quicraft compact 1000",
     "quicraft history user/1  # who changed or deleted the key, and when",
     "quicraft history --prefix user/ --limit 20 -o json",

@@ -124,30 +124,11 @@ fn replay(
         if meta.index != last.0.next() {
             return Ok(());
         }
-        let (index, decoded) = decode_for_store(meta, body, &Levels::OWN);
-        match decoded {
-            DecodedEntry::Command(_, command, _) if !is_known(&command) => return Ok(()),
-            DecodedEntry::Command(owner, command, stamp) => {
-                store.apply_stamped(index, owner, &command, stamp);
-            }
-            DecodedEntry::Nothing => store.advance(index),
-            DecodedEntry::Raised(needed) => {
-                let path = dir.to_owned();
-                let supported = Levels::OWN.highest;
-                return Err(Error::LevelTooHigh {
-                    path,
-                    what: "data directory",
-                    needed,
-                    supported,
-                });
-            }
-            DecodedEntry::Unknown => {
-                let reason = format!("entry {index} holds a command unknown to this quicraft");
-                return Err(Error::Inconsistent { dir: dir.to_owned(), reason });
-            }
+        if !apply(dir, &mut store, meta, body, &is_known)? {
+            return Ok::<_, Error>(());
         }
-        last = (index, meta.term);
-        if index <= report.hard_state.commit_index {
+        last = (meta.index, meta.term);
+        if meta.index <= report.hard_state.commit_index {
             committed_revision = store.revision();
         }
         Ok(())
@@ -156,6 +137,34 @@ fn replay(
     let corruption = report.corruptions.into_iter().next();
     let salvaged = Salvaged { store, last, committed, committed_revision, corruption, loss: None };
     Ok((salvaged, report.base.0))
+}
+
+/// Applies an entry of the WAL in `dir` and returns true, unless `is_known` rejects its command.
+pub(super) fn apply(
+    dir: &Path,
+    store: &mut Store,
+    meta: wal::EntryMeta,
+    body: &[u8],
+    is_known: impl Fn(&Command<'_>) -> bool,
+) -> Result<bool, Error> {
+    let (index, decoded) = decode_for_store(meta, body, &Levels::OWN);
+    match decoded {
+        DecodedEntry::Command(_, command, _) if !is_known(&command) => return Ok(false),
+        DecodedEntry::Command(owner, command, stamp) => {
+            store.apply_stamped(index, owner, &command, stamp);
+        }
+        DecodedEntry::Nothing => store.advance(index),
+        DecodedEntry::Raised(needed) => {
+            let path = dir.to_owned();
+            let supported = Levels::OWN.highest;
+            return Err(Error::LevelTooHigh { path, what: "data directory", needed, supported });
+        }
+        DecodedEntry::Unknown => {
+            let reason = format!("entry {index} holds a command unknown to this quicraft");
+            return Err(Error::Inconsistent { dir: dir.to_owned(), reason });
+        }
+    }
+    Ok(true)
 }
 
 /// Checks that [`truncate_log`] would keep the members and their roles. Returns the last entry of
@@ -216,4 +225,4 @@ pub fn truncate_log(
 }
 
 /// Options that reserve enough address space for the largest store.
-const STORE: store::Options = store::Options::new(u64::MAX, 0);
+pub(super) const STORE: store::Options = store::Options::new(u64::MAX, 0);

@@ -139,6 +139,22 @@ async fn an_interrupted_migration_of_the_released_layout_keeps_all_writes() {
 }
 
 #[tokio::test]
+async fn an_interrupted_conversion_to_etcd_keeps_all_writes() {
+    let machine = Machine::new();
+    machine.write(ETCD).await;
+    interrupt(&machine, "quicraft migrate to-etcd data/n1", Current).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_conversion_by_root_keeps_the_owner_of_the_files() {
+    let machine = Machine::new();
+    machine.write(ETCD).await;
+    machine.shell("chown -R 1234:1234 data && quicraft migrate to-etcd data/n1");
+    assert_eq!(machine.shell("find data ! -uid 1234"), "");
+}
+
+#[tokio::test]
 async fn an_interrupted_join_is_resumed() {
     let seed = Some("quicraft node $SEED_NODE --init-or-join");
     let certificates = format!("{CERTIFICATES} && quicraft cert node seed");
