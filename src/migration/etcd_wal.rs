@@ -77,6 +77,14 @@ struct HarmlessRequest {
     alarm: Option<Vec<u8>>,
     #[prost(bytes = "vec", optional, tag = "1012")]
     authenticate: Option<Vec<u8>>,
+    #[prost(bytes = "vec", optional, tag = "1102")]
+    user_get: Option<Vec<u8>>,
+    #[prost(bytes = "vec", optional, tag = "1106")]
+    user_list: Option<Vec<u8>>,
+    #[prost(bytes = "vec", optional, tag = "1107")]
+    role_list: Option<Vec<u8>>,
+    #[prost(bytes = "vec", optional, tag = "1202")]
+    role_get: Option<Vec<u8>>,
     #[prost(bytes = "vec", optional, tag = "1300")]
     cluster_version: Option<Vec<u8>>,
     #[prost(bytes = "vec", optional, tag = "1301")]
@@ -85,7 +93,7 @@ struct HarmlessRequest {
 
 impl Entry {
     /// Whether the entry may change imported data. etcd 3.4 does not advance its consistent index
-    /// for the entries that every start appends.
+    /// for the entries that every start appends, or for reads of users and roles.
     fn may_write(&self) -> bool {
         let data = &self.data[..];
         let is_harmless = data.is_empty()
