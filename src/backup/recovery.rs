@@ -69,6 +69,11 @@ impl Target {
                 ambiguity.filter(|_| end.resume.is_none()).map_or(Ok(()), Err)?;
                 if target != RecoveryTarget::Time(backup.time_ms) {
                     self.check_end(history, target, &replay, &end, &mut warnings)?;
+                } else if end.resume.is_some() {
+                    warnings.push(format!(
+                        "{target} is uncertain: the archive lacks the writes that were made while \
+                         the backup started"
+                    ));
                 }
             }
         }

@@ -21,6 +21,8 @@ struct MetadataReplay {
     index: Index,
     /// The time of the last replayed write; 0 if there was none.
     written_ms: u64,
+    /// Whether a migration continued, which can replace the users and is not replayed.
+    has_migration: bool,
     /// The permission changes that were applied. The log also has their retries.
     applied: BTreeSet<(Principal, Option<SessionId>, u64)>,
 }
@@ -57,14 +59,22 @@ impl Target {
                 }
             };
             let newer = backups.iter().filter(|backup| backup.time_ms > loaded.time_ms);
-            let Some((base, newest)) = self.newest_readable(newer).zip(backups.last()) else {
+            let Some(newest) = newer.clone().next_back() else { continue };
+            let Some(base) = self.newest_readable(newer) else {
+                warnings.push(format!("{timeline} has no readable backup: {REPEAT}"));
                 continue;
             };
             let latest = self.replay_metadata(newest, base, warnings)?;
             metadata.carry_revocations(&latest.metadata);
             // A rehearsal, which ran next to this cluster, lacks grants that were never withdrawn.
             if backups[0].time_ms >= ended_ms.max(recovered.time_ms) {
-                metadata.carry_permissions(&latest.metadata);
+                metadata.carry_from_successor(&latest.metadata);
+            }
+            if metadata.allows_more_than(&latest.metadata) {
+                warnings.push(format!(
+                    "{timeline} has other passwords or fewer permissions, which were not adopted. \
+                     Unless it was a rehearsal, {REPEAT}"
+                ));
             }
         }
         let withdrawals = metadata.withdrawals_since(store.users());
@@ -109,6 +119,9 @@ impl Target {
                 warnings.push(format!("{timeline} lacks entries after {last}: {REPEAT}"));
             }
         }
+        if replay.has_migration {
+            warnings.push(format!("{timeline} copied further changes from etcd: {REPEAT}"));
+        }
         Ok(replay)
     }
 }
@@ -120,6 +133,7 @@ impl MetadataReplay {
             level,
             index,
             written_ms: 0,
+            has_migration: false,
             applied: BTreeSet::new(),
         }
     }
@@ -134,6 +148,11 @@ impl MetadataReplay {
             Command::WriteOnce { id, op: Op::Users(op), .. } => ((owner, None, id), op),
             Command::RaiseLevel { to } => {
                 self.level = self.level.max(to);
+                return;
+            }
+            Command::Write { op: Op::Migrate { .. }, .. }
+            | Command::WriteOnce { op: Op::Migrate { .. }, .. } => {
+                self.has_migration = true;
                 return;
             }
             _ => return,

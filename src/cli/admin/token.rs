@@ -129,7 +129,12 @@ async fn choose_role(client: &Client, name: &str, flag: RoleFlag) -> Result<Role
     let relevant = if accepted.is_empty() { &rejected } else { &accepted };
     let roles: Vec<Role> =
         relevant.iter().filter_map(|(_, it)| it.role.as_ref()?.parse().ok()).collect();
-    let role = flag.resolve(roles.contains(&Role::ReadOnly));
+    // A client that has not enrolled yet has the role of its earlier token.
+    let tokens = if roles.is_empty() { client.join_tokens().await.ok() } else { None };
+    let tokens = tokens.into_iter().flatten().filter(|it| it.name.as_deref() == Some(name));
+    let mut pending = tokens.filter_map(|it| it.role?.parse::<Role>().ok());
+    let role =
+        flag.resolve(roles.contains(&Role::ReadOnly) || pending.any(|it| it == Role::ReadOnly));
     if flag.0.is_none() && role == Role::ReadOnly {
         eprint_line(format_args!("{name} stays readonly (use --role to change its role)"));
     }

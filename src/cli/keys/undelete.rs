@@ -84,6 +84,8 @@ struct Plan {
     wanted: Staging,
     /// The keys that are skipped because they have another value.
     changed: Staging,
+    /// The keys that are skipped because they had a lease.
+    with_lease: Staging,
     /// An estimate of the memory that the writes take, and of what they make reclaimable.
     added_bytes: u64,
     replaced_bytes: u64,
@@ -114,6 +116,7 @@ impl Plan {
             }
             if self.leased.skips(row.lease.is_some()) {
                 report_skipped(&row.key, "it had a lease");
+                self.with_lease.push(&row)?;
             } else if current.is_some() && !self.overwrite {
                 report_skipped(&row.key, HAS_CHANGED);
                 self.changed.push(&row)?;
@@ -132,6 +135,9 @@ impl Plan {
         let may_compact = self.check_space(client).await?;
         if may_compact && self.changed.keys > 0 {
             announce(&mut self.changed, "the skipped keys")?;
+        }
+        if may_compact && self.with_lease.keys > 0 {
+            announce(&mut self.with_lease, "the keys that had a lease")?;
         }
         if may_compact && self.wanted.is_large() {
             let path = self.wanted.keep()?;
@@ -166,7 +172,12 @@ impl Plan {
     async fn check_space(&self, client: &Client) -> Result<bool> {
         let leader = match client.leader_report().await {
             // A confined client may not read the size of the store, and an old node has no report.
-            Err(Error::Denied { .. } | Error::Invalid { .. }) => return Ok(self.wanted.is_large()),
+            Err(Error::Denied { .. } | Error::Invalid { .. }) => {
+                if self.wanted.is_large() {
+                    eprint_line("warning: this client cannot check whether the keys fit");
+                }
+                return Ok(self.wanted.is_large());
+            }
             report => report?,
         };
         let needed = self.added_bytes.saturating_sub(self.replaced_bytes);

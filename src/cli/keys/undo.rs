@@ -26,19 +26,31 @@ pub(super) fn suggest(keys: &Keys, revision: u64, output: &Output) {
     eprint_line(format_args!("to undo: {}", words.join(" ")));
 }
 
-/// The arguments of this process that select the cluster and the certificate.
+/// The flags that select the cluster and the certificate of this process. A variable may have been
+/// set for this command only, so it becomes a flag too.
 fn cluster_flags(output: &Output) -> Vec<String> {
     let mut words = std::env::args_os().map(|word| quote(word.as_bytes(), output));
-    let mut flags = Vec::new();
+    let (mut flags, mut given) = (Vec::new(), Vec::new());
     while let Some(word) = words.next() {
         let name = word.trim_start_matches(['$', '\'']).split('=').next();
-        if matches!(name, Some("--endpoints" | "--certs" | "--name")) {
+        if let Some((flag, _)) = CLUSTER_FLAGS.into_iter().find(|(flag, _)| name == Some(flag)) {
+            given.push(flag);
             let value = if word.contains('=') { None } else { words.next() };
             flags.extend([word].into_iter().chain(value));
         }
     }
+    for (flag, variable) in CLUSTER_FLAGS {
+        let value = std::env::var_os(variable).filter(|_| !given.contains(&flag));
+        flags.extend(value.map(|value| format!("{flag} {}", quote(value.as_bytes(), output))));
+    }
     flags
 }
+
+const CLUSTER_FLAGS: [(&str, &str); 3] = [
+    ("--endpoints", "QUICRAFT_ENDPOINTS"),
+    ("--certs", "QUICRAFT_CERTS"),
+    ("--name", "QUICRAFT_CLIENT"),
+];
 
 /// Quotes any bytes for a POSIX shell, or for `quicraft shell`.
 fn quote(bytes: &[u8], output: &Output) -> String {

@@ -74,7 +74,12 @@ impl Staging {
     fn flush(&mut self) -> io::Result<&mut NamedTempFile> {
         let file = match self.file.take() {
             Some(file) => file,
-            None => tempfile::Builder::new().prefix("undelete-").suffix(".json").tempfile()?,
+            None => {
+                let mut names = tempfile::Builder::new();
+                names.prefix("undelete-").suffix(".json");
+                // The container image has no temporary directory, and works in its volume.
+                names.tempfile().or_else(|error| names.tempfile_in(".").or(Err(error)))?
+            }
         };
         let file = self.file.insert(file);
         file.write_all(&self.buffer)?;
