@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::files::{self, TEXT_BYTES_MAX};
 use super::{FORCED, FORCED_STAGING, RESTORED, RESTORING, lock_wal};
-use crate::disk::{self, OsDisk, ReadDisk};
+use crate::disk::{self, Disk, OsDisk, ReadDisk};
 
 /// The record of a restore into a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,7 +21,9 @@ pub struct RestoreRecord {
 /// I/O errors.
 pub fn restore_record(dir: &Path) -> disk::Result<Option<RestoreRecord>> {
     for (name, is_complete) in [(RESTORING, false), (RESTORED, true)] {
-        if let Some(bytes) = files::read(&ReadDisk::default(), &dir.join(name), TEXT_BYTES_MAX)? {
+        if dir.join(name).is_file()
+            && let Some(bytes) = files::read(&ReadDisk::default(), &dir.join(name), TEXT_BYTES_MAX)?
+        {
             let arguments = String::from_utf8_lossy(&bytes).trim_end_matches('\n').to_owned();
             return Ok(Some(RestoreRecord { arguments, is_complete }));
         }
@@ -51,6 +53,15 @@ pub fn finish_restore(dir: &Path) -> disk::Result<()> {
 pub fn abandon_restore(dir: &Path) {
     // After an error, the restore counts as interrupted, and can be repeated.
     let _ = files::remove(&dir.join(RESTORING));
+}
+
+/// Records that `--force-new-cluster` has taken effect.
+///
+/// # Errors
+/// I/O errors.
+pub fn mark_forced(node_dir: &Path) -> disk::Result<()> {
+    OsDisk.create(&node_dir.join(FORCED))?.sync()?;
+    OsDisk.sync_dir(node_dir)
 }
 
 /// Allows another forced recovery of a member, and discards the data of one that was interrupted

@@ -27,7 +27,8 @@ pub use self::etcd::EtcdDir;
 pub use self::files::lock;
 pub use self::joined::Joined;
 pub use self::markers::{
-    RestoreRecord, abandon_restore, allow_forcing, finish_restore, restore_record, start_restore,
+    RestoreRecord, abandon_restore, allow_forcing, finish_restore, mark_forced, restore_record,
+    start_restore,
 };
 pub use self::member_file::MemberFile;
 pub use self::node_state::{NodeState, Operation};
@@ -83,9 +84,11 @@ pub fn lock_wal(disk: &dyn Disk, node_dir: &Path) -> disk::Result<Option<Box<dyn
     files::if_found(disk.lock(&wal_dir(node_dir).join("LOCK")))
 }
 
-/// Whether a node directory has an entry with this name only after it has held a WAL.
-fn implies_wal(name: &str) -> bool {
-    [SNAPSHOTS, MEMBERSHIP, PROMISE, OUTDATED, RESTORED, FORCED, FORCED_STAGING].contains(&name)
+/// Whether a node directory has this entry only after it has held a WAL.
+fn implies_wal(node_dir: &Path, name: &str) -> bool {
+    let is_marker = [MEMBERSHIP, PROMISE, OUTDATED, RESTORED, FORCED].contains(&name);
+    is_marker && node_dir.join(name).is_file()
+        || [SNAPSHOTS, FORCED_STAGING].contains(&name)
         || lost_number(name).is_some()
 }
 

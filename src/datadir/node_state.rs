@@ -25,7 +25,9 @@ pub enum NodeState {
         restored_from: Option<String>,
     },
     /// A WAL that is known to lack acknowledged entries.
-    Outdated,
+    Outdated {
+        is_forced: bool,
+    },
     /// No WAL, but files which show that there was one.
     LostWal,
     Interrupted(Operation),
@@ -65,7 +67,9 @@ pub(super) fn node_state(dir: &Path) -> Result<NodeState, Error> {
     if has_log && (has(MEMBERSHIP) || !is_blank(&disk, dir)) {
         let restored_from = restore.map(|record| record.arguments);
         return Ok(match wal::identity(&*disk, &wal_dir(dir)) {
-            Ok(owner) if is_outdated(&*disk, dir, owner.data)? => NodeState::Outdated,
+            Ok(owner) if is_outdated(&*disk, dir, owner.data)? => {
+                NodeState::Outdated { is_forced: has(FORCED) }
+            }
             // Opening the node reports or repairs an unreadable WAL.
             Ok(_) | Err(_) => NodeState::Member { is_forced: has(FORCED), restored_from },
         });
@@ -76,7 +80,8 @@ pub(super) fn node_state(dir: &Path) -> Result<NodeState, Error> {
     }
     // A bootstrap or restore creates the snapshot directory while the WAL is still blank.
     let is_being_created = has_log || restore.is_some();
-    let is_trace = |name: &String| implies_wal(name) && !(name == SNAPSHOTS && is_being_created);
+    let is_trace =
+        |name: &String| implies_wal(dir, name) && !(name == SNAPSHOTS && is_being_created);
     Ok(if names.iter().any(is_trace) || joined.as_ref().is_some_and(|it| it.id.is_some()) {
         NodeState::LostWal
     } else if joined.is_some() {

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use super::files::{self, remove, rename};
 use super::{
-    FORCED, FORCED_STAGING, JOINED, MEMBERSHIP, SNAPSHOTS, WAL, lost_number, snapshots_dir, wal_dir,
+    FORCED_STAGING, JOINED, MEMBERSHIP, SNAPSHOTS, WAL, lost_number, mark_forced, snapshots_dir,
+    wal_dir,
 };
 use crate::disk::{self, Disk, OsDisk, Reserve};
 
@@ -67,8 +68,7 @@ pub fn install_forced(node_dir: &Path) -> disk::Result<()> {
         set_aside(&OsDisk, node_dir)?;
         remove(&node_dir.join(JOINED))?;
         remove(&node_dir.join(MEMBERSHIP))?;
-        OsDisk.create(&node_dir.join(FORCED))?.sync()?;
-        OsDisk.sync_dir(node_dir)?;
+        mark_forced(node_dir)?;
         rename(&snapshots_dir(&staging), &snapshots_dir(node_dir))?;
     }
     rename(&wal_dir(&staging), &wal_dir(node_dir))?;

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::node_state::{NodeState, Operation, node_state};
-use super::{Error, EtcdDir};
+use super::{Error, EtcdDir, MEMBERSHIP};
 
 /// What a data directory holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,12 +34,16 @@ pub fn inspect(data: &Path) -> Result<DirState, Error> {
     }
     let dir = EtcdDir::new(data);
     let own = node_state(data)?;
-    if own != NodeState::Empty && !dir.has_released_layout() {
+    // An operator of etcd may keep backups in a directory named like that of a node's snapshots.
+    let is_unrelated = own == NodeState::LostWal
+        && !data.join(MEMBERSHIP).exists()
+        && (dir.database().exists() || dir.node_dir().exists());
+    if own != NodeState::Empty && !is_unrelated && !dir.has_released_layout() {
         return Ok(DirState::Node(own));
     }
     let nested = node_state(&dir.node_dir())?;
     if dir.has_released_layout() {
-        let has_data = own.has_had_data() || nested.has_had_data() || dir.has_takeover_marker();
+        let has_data = dir.has_released_member(&own) || nested.has_had_data();
         let is_conflict = has_data && dir.has_etcd_database()? && !dir.is_database_imported()?;
         return Ok(if is_conflict { DirState::Conflict } else { DirState::ReleasedLayout });
     }

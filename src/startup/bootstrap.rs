@@ -162,7 +162,7 @@ fn check_solo_bootstrap(settings: &Settings) -> Result {
 /// to or on top of another cluster's data. Returns whether an earlier start has created a member.
 pub fn check_local_cluster(root: &Path, members: &[Member]) -> Result<bool> {
     // The record of a restore is the only file of a node that `root` itself may have.
-    if datadir::restore_record(root)?.is_none() {
+    if datadir::restore_record(root)?.is_none() || datadir::snapshots_dir(root).exists() {
         preview(root, &Intent::Init)?;
     }
     let names: BTreeSet<&str> = members.iter().map(|member| member.name.as_str()).collect();
@@ -172,7 +172,7 @@ pub fn check_local_cluster(root: &Path, members: &[Member]) -> Result<bool> {
         let has_data = if is_own {
             preview(&dir, &Intent::Bootstrap)? != Action::Bootstrap
         } else {
-            matches!(datadir::inspect(&dir), Ok(DirState::Node(NodeState::Member { .. })))
+            matches!(datadir::inspect(&dir), Ok(DirState::Node(state)) if state != NodeState::Empty)
         };
         if has_data && !(is_own && has_exactly(&dir, &names)) {
             return Err(Error::Refused(format!(

@@ -5,7 +5,7 @@ use std::path::Path;
 use tracing::info;
 
 use super::error::{Error, Result};
-use super::plan::{Action, Completion, Intent, plan};
+use super::plan::{Action, Completion, Intent, Obstacle, plan};
 use crate::config::Config;
 use crate::datadir::{self, EtcdDir};
 
@@ -22,7 +22,14 @@ pub fn preview(data: &Path, intent: &Intent) -> Result<Action> {
 /// [`Action::Finish`]. The caller holds the lock of the directory.
 pub(super) fn decide(data: &Path, intent: &Intent) -> Result<Action> {
     loop {
-        match preview(data, intent)? {
+        let planned = preview(data, intent);
+        if matches!(planned, Err(Error::Plan { obstacle: Obstacle::Outdated, .. }))
+            && !intent.forces()
+        {
+            // The flag was not left in the command line, so its next use is deliberate.
+            datadir::allow_forcing(&datadir::node_dir(data))?;
+        }
+        match planned? {
             Action::Finish(Completion::Force) => {
                 datadir::install_forced(&datadir::node_dir(data))?;
                 info!("completed an interrupted --force-new-cluster");

@@ -106,6 +106,9 @@ impl EtcdStart {
             datadir::allow_forcing(&settings.data)?;
         } else if matches!(self.action, Action::Force | Action::TakeOver) {
             return force::force(settings).await.map(Some);
+        } else if self.action != Action::Open {
+            // A restart must not force this new member, which may have lost its earlier data.
+            datadir::mark_forced(&settings.data)?;
         }
         Ok(None)
     }

@@ -39,7 +39,7 @@ pub async fn prepare(
         }
     }
     datadir::finish_restore(data)?;
-    if *intent != Intent::Force {
+    if !intent.forces() {
         datadir::allow_forcing(data)?;
     }
     join::check_not_running(settings).await

@@ -31,6 +31,13 @@ pub enum Intent {
     ToEtcd,
 }
 
+impl Intent {
+    /// Whether the command has the flag `--force-new-cluster`.
+    pub(super) fn forces(&self) -> bool {
+        matches!(self, Intent::Force | Intent::Etcd { forces: true, .. })
+    }
+}
+
 /// What to do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
@@ -135,19 +142,22 @@ fn plan_node(state: &NodeState, intent: &Intent) -> Result<Action, Obstacle> {
         (Member { restored_from: Some(done), .. }, Restore(wanted)) if done == wanted => {
             Ok(Action::Open)
         }
-        (Member { .. } | Outdated, Init | Restore(_) | InitFromBackup) => Err(Obstacle::HasData),
-        // An outdated directory may still be the best one that is left.
-        (Member { is_forced: false, .. } | Outdated, Force | Etcd { forces: true, .. }) => {
-            Ok(Action::Force)
+        (Member { .. } | Outdated { .. }, Init | Restore(_) | InitFromBackup) => {
+            Err(Obstacle::HasData)
         }
+        // An outdated directory may still be the best one that is left.
+        (
+            Member { is_forced: false, .. } | Outdated { is_forced: false },
+            Force | Etcd { forces: true, .. },
+        ) => Ok(Action::Force),
         (Member { .. }, Join | Rejoin) => Ok(Action::Verify),
         (Member { .. }, Restart | Bootstrap | BootstrapOrJoin | Force | Etcd { .. } | ToEtcd) => {
             Ok(Action::Open)
         }
 
         // The member may have voted and acknowledged entries, so it must never run again.
-        (Outdated | LostWal, Rejoin | BootstrapOrJoin) => Ok(Action::Replace),
-        (Outdated, _) => Err(Obstacle::Outdated),
+        (Outdated { .. } | LostWal, Rejoin | BootstrapOrJoin) => Ok(Action::Replace),
+        (Outdated { .. }, _) => Err(Obstacle::Outdated),
         (LostWal, _) => Err(Obstacle::LostWal),
 
         (Interrupted(Operation::Join), Join | Rejoin | BootstrapOrJoin)

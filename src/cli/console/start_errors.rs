@@ -71,7 +71,10 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
             "if the other members have a quorum, run `quicraft node --rejoin`. Otherwise move the \
              directory away, and restore a backup (see `quicraft manual restore.md`)"
         }
-        (Obstacle::Outdated, _) if has_etcd_flags => ADD_AGAIN,
+        (Obstacle::Outdated, _) if has_etcd_flags => &format!(
+            "move it aside, because it may hold other writes. If the other members have a quorum, \
+             {ADD_AGAIN} (see `quicraft manual members.md#first-member-without-its-data`)"
+        ),
         (Obstacle::Outdated, _) => return node::Error::Outdated(dir.to_owned()).to_string(),
         (Obstacle::Joining, _) if has_etcd_flags => {
             "start it with --initial-cluster-state=existing and without --force-new-cluster, or \

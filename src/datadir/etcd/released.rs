@@ -3,21 +3,27 @@
 //! A takeover left etcd's files in place, and recorded the fingerprint of the imported database in
 //! a marker file. The member file is moved last, so it marks an unfinished migration.
 
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+
 use aws_lc_rs::digest::{SHA256, digest};
 
 use super::EtcdDir;
 use crate::datadir::files::{self, TEXT_BYTES_MAX, create_dir, entries, remove, rename};
-use crate::datadir::node_state::node_state;
+use crate::datadir::node_state::{NodeState, node_state};
 use crate::datadir::{Error, JOINED, MEMBER_FILE, SNAPSHOTS, WAL, implies_wal, lock_wal};
 use crate::disk::{self, Disk, OsDisk, ReadDisk};
 
 impl EtcdDir {
     pub(in crate::datadir) fn has_released_layout(&self) -> bool {
-        self.root.join(MEMBER_FILE).exists() || self.has_takeover_marker()
+        self.root.join(MEMBER_FILE).exists() || self.root.join(MARKER).exists()
     }
 
-    pub(in crate::datadir) fn has_takeover_marker(&self) -> bool {
-        self.root.join(MARKER).exists()
+    /// Whether the files outside `member`, which are in `state`, are or were those of a member.
+    pub(in crate::datadir) fn has_released_member(&self, state: &NodeState) -> bool {
+        // A takeover that failed removed its WAL, and left etcd's data current.
+        let has_failed = *state == NodeState::LostWal && self.root.join(PENDING_MARKER).exists();
+        self.root.join(MARKER).exists() || state.has_had_data() && !has_failed
     }
 
     /// Whether etcd's database is unchanged since it was imported. Every transaction rewrites one
@@ -45,8 +51,9 @@ impl EtcdDir {
     pub fn relocate(&self) -> Result<(), Error> {
         let _lock = lock_wal(&OsDisk, &self.root)?;
         let is_member = self.has_placeholder()?
-            || self.has_takeover_marker()
-            || node_state(&self.root)?.has_had_data();
+            || node_state(&self.node_dir())?.has_had_data()
+            || self.has_released_member(&node_state(&self.root)?);
+        [WAL, SNAPSHOTS].into_iter().try_for_each(|name| self.check_movable(name))?;
         let to = if is_member {
             self.install_placeholders()?;
             self.node_dir()
@@ -60,13 +67,30 @@ impl EtcdDir {
         remove(&self.root.join(MARKER))?;
         create_dir(&to)?;
         let mut names = entries(&self.root)?;
-        names.retain(|name| implies_wal(name) || [WAL, JOINED, MEMBER_FILE].contains(&&**name));
-        // The WAL is the most likely to be a mount point, which cannot be moved, so try it first.
-        names.sort_by_key(|name| (name != WAL, name == MEMBER_FILE));
+        names.retain(|name| {
+            implies_wal(&self.root, name) || [WAL, JOINED, MEMBER_FILE].contains(&&**name)
+        });
+        names.sort_by_key(|name| name == MEMBER_FILE);
         for name in names {
             rename(&self.root.join(&name), &to.join(&name))?;
         }
         Ok(())
+    }
+
+    /// Rejects a directory that a rename cannot move, or would turn into a dangling link.
+    fn check_movable(&self, name: &str) -> Result<(), Error> {
+        let path = self.root.join(name);
+        let target = fs::metadata(self.member()).or_else(|_| fs::metadata(&self.root));
+        let (Ok(entry), Ok(target)) = (fs::symlink_metadata(&path), target) else { return Ok(()) };
+        if entry.dev() == target.dev() && !fs::read_link(&path).is_ok_and(|it| it.is_relative()) {
+            return Ok(());
+        }
+        let reason = format!(
+            "it is on another file system or is a relative link, and cannot be moved. Mount or \
+             link it at {} instead, remove this entry, and start again",
+            self.node_dir().join(name).display()
+        );
+        Err(Error::Malformed { path, reason })
     }
 }
 

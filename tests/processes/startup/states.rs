@@ -29,7 +29,7 @@ const TABLE: &[(&str, &str, &[Step])] = &[
     ("C-CCCCC--C ---", "Node(Member", &[Write(NEW)]),
     ("C-CCCCCC-C ---", "Node(Member", &[Write(RESTORE)]),
     ("C--CCCC--C ---", "Node(Member { is_forced: true", &[Write(INIT), Write(FORCE)]),
-    ("-----JC--- ---", "Node(Outdated)", &[Write(INIT), MarkOutdated]),
+    ("-----JC--- ---", "Node(Outdated", &[Write(INIT), MarkOutdated]),
     ("-----J---- ---", "Node(LostWal)", &[Write(INIT), Shell("rm -r data/n1/wal")]),
     ("-----J---- ---", "Node(LostWal)", &[Write(INIT), Shell("rm data/n1/wal/*.wal")]),
     ("-----J---- ---", "Node(LostWal)", &[Write(INIT), Shell("rm -r data/n1/*/")]),
@@ -44,7 +44,7 @@ const TABLE: &[(&str, &str, &[Step])] = &[
     ("---------- BBB", "Converting", &[Shell(ETCD_DATA), Kill(ETCD, "member/etcd.outdated/wal")]),
     ("---------- CCC", "EtcdMember(Member", &[Write(ETCD)]),
     ("---------- CCC", "EtcdMember(Member", &[Write(ETCD), Shell("rm -r data/n1/member/snap")]),
-    ("---------- --C", "EtcdMember(Outdated)", &[Write(ETCD), MarkOutdated]),
+    ("---------- --C", "EtcdMember(Outdated", &[Write(ETCD), MarkOutdated]),
     ("---------- ---", "EtcdMember(LostWal)", &[Write(ETCD), Shell("rm -r data/n1/*/*/wal")]),
     ("---------- ---", "EtcdMember(LostWal)", &[Write(ETCD), Shell("rm -r data/n1/*/quicraft")]),
     ("---------- -J-", "EtcdMember(Interrupted(Join))",
@@ -55,6 +55,11 @@ const TABLE: &[(&str, &str, &[Step])] = &[
     ("--------B- BBB", "Etcd", &[Write(ETCD), Shell("rm -r data/n1/member"), Shell(ETCD_DATA)]),
     ("---------- ---", "Conflict", &[Write(ETCD), Shell(ETCD_DATA)]),
     ("---------- ---", "Conflict", &[Write(ETCD), Shell(FLATTEN), Shell(ETCD_DATA)]),
+    ("---------- ---", "EtcdMember(Outdated", &[Write(ETCD_FORCE), MarkOutdated]),
+    ("---------- CCC", "EtcdMember(Member",
+        &[Write(ETCD), Shell("cd data/n1 && mkdir snapshots restored")]),
+    ("---------- BBB", "ReleasedLayout", &[Shell(ETCD_DATA),
+        Shell("cd data/n1 && mkdir snapshots && touch etcd-member.toml member-is-old.tmp")]),
     ("---------- CCC", "ReleasedLayout", &[Write(ETCD), Shell(FLATTEN)]),
     ("---------- ---", "ReleasedLayout", &[Write(ETCD), Shell(FLATTEN), Shell("rm -r data/*/wal")]),
 ];
@@ -105,7 +110,7 @@ async fn each_command_has_the_expected_outcome_in_each_state() {
 #[tokio::test]
 async fn a_local_cluster_does_not_start_on_or_next_to_another_node() {
     let machine = Machine::new();
-    machine.write(NEW).await;
+    machine.write(RESTORE).await;
     for (moved, flags) in [("true", "-n 3"), ("mv data/n1 data/db", ""), ("true", "--data data/db")]
     {
         machine.shell(moved);
