@@ -73,10 +73,9 @@ pub async fn run(
         opened => opened?,
     };
     let (state, promise_ms) = initial_state(&opening, snapshot_dir, store_options.hash_seed);
-    let receiver = matches!(opening, Opening::Ready(_)).then(|| {
-        let limit = intake::file_bytes_max(settings.snapshot_store_bytes_max);
-        Receiver::new(state.snapshot_dir.clone(), cluster, store_options, limit)
-    });
+    let limit = intake::file_bytes_max(settings.snapshot_store_bytes_max);
+    let receiver = matches!(opening, Opening::Ready(_))
+        .then(|| Receiver::new(state.snapshot_dir.clone(), cluster, store_options, limit));
     let former = state.admission.committed().membership.contacts.get(&own);
     if hosts::follow(settings, &credentials, former) {
         (keyring, seen) = certificates::load(settings)?;
