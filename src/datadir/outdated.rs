@@ -11,7 +11,7 @@ use super::files::{self, TEXT_BYTES_MAX};
 use crate::disk::{self, Disk};
 use crate::raft::DataId;
 
-/// Durably marks the data directory, so that it cannot be opened again. `endpoint` is the client
+/// Durably marks the data directory, so that it cannot be opened again. `endpoint` is an
 /// address of a member, or empty.
 ///
 /// # Errors

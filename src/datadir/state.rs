@@ -2,14 +2,17 @@
 
 use std::path::{Path, PathBuf};
 
+use super::files::entries;
 use super::node_state::{NodeState, Operation, node_state};
-use super::{Error, EtcdDir, MEMBERSHIP};
+use super::{Error, EtcdDir, MEMBER_FILE, MEMBERSHIP};
 
 /// What a data directory holds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DirState {
     /// The files of `quicraft node`, or no files of any server.
     Node(NodeState),
+    /// No files of any server, except for those of `quicraft node` in a subdirectory.
+    Parent,
     /// The files of `quicraft etcd`.
     EtcdMember(NodeState),
     /// The files of `quicraft etcd`, of which some are still outside `member`.
@@ -55,9 +58,15 @@ pub fn inspect(data: &Path) -> Result<DirState, Error> {
         NodeState::Empty if dir.has_placeholder()? => DirState::EtcdMember(NodeState::LostWal),
         NodeState::Empty if dir.has_other_entries()? => DirState::Etcd,
         NodeState::Empty => match node_state(&dir.joining_dir())? {
+            NodeState::Empty if has_node_below(data)? => DirState::Parent,
             NodeState::Empty => DirState::Node(NodeState::Empty),
             _ => DirState::EtcdMember(NodeState::Interrupted(Operation::Join)),
         },
         nested => DirState::EtcdMember(nested),
     })
+}
+
+fn has_node_below(data: &Path) -> Result<bool, Error> {
+    let is_node = |dir: PathBuf| dir.join(MEMBERSHIP).exists() && !dir.join(MEMBER_FILE).exists();
+    Ok(entries(data)?.iter().map(|name| data.join(name)).any(is_node))
 }

@@ -29,15 +29,13 @@ pub(super) fn decide(data: &Path, intent: &Intent) -> Result<Action> {
             // The flag was not left in the command line, so its next use is deliberate.
             datadir::allow_forcing(&datadir::node_dir(data))?;
         }
-        match planned? {
-            Action::Finish(Completion::Force) => {
-                datadir::install_forced(&datadir::node_dir(data))?;
-                info!("completed an interrupted --force-new-cluster");
-            }
-            Action::Finish(Completion::Conversion) => EtcdDir::new(data).finish_conversion()?,
-            Action::Finish(Completion::Relocation) => EtcdDir::new(data).relocate()?,
-            action => return Ok(action),
+        let Ok(Action::Finish(completion)) = planned else { return planned };
+        match completion {
+            Completion::Force => datadir::install_forced(&datadir::node_dir(data))?,
+            Completion::Conversion => EtcdDir::new(data).finish_conversion()?,
+            Completion::Relocation => EtcdDir::new(data).relocate()?,
         }
+        info!("{}: {completion}", data.display());
     }
 }
 

@@ -6,7 +6,7 @@
 use std::fs::File;
 use std::path::Path;
 
-use super::directory::decide;
+use super::directory::{decide, preview};
 use super::error::{Error, Result};
 use super::force::{self, Forced};
 use super::local_member::known_membership;
@@ -23,6 +23,8 @@ use crate::task;
 /// A planned start with etcd's flags.
 pub struct EtcdStart {
     dir: EtcdDir,
+    /// The action before interrupted operations were completed.
+    first_action: Option<Action>,
     action: Action,
     forces: bool,
     takeover: Option<Takeover>,
@@ -37,10 +39,18 @@ impl EtcdStart {
         let dir = EtcdDir::new(data);
         dir.create()?;
         let lock = datadir::lock(data)?;
-        let action = decide(data, &Intent::Etcd { joins, forces })?;
+        let intent = Intent::Etcd { joins, forces };
+        let first_action = preview(data, &intent).ok();
+        let action = decide(data, &intent)?;
         let takeover = (action == Action::TakeOver).then(|| Takeover::open(&dir, forces));
         let takeover = takeover.transpose()?;
-        Ok(EtcdStart { dir, action, forces, takeover, new_member: None, _lock: lock })
+        Ok(EtcdStart { dir, first_action, action, forces, takeover, new_member: None, _lock: lock })
+    }
+
+    /// Describes what [`EtcdStart::plan`] has changed, before the node could log it.
+    pub fn note(&self) -> Option<String> {
+        let Some(Action::Finish(completed)) = self.first_action else { return None };
+        Some(format!("{}: {completed}", self.dir.root().display()))
     }
 
     /// The state of the etcd member whose data is about to be taken over.
@@ -148,7 +158,10 @@ pub fn to_etcd<T>(data: &Path, build: impl FnOnce(&Path, &Path) -> Result<T>) ->
     let dir = EtcdDir::new(data);
     let _lock = datadir::lock(data)?;
     match decide(data, &Intent::ToEtcd) {
-        Err(Error::Plan { obstacle: Obstacle::EtcdData, .. }) => return Ok(None),
+        Err(Error::Plan { obstacle: Obstacle::EtcdData, .. }) => {
+            let missing = format!("{} is missing", dir.database().display());
+            return if dir.database().exists() { Ok(None) } else { Err(Error::Refused(missing)) };
+        }
         planned => planned?,
     };
     let _stopped = datadir::lock_wal(&ReadDisk::default(), &dir.node_dir())?;

@@ -94,7 +94,12 @@ fn rebuild(settings: &Settings, old_nodes: OldNodes) -> Result<Forced> {
 /// needs no certificate, so it also finds a member that has already formed a new cluster.
 async fn reachable_member(settings: &Settings) -> Result<Option<(String, String)>> {
     let probe = PathProbe::ephemeral()?;
-    for (name, addresses) in other_members(settings) {
+    // A first member that has lost its data knows only the member that stopped it.
+    let is_outdated =
+        matches!(node::check(&server::load_options(settings)?), Err(node::Error::Outdated(_)));
+    let marked = datadir::rejoin_endpoint(&OsDisk, &settings.data).filter(|_| is_outdated);
+    let marked = marked.map(|address| ("a member of its former cluster".to_owned(), vec![address]));
+    for (name, addresses) in other_members(settings).into_iter().chain(marked) {
         for address in addresses {
             if probe.reach(&address, None).await.is_ok() {
                 return Ok(Some((name, address)));

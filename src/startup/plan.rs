@@ -1,5 +1,6 @@
 //! Decides what a start command does with a data directory. The decision performs no I/O.
 
+use std::fmt;
 use std::path::PathBuf;
 
 use crate::datadir::{DirState, NodeState, Operation};
@@ -69,6 +70,16 @@ pub enum Completion {
     Relocation,
 }
 
+impl fmt::Display for Completion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Completion::Force => "completed an interrupted --force-new-cluster",
+            Completion::Conversion => "completed an interrupted conversion from or to etcd",
+            Completion::Relocation => "moved the data into member, which must not be deleted",
+        })
+    }
+}
+
 /// Why a command must not use a directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
@@ -101,13 +112,15 @@ pub enum Obstacle {
 /// # Errors
 /// If the command could lose data, or serve without data that the directory has held.
 pub fn plan(state: &DirState, intent: &Intent) -> Result<Action, Obstacle> {
-    use DirState::{Conflict, Converting, Etcd, EtcdMember, Inside, Node, ReleasedLayout};
+    use DirState::{Conflict, Converting, Etcd, EtcdMember, Inside, Node, Parent, ReleasedLayout};
     match (state, intent) {
         (Inside(outer), _) => Err(Obstacle::Inside(outer.clone())),
         (Conflict, _) => Err(Obstacle::Conflict),
 
         (Node(node @ NodeState::Empty), _) => plan_node(node, intent),
-        (Node(_), Intent::Etcd { .. } | Intent::ToEtcd) => Err(Obstacle::NativeNode),
+        (Node(_) | Parent, Intent::Etcd { .. } | Intent::ToEtcd) => Err(Obstacle::NativeNode),
+        // The subdirectory may be old data that the operator has moved aside.
+        (Parent, _) => plan_node(&NodeState::Empty, intent),
         (Node(node), _) => plan_node(node, intent),
 
         (Etcd, Intent::Etcd { .. }) => Ok(Action::TakeOver),

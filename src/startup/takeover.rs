@@ -37,7 +37,9 @@ impl Takeover {
     pub(super) fn open(dir: &EtcdDir, is_forced: bool) -> Result<Takeover> {
         let (root, path) = (dir.root(), dir.database());
         if !path.exists() {
-            return Err(refusal(root, "it has a directory named member, but no member/snap/db"));
+            let why = "it has a directory named member, but no member/snap/db. Move member away, \
+                       and restore a backup or add the member to its cluster again";
+            return Err(refusal(root, why));
         }
         let lock = lock(root, &path)?;
         let disk = ReadDisk::default();
@@ -67,7 +69,14 @@ impl Takeover {
         let members = initial_members(settings);
         let recovery = Some(crate::store::Recovery::new("migration.takeover", revision.0));
         let rebase = Rebase { recovery, ..Rebase::to(revision) };
-        let new = node::NewCluster { members, origin, last_member_id: 0, rebase };
+        // etcd's data does not record the IDs that an earlier Quicraft cluster assigned, so new IDs
+        // start at a random number. Several initial members must agree on it.
+        let seed = match members.len() {
+            1 => server::generate_data_id()?.0,
+            _ => u128::from_le_bytes(origin) as u64,
+        };
+        let last_member_id = seed % FIRST_ID_MAX;
+        let new = node::NewCluster { members, origin, last_member_id, rebase };
         let mut state = node::State::Store { store: Box::new(store), cluster: [0; 16] };
         node::restore_state(&server::load_options(settings)?, &mut state, &new)?;
         self.dir.install_takeover()?;
@@ -105,7 +114,7 @@ fn check_complete(dir: &Path, state: &MemberState, is_forced: bool) -> Result {
             "it belongs to a cluster with other members, which may have later writes. With etcd \
              running and its clients stopped, run `etcdctl snapshot save etcd.db`, and restore \
              that file for each member with `etcdutl snapshot restore`. To migrate without \
-             downtime, see `quicraft manual migrate.md`",
+             downtime, or to undo a conversion to etcd, see `quicraft manual migrate.md`",
         ));
     }
     if state.has_run
@@ -167,4 +176,5 @@ fn quoted(path: &Path) -> String {
     shell_quote(&path.to_string_lossy()).to_string()
 }
 
+const FIRST_ID_MAX: u64 = 1_000_000_000;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

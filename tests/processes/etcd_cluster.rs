@@ -451,7 +451,13 @@ async fn a_wiped_first_member_stops_and_keeps_its_writes_until_it_is_forced() {
     first.start(&[]);
     first.is_rejected().await;
 
+    second.start(&[]);
+    until("the second member", async || second.pending_writes()).await;
     first.start(&["--force-new-cluster"]);
+    first.logs("is reachable").await;
+    second.child = None;
+    first.start(&["--force-new-cluster"]);
+    first.put("forced").await;
     second.start(&[]);
     first.logs("it was bootstrapped with").await;
     assert!(first.has("late").await);

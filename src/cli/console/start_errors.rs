@@ -78,7 +78,7 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
         (Obstacle::Outdated, _) => return node::Error::Outdated(dir.to_owned()).to_string(),
         (Obstacle::Joining, _) if has_etcd_flags => {
             "start it with --initial-cluster-state=existing and without --force-new-cluster, or \
-             use an empty --data-dir"
+             delete member and member.joining to reset it"
         }
         (Obstacle::Joining, _) => {
             "resume with `quicraft node --join HOST:PORT`, or use an empty directory for a new \
@@ -99,7 +99,9 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
         (Obstacle::NativeNode, _) => "start it with `quicraft node`, or choose another --data-dir",
         (Obstacle::Conflict, _) => &format!(
             "to continue with Quicraft's data, run `mv {} {}`. To continue with etcd's data, move \
-             everything except member/snap and member/wal out of the directory",
+             everything except member/snap and member/wal out of the directory. A snapshot file \
+             cannot be copied into place: replace member with the result of `etcdutl snapshot \
+             restore`",
             quoted(&EtcdDir::new(dir).database()),
             quoted(&dir.join("etcd-db.outdated"))
         ),

@@ -104,7 +104,7 @@ fn serve(flags: Values) -> Result {
     }
     let mut config = cluster::config(&options, &mut planned, translation.keys)?;
     config.warnings.extend(planned.is_already_forced().then(|| forced::ALREADY_FORCED.to_owned()));
-    config.notes.extend(notes);
+    config.notes.extend(notes.into_iter().chain(planned.note()));
     config.warnings.extend(values.warnings.into_iter().chain(translation.warnings));
     let (others, settings) = (cluster::other_members(&options), &config.settings);
     let prepare = move |overview: Arc<Overview>| -> task::LocalBoxed<'_, startup::Result> {

@@ -83,7 +83,8 @@ fn a_wildcard_listener_accepts_ipv6_if_an_ipv6_address_is_advertised() {
 fn the_defaults_are_etcds() {
     assert_keys(
         "",
-        "data=default.etcd etcd_listen=http://localhost:2379 etcd_advertise=http://localhost:2379 \
+        "data=default.etcd/member/quicraft \
+         etcd_listen=http://localhost:2379 etcd_advertise=http://localhost:2379 \
          client_listen=off heartbeat=100ms election_timeout=1000ms value_max=1572864B \
          history_revisions=unlimited history_age=unlimited log_format=json",
     );
@@ -111,7 +112,10 @@ fn flags_become_settings() {
         ),
         ("--log-level WARN", "log_level=warn"),
         ("--log-level fatal --log-format console", "log_level=error log_format=text"),
-        ("QUICRAFT_MEMORY_MAX=1GiB QUICRAFT_DATA=other", "memory_max=1GiB data=default.etcd"),
+        (
+            "QUICRAFT_MEMORY_MAX=1GiB QUICRAFT_DATA=other",
+            "memory_max=1GiB data=default.etcd/member/quicraft",
+        ),
         (HTTPS, "etcd_tls=server etcd_cert=./c"),
         (&format!("{HTTPS} --trusted-ca-file off"), "etcd_tls=mutual etcd_ca=./off"),
         (&format!("{HTTPS} --tls-min-version TLS1.3"), "etcd_tls_min=1.3"),
@@ -283,7 +287,7 @@ fn a_configuration_file_replaces_flags_and_variables() {
     for source in ["ETCD_CONFIG_FILE=", "ETCD_CONFIG_FILE=missing --config-file="] {
         let line = format!("ETCD_NAME=variable {source}{} --data-dir flag", path.display());
         let outcome = from_line(&line).unwrap();
-        assert_eq!(outcome.keys["data"], "file.etcd");
+        assert_eq!(outcome.keys["data"], "file.etcd/member/quicraft");
         assert!(outcome.messages[0].ends_with(": --data-dir, ETCD_NAME"), "{outcome:?}");
     }
 }

@@ -194,6 +194,8 @@ fn after_run(ended: Result<(), Error>, has_others: bool) -> Result<RunOutcome, E
 fn maybe_mark_outdated(ended: &Result<(), Error>, settings: &Settings, data: DataId) {
     let endpoint = match ended {
         Err(Error::LostEntries { .. }) => "",
+        // A member with peer URLs has no native port, and is identified by its peer address.
+        Err(Error::Outgrown { by, .. }) if settings.etcd_member.is_some() => by,
         Err(Error::Outgrown { at, .. }) => at,
         Ok(()) | Err(_) => return,
     };

@@ -40,6 +40,7 @@ const TABLE: &[(&str, &str, &[Step])] = &[
     ("C--CCJC--- ---", "Node(Interrupted(Force))", &[Write(INIT), Kill(FORCE, "forced")]),
     ("--------B- BBB", "Etcd", &[Shell(ETCD_DATA)]),
     ("--------B- ---", "Etcd", &[Shell(ETCD_DATA), Shell("rm data/n1/member/snap/db")]),
+    ("-EEEJJ-BBE ---", "Parent", &[Write(INIT), Shell("mv data n1 && mkdir data && mv n1 data")]),
     ("---------- ---", "Inside", &[Shell("mkdir data && cp -r ../etcd/member data/n1")]),
     ("---------- BBB", "Converting", &[Shell(ETCD_DATA), Kill(ETCD, "member/etcd.outdated/wal")]),
     ("---------- CCC", "EtcdMember(Member", &[Write(ETCD)]),

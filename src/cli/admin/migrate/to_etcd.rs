@@ -65,7 +65,9 @@ fn convert(node_dir: &Path, staging: &Path) -> Result<Summary, String> {
 /// The node's cluster, provided that no uncommitted entry changes it.
 fn settled_cluster(node: &StoppedNode, file: &MemberFile) -> Result<EtcdCluster, String> {
     if !node.memberships.last().is_some_and(|latest| latest.is_member(node.id)) {
-        return Err(with_advice("it has been removed from its cluster, or has not joined it yet"));
+        let why = "it has been removed from its cluster, or has not joined it yet. Convert the \
+                   other members, and add this one to etcd with an empty data directory";
+        return Err(why.to_owned());
     }
     let mut clusters = node.memberships.iter().map(|it| describe(it, node.id, file));
     let committed = clusters.next().flatten();
