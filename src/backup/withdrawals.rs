@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 
 use super::error::Error;
 use super::manifest::Backup;
+use super::names::format_time;
 use super::recovery::Recovered;
 use super::target::Target;
 use crate::proto::command::{Command, Level, Op, Principal, SessionId, decode_stamped_entry};
@@ -19,7 +20,7 @@ struct MetadataReplay {
     metadata: ClusterMetadata,
     level: Level,
     index: Index,
-    /// The time of the last replayed write; 0 if there was none.
+    /// The time of the last replayed write or, if there was none, of the initial state.
     written_ms: u64,
     /// Whether a migration continued, which can replace the users and is not replayed.
     has_migration: bool,
@@ -34,17 +35,19 @@ impl Target {
     /// # Errors
     /// If the target cannot be read.
     pub fn carry_withdrawals(&self, recovered: &mut Recovered) -> Result<Vec<Withdrawal>, Error> {
-        let Recovered { store, backup: loaded, warnings, .. } = recovered;
+        let Recovered { store, backup: loaded, warnings, time_ms, .. } = recovered;
         let mut metadata = ClusterMetadata::clone(store.users());
         let own = self.backups(&loaded.timeline)?.backups;
         let newer = own.iter().filter(|backup| backup.index > store.applied_index());
         let base = self.newest_readable(newer);
         let base = base.unwrap_or_else(|| {
-            MetadataReplay::new(&metadata, store.level(), store.applied_index())
+            MetadataReplay::new(&metadata, store.level(), store.applied_index(), *time_ms)
         });
         let latest = self.replay_metadata(own.last().unwrap_or(loaded), base, warnings)?;
         metadata.carry_revocations(&latest.metadata);
         metadata.carry_permissions(&latest.metadata);
+        // The certificates that were issued later are still accepted.
+        metadata.certificates.clone_from(&latest.metadata.certificates);
 
         let ended_ms = own.last().unwrap_or(loaded).time_ms.max(latest.written_ms);
         for timeline in self.all_timelines()? {
@@ -67,7 +70,7 @@ impl Target {
             let latest = self.replay_metadata(newest, base, warnings)?;
             metadata.carry_revocations(&latest.metadata);
             // A rehearsal, which ran next to this cluster, lacks grants that were never withdrawn.
-            if backups[0].time_ms >= ended_ms.max(recovered.time_ms) {
+            if backups[0].time_ms >= ended_ms.max(*time_ms) {
                 metadata.carry_from_successor(&latest.metadata);
             }
             if metadata.allows_more_than(&latest.metadata) {
@@ -90,11 +93,11 @@ impl Target {
         backups.rev().find_map(|backup| {
             let (dir, path) = self.open_backup(backup).ok()?;
             let about = dir.preview(&path).ok()?;
-            Some(MetadataReplay::new(&about.users, about.level, about.index))
+            Some(MetadataReplay::new(&about.users, about.level, about.index, backup.time_ms))
         })
     }
 
-    /// Replays the rest of the timeline whose last backup is `newest`. Warns of missing entries.
+    /// Replays the rest of the timeline whose last backup is `newest`. Warns of the first gap.
     fn replay_metadata(
         &self,
         newest: &Backup,
@@ -103,6 +106,8 @@ impl Target {
     ) -> Result<MetadataReplay, Error> {
         let timeline = &newest.timeline;
         let mut from = Some(replay.index.next());
+        let mut gap = None;
+        let mut cause = None;
         while let Some(first) = from {
             let end = self.read_run(timeline, first, &mut |segment, _| {
                 for (entry, body) in segment.batches.iter().flat_map(|batch| batch.borrowed()) {
@@ -113,11 +118,22 @@ impl Target {
                 }
                 Ok(ControlFlow::Continue(()))
             })?;
-            from = end.and_then(|end| end.resume);
+            from = end.as_ref().and_then(|end| end.resume);
+            cause = cause.or(end.and_then(|end| end.corrupt.into_iter().next()));
             if from.is_some() || replay.index < newest.index {
-                let last = replay.index;
-                warnings.push(format!("{timeline} lacks entries after {last}: {REPEAT}"));
+                gap = gap.or(Some((replay.index, replay.written_ms)));
             }
+        }
+        if let Some((last, time_ms)) = gap {
+            let problem = match cause {
+                Some(error) => format!("has unreadable entries after {last} ({error})"),
+                None => format!("lacks entries after {last}"),
+            };
+            warnings.push(format!(
+                "{timeline} {problem}: revocations and withdrawals of permissions since {} may be \
+                 missing, so repeat them",
+                format_time(time_ms)
+            ));
         }
         if replay.has_migration {
             warnings.push(format!("{timeline} copied further changes from etcd: {REPEAT}"));
@@ -127,12 +143,17 @@ impl Target {
 }
 
 impl MetadataReplay {
-    fn new(metadata: &ClusterMetadata, level: Level, index: Index) -> MetadataReplay {
+    fn new(
+        metadata: &ClusterMetadata,
+        level: Level,
+        index: Index,
+        written_ms: u64,
+    ) -> MetadataReplay {
         MetadataReplay {
             metadata: metadata.clone(),
             level,
             index,
-            written_ms: 0,
+            written_ms,
             has_migration: false,
             applied: BTreeSet::new(),
         }

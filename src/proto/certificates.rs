@@ -80,6 +80,9 @@ pub struct TokenInfo {
     pub until_ms: u64,
     /// The name of the node or client that redeemed the token.
     pub used_by: Option<String>,
+    /// Whether the token is unused, and confines its client when it is used.
+    #[serde(default)]
+    pub confines: bool,
 }
 
 /// The ID of a join token: the first 16 hex digits of the digest of its secret.

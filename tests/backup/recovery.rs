@@ -2,6 +2,7 @@
 
 use quicraft::backup::RecoveryTarget::{self, Latest, Time};
 use quicraft::backup::{RecoveryOptions, Segment};
+use quicraft::proto::certificate_use::CertificateRecord;
 use quicraft::proto::command::{Command, Op, Revision};
 use quicraft::proto::lease::LeaseId;
 use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
@@ -277,15 +278,32 @@ fn revocations_after_a_backup_are_found_beyond_a_gap() {
     let (storage, target) = Storage::directory();
     let mut cluster = Cluster::backed_up(1, &target);
     let mut recovered = target.recover(Latest, &RECOVERY).unwrap();
-    cluster.put_archived(1, &target);
-    storage.delete(&storage.find(".seg")[0]);
+    for _ in 0..3 {
+        cluster.put_archived(1, &target);
+    }
+    let segments = storage.find(".seg");
+    storage.delete(&segments[0]);
+    storage.delete(&segments[2]);
     let owner = CertificateOwner { is_node: false, name: "app".to_owned() };
     let revocation = Revocation { before_ms: 1, until_ms: 2 };
     cluster.write(Op::Users(MetadataOp::RevokeCertificates { owner: owner.clone(), revocation }));
     cluster.put_archived(1, &target);
     target.carry_withdrawals(&mut recovered).unwrap();
     assert_eq!(recovered.store.users().enrollment.revocations[&owner], revocation);
-    assert!(recovered.warnings.concat().contains("lacks entries"));
+    assert_eq!(recovered.warnings.concat().matches("lacks entries").count(), 1);
+}
+
+#[test]
+fn certificates_that_were_issued_after_the_recovery_point_stay_known() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    let mut recovered = target.recover(Latest, &RECOVERY).unwrap();
+    let (name, role) = ("app".to_owned(), Some("readonly".to_owned()));
+    let records = vec![CertificateRecord { name, role, ..CertificateRecord::default() }];
+    cluster.write(Op::Users(MetadataOp::RecordCertificates { records, now_ms: 0 }));
+    cluster.put_archived(1, &target);
+    target.carry_withdrawals(&mut recovered).unwrap();
+    assert_eq!(recovered.store.users().certificates.of("app").len(), 1);
 }
 
 #[test]

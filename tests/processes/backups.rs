@@ -88,6 +88,7 @@ async fn a_follower_takes_backups_that_are_visible_and_an_idle_cluster_uploads_n
     assert!(printed(&inspected).contains("taken"), "{inspected:?}");
     cluster.backup(&["disable"]).await;
     cluster.until_backups("disabled backups", |status| status["enabled"] == false).await;
+    assert!(printed(&cluster.cli(&["backup", "verify"])).contains("backups are disabled"));
 
     (0..3).for_each(|node| cluster.kill9(node));
     assert_eq!(cluster.backup(&["verify", &target]).await["problems"], Json::Array(Vec::new()));
@@ -350,7 +351,8 @@ async fn stopping_and_disabling_archive_the_last_writes() {
     cluster.backup(&["enable", &target]).await;
     fs::rename(&target, cluster.path("unmounted")).unwrap();
     let output = cluster.cli(&["backup", "disable"]);
-    assert!(output.status.success() && printed(&output).contains("may not be archived"));
+    assert_eq!(output.status.code(), Some(7), "{output:?}");
+    assert!(printed(&output).contains("may not be archived"), "{output:?}");
 }
 
 #[tokio::test]

@@ -16,9 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::health;
 use super::snapshot::{self, SnapshotCommand};
 use crate::backup::{self, Location, format_time};
-use crate::cli::console::{
-    ClientFlags, Failure, Output, Result, eprint_line, human_bytes, terminal_text,
-};
+use crate::cli::console::{ClientFlags, Failure, Output, Result, human_bytes, terminal_text};
 use crate::client::{Client, Error};
 use crate::config::{BACKUP_INTERVAL, Bounds, count};
 use crate::health::{BackupReports, BackupStatus, ClusterState};
@@ -163,12 +161,15 @@ async fn disable(client: &Client, output: &Output) -> Result {
     client.current_members().await?;
     patient.manage_backups::<()>(None, BackupRequest::Disable).await?;
     let identity = client.manage_backups::<BackupIdentity>(None, BackupRequest::Identity).await;
-    if let Some(error) = identity.map_or_else(|it| Some(it.to_string()), |it| it.disable_error) {
-        let error = terminal_text(error.as_bytes());
-        eprint_line(format_args!("warning: the last writes may not be archived: {error}"));
-    }
     let text = "backups are disabled; the existing backups are kept";
-    output.line(|| text.to_owned(), || json!({"enabled": false})).map_err(Failure::after_change)
+    output.line(|| text.to_owned(), || json!({"enabled": false})).map_err(Failure::after_change)?;
+    match identity.map_or_else(|it| Some(it.to_string()), |it| it.disable_error) {
+        None => Ok(()),
+        Some(error) => Err(Failure::Partial(format!(
+            "backups are disabled, but the last writes may not be archived: {}",
+            terminal_text(error.as_bytes())
+        ))),
+    }
 }
 
 async fn enable(

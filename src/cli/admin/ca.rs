@@ -258,7 +258,9 @@ impl Rotation<'_> {
         }
         old.sort_unstable();
         old.dedup();
-        if !old.is_empty() {
+        if old.is_empty() {
+            eprint_line("warning: nothing was dropped, because no CA rotation is in progress");
+        } else {
             self.check_lockouts(skip_wait).await?;
             self.renew().await?;
             let credentials = Credentials::load(certs, name)?;

@@ -98,13 +98,29 @@ async fn create_client_token(
         return Err(Failure::usage("an administrator cannot be confined: omit --role admin"));
     }
     let role = choose_role(client, name, role).await?;
+    let unused = unused_tokens(client, name).await?;
     let pass = if granted.is_empty() {
+        if let Some(TokenInfo { id, .. }) = unused.iter().find(|it| it.confines)
+            && ranges_of(client, name).await.unwrap_or_default().is_none()
+        {
+            return Err(Failure::refused(format!(
+                "the unused token {id} confines {name}, but this one would give access to all \
+                 keys: repeat the prefixes, or revoke that token first"
+            )));
+        }
         client.create_join_token(&plain_token_request(name, role)).await?
     } else {
         create_confined_token(client, name, role, &granted).await?
     };
     // An older cluster has no ranges.
     let mut ranges = ranges_of(client, name).await.unwrap_or_default();
+    if ranges.is_none() && !granted.is_empty() {
+        for TokenInfo { id, .. } in unused.iter().filter(|it| !it.confines) {
+            eprint_line(format_args!(
+                "warning: the unused token {id} still gives {name} access to all keys: revoke it"
+            ));
+        }
+    }
     for permission in granted {
         let ranges = ranges.get_or_insert_default();
         ranges.retain(|it| it.keys != permission.keys);
@@ -119,6 +135,20 @@ async fn create_client_token(
         ));
     }
     Ok(pass)
+}
+
+/// The join tokens with which the client can still enroll.
+async fn unused_tokens(client: &Client, name: &str) -> Result<Vec<TokenInfo>> {
+    let mut tokens = match client.join_tokens().await {
+        Err(error @ (Error::Timeout { .. } | Error::Unreachable { .. })) => {
+            return Err(error.into());
+        }
+        // An older cluster cannot list its tokens.
+        listed => listed.unwrap_or_default(),
+    };
+    tokens
+        .retain(|it| it.role.is_some() && it.used_by.is_none() && it.name.as_deref() == Some(name));
+    Ok(tokens)
 }
 
 /// Resolves the default role, and warns if the client keeps a stronger one.

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
+use crate::backup::format_time;
 use crate::cli::admin::snapshot::{self, PointFlags};
 use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, eprint_line, human_bytes, keys, with_progress};
@@ -122,7 +123,7 @@ pub(super) fn reported(
     for id in dropped_cas {
         eprint_line(format_args!("Carried forward: the dropped CA {id} is removed from ca.crt"));
     }
-    let taken = about.label.as_ref().map(|label| snapshot::time_text(label.taken_ms));
+    let taken = about.label.as_ref().map(|label| format_time(label.taken_ms));
     eprint_line(format_args!(
         "Restored {} at revision {}{}. Revisions continue at {}.",
         keys(about.keys),

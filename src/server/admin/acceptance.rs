@@ -65,8 +65,19 @@ impl<'a> Acceptance<'a> {
             _ if record.issuer == CertificateIssuer::External => false,
             Some(id) if new.is_own => *id != new.id,
             // A client receives the new CA together with a certificate.
-            Some(_) | None => predates(record, new),
+            Some(_) | None => predates(record, new) || self.may_predate(record, new),
         }
+    }
+
+    /// Whether a certificate was postdated because of a revocation that precedes a CA. It may have
+    /// been issued at any time since that revocation.
+    fn may_predate(&self, record: &CertificateRecord, authority: &Trusted) -> bool {
+        let owner = CertificateOwner { is_node: false, name: record.name.clone() };
+        revocation_of(&self.users.enrollment.revocations, &owner).is_some_and(|it| {
+            let revoked_at = UNIX_EPOCH + Duration::from_millis(it.before_ms);
+            record.earliest_issue_ms <= it.before_ms
+                && revoked_at < authority.certificate.issued_at()
+        })
     }
 
     /// The ranges to which the holder of a certificate is confined.

@@ -158,6 +158,7 @@ impl Service {
                 creator: users.enrollment.creators.get(digest).cloned(),
                 until_ms: it.until_ms,
                 used_by: it.joiner.as_ref().map(|joiner| joiner.name.clone()),
+                confines: users.enrollment.grants.contains_key(digest),
             })
             .collect();
         tokens.sort_by_key(|token| token.until_ms);

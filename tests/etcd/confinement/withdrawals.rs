@@ -65,6 +65,16 @@ async fn enrolling_again_neither_promotes_a_client_nor_hides_its_role() {
 }
 
 #[tokio::test]
+async fn a_second_token_does_not_silently_give_all_keys() {
+    let Fixture { cluster, .. } = Fixture::start(Mode::Token).await;
+    succeeds(&cluster, "client", "token client ann --prefix a/");
+    fails(&cluster, "client", "token client ann", "repeat the prefixes");
+    succeeds(&cluster, "client", "token client bob");
+    let output = run_as(&cluster, "client", "token client bob --prefix b/");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("still gives bob"), "{output:?}");
+}
+
+#[tokio::test]
 async fn the_leases_of_other_clients_are_out_of_reach() {
     let mut fixture = Fixture::start(Mode::Token).await;
     fixture.admin("Lease/LeaseGrant", "ID: 9 TTL: 3600").await;
@@ -109,6 +119,11 @@ async fn a_confined_client_is_told_what_is_withheld() {
 #[tokio::test]
 async fn a_rotation_names_the_clients_that_it_locks_out() {
     let Fixture { mut cluster, .. } = Fixture::start(Mode::Token).await;
+    let output = run_as(&cluster, "client", "ca drop");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("nothing was dropped"), "{output:?}");
+    // The new certificate is postdated.
+    succeeds(&cluster, "client", "cert revoke app");
+    enroll_again(&cluster, "app", "--prefix in/").await;
     enroll(&cluster, "renewing", "").await;
     for (step, next) in [("ca add", "ca use"), ("ca use --now", "ca drop")] {
         succeeds(&cluster, "client", step);

@@ -64,13 +64,17 @@ fn open_timelines(args: &TargetArgs, bar: &ProgressBar) -> Result<(Target, Vec<T
 }
 
 /// The ID of the cluster's timeline and the last entry that it has archived there, unless the
-/// command was given a target instead of a cluster.
+/// command was given a target instead of a cluster. Warns if the schedule is disabled.
 fn archived_by_cluster(args: &TargetArgs) -> Result<Option<(u64, Index)>> {
     if args.target.is_some() {
         return Ok(None);
     }
     let facts = args.flags.with_client(false, async |client, _| collect(client).await)?;
-    Ok(BackupReports::of(&facts).and_then(|reports| {
+    let reports = BackupReports::of(&facts);
+    if reports.is_none() {
+        eprint_line("warning: backups are disabled, so later writes are not covered");
+    }
+    Ok(reports.and_then(|reports| {
         Some((reports.schedule.destination.lineage.timeline, Index(reports.archive()?.last)))
     }))
 }

@@ -8,6 +8,7 @@ use serde_json::{Value as Json, json};
 use super::cpu::{CpuUsage, Machine};
 use super::tally::Tally;
 use super::{BenchArgs, Workload};
+use crate::cli::console::counted;
 
 /// The arguments and measurements of a benchmark run.
 pub(super) struct Report<'a> {
@@ -67,8 +68,8 @@ impl Report<'_> {
         let value_size = args.value_size;
         let of = match args.work {
             Workload::Lease => "one lease per client".to_owned(),
-            Workload::Lock => format!("{keys} locks"),
-            _ => format!("{keys} keys of {key_size} B, values of {value_size} B"),
+            Workload::Lock => counted(keys, "lock"),
+            _ => format!("{} of {key_size} B, values of {value_size} B", counted(keys, "key")),
         };
         let work = self.work();
         let clients = args.clients;

@@ -11,7 +11,7 @@ use super::mirror::{Mirror, Verification, concurrently};
 use super::source::{FIRST_KEY, NO_END};
 use crate::api::etcd::messages::etcdserverpb::RangeRequest;
 use crate::api::etcd::messages::mvccpb::KeyValue;
-use crate::cli::console::terminal_text;
+use crate::cli::console::{counted, terminal_text};
 use crate::client::{Row, ScanMode, ScanRequest};
 
 /// Compares all keys and their number, and then the changed keys until few enough are left for the
@@ -61,7 +61,8 @@ async fn count(mirror: &Mirror<'_>) -> Result<bool> {
     let (theirs, own) = tokio::try_join!(mirror.source.range(revision, request), count_own)?;
     let Some(theirs) = theirs else { return Ok(false) };
     if theirs.count.cast_unsigned() != own {
-        let what = format!("etcd has {} keys, and this cluster has {own}", theirs.count);
+        let keys = counted(theirs.count.cast_unsigned(), "key");
+        let what = format!("etcd has {keys}, and this cluster has {own}");
         return Err(mismatch(revision, &what));
     }
     Ok(true)
