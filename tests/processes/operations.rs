@@ -107,7 +107,7 @@ async fn quorum_loss_is_logged_once_and_a_clean_stop_logs_no_warning() {
     let resolved = "majority down (n2, n3) finding=majority_down";
     until("quorum is restored", async || cluster.log(0).contains(resolved).then_some(())).await;
     assert_eq!(cluster.log(0).matches(lost).count(), 1);
-    let recovered = "recovered 1 keys at index";
+    let recovered = "recovered 1 key at index";
     until("recovery is logged", async || cluster.log(1).contains(recovered).then_some(())).await;
 
     cluster.leader().await;
