@@ -100,6 +100,7 @@ pub struct NodeReport {
     pub is_closed: bool,
     /// Whether this client is confined, so that the member has withheld its report and has zeroed
     /// the numbers in its status that describe all keys.
+    #[cfg_attr(not(interior), doc(hidden))]
     pub is_withheld: bool,
 }
 

@@ -41,8 +41,7 @@ use std::io;
 use std::net::SocketAddr;
 
 pub use endpoint::{
-    accept, certificate_of, chain_of, client_endpoint, dial, dial_any, identity_of, reload,
-    server_endpoint,
+    accept, certificate_of, client_endpoint, dial, dial_any, identity_of, reload, server_endpoint,
 };
 pub use explain::{Disconnect, explain};
 /// Re-exports of the connection and stream types of `quinn` 0.11.
@@ -51,7 +50,7 @@ pub use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
 /// Internals shared by the node and the client library. Not part of the public API.
 #[cfg_attr(not(interior), doc(hidden))]
 pub use self::{
-    endpoint::{CONNECTIONS_MAX_DEFAULT, unreachable},
+    endpoint::{CONNECTIONS_MAX_DEFAULT, chain_of, unreachable},
     ids::IdMap,
     meter::{Meter, MeterGuard},
     partial_frames::PartialFrames,

@@ -12,7 +12,7 @@ use quicraft::proto::level::Levels;
 use quicraft::proto::peer::{FetchEntries, FetchSnapshot, FetchedKeys, SnapshotHeader};
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Txn};
-use quicraft::raft::{Bootstrap, Contact, Index, NodeId, Term};
+use quicraft::raft::{Contact, Index, NodeId, Term};
 use quicraft::store::{self, Outgoing, Range};
 
 use crate::cluster::{CLUSTER, Cluster, STORE, disk};
@@ -387,7 +387,7 @@ fn the_members_are_known_when_the_wal_and_all_snapshots_are_corrupt() {
     for path in files(&cluster, 0, "wal") {
         disk.remove(&path).unwrap();
     }
-    let alone = Bootstrap::of([(NodeId(1), "n1".to_owned())]);
-    let error = node::init(&cluster.options(0), alone).unwrap_err().to_string();
-    assert!(error.contains("(n1, n2, n3)") && error.contains("--rejoin"), "{error}");
+    let options = cluster.options(0);
+    let known = node::known_membership(&options.disk, &options.dir, options.identity).unwrap();
+    assert_eq!(known.members().len(), 3);
 }
