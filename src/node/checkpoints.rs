@@ -51,7 +51,7 @@ struct CompactionRound {
     is_for_growth: bool,
     needs_file: bool,
     is_selective: bool,
-    /// The maximum number of shards that this compaction round may still compact.
+    /// The maximum number of compactions that this round may still start.
     left: usize,
     /// The number of compactions that the store had completed when this round started.
     compactions: u64,
@@ -235,7 +235,8 @@ impl Node {
         let should_compact =
             needs_resharding || self.must_compact() || self.should_compact() && self.may_compact();
         let is_for_growth = is_long || should_compact || self.is_store_full();
-        let left = self.store.shards();
+        // Each shard may be compacted, and then merged with a neighbor.
+        let left = 2 * self.store.shards() - 1;
         let compactions = self.store.compactions();
         (needs_file || should_compact).then(|| {
             let is_selective = self.may_be_selective() && !self.has_compacted_history();
