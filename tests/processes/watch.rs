@@ -94,8 +94,10 @@ async fn watchers_see_every_revision_once_through_kills_restarts_and_a_snapshot(
     cluster.until_inactive(lagging).await;
     // A snapshot purges the Raft log only up to the previous snapshot.
     for _ in 0..2 {
-        let all = cluster.statuses().await;
-        let missing = all.iter().map(|status| status.last_log_index).max().unwrap();
+        let missing = until("a status", async || {
+            cluster.statuses().await.iter().map(|status| status.last_log_index).max()
+        })
+        .await;
         until("snapshots on the other nodes", async || {
             let all = cluster.statuses().await;
             let newer = all.iter().filter(|status| status.snapshot_index > missing);
