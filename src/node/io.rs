@@ -225,7 +225,7 @@ pub struct Output {
     /// Peers that sent entries conflicting with committed entries, each with the conflicting index.
     pub conflicts: Vec<(NodeId, Index)>,
     /// A leader, and the index of an entry that this node acknowledged to it and has since lost.
-    /// The caller must stop the node and call [`mark_outdated`](super::mark_outdated).
+    /// The caller must stop the node and call [`mark_outdated`](crate::datadir::mark_outdated).
     pub lost: Option<(NodeId, Index)>,
     /// Whether work remains, so that another turn should run immediately.
     pub has_more_work: bool,

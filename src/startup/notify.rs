@@ -47,7 +47,7 @@ impl SystemdNotifier {
         SystemdNotifier::spawn(async move |ended| reporter.run(ended).await).map(Some)
     }
 
-    /// Like [`SystemdNotifier::start`], but only extends the startup timeout, for a restore that
+    /// Like `start`, but only extends the startup timeout, for a restore that
     /// precedes the node's start. Requests to a backup target have timeouts of their own.
     pub fn during_restore() -> io::Result<Option<SystemdNotifier>> {
         let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(None) };
