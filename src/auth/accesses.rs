@@ -78,11 +78,13 @@ pub fn of_inspect(request: &AdminRequest) -> Access<'static> {
     Access::all(match request {
         AdminRequest::Health
         | AdminRequest::Pass
-        | AdminRequest::Backup(BackupRequest::Identity)
         | AdminRequest::Certificates(
             CertificateRequest::Renew { .. } | CertificateRequest::Authority(AuthorityStep::Status),
         ) => Verb::Status,
-        AdminRequest::Metrics | AdminRequest::Facts | AdminRequest::Migration => Verb::Monitor,
+        AdminRequest::Metrics
+        | AdminRequest::Facts
+        | AdminRequest::Migration
+        | AdminRequest::Backup(BackupRequest::Identity) => Verb::Monitor,
         AdminRequest::LogLevel { .. }
         | AdminRequest::Report
         | AdminRequest::Audit(_)

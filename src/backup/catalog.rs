@@ -22,6 +22,8 @@ pub struct Listing {
     pub corrupt: Vec<Error>,
     /// The backups among them that may be intact.
     pub(super) unreadable: Vec<BackupName>,
+    /// The last log entry of the newest backup, even if it is corrupt.
+    pub(super) newest_index: Index,
 }
 
 impl Target {
@@ -143,7 +145,8 @@ impl Target {
         names: &[BackupName],
     ) -> Result<Listing, Error> {
         let sizes: BTreeMap<_, _> = objects.iter().map(|it| (it.name.as_str(), it.bytes)).collect();
-        let mut listing = Listing::default();
+        let newest_index = names.last().map_or(Index(0), |name| name.index);
+        let mut listing = Listing { newest_index, ..Listing::default() };
         for &name in names {
             let backup = match self.manifest(timeline, &name) {
                 Ok(backup) => backup,

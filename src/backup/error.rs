@@ -65,7 +65,7 @@ pub enum Error {
     #[error(
         "cannot recover {requested}: {causes}. The last state before the gap is from {time}: \
          restore it with --revision {revision}{}",
-        next_backup.map_or_else(String::new, |next| {
+        next_backup.map_or_else(|| " --allow-missing-withdrawals".to_owned(), |next| {
             format!(", or the first backup after the gap with --revision {next}")
         })
     )]
@@ -86,6 +86,22 @@ pub enum Error {
          use a machine with more memory", bytes >> 20
     )]
     TooLarge { bytes: u64, revision: Revision },
+    #[error(
+        "nothing was restored, because revoked or withdrawn access could return: {0}. Recover \
+         these objects, or add --allow-missing-withdrawals and repeat the withdrawals afterwards"
+    )]
+    MissingWithdrawals(String),
+    #[error(
+        "nothing was restored, because the later cluster {0} has fewer permissions, other \
+         passwords or a dropped CA. If it replaced this cluster, add --successor {0} to adopt \
+         these changes; otherwise add --rehearsal {0}"
+    )]
+    UnknownRelation(String),
+    #[error(
+        "{0:?} is not another cluster with the same CA in this target, or is given as both a \
+         successor and a rehearsal"
+    )]
+    UnrelatedTimeline(String),
     #[error("the operation was cancelled")]
     Cancelled,
 }

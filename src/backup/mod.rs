@@ -48,3 +48,4 @@ pub use self::retention::{Pruned, Retention};
 pub use self::segment::{Mark, Segment};
 pub use self::target::Target;
 pub use self::verification::Verification;
+pub use self::withdrawals::CarryOptions;

@@ -14,6 +14,8 @@ pub struct Options {
     pub cancel: Arc<AtomicBool>,
     /// Called during long operations, possibly from several threads.
     pub on_progress: Arc<dyn Fn(Progress) + Send + Sync>,
+    /// Called with the cause of each temporary failure of an S3 request.
+    pub on_retry: Arc<dyn Fn(&str) + Send + Sync>,
     /// How long an S3 request may go without a response, in addition to the time to send its body.
     pub timeout: Duration,
     /// How long an S3 request is retried after throttling, timeouts and server errors.
@@ -32,6 +34,7 @@ impl Default for Options {
         Options {
             cancel: Arc::default(),
             on_progress: Arc::new(|_| ()),
+            on_retry: Arc::new(|_| ()),
             timeout: TIMEOUT,
             retry_timeout: RETRY_TIMEOUT,
             names_max: NAMES_MAX,

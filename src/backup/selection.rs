@@ -84,7 +84,11 @@ impl Target {
 
     /// Whether `single` holds the backups that a cluster took before it enabled the schedule that
     /// writes `scheduled`. Only a timeline without a schedule has no parent.
-    fn is_same_cluster(&self, single: &History, scheduled: &History) -> Result<bool, Error> {
+    pub(super) fn is_same_cluster(
+        &self,
+        single: &History,
+        scheduled: &History,
+    ) -> Result<bool, Error> {
         let spans = (self.backup_span(&single.timeline)?, self.backup_span(&scheduled.timeline)?);
         let (Some((_, earlier)), Some((first, later))) = spans else { return Ok(false) };
         Ok(earlier.parent.is_none()

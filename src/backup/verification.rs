@@ -25,6 +25,8 @@ pub struct Verification {
     pub restorable: Vec<RangeInclusive<Index>>,
     /// Whether the latest state cannot be recovered, or the newest backup is not intact.
     pub needs_backup: bool,
+    /// Whether a restore is refused by default, because withdrawals of access may be lost.
+    pub lacks_withdrawals: bool,
 }
 
 impl Target {
@@ -86,6 +88,7 @@ impl Target {
             }
             from = end.resume;
         }
+        result.lacks_withdrawals = result.needs_backup && self.lacks_withdrawals(timeline)?;
         intact.dedup();
         intact.retain(|index| !result.restorable.iter().any(|range| range.contains(index)));
         result.restorable.extend(intact.into_iter().map(|index| index..=index));

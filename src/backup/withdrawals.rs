@@ -1,19 +1,42 @@
 //! Finds the access that was withdrawn after a recovery point, so that a restore never widens it.
 //!
 //! The latest permissions of a timeline are those of its newest readable backup, changed by the
-//! archived entries after it, even beyond gaps. No keys are loaded.
+//! archived entries after it, even beyond gaps. No keys are loaded. Whatever the target cannot
+//! show is an error, unless the operator has decided it in [`CarryOptions`].
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
+use super::catalog::Listing;
 use super::error::Error;
-use super::manifest::Backup;
-use super::names::format_time;
+use super::names::{Timeline, format_time};
 use super::recovery::Recovered;
+use super::selection::History;
 use super::target::Target;
 use crate::proto::command::{Command, Level, Op, Principal, SessionId, decode_stamped_entry};
 use crate::raft::{EntryKind, Index};
 use crate::store::{ClusterMetadata, Withdrawal};
+
+/// The operator's decisions about what a target cannot show.
+#[derive(Clone, Debug, Default)]
+pub struct CarryOptions {
+    /// Whether to proceed if log entries that may contain withdrawals are lost.
+    pub allows_missing: bool,
+    /// The timelines of the clusters that replaced the restored one.
+    pub successors: Vec<String>,
+    /// The timelines to ignore.
+    pub rehearsals: Vec<String>,
+}
+
+/// How another cluster with the same CA relates to the restored one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Relation {
+    Successor,
+    /// It started before the restored cluster's last write.
+    Concurrent,
+    /// It is either a successor or a rehearsal next to an idle cluster.
+    Unknown,
+}
 
 /// The metadata of a cluster at one log index.
 struct MetadataReplay {
@@ -24,6 +47,8 @@ struct MetadataReplay {
     written_ms: u64,
     /// Whether a migration continued, which can replace the users and is not replayed.
     has_migration: bool,
+    /// A description of the first entries that could not be replayed.
+    gap: Option<String>,
     /// The permission changes that were applied. The log also has their retries.
     applied: BTreeSet<(Principal, Option<SessionId>, u64)>,
 }
@@ -33,78 +58,148 @@ impl Target {
     /// CA, has withdrawn since. Returns what was withdrawn.
     ///
     /// # Errors
-    /// If the target cannot be read.
-    pub fn carry_withdrawals(&self, recovered: &mut Recovered) -> Result<Vec<Withdrawal>, Error> {
+    /// If the target cannot be read, or leaves a doubt that `options` does not resolve.
+    pub fn carry_withdrawals(
+        &self,
+        recovered: &mut Recovered,
+        options: &CarryOptions,
+    ) -> Result<Vec<Withdrawal>, Error> {
         let Recovered { store, backup: loaded, warnings, time_ms, .. } = recovered;
         let mut metadata = ClusterMetadata::clone(store.users());
-        let own = self.backups(&loaded.timeline)?.backups;
-        let newer = own.iter().filter(|backup| backup.index > store.applied_index());
-        let base = self.newest_readable(newer);
-        let base = base.unwrap_or_else(|| {
+        let own = self.history(loaded.timeline.clone())?;
+        let base = self.newest_readable(&own, store.applied_index().next())?.unwrap_or_else(|| {
             MetadataReplay::new(&metadata, store.level(), store.applied_index(), *time_ms)
         });
-        let latest = self.replay_metadata(own.last().unwrap_or(loaded), base, warnings)?;
+        let latest = self.replay_metadata(&own, base)?;
+        latest.check(&own.timeline, options.allows_missing, warnings)?;
         metadata.carry_revocations(&latest.metadata);
         metadata.carry_permissions(&latest.metadata);
         // The certificates that were issued later are still accepted.
         metadata.certificates.clone_from(&latest.metadata.certificates);
+        metadata.read_only.clone_from(&latest.metadata.read_only);
 
-        let ended_ms = own.last().unwrap_or(loaded).time_ms.max(latest.written_ms);
-        for timeline in self.all_timelines()? {
-            if timeline.id == loaded.timeline.id || timeline.cluster != loaded.timeline.cluster {
-                continue;
-            }
-            let backups = match self.backups(&timeline) {
-                Ok(listing) => listing.backups,
+        let times = own.backups.iter().map(|backup| backup.time_ms);
+        let ended_ms = times.fold(latest.written_ms.max(*time_ms), u64::max);
+        for timeline in self.related_timelines(&own.timeline, options)? {
+            let is_successor = options.successors.contains(&timeline.to_string());
+            let other = match self.history(timeline) {
+                Ok(other) => other,
                 Err(error) => {
-                    warnings.push(format!("{error}: {REPEAT}"));
+                    report_missing(error.to_string(), options.allows_missing, warnings)?;
                     continue;
                 }
             };
-            let newer = backups.iter().filter(|backup| backup.time_ms > loaded.time_ms);
-            let Some(newest) = newer.clone().next_back() else { continue };
-            let Some(base) = self.newest_readable(newer) else {
-                warnings.push(format!("{timeline} has no readable backup: {REPEAT}"));
+            let relation = if is_successor {
+                Relation::Successor
+            } else if other.backups.iter().all(|backup| backup.time_ms <= loaded.time_ms) {
                 continue;
+            } else if self.is_same_cluster(&own, &other)? {
+                Relation::Successor
+            } else if other.backups[0].time_ms < ended_ms {
+                Relation::Concurrent
+            } else {
+                Relation::Unknown
             };
-            let latest = self.replay_metadata(newest, base, warnings)?;
-            metadata.carry_revocations(&latest.metadata);
-            // A rehearsal, which ran next to this cluster, lacks grants that were never withdrawn.
-            if backups[0].time_ms >= ended_ms.max(*time_ms) {
-                metadata.carry_from_successor(&latest.metadata);
-            }
-            if metadata.allows_more_than(&latest.metadata) {
-                warnings.push(format!(
-                    "{timeline} has other passwords or fewer permissions, which were not adopted. \
-                     Unless it was a rehearsal, {REPEAT}"
-                ));
-            }
+            self.carry_from(&other, relation, options, &mut metadata, warnings)?;
         }
         let withdrawals = metadata.withdrawals_since(store.users());
         store.replace_metadata(metadata);
         Ok(withdrawals)
     }
 
-    /// The archive after an older backup also has the changes in an unreadable newer one.
-    fn newest_readable<'a>(
-        &self,
-        backups: impl DoubleEndedIterator<Item = &'a Backup>,
-    ) -> Option<MetadataReplay> {
-        backups.rev().find_map(|backup| {
-            let (dir, path) = self.open_backup(backup).ok()?;
-            let about = dir.preview(&path).ok()?;
-            Some(MetadataReplay::new(&about.users, about.level, about.index, backup.time_ms))
-        })
+    /// Whether a restore of this timeline requires [`CarryOptions::allows_missing`].
+    pub(super) fn lacks_withdrawals(&self, timeline: &Timeline) -> Result<bool, Error> {
+        let history = self.history(timeline.clone())?;
+        let Some(base) = self.newest_readable(&history, Index(0))? else { return Ok(false) };
+        Ok(self.replay_metadata(&history, base)?.gap.is_some())
     }
 
-    /// Replays the rest of the timeline whose last backup is `newest`. Warns of the first gap.
+    fn history(&self, timeline: Timeline) -> Result<History, Error> {
+        Ok(History { backups: self.backup_names(&timeline)?, timeline })
+    }
+
+    /// The other timelines with the same CA, except the rehearsals.
+    fn related_timelines(
+        &self,
+        own: &Timeline,
+        options: &CarryOptions,
+    ) -> Result<Vec<Timeline>, Error> {
+        let mut all = self.all_timelines()?;
+        all.retain(|it| it.id != own.id && it.cluster == own.cluster);
+        let check = |names: &[String], all: &[Timeline]| {
+            let unknown = names.iter().find(|name| all.iter().all(|it| it.to_string() != **name));
+            unknown.map_or(Ok(()), |name| Err(Error::UnrelatedTimeline(name.clone())))
+        };
+        check(&options.rehearsals, &all)?;
+        all.retain(|it| !options.rehearsals.contains(&it.to_string()));
+        check(&options.successors, &all)?;
+        Ok(all)
+    }
+
+    /// Adopts the revocations of another cluster, and all withdrawals of a successor.
+    fn carry_from(
+        &self,
+        other: &History,
+        relation: Relation,
+        options: &CarryOptions,
+        metadata: &mut ClusterMetadata,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Error> {
+        let timeline = &other.timeline;
+        let allows_missing = options.allows_missing || relation == Relation::Concurrent;
+        let Some(base) = self.newest_readable(other, Index(0))? else {
+            let cause = format!("{timeline} has no readable backup");
+            return report_missing(cause, allows_missing, warnings);
+        };
+        let latest = self.replay_metadata(other, base)?;
+        latest.check(timeline, allows_missing, warnings)?;
+        metadata.carry_revocations(&latest.metadata);
+        match relation {
+            Relation::Successor => metadata.carry_permissions(&latest.metadata),
+            _ if !metadata.allows_more_than(&latest.metadata) => {}
+            Relation::Concurrent => warnings.push(format!(
+                "{timeline} has other passwords or fewer permissions, which were not adopted. \
+                 Unless it was a rehearsal, {REPEAT}"
+            )),
+            Relation::Unknown => return Err(Error::UnknownRelation(timeline.to_string())),
+        }
+        Ok(())
+    }
+
+    /// The metadata in the newest readable backup at or after `from`. The archive after an older
+    /// backup also has the changes in an unreadable newer one.
+    fn newest_readable(
+        &self,
+        history: &History,
+        from: Index,
+    ) -> Result<Option<MetadataReplay>, Error> {
+        for name in history.backups.iter().rev().filter(|name| name.index >= from) {
+            let read = self.manifest(&history.timeline, name).and_then(|backup| {
+                let (dir, path) = self.open_backup(&backup)?;
+                dir.preview(&path).map_err(|it| self.snapshot_error(&backup.snapshot_key(), it))
+            });
+            match read {
+                Ok(it) => {
+                    return Ok(Some(MetadataReplay::new(
+                        &it.users,
+                        it.level,
+                        it.index,
+                        name.time_ms,
+                    )));
+                }
+                Err(error) if error.affects_one_object() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Replays the rest of a timeline, and records the first gap.
     fn replay_metadata(
         &self,
-        newest: &Backup,
+        History { timeline, backups }: &History,
         mut replay: MetadataReplay,
-        warnings: &mut Vec<String>,
     ) -> Result<MetadataReplay, Error> {
-        let timeline = &newest.timeline;
         let mut from = Some(replay.index.next());
         let mut gap = None;
         let mut cause = None;
@@ -120,29 +215,59 @@ impl Target {
             })?;
             from = end.as_ref().and_then(|end| end.resume);
             cause = cause.or(end.and_then(|end| end.corrupt.into_iter().next()));
-            if from.is_some() || replay.index < newest.index {
+            if from.is_some() || backups.last().is_some_and(|newest| replay.index < newest.index) {
                 gap = gap.or(Some((replay.index, replay.written_ms)));
             }
         }
-        if let Some((last, time_ms)) = gap {
-            let problem = match cause {
-                Some(error) => format!("has unreadable entries after {last} ({error})"),
-                None => format!("lacks entries after {last}"),
-            };
-            warnings.push(format!(
-                "{timeline} {problem}: revocations and withdrawals of permissions since {} may be \
-                 missing, so repeat them",
-                format_time(time_ms)
-            ));
-        }
-        if replay.has_migration {
-            warnings.push(format!("{timeline} copied further changes from etcd: {REPEAT}"));
-        }
+        replay.gap = gap.map(|(last, time_ms)| {
+            let after = format!("after {last}, which was written at {}", format_time(time_ms));
+            match cause {
+                Some(error) => format!("has unreadable entries {after} ({error})"),
+                None => format!("lacks entries {after}"),
+            }
+        });
         Ok(replay)
     }
 }
 
+impl Listing {
+    /// Whether a restore requires [`CarryOptions::allows_missing`] even if all listed objects are
+    /// intact. `archived` has the timeline's ranges of archived entries.
+    pub fn lacks_withdrawals(&self, archived: &[RangeInclusive<Index>]) -> bool {
+        let Some(base) = self.backups.last() else { return false };
+        let run = archived.iter().find(|range| range.contains(&base.index.next()));
+        let reached = run.map_or(base.index, |range| *range.end());
+        reached < self.newest_index || archived.last().is_some_and(|last| reached < *last.end())
+    }
+}
+
+fn report_missing(
+    cause: String,
+    is_allowed: bool,
+    warnings: &mut Vec<String>,
+) -> Result<(), Error> {
+    if !is_allowed {
+        return Err(Error::MissingWithdrawals(cause));
+    }
+    warnings.push(format!("{cause}: {REPEAT}"));
+    Ok(())
+}
+
 impl MetadataReplay {
+    /// Reports the changes that could not be replayed.
+    fn check(
+        &self,
+        timeline: &Timeline,
+        allows_missing: bool,
+        warnings: &mut Vec<String>,
+    ) -> Result<(), Error> {
+        if self.has_migration {
+            warnings.push(format!("{timeline} copied further changes from etcd: {REPEAT}"));
+        }
+        let Some(gap) = &self.gap else { return Ok(()) };
+        report_missing(format!("{timeline} {gap}"), allows_missing, warnings)
+    }
+
     fn new(
         metadata: &ClusterMetadata,
         level: Level,
@@ -155,6 +280,7 @@ impl MetadataReplay {
             index,
             written_ms,
             has_migration: false,
+            gap: None,
             applied: BTreeSet::new(),
         }
     }

@@ -264,6 +264,9 @@ impl Node {
         let authorized = match request {
             LeaseRequest::KeepAlive { id } => authorize(Verb::Write, self.store.lease(id)),
             LeaseRequest::Keys { id, .. } => authorize(Verb::Read, self.store.lease(id)),
+            LeaseRequest::Show { id } => {
+                access.zip(self.store.lease(id)).map_or(Ok(()), |(who, it)| who.authorize_ttl(it))
+            }
             _ => Ok(()),
         };
         if let Err(refusal) = authorized {

@@ -176,6 +176,9 @@ pub struct RunningBackup {
     pub uploaded_bytes: u64,
     /// The number of bytes that have been read back.
     pub verified_bytes: u64,
+    /// The number of requests to the target that were retried.
+    #[serde(default)]
+    pub retries: u64,
 }
 
 /// The maximum length of [`Destination::target`].

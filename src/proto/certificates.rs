@@ -48,6 +48,12 @@ pub enum CertificateRequest {
     /// Lists the clients whose certificates the cluster has issued or seen in use (admin only). The
     /// reply is a report of one file, which contains a list of [`ClientInfo`] as JSON.
     ListClients,
+    /// Requests the role that a client gets unless another is specified (admin only), as a report
+    /// of one file that contains a JSON string.
+    DefaultRole {
+        /// The name of the client.
+        name: String,
+    },
 }
 
 /// A client whose certificates the cluster has issued or seen in use.
@@ -63,6 +69,32 @@ pub struct ClientInfo {
     /// Whether the next step of the CA rotation in progress would lock the client out.
     #[serde(default)]
     pub blocks_rotation: bool,
+    /// The serial numbers of the certificates whose holder does not trust the nodes' new CA.
+    #[serde(default)]
+    pub locked_out: Vec<String>,
+    /// The ranges of an unconfined client on the etcd port, if etcd authentication limits them.
+    #[serde(default)]
+    pub etcd_permissions: Option<Vec<Permission>>,
+}
+
+impl ClientInfo {
+    /// The certificate that determines the client's state.
+    pub fn decisive(&self) -> Option<&(CertificateState, CertificateRecord)> {
+        self.certificates.iter().min_by_key(|(state, _)| *state)
+    }
+
+    /// The state of one of the client's certificates, as operators see it.
+    pub fn state_name(&self, state: CertificateState, record: &CertificateRecord) -> &'static str {
+        match state {
+            _ if self.untrusted.contains(&record.serial) => "untrusted",
+            _ if self.locked_out.contains(&record.serial) => "locked-out",
+            CertificateState::Expiring => "expiring",
+            CertificateState::Valid => "valid",
+            CertificateState::Renewed => "renewed",
+            CertificateState::Revoked => "revoked",
+            CertificateState::Expired => "expired",
+        }
+    }
 }
 
 /// A join token, without its secret.

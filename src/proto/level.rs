@@ -48,6 +48,8 @@ pub const TOKEN_GRANTS: Level = Level(10);
 pub const LEASE_OWNERS: Level = Level(10);
 /// The first level that records the CA of each client certificate, and the dropped CAs.
 pub const AUTHORITIES: Level = Level(10);
+/// The first level that records read-only clients permanently, and decides a client's default role.
+pub const DEFAULT_ROLES: Level = Level(11);
 /// The first level with a replicated audit log.
 pub const AUDIT: Level = Level(9);
 /// The first level at which log entries and snapshots record the author and time of each revision.

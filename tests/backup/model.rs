@@ -1,17 +1,18 @@
 //! Random histories of writes, grants, clock steps, outages, restarts, lost objects, pruning and
 //! merging. Every restore must equal the recorded state or be refused, as listing and verifying the
-//! target have predicted.
+//! target have predicted. It must not bring back a permission that was withdrawn later.
 //!
 //! `BACKUP_SEEDS=N` tries more histories.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
-use quicraft::backup::{RecoveryTarget, Retention, Scrub, Segment, Target};
+use quicraft::backup::{CarryOptions, RecoveryTarget, Retention, Scrub, Segment, Target};
 use quicraft::proto::command::{Op, Revision};
 use quicraft::proto::lease::LeaseId;
 use quicraft::proto::users::{MetadataOp, Permission};
 use quicraft::raft::Index;
+use quicraft::store::Store;
 
 use crate::fixture::{Cluster, HOUR_MS, LATER_MS, RECOVERY, Storage, rows};
 
@@ -34,6 +35,10 @@ struct Model {
     corrupt: BTreeSet<String>,
     /// The kinds of results that the restores have had.
     outcomes: BTreeSet<&'static str>,
+}
+
+fn granted(store: &Store) -> Vec<Permission> {
+    store.users().roles.get("app").cloned().unwrap_or_default()
 }
 
 impl Model {
@@ -71,6 +76,10 @@ impl Model {
             0 => self.cluster.write(Op::GrantLease { id: LeaseId(index), ttl_s: 60 }),
             1 if self.cluster.store.users().roles.is_empty() => {
                 self.cluster.write(Op::Users(MetadataOp::AddRole { name }));
+            }
+            2 if !granted(&self.cluster.store).is_empty() => {
+                let keys = granted(&self.cluster.store).remove(0).keys;
+                self.cluster.write(Op::Users(MetadataOp::RevokePermission { role: name, keys }));
             }
             1 => {
                 let permission = Permission::of_prefix(&index.to_be_bytes(), true, false);
@@ -202,6 +211,22 @@ impl Model {
         self.outcomes.insert(if is_predicted { "revision" } else { "refused revision" });
     }
 
+    fn check_withdrawals(&mut self, revision: Revision, is_refused: bool) {
+        let point = RecoveryTarget::Revision(revision);
+        let Ok(mut recovered) = self.target.recover(point, &RECOVERY) else { return };
+        let before = granted(&recovered.store);
+        let carried = self.target.carry_withdrawals(&mut recovered, &CarryOptions::default());
+        assert_eq!(carried.is_err(), is_refused, "revision {revision}: {carried:?}");
+        if is_refused {
+            self.outcomes.insert("missing withdrawals");
+            return;
+        }
+        let mut expected = granted(&self.cluster.store);
+        expected.retain(|permission| before.contains(permission));
+        assert_eq!(granted(&recovered.store), expected, "revision {revision}");
+        self.outcomes.extend((expected != before).then_some("carried withdrawals"));
+    }
+
     fn check_time(&mut self, time_ms: u64, restorable: &BTreeSet<u64>) {
         let is_before = |index| self.states.get(&index).is_some_and(|it| it.stamp_ms <= time_ms);
         let indexes = self.states.keys().copied();
@@ -246,10 +271,17 @@ impl Model {
         assert!(self.listed() == restorable || !self.corrupt.is_empty());
         let latest = self.restore(RecoveryTarget::Latest).map(|(index, _)| index);
         assert_eq!(latest, restorable.get(&self.cluster.index()).copied());
+        let timeline = &self.cluster.timeline;
+        let is_refused = self.target.verify(timeline, None).unwrap().lacks_withdrawals;
+        let ranges = self.target.archived_ranges(timeline, Index(0)).unwrap();
+        let is_listed = self.target.backups(timeline).unwrap().lacks_withdrawals(&ranges);
+        assert!(is_listed == is_refused || !self.corrupt.is_empty());
+        assert!(!is_refused || latest.is_none());
         for _ in 0..8 {
             let index = self.cluster.index() - self.below(self.states.len() as u64);
             let State { revision, stamp_ms, .. } = self.states[&index];
             self.check_revision(revision, &restorable);
+            self.check_withdrawals(revision, is_refused);
             let time_ms = stamp_ms + self.below(2) * self.below(60_000) * 10;
             self.check_time(time_ms, &restorable);
         }
@@ -269,5 +301,5 @@ fn every_restore_equals_the_model_or_is_refused_as_predicted() {
         }
         outcomes.append(&mut model.outcomes);
     }
-    assert_eq!(outcomes.len(), 5, "{outcomes:?}");
+    assert_eq!(outcomes.len(), 7, "{outcomes:?}");
 }

@@ -1,7 +1,7 @@
 //! Point-in-time recovery: exact states, corrupt backups, gaps, and several clusters in one target.
 
 use quicraft::backup::RecoveryTarget::{self, Latest, Time};
-use quicraft::backup::{RecoveryOptions, Segment};
+use quicraft::backup::{CarryOptions, RecoveryOptions, Segment};
 use quicraft::proto::certificate_use::CertificateRecord;
 use quicraft::proto::command::{Command, Op, Revision};
 use quicraft::proto::lease::LeaseId;
@@ -140,7 +140,10 @@ fn an_older_state_is_not_silently_restored_in_place_of_a_corrupt_backup() {
     storage.flip_bit(&storage.find(".snap")[1]);
     let message = refusal(&target, Latest);
     assert_contains(&message, "is corrupt");
-    assert!(message.ends_with("restore it with --revision 2"), "{message}");
+    assert!(
+        message.ends_with("restore it with --revision 2 --allow-missing-withdrawals"),
+        "{message}"
+    );
     assert_eq!(target.recover(revision(2), &RECOVERY).unwrap().store.keys(), 1);
     storage.flip_bit(&storage.find(".snap")[0]);
     assert_contains(refusal(&target, Latest), "no backup before the recovery target is intact");
@@ -158,7 +161,10 @@ fn a_gap_is_refused_by_name() {
             for point in [Latest, Time(before_gap), Time(cluster.now_ms), revision(5)] {
                 let message = refusal(&target, point);
                 assert_contains(&message, "log entries 6 to 7 are missing");
-                assert!(message.ends_with("restore it with --revision 4"), "{message}");
+                assert!(
+                    message.ends_with("restore it with --revision 4 --allow-missing-withdrawals"),
+                    "{message}"
+                );
             }
             for (point, expected) in [(Time(before_gap - 1), 3), (revision(4), 4)] {
                 assert_eq!(target.recover(point, &RECOVERY).unwrap().store.revision().0, expected);
@@ -288,7 +294,10 @@ fn revocations_after_a_backup_are_found_beyond_a_gap() {
     let revocation = Revocation { before_ms: 1, until_ms: 2 };
     cluster.write(Op::Users(MetadataOp::RevokeCertificates { owner: owner.clone(), revocation }));
     cluster.put_archived(1, &target);
-    target.carry_withdrawals(&mut recovered).unwrap();
+    let refused = target.carry_withdrawals(&mut recovered, &CarryOptions::default());
+    assert_contains(refused.unwrap_err(), "--allow-missing-withdrawals");
+    let options = CarryOptions { allows_missing: true, ..CarryOptions::default() };
+    target.carry_withdrawals(&mut recovered, &options).unwrap();
     assert_eq!(recovered.store.users().enrollment.revocations[&owner], revocation);
     assert_eq!(recovered.warnings.concat().matches("lacks entries").count(), 1);
 }
@@ -302,8 +311,47 @@ fn certificates_that_were_issued_after_the_recovery_point_stay_known() {
     let records = vec![CertificateRecord { name, role, ..CertificateRecord::default() }];
     cluster.write(Op::Users(MetadataOp::RecordCertificates { records, now_ms: 0 }));
     cluster.put_archived(1, &target);
-    target.carry_withdrawals(&mut recovered).unwrap();
+    target.carry_withdrawals(&mut recovered, &CarryOptions::default()).unwrap();
     assert_eq!(recovered.store.users().certificates.of("app").len(), 1);
+}
+
+#[test]
+fn a_later_cluster_passes_on_its_withdrawals_only_as_a_declared_successor() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    cluster.write(Op::Users(MetadataOp::SetAuthorities(vec!["old".to_owned()])));
+    cluster.put_archived(1, &target);
+    (cluster.timeline.id, cluster.parent) = (2, Some(1));
+    target.prepare(&cluster.timeline).unwrap();
+    cluster.write(Op::Users(MetadataOp::SetAuthorities(vec!["new".to_owned()])));
+    cluster.back_up(&target).unwrap();
+    let carry = |successors: &[String], rehearsals: &[String]| {
+        let (successors, rehearsals) = (successors.to_vec(), rehearsals.to_vec());
+        let options = CarryOptions { allows_missing: true, successors, rehearsals };
+        target.carry_withdrawals(&mut target.recover(revision(2), &RECOVERY).unwrap(), &options)
+    };
+    let later = [cluster.timeline.to_string()];
+    assert_contains(carry(&[], &[]).unwrap_err(), &format!("--rehearsal {}", later[0]));
+    assert_eq!(carry(&[], &later).unwrap(), []);
+    assert_eq!(carry(&later, &[]).unwrap(), [store::Withdrawal::Authority("old".to_owned())]);
+    assert_contains(carry(&later, &later).unwrap_err(), "given as both");
+}
+
+#[test]
+fn a_read_only_client_is_known_after_its_record_is_dropped_until_it_is_promoted() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    for (issued_ms, role) in [(1, "readonly"), (2, "readwrite")] {
+        let (name, role) = ("app".to_owned(), Some(role.to_owned()));
+        let record = CertificateRecord { name, role, issued_ms, ..CertificateRecord::default() };
+        for (records, now_ms) in [(vec![record], 0), (Vec::new(), LATER_MS)] {
+            cluster.write(Op::Users(MetadataOp::RecordCertificates { records, now_ms }));
+        }
+        cluster.back_up(&target).unwrap();
+        let store = cluster.assert_recoverable(&target).store;
+        assert!(store.users().certificates.is_empty());
+        assert_eq!(store.users().read_only.contains("app"), issued_ms == 1);
+    }
 }
 
 #[test]

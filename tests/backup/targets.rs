@@ -304,7 +304,11 @@ fn requests_share_connections() {
 
 #[test]
 fn throttling_timeouts_and_foreign_responses_are_retried() {
-    let (s3, target, cluster) = bucket();
+    let (s3, _, cluster) = bucket();
+    let causes = Arc::new(Mutex::new(String::new()));
+    let sink = Arc::clone(&causes);
+    let on_retry = Arc::new(move |cause: &str| sink.lock().unwrap().push_str(cause));
+    let target = bucket_with(&s3, Options { on_retry, ..Options::default() });
     for (times, status, body) in [
         (5, 503, "<Error><Code>SlowDown</Code></Error>"),
         (1, 429, ""),
@@ -314,6 +318,7 @@ fn throttling_timeouts_and_foreign_responses_are_retried() {
     ] {
         s3.set_fault(Fault::Respond { after: 0, times, status, body });
         cluster.assert_recoverable(&target);
+        assert_contains(std::mem::take(&mut *causes.lock().unwrap()), &format!("HTTP {status}"));
     }
 }
 

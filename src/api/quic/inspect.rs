@@ -187,6 +187,9 @@ fn respond_to_certificates(pending: PendingReply, request: CertificateRequest) {
         CertificateRequest::ListClients => send_later(pending, async move {
             Ok(vec![json("clients.json", &service.list_clients(&caller).await?)])
         }),
+        CertificateRequest::DefaultRole { name } => send_later(pending, async move {
+            Ok(vec![json("role.json", &service.default_role(&caller, &name).await?)])
+        }),
         CertificateRequest::ListOwners => send_later(pending, async move {
             service.confirm_access(&caller).await?;
             Ok(vec![json("owners.json", &service.known_owners())])

@@ -5,11 +5,11 @@
 //! immutable.
 
 use std::error::Error;
-use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use std::{fmt, io};
 
 use http::header::{AUTHORIZATION, USER_AGENT};
 use http::uri::Scheme;
@@ -28,15 +28,16 @@ use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::response;
+use crate::backup::options::Options;
 use crate::task::Boxed;
 
 type Result<T> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 type Pool = legacy::Client<HttpsConnector<connect::HttpConnector>, HttpRequestBody>;
 
 /// The client for one server: S3, or a provider of credentials.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Client {
-    timeout: Duration,
+    options: Options,
     /// A file of CA certificates that replaces the system's.
     ca_bundle: Option<PathBuf>,
     allows_plaintext: bool,
@@ -46,11 +47,18 @@ pub(super) struct Client {
     failures: AtomicUsize,
 }
 
+/// Omits the options, which hold credentials.
+impl fmt::Debug for Client {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Client").finish_non_exhaustive()
+    }
+}
+
 impl HttpConnector for Client {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         let allows_plaintext =
             options.get_config_value(&ClientConfigKey::AllowHttp).as_deref() == Some("true");
-        let client = Client::new(self.timeout, self.ca_bundle.clone());
+        let client = Client::new(self.options.clone(), self.ca_bundle.clone());
         Ok(HttpClient::new(Client { allows_plaintext, ..client }))
     }
 }
@@ -69,17 +77,27 @@ impl HttpService for Client {
                 HttpError::new(kind, io::Error::other(format!("{server}: {}", root_cause(error))))
             };
             let pool = self.pool(&request).map_err(|it| failed(HttpErrorKind::Unknown, &*it))?;
-            match self.send(pool, request.clone()).await {
+            let result = match self.send(pool, request.clone()).await {
                 Ok(received) => response::validate(&request, received),
                 Err(error) => Err(failed(self.classify(&request, &*error), &*error)),
+            };
+            match &result {
+                Ok(response) if matches!(response.status().as_u16(), 408 | 429 | 500..600) => {
+                    (self.options.on_retry)(&format!("HTTP {}", response.status()));
+                }
+                Err(error) if error.kind() == HttpErrorKind::Request => {
+                    (self.options.on_retry)(&root_cause(error));
+                }
+                Ok(_) | Err(_) => {}
             }
+            result
         })
     }
 }
 
 impl Client {
-    pub(super) fn new(timeout: Duration, ca_bundle: Option<PathBuf>) -> Client {
-        Client { timeout, ca_bundle, ..Client::default() }
+    pub(super) fn new(options: Options, ca_bundle: Option<PathBuf>) -> Client {
+        Client { options, ca_bundle, ..Client::default() }
     }
 
     /// Decides whether `object_store` retries a request that got no response. A server that was
@@ -106,7 +124,7 @@ impl Client {
 
     async fn read_body(&self, mut body: Incoming) -> Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(body.size_hint().lower().min(BODY_BYTES_MAX) as usize);
-        while let Some(frame) = within(self.timeout, body.frame()).await? {
+        while let Some(frame) = within(self.options.timeout, body.frame()).await? {
             bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
             if bytes.len() as u64 > BODY_BYTES_MAX {
                 return Err("the response is too large".into());
@@ -116,7 +134,7 @@ impl Client {
     }
 
     fn transfer_timeout(&self, bytes: u64) -> Duration {
-        self.timeout + Duration::from_secs(bytes.min(BODY_BYTES_MAX) / BYTES_PER_SECOND_MIN)
+        self.options.timeout + Duration::from_secs(bytes.min(BODY_BYTES_MAX) / BYTES_PER_SECOND_MIN)
     }
 
     fn pool(&self, request: &HttpRequest) -> Result<&Pool> {

@@ -87,7 +87,7 @@ impl Bucket {
         let runtime = runtime.map_err(|error| invalid(error.to_string()))?;
         // An ordinary drop would wait for a DNS lookup that has timed out.
         let runtime = scopeguard::guard(runtime, Runtime::shutdown_background as fn(Runtime));
-        let client = Client::new(options.timeout, variable("AWS_CA_BUNDLE").map(PathBuf::from));
+        let client = Client::new(options.clone(), variable("AWS_CA_BUNDLE").map(PathBuf::from));
         let store = builder
             .with_bucket_name(bucket)
             .with_allow_http(true)

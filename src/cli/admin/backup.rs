@@ -16,7 +16,9 @@ use tokio::time::{Instant, sleep};
 use super::health;
 use super::snapshot::{self, SnapshotCommand};
 use crate::backup::{self, Location, format_time};
-use crate::cli::console::{ClientFlags, Failure, Output, Result, human_bytes, terminal_text};
+use crate::cli::console::{
+    ClientFlags, Failure, Output, Result, counted, human_bytes, terminal_text,
+};
 use crate::client::{Client, Error};
 use crate::config::{BACKUP_INTERVAL, Bounds, count};
 use crate::health::{BackupReports, BackupStatus, ClusterState};
@@ -228,8 +230,7 @@ async fn collect(client: &Client) -> Result<ClusterState> {
         return Err(Failure::unavailable("no node responded"));
     }
     if health::is_withheld(&facts) {
-        let text = "permission denied: the state of the backups is withheld from a confined client";
-        return Err(Failure::refused(text));
+        return Err(Failure::refused(WITHHELD));
     }
     Ok(facts)
 }
@@ -285,13 +286,17 @@ fn backup_text(backup: &VerifiedBackup) -> String {
 }
 
 /// The current step of a backup, the bytes that the step has processed, and the total.
-fn progress_of(running: RunningBackup) -> (&'static str, u64, u64) {
-    match running {
+fn progress_of(running: RunningBackup) -> (String, u64, u64) {
+    let (step, done, bytes) = match running {
         RunningBackup { bytes: 0, .. } => ("taking a snapshot", 0, 0),
         RunningBackup { verified_bytes: 0, .. } => {
             ("uploading", running.uploaded_bytes, running.bytes)
         }
         _ => ("verifying", running.verified_bytes, running.bytes),
+    };
+    match running.retries {
+        0 => (step.to_owned(), done, bytes),
+        retries => (format!("{step} ({} retried)", counted(retries, "request")), done, bytes),
     }
 }
 
@@ -372,6 +377,8 @@ fn failure(error: backup::Error) -> Failure {
     if error.is_usage() { Failure::usage(error) } else { Failure::refused(error) }
 }
 
+const WITHHELD: &str =
+    "permission denied: the state of the backups is withheld from a confined client";
 const KEPT: Bounds<u32> = count(0, 10_000);
 /// How long a node may take to check a target, including its retries.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(120);

@@ -24,8 +24,9 @@ pub(crate) enum ClientCommand {
     /// List the clients whose certificates the cluster has issued or seen in use
     ///
     /// The state `expiring` means that the client uses a certificate although its renewal is
-    /// overdue, and `untrusted` that its CA was dropped. ROLE is the strongest role among its
-    /// accepted certificates. The last use is updated every 30 minutes. Requires the admin role.
+    /// overdue, `untrusted` that its CA was dropped, and `locked-out` that it did not receive the
+    /// nodes' new CA. ROLE is the strongest role among its accepted certificates. The last use is
+    /// updated every 30 minutes. Requires the admin role.
     #[command(alias = "ls")]
     List,
     /// Give a client access to key prefixes, and confine it to the prefixes that it was given
@@ -37,7 +38,7 @@ pub(crate) enum ClientCommand {
     ///
     /// A prefix may be part of a granted one. --read-prefix takes away only read access. A client
     /// without any prefix stays confined, and can access no key. Fails if the client has no access
-    /// to a prefix.
+    /// to a prefix, after withdrawing the other prefixes.
     Deny(ChangeArgs),
     /// End a client's confinement, so that its role applies to all keys again
     ///
@@ -100,10 +101,15 @@ pub(crate) async fn run(command: &ClientCommand, client: &Client, output: &Outpu
         ClientCommand::Deny(args) => (&args.name, AccessChange::Deny(args.prefixes.required()?)),
         ClientCommand::Reset { name } => (name, AccessChange::Reset),
     };
-    if let AccessChange::Deny(denied) = &wanted {
-        check_literal(client, name, denied).await?;
-    }
-    let ranges = change(client, name, wanted).await?;
+    let ranges = match wanted {
+        AccessChange::Deny(denied) => match deny(client, name, &denied).await {
+            Err(failure) if denied.len() > 1 && is_rejection(&failure) => {
+                deny_each(client, name, &denied, failure).await?
+            }
+            result => result?,
+        },
+        wanted => change(client, name, wanted).await?,
+    };
     if matches!(is_known(client, name).await, Ok(false)) {
         eprint_line(format_args!(
             "warning: no client named {name} has connected or has a join token. The change \
@@ -119,6 +125,65 @@ pub(crate) async fn run(command: &ClientCommand, client: &Client, output: &Outpu
         || format!("{name}: {}", describe(ranges.as_deref())),
         || json!({"name": name, "permissions": permissions_json(ranges.as_deref())}),
     )
+}
+
+/// Withdraws either all of the ranges or none, and warns of write access that remains.
+async fn deny(
+    client: &Client,
+    name: &str,
+    denied: &[Permission],
+) -> Result<Option<Vec<Permission>>> {
+    check_literal(client, name, denied).await?;
+    let ranges = change(client, name, AccessChange::Deny(denied.to_vec())).await?;
+    for Permission { keys, .. } in denied {
+        let writes = Permission { reads: false, writes: true, keys: keys.clone() };
+        if ranges.iter().flatten().any(|it| it.overlaps(&writes)) {
+            eprint_line(format_args!(
+                "warning: {name} can still write and delete keys with the prefix '{}': use \
+                 --prefix to withdraw write access too",
+                terminal_text(keys.range().from)
+            ));
+        }
+    }
+    Ok(ranges)
+}
+
+/// Withdraws the ranges one by one after they were rejected together, so that a mistake in one
+/// prefix does not leave the other prefixes accessible.
+async fn deny_each(
+    client: &Client,
+    name: &str,
+    denied: &[Permission],
+    rejection: Failure,
+) -> Result<Option<Vec<Permission>>> {
+    let (mut withdrawn, mut failures, mut ranges) = (Vec::new(), Vec::new(), None);
+    for one in denied.chunks(1) {
+        if Permission::subtract(one, &withdrawn).is_empty() {
+            continue;
+        }
+        match deny(client, name, one).await {
+            Ok(left) => {
+                withdrawn.extend_from_slice(one);
+                ranges = left;
+            }
+            Err(failure) if withdrawn.is_empty() && !is_rejection(&failure) => return Err(failure),
+            Err(failure) => failures.push(format!("For {}: {failure}", describe(Some(one)))),
+        }
+    }
+    match (&withdrawn[..], &failures[..]) {
+        ([], _) => Err(rejection),
+        (_, []) => Ok(ranges),
+        _ => Err(Failure::Partial(format!(
+            "withdrew only {} from {name}. {}",
+            describe(Some(&withdrawn)),
+            failures.join(". ")
+        ))),
+    }
+}
+
+/// Whether the command line or the cluster has rejected a change, which therefore had no effect.
+fn is_rejection(failure: &Failure) -> bool {
+    matches!(failure.code(), 2 | 4)
 }
 
 /// Rejects a prefix that was probably meant as a pattern or a list, such as `app/*`. Denying it

@@ -273,7 +273,7 @@ fn restore_failure(error: startup::Error, file: &Path, settings: &Settings) -> F
 /// Opens a backup of any kind for a node with these settings, and reports what is not imported.
 pub(crate) fn open(source: &Path, flags: &PointFlags, limits: &Settings) -> Result<Backup> {
     if let Some(source) = source.to_str().filter(|text| Location::is_target(text)) {
-        return target::recover(source, flags.point()?, limits);
+        return target::recover(source, flags, limits);
     }
     let status = || format!("reading {}", source.display());
     let backup = with_progress(status, || Backup::open_local(source, flags))?;

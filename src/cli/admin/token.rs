@@ -13,9 +13,9 @@ use crate::cli::console::{
 };
 use crate::client::{Client, Error};
 use crate::pki::{JoinToken, Role, token_digest};
-use crate::proto::certificates::{TokenInfo, token_id};
+use crate::proto::certificates::{CertificateRequest, TokenInfo, token_id};
 use crate::proto::inspect::{AdminRequest, Pass};
-use crate::proto::level::{CONFINEMENT, TOKEN_GRANTS};
+use crate::proto::level::{CONFINEMENT, DEFAULT_ROLES, TOKEN_GRANTS};
 use crate::proto::users::Permission;
 use crate::proto::users::access::AccessChange;
 
@@ -97,8 +97,8 @@ async fn create_client_token(
     if !granted.is_empty() && role.0 == Some(Role::Admin) {
         return Err(Failure::usage("an administrator cannot be confined: omit --role admin"));
     }
-    let role = choose_role(client, name, role).await?;
     let unused = unused_tokens(client, name).await?;
+    let role = choose_role(client, name, role, &unused).await?;
     let pass = if granted.is_empty() {
         if let Some(TokenInfo { id, .. }) = unused.iter().find(|it| it.confines)
             && ranges_of(client, name).await.unwrap_or_default().is_none()
@@ -152,25 +152,37 @@ async fn unused_tokens(client: &Client, name: &str) -> Result<Vec<TokenInfo>> {
 }
 
 /// Resolves the default role, and warns if the client keeps a stronger one.
-async fn choose_role(client: &Client, name: &str, flag: RoleFlag) -> Result<Role> {
+async fn choose_role(
+    client: &Client,
+    name: &str,
+    flag: RoleFlag,
+    unused: &[TokenInfo],
+) -> Result<Role> {
     let known = known_clients(client).await?.into_iter().flat_map(|it| it.certificates);
-    let (accepted, rejected): (Vec<_>, Vec<_>) =
-        known.filter(|(_, it)| it.name == name).partition(|(state, _)| state.is_accepted());
-    let relevant = if accepted.is_empty() { &rejected } else { &accepted };
-    let roles: Vec<Role> =
-        relevant.iter().filter_map(|(_, it)| it.role.as_ref()?.parse().ok()).collect();
-    // A client that has not enrolled yet has the role of its earlier token.
-    let tokens = if roles.is_empty() { client.join_tokens().await.ok() } else { None };
-    let tokens = tokens.into_iter().flatten().filter(|it| it.name.as_deref() == Some(name));
-    let mut pending = tokens.filter_map(|it| it.role?.parse::<Role>().ok());
-    let role =
-        flag.resolve(roles.contains(&Role::ReadOnly) || pending.any(|it| it == Role::ReadOnly));
+    let known: Vec<(bool, Role)> = known
+        .filter(|(_, it)| it.name == name)
+        .filter_map(|(state, it)| Some((state.is_accepted(), it.role?.parse().ok()?)))
+        .collect();
+    let role = match flag.0 {
+        Some(role) => role,
+        None if client.local_status().await?.level >= DEFAULT_ROLES => {
+            let request = CertificateRequest::DefaultRole { name: name.to_owned() };
+            let role: String = client.query_leader(request).await?;
+            role.parse().map_err(Failure::refused)?
+        }
+        None => {
+            let pending = unused.iter().filter_map(|it| it.role.as_ref()?.parse().ok());
+            let mut roles = known.iter().map(|(_, role)| *role).chain(pending);
+            flag.resolve(roles.any(|role| role == Role::ReadOnly))
+        }
+    };
     if flag.0.is_none() && role == Role::ReadOnly {
         eprint_line(format_args!("{name} stays readonly (use --role to change its role)"));
     }
-    let is_stronger =
-        |old: &&Role| **old != role && (**old == Role::Admin || role == Role::ReadOnly);
-    if let Some(old) = roles.iter().find(is_stronger).filter(|_| !accepted.is_empty()) {
+    let is_stronger = |old: Role| old != role && (old == Role::Admin || role == Role::ReadOnly);
+    if let Some((_, old)) =
+        known.iter().find(|(is_accepted, old)| *is_accepted && is_stronger(*old))
+    {
         eprint_line(format_args!(
             "warning: the existing certificate of {name} keeps the {old} role. To withdraw it, \
              run `quicraft cert revoke {name}`, and then create another token"

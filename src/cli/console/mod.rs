@@ -36,7 +36,7 @@ pub(super) use self::output::{
     Format, Output, bytes_of, counted, human_bytes, json_bytes, json_value, keys, print_bytes,
     print_line, push_field, terminal_text,
 };
-pub(super) use self::progress::with_progress;
+pub(super) use self::progress::{retry_warnings, with_progress};
 #[cfg(feature = "etcd")]
 pub(super) use self::signals::terminate_by;
 pub(super) use self::signals::{SIGNAL_DEBOUNCE, Signals};

@@ -45,6 +45,9 @@ impl RestoreFlags {
                 "--at, --revision and --skip-hash-check require --restore SOURCE",
             ));
         }
+        if self.source.is_none() {
+            point.reject_withdrawal_flags()?;
+        }
         Ok(self.source.as_deref().map(|source| Request { source, point }))
     }
 }

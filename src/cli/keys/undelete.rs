@@ -66,7 +66,12 @@ pub(crate) async fn run(args: UndeleteArgs, client: &Client, output: &Output) ->
             let _ = announce(&mut plan.wanted, "the keys to restore");
             return Err(failure);
         }
-        plan.wanted.discard();
+        if progress.skipped > plan.changed.keys {
+            // Some keys were created concurrently, and only this copy has their old values.
+            announce(&mut plan.wanted, "the keys to restore").map_err(Failure::after_change)?;
+        } else {
+            plan.wanted.discard();
+        }
     }
     let (Progress { written, skipped }, left_out) = (progress, plan.leased.skipped);
     let json = json!({
@@ -139,7 +144,7 @@ impl Plan {
         if may_compact && self.with_lease.keys > 0 {
             announce(&mut self.with_lease, "the keys that had a lease")?;
         }
-        if may_compact && self.wanted.is_large() {
+        if may_compact {
             let path = self.wanted.keep()?;
             eprint_line(format_args!(
                 "restoring may compact the history: until it has finished, the old values are \
@@ -176,7 +181,7 @@ impl Plan {
                 if self.wanted.is_large() {
                     eprint_line("warning: this client cannot check whether the keys fit");
                 }
-                return Ok(self.wanted.is_large());
+                return Ok(true);
             }
             report => report?,
         };

@@ -29,10 +29,24 @@ impl LeaseAccess {
     /// # Errors
     /// [`Refusal::Denied`] if it does not.
     pub(in crate::node) fn authorize(&self, verb: Verb, lease: &Lease) -> Result<(), Refusal> {
-        if self.is_confined() && lease.owner().is_some_and(|owner| owner != self.client) {
+        if self.is_foreign(lease) {
             return Err(Denial::Confined.into());
         }
         authorize_keys(&self.ranges, verb, lease)
+    }
+
+    /// Checks that the client may see the TTL of a lease. A confined client may see the TTL of
+    /// another client's lease only if it may read one of its keys.
+    pub(in crate::node) fn authorize_ttl(&self, lease: &Lease) -> Result<(), Refusal> {
+        let reads = |key| auth::authorize(&self.ranges, &[Access::key(Verb::Read, key)]).is_ok();
+        if self.is_foreign(lease) && !lease.keys.iter().any(reads) {
+            return Err(Denial::Confined.into());
+        }
+        Ok(())
+    }
+
+    fn is_foreign(&self, lease: &Lease) -> bool {
+        self.is_confined() && lease.owner().is_some_and(|owner| owner != self.client)
     }
 
     /// Whether the client may learn the ID of a lease.

@@ -69,6 +69,31 @@ impl<'a> Acceptance<'a> {
         }
     }
 
+    /// Whether the nodes use a new CA that the holder of the certificate has not received.
+    pub(super) fn is_locked_out(&self, record: &CertificateRecord) -> bool {
+        let [_, .., new] = &self.authorities[..] else { return false };
+        if !new.is_own || record.authority.as_ref() == Some(&new.id) {
+            return false;
+        }
+        // Issue times are rounded down to seconds.
+        let switched_at = self.credentials.certificate().issued_at() + Duration::from_secs(1);
+        let seen_at = UNIX_EPOCH + Duration::from_millis(record.last_seen_ms.unwrap_or(0));
+        match record.issuer {
+            CertificateIssuer::External => false,
+            CertificateIssuer::Cluster if predates(record, new) => true,
+            // Only a later connection shows whether these clients have the new CA.
+            CertificateIssuer::Cluster => self.may_predate(record, new) && seen_at < switched_at,
+            CertificateIssuer::Manual => predates(record, new) && seen_at < switched_at,
+        }
+    }
+
+    /// The ranges of the etcd user that a certificate identifies, if authentication limits it.
+    pub(super) fn etcd_ranges(&self, record: &CertificateRecord) -> Option<Vec<Permission>> {
+        let (users, user) = (self.users, record.client());
+        (users.is_enabled && !users.is_root(user))
+            .then(|| users.permissions_of(user).cloned().collect())
+    }
+
     /// Whether a certificate was postdated because of a revocation that precedes a CA. It may have
     /// been issued at any time since that revocation.
     fn may_predate(&self, record: &CertificateRecord, authority: &Trusted) -> bool {
@@ -109,7 +134,7 @@ pub(super) fn role_rank(record: &CertificateRecord) -> u8 {
     }
 }
 
-fn role_of(record: &CertificateRecord) -> Option<Role> {
+pub(super) fn role_of(record: &CertificateRecord) -> Option<Role> {
     record.role.as_ref()?.parse().ok()
 }
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::acceptance::{Acceptance, role_rank};
+use super::acceptance::{Acceptance, role_of, role_rank};
+use crate::pki::Role;
 use crate::proto::certificate_use::{
     CertificateRecord, CertificateState, EXPIRING_CLIENTS_MAX, ExpiringClient,
 };
@@ -18,7 +19,7 @@ use crate::proto::client::Refusal;
 use crate::proto::level;
 use crate::server::activity::wall_clock_ms;
 use crate::server::service::Service;
-use crate::server::service::caller::Caller;
+use crate::server::service::caller::{Caller, invalid};
 use crate::store::CertificateTable;
 
 impl Service {
@@ -39,6 +40,34 @@ impl Service {
         let acceptance = Acceptance::new(self, &users);
         let client = |records| describe(records, &acceptance, now_ms);
         Ok(users.certificates.by_client().map(client).collect())
+    }
+
+    /// The role for a client's next certificate, which does not promote a read-only client. The
+    /// caller must already be authorized.
+    ///
+    /// # Errors
+    /// If the client's former role may be unknown, the caller is revoked, or there is no quorum.
+    pub async fn default_role(&self, caller: &Caller, name: &str) -> Result<String, Refusal> {
+        self.replicate_certificates().await;
+        let tokens = self.list_tokens(caller).await?;
+        let users = self.users().ok_or(Refusal::BUSY)?;
+        let (acceptance, known) = (Acceptance::new(self, &users), users.certificates.of(name));
+        let mut relevant = states(known, |it| acceptance.rejects(it), wall_clock_ms());
+        if relevant.iter().any(|(state, _)| state.is_accepted()) {
+            relevant.retain(|(state, _)| state.is_accepted());
+        }
+        // A client that has not enrolled yet has the role of its earlier token.
+        let tokens =
+            tokens.iter().filter(|it| known.is_empty() && it.name.as_deref() == Some(name));
+        let pending = tokens.filter_map(|it| it.role.as_ref()?.parse().ok());
+        let mut roles = relevant.iter().filter_map(|(_, it)| role_of(it)).chain(pending);
+        if users.read_only.contains(name) || roles.any(|role| role == Role::ReadOnly) {
+            Ok(Role::ReadOnly.to_string())
+        } else if known.is_empty() && users.read_only.is_full() {
+            Err(invalid("the cluster cannot record any more readonly clients: specify --role"))
+        } else {
+            Ok(Role::ReadWrite.to_string())
+        }
     }
 
     /// The clients that use a certificate whose renewal is overdue, the first to expire first.
@@ -78,7 +107,11 @@ fn describe(all: &[CertificateRecord], acceptance: &Acceptance<'_>, now_ms: u64)
     let untrusted = all.iter().filter(|it| acceptance.is_untrusted(it));
     let mut needed = accepted()
         .filter(|(state, it)| *state != CertificateState::Renewed && !is_replaced(it, all, now_ms));
+    let locked_out = accepted().filter(|(_, it)| acceptance.is_locked_out(it));
+    let unconfined = certificates.first().filter(|_| is_unconfined);
     ClientInfo {
+        locked_out: locked_out.map(|(_, it)| it.serial.clone()).collect(),
+        etcd_permissions: unconfined.and_then(|(_, it)| acceptance.etcd_ranges(it)),
         permissions: first.and_then(|(_, it)| acceptance.ranges(it)),
         untrusted: untrusted.map(|it| it.serial.clone()).collect(),
         blocks_rotation: needed.any(|(_, it)| acceptance.blocks_rotation(it)),

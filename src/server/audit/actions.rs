@@ -173,9 +173,9 @@ fn of_certificates(request: &CertificateRequest) -> Action {
         }
         CertificateRequest::Access { name, change } => of_access_change(name, change.as_ref()),
         CertificateRequest::ListTokens => Action::query("token.list"),
-        CertificateRequest::ListOwners | CertificateRequest::ListClients => {
-            Action::query("client.list")
-        }
+        CertificateRequest::ListOwners
+        | CertificateRequest::ListClients
+        | CertificateRequest::DefaultRole { .. } => Action::query("client.list"),
         CertificateRequest::RevokeToken { id } => {
             // Anything else may be the token itself.
             let is_id = id.len() == 16 && id.bytes().all(|digit| digit.is_ascii_hexdigit());

@@ -89,7 +89,10 @@ async fn take(job: &Job) -> Result<Backup, String> {
     let time_ms = wall_clock_ms();
     let running = RunningBackup { bytes: file.bytes(), ..RunningBackup::default() };
     let running = Arc::new(Mutex::new(running));
-    let options = Options { on_progress: recorder(Arc::clone(&running)), ..job.options() };
+    let counted = Arc::clone(&running);
+    let on_retry = Arc::new(move |_: &str| counted.lock().retries += 1);
+    let options =
+        Options { on_progress: recorder(Arc::clone(&running)), on_retry, ..job.options() };
     let target = open(&job.schedule.destination.target, options).await?;
     let (timeline, parent) = (job.timeline(), job.schedule.destination.lineage.parent);
     let label = Label { taken_ms: time_ms, cluster: timeline.cluster.clone() }.encode();

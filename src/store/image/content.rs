@@ -211,6 +211,9 @@ pub(crate) fn state(
     if !users.enrollment.grants.is_empty() {
         state.push((Tag::TOKEN_GRANTS, encode(&users.enrollment.grants)));
     }
+    if !users.read_only.is_empty() {
+        state.push((Tag::READ_ONLY, encode(&users.read_only)));
+    }
     state.extend(users.encode_authorities().map(|section| (Tag::AUTHORITIES, section)));
     state.extend(users.backup.as_ref().map(|schedule| (Tag::BACKUP_SCHEDULE, encode(schedule))));
     if *users.audit != AuditLog::default() {

@@ -309,6 +309,9 @@ impl LoadedSnapshot {
         if let Some(certificates) = self.section(Tag::CERTIFICATES) {
             users.certificates = crate::proto::decode(certificates, "certificates").ok()?;
         }
+        if let Some(names) = self.section(Tag::READ_ONLY) {
+            users.read_only = crate::proto::decode(names, "read-only clients").ok()?;
+        }
         if let Some(authorities) = self.section(Tag::AUTHORITIES) {
             users.decode_authorities(authorities)?;
         }

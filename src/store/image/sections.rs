@@ -74,6 +74,7 @@ impl Tag {
     pub(crate) const TOKEN_CREATORS: Tag = Tag(*b"TOKC");
     pub(crate) const TOKEN_GRANTS: Tag = Tag(*b"TOKG");
     pub(crate) const LEASE_OWNERS: Tag = Tag(*b"LOWN");
+    pub(crate) const READ_ONLY: Tag = Tag(*b"RDON");
     pub(crate) const AUTHORITIES: Tag = Tag(*b"AUTH");
     pub(crate) const BACKUP_SCHEDULE: Tag = Tag(*b"BKUP");
     pub(crate) const AUDIT: Tag = Tag(*b"AUDT");
@@ -104,6 +105,7 @@ impl Tag {
             Tag::TOKEN_GRANTS,
             Tag::LEASE_OWNERS,
             Tag::AUTHORITIES,
+            Tag::READ_ONLY,
             Tag::HISTORY,
             Tag::STAMPS,
             Tag::MIGRATION,
@@ -120,8 +122,8 @@ impl Tag {
 impl Section {
     /// The table entry for a new section of this length.
     pub(crate) fn of(tag: Tag, bytes: u64) -> Section {
-        // Older releases may skip `AUDT` and `AUTH`, which a restore writes at any feature level.
-        let is_required = ![Tag::DEAD, Tag::AUDIT, Tag::AUTHORITIES].contains(&tag);
+        // Older releases may skip the sections that a restore writes at any feature level.
+        let is_required = ![Tag::DEAD, Tag::AUDIT, Tag::AUTHORITIES, Tag::READ_ONLY].contains(&tag);
         Section { tag, is_required, version: 0, bytes }
     }
 

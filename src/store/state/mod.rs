@@ -18,6 +18,7 @@ mod migrate;
 pub(super) mod migration;
 pub(super) mod once;
 pub(super) mod range_view;
+mod read_only;
 pub(super) mod select;
 pub(super) mod session;
 pub(super) mod state_hash;

@@ -25,6 +25,7 @@ use super::authorities::AuthorityHistory;
 use super::certificates::CertificateTable;
 use super::enrollment::Enrollment;
 use super::migration::Migration;
+use super::read_only::ReadOnlyClients;
 use crate::proto::backup::{Schedule, TARGET_BYTES_MAX};
 use crate::proto::certificate_use::CertificateRecord;
 use crate::proto::command::{Level, Outcome};
@@ -58,6 +59,9 @@ pub struct ClusterMetadata {
     /// The known client certificates, which snapshots store in a separate section.
     #[serde(skip)]
     pub certificates: Arc<CertificateTable>,
+    /// The read-only clients, which snapshots store in a separate section.
+    #[serde(skip)]
+    pub read_only: Arc<ReadOnlyClients>,
     /// The join tokens and revocations, which snapshots store in a separate section.
     #[serde(skip)]
     pub enrollment: Enrollment,
@@ -108,6 +112,7 @@ impl Default for ClusterMetadata {
             next_token: 0,
             migration: None,
             certificates: Arc::default(),
+            read_only: Arc::default(),
             enrollment: Enrollment::default(),
             backup: None,
             confinements: Arc::default(),
@@ -152,6 +157,15 @@ impl ClusterMetadata {
 
     /// Applies an operation by the rules of a feature level.
     pub(crate) fn apply_at(&mut self, level: Level, op: &MetadataOp) -> Outcome {
+        let is_record =
+            matches!(op, MetadataOp::RecordCertificates { .. } | MetadataOp::RecordChains { .. });
+        if is_record && level >= level::DEFAULT_ROLES {
+            // The operation may drop records from before this feature level.
+            Arc::make_mut(&mut self.read_only).update(&self.certificates);
+            let outcome = self.apply(op);
+            Arc::make_mut(&mut self.read_only).update(&self.certificates);
+            return outcome;
+        }
         let outcome =
             if level >= level::CONFINEMENT { self.apply_and_record(op) } else { self.apply(op) };
         if let (MetadataOp::RevokeCertificates { owner, .. }, Outcome::Done) = (op, outcome)

@@ -120,7 +120,7 @@ async fn a_change_with_a_surprising_effect_is_rejected() {
         ("client deny app --prefix x", "through the etcd role \"extra\""),
         ("client deny app --prefix in/*", "a prefix is literal"),
         ("client deny app --prefix in/,shared/", "a prefix is literal"),
-        ("client deny app --prefix in/ --prefix shard/", "nothing was changed"),
+        ("client deny app --prefix inn/ --prefix shard/", "nothing was changed"),
         ("client deny app --prefix=", "--allow-empty-prefix"),
         ("client grant app --read-prefix=", "--allow-empty-prefix"),
         ("token client app --prefix=", "--allow-empty-prefix"),

@@ -158,13 +158,8 @@ async fn check_frame(native: &Native, kind: FrameKind) {
             }
         }
         FrameKind::Inspect => {
-            let allowed = [
-                "Health",
-                "Pass",
-                "Backup(Identity)",
-                "Certificates(Renew",
-                "Certificates(Authority(Status))",
-            ];
+            let allowed =
+                ["Health", "Pass", "Certificates(Renew", "Certificates(Authority(Status))"];
             for request in every::<AdminRequest>() {
                 let is_denied = native.send(kind, &request).await.is_denied();
                 assert_eq!(is_denied, !is_one_of(&request, &allowed), "{request:?}");
@@ -247,19 +242,15 @@ async fn check_leases(native: &Native) {
     let own = LeaseId(OWN_LEASE);
     for request in every::<LeaseRequest>() {
         let reply = native.send(FrameKind::Lease, &request).await;
-        let is_allowed = is_one_of(&request, &["Show", "List", "RevisionAt", "Ago"]);
+        let is_allowed = is_one_of(&request, &["List", "RevisionAt", "Ago"]);
         assert_eq!(reply.is_denied(), !is_allowed, "{request:?}");
-        match reply.decoded() {
-            Reply::Lease(LeaseReply::Lease(lease)) => assert_eq!(lease.keys, 0),
-            Reply::Lease(LeaseReply::Leases { leases, .. }) => {
-                assert!(leases.iter().all(|lease| lease.id.0 > FOREIGN_LEASES), "{leases:?}");
-                assert!(leases.iter().any(|lease| lease.id == own), "{leases:?}");
-            }
-            _ => {}
+        if let Reply::Lease(LeaseReply::Leases { leases, .. }) = reply.decoded() {
+            assert!(leases.iter().all(|lease| lease.id.0 > FOREIGN_LEASES), "{leases:?}");
+            assert!(leases.iter().any(|lease| lease.id == own), "{leases:?}");
         }
     }
     let keys = LeaseRequest::Keys { id: own, after: Vec::new() };
-    for request in [LeaseRequest::KeepAlive { id: own }, keys] {
+    for request in [LeaseRequest::KeepAlive { id: own }, LeaseRequest::Show { id: own }, keys] {
         assert!(!native.send(FrameKind::Lease, &request).await.is_refused(), "{request:?}");
     }
 }
@@ -296,7 +287,6 @@ Lease/LeaseRevoke lease/revoke denied ID: 1
 Lease/LeaseKeepAlive lease/keepalive ok ID: 100
 Lease/LeaseKeepAlive lease/keepalive denied ID: 1
 Lease/LeaseTimeToLive lease/timetolive ok ID: 100 keys: true
-Lease/LeaseTimeToLive lease/timetolive ok ID: 1
 Lease/LeaseTimeToLive lease/timetolive denied ID: 1 keys: true
 Lease/LeaseLeases lease/leases any
 Cluster/MemberAdd cluster/member/add denied

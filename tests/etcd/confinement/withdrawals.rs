@@ -82,12 +82,19 @@ async fn the_leases_of_other_clients_are_out_of_reach() {
     restart_from_snapshot(&mut fixture.cluster).await;
     let cluster = &fixture.cluster;
     assert_eq!(json(cluster, "app", "lease list")["leases"].as_array().unwrap().len(), 1);
-    for line in ["lease revoke 9", "lease keep 9 --once", "put in/b 1 --lease 9"] {
+    for line in [
+        "lease show 9",
+        "lease show 1",
+        "lease revoke 9",
+        "lease keep 9 --once",
+        "put in/b 1 --lease 9",
+    ] {
         fails(cluster, "app", line, DENIED);
     }
     let mut grpc = fixture.grpc("app").await;
     for (method, request) in [
         ("Lease/LeaseRevoke", "ID: 9"),
+        ("Lease/LeaseTimeToLive", "ID: 9"),
         ("KV/Put", "key: \"in/b\" lease: 9"),
         ("Lock/Lock", "name: \"in/lock\" lease: 9"),
     ] {
@@ -114,6 +121,50 @@ async fn a_confined_client_is_told_what_is_withheld() {
         String::from_utf8_lossy(&output.stderr).contains("withheld").then_some(())
     })
     .await;
+    for line in ["backup list", "backup verify"] {
+        fails(&cluster, "app", line, "withheld");
+    }
+}
+
+#[tokio::test]
+async fn a_denial_withdraws_what_it_can_and_reports_the_rest() {
+    let Fixture { cluster, .. } = Fixture::start(Mode::Token).await;
+    let output = run_as(&cluster, "client", "client deny app --read-prefix in/");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("can still write"), "{output:?}");
+    let output = run_as(&cluster, "client", "client deny app --prefix typo/ --prefix shared/");
+    assert_eq!(output.status.code(), Some(7), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("typo/"), "{output:?}");
+    fails(&cluster, "app", "get shared/a", DENIED);
+}
+
+#[tokio::test]
+async fn a_confined_undelete_saves_the_values_that_it_skips() {
+    let Fixture { cluster, .. } = Fixture::start(Mode::Token).await;
+    let at = &json(&cluster, "app", "put in/b first")["revision"];
+    succeeds(&cluster, "app", "put in/b second");
+    succeeds(&cluster, "app", "del in/a");
+    let output = run_as(&cluster, "app", &format!("undelete --prefix in/ --at {at} --yes"));
+    let notes = String::from_utf8(output.stderr).unwrap();
+    let saved = notes.split('`').find_map(|it| it.strip_prefix("quicraft import ")).unwrap();
+    succeeds(&cluster, "app", &format!("import {saved}"));
+    fs::remove_file(saved).unwrap();
+    assert_eq!(succeeds(&cluster, "app", "get in/b"), "first");
+}
+
+#[tokio::test]
+async fn the_list_shows_who_etcd_authentication_and_a_new_ca_exclude() {
+    let Fixture { cluster, .. } = Fixture::start(Mode::EtcdUser).await;
+    enroll(&cluster, "ann", "").await;
+    assert_eq!(listed(&cluster, "ann")["etcd_permissions"], serde_json::json!([]));
+    assert!(listed(&cluster, "client")["etcd_permissions"].is_null());
+    assert!(succeeds(&cluster, "client", "client list").contains("etcd port: no keys"));
+    succeeds(&cluster, "client", "ca add");
+    succeeds(&cluster, "app", "cert renew");
+    assert_eq!(listed(&cluster, "ann")["state"], "valid");
+    succeeds(&cluster, "client", "ca use --now");
+    for (name, state) in [("ann", "locked-out"), ("app", "valid"), ("client", "valid")] {
+        assert_eq!(listed(&cluster, name)["state"], state, "{name}");
+    }
 }
 
 #[tokio::test]

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use serde_json::{Value as Json, json};
 
-use super::{TargetArgs, collect, failure, progress_bar, show_progress};
+use super::{TargetArgs, WITHHELD, collect, failure, progress_bar, show_progress};
 use crate::backup::{Backup, Listing, Location, Options, Progress, Target, Timeline, format_time};
 use crate::cli::admin::health;
 use crate::cli::console::{
     ClientFlags, Column, Failure, Output, Result, counted, eprint_line, human_bytes, print_line,
-    table, terminal_text, terminal_width,
+    retry_warnings, table, terminal_text, terminal_width,
 };
 use crate::client::{Client, Error};
 use crate::health::BackupReports;
@@ -30,7 +30,7 @@ fn open(target: &str, bar: &ProgressBar) -> Result<Target> {
     let on_progress = Arc::new(move |progress: Progress| {
         show_progress(&bar, progress.phase, progress.done, progress.total);
     });
-    let options = Options { on_progress, ..Options::default() };
+    let options = Options { on_progress, on_retry: retry_warnings(), ..Options::default() };
     Target::open(&Location::parse(target).map_err(failure)?, options).map_err(failure)
 }
 
@@ -40,7 +40,10 @@ fn open_timelines(args: &TargetArgs, bar: &ProgressBar) -> Result<(Target, Vec<T
         Some(name) => (name.clone(), None),
         None => {
             let identity: BackupIdentity = args.flags.with_client(false, async |client, _| {
-                Ok(client.manage_backups(None, BackupRequest::Identity).await?)
+                match client.manage_backups(None, BackupRequest::Identity).await {
+                    Err(Error::Denied { .. }) => Err(Failure::refused(WITHHELD)),
+                    identity => Ok(identity?),
+                }
             })?;
             let missing = "backups are not enabled: specify a directory or an S3 URL";
             let name = identity.target.ok_or_else(|| Failure::usage(missing))?;
@@ -96,6 +99,7 @@ pub(super) fn list(args: &TargetArgs) -> Result {
     for timeline in &timelines {
         let listing = target.backups(timeline).map_err(failure)?;
         let ranges = target.archived_ranges(timeline, Index(0)).map_err(failure)?;
+        let lacks_withdrawals = listing.lacks_withdrawals(&ranges);
         let ranges: Vec<[u64; 2]> = ranges.iter().map(|it| [it.start().0, it.end().0]).collect();
         listing.corrupt.iter().for_each(|error| eprint_line(format_args!("warning: {error}")));
         let row = |backup: &Backup| {
@@ -109,13 +113,24 @@ pub(super) fn list(args: &TargetArgs) -> Result {
         let first = listing.backups.first().map(|oldest| oldest.index.next().0);
         let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last.0);
         lines.extend(archive_lines(&ranges, first, through));
+        lines.extend(lacks_withdrawals.then(|| withdrawals_line(&name)));
         let backups: Vec<Json> =
             listing.backups.iter().map(|it| backup_json(&target, it)).collect();
         let archived: Vec<Json> =
             ranges.iter().map(|[first, last]| json!({"first": first, "last": last})).collect();
-        objects.push(json!({"name": name, "backups": backups, "archived": archived}));
+        objects.push(json!({
+            "name": name, "backups": backups, "archived": archived,
+            "missing_withdrawals": lacks_withdrawals,
+        }));
     }
     Output::stdout(args.flags.output).line(|| lines.join("\n"), || json!({"timelines": objects}))
+}
+
+fn withdrawals_line(timeline: &str) -> String {
+    format!(
+        "until the next full backup, a restore of {timeline} requires \
+         --allow-missing-withdrawals, because the lost entries may have withdrawn access"
+    )
 }
 
 /// Describes the ranges of archived entries, and the gaps in the entries `next..=through`.
@@ -138,11 +153,13 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
     let (target, timelines) = open_timelines(args, &bar)?;
     let (mut backups, mut segments, mut bytes, mut problems) = (0, 0, 0, Vec::new());
     let (mut closed_gaps, mut restorable, mut needs_backup) = (Vec::new(), Vec::new(), false);
+    let mut incomplete = Vec::new();
     let own = archived_by_cluster(args)?;
     for timeline in &timelines {
         let through = own.filter(|(id, _)| *id == timeline.id).map(|(_, last)| last);
         let verified = target.verify(timeline, through).map_err(failure)?;
         needs_backup |= verified.needs_backup;
+        incomplete.extend(verified.lacks_withdrawals.then(|| timeline.to_string()));
         closed_gaps.extend(verified.closed_gaps.iter().map(ToString::to_string));
         restorable.extend(verified.restorable.iter().map(|it| {
             json!({"timeline": timeline.to_string(), "first": it.start().0, "last": it.end().0})
@@ -157,6 +174,7 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
     let json = json!({
         "backups": backups, "segments": segments, "bytes": bytes, "problems": problems,
         "closed_gaps": closed_gaps, "restorable": restorable,
+        "missing_withdrawals": !incomplete.is_empty(),
     });
     let text = || {
         let (backups, segments) =
@@ -169,7 +187,8 @@ pub(super) fn verify(args: &TargetArgs) -> Result {
                 terminal_text(gap.as_bytes())
             )
         });
-        problems.chain(closed).chain([total]).collect::<Vec<_>>().join("\n")
+        let incomplete = incomplete.iter().map(|timeline| withdrawals_line(timeline));
+        problems.chain(closed).chain(incomplete).chain([total]).collect::<Vec<_>>().join("\n")
     };
     print_line(output.render(text, || json))?;
     match (problems.len(), backups) {

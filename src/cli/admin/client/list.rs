@@ -48,14 +48,17 @@ pub(super) async fn run(client: &Client, output: &Output) -> Result {
 
 fn row(client: &ClientInfo) -> Option<Vec<String>> {
     let (_, strongest) = client.certificates.first()?;
-    let (state, record) = client.certificates.iter().min_by_key(|(state, _)| *state)?;
+    let (state, record) = client.decisive()?;
     let last = last_used(client, record);
     let text = |text: Option<&str>| terminal_text(text.unwrap_or("-").as_bytes());
     Some(vec![
         text(Some(record.client())),
         text(strongest.role.as_deref()),
-        describe(client.permissions.as_deref()),
-        text(state_json(client, *state, record).as_str()),
+        match client.etcd_permissions.as_deref() {
+            None => describe(client.permissions.as_deref()),
+            ranges => format!("all keys (etcd port: {})", describe(ranges)),
+        },
+        client.state_name(*state, record).to_owned(),
         time(record.expires_ms),
         last.last_seen_ms.map_or_else(|| "never".to_owned(), time),
         text(last.address.as_deref()),
@@ -64,20 +67,18 @@ fn row(client: &ClientInfo) -> Option<Vec<String>> {
 
 fn client_json(client: &ClientInfo) -> Option<Json> {
     let (_, strongest) = client.certificates.first()?;
-    let (state, record) = client.certificates.iter().min_by_key(|(state, _)| *state)?;
+    let (state, record) = client.decisive()?;
     let last = last_used(client, record);
     let certificates = client.certificates.iter().map(|it| certificate_json(client, it));
+    let on_etcd_port = client.etcd_permissions.as_deref().or(client.permissions.as_deref());
     Some(json!({
         "name": record.client(), "role": strongest.role,
         "permissions": permissions_json(client.permissions.as_deref()),
-        "state": state_json(client, *state, record), "expires": time(record.expires_ms),
+        "etcd_permissions": permissions_json(on_etcd_port),
+        "state": client.state_name(*state, record), "expires": time(record.expires_ms),
         "last_seen": last.last_seen_ms.map(time), "address": last.address,
         "certificates": certificates.collect::<Vec<_>>(),
     }))
-}
-
-fn state_json(client: &ClientInfo, state: CertificateState, record: &CertificateRecord) -> Json {
-    if client.untrusted.contains(&record.serial) { json!("untrusted") } else { json!(state) }
 }
 
 fn certificate_json(
@@ -86,7 +87,7 @@ fn certificate_json(
 ) -> Json {
     json!({
         "serial": record.serial, "issuer": record.issuer, "role": record.role,
-        "state": state_json(client, *state, record), "expires": time(record.expires_ms),
+        "state": client.state_name(*state, record), "expires": time(record.expires_ms),
         "last_seen": record.last_seen_ms.map(time), "address": record.address,
     })
 }

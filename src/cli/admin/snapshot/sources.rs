@@ -34,6 +34,17 @@ pub(crate) struct PointFlags {
     /// the writes that etcd had stored only in its WAL
     #[arg(long)]
     pub(crate) skip_hash_check: bool,
+    /// Restore a backup target although later log entries are lost. Warning: access that those
+    /// entries revoked or withdrew returns
+    #[arg(long)]
+    pub(crate) allow_missing_withdrawals: bool,
+    /// A later cluster in the backup target that replaced the restored one, and whose withdrawals
+    /// of access apply; repeatable
+    #[arg(long, value_name = "NAME")]
+    pub(crate) successor: Vec<String>,
+    /// A cluster in the backup target whose withdrawals of access do not apply; repeatable
+    #[arg(long, value_name = "NAME")]
+    pub(crate) rehearsal: Vec<String>,
 }
 
 /// Keeps the text, so that a repeated command is recognized even if it gives an age.
@@ -45,6 +56,17 @@ fn checked_point(text: &str) -> Result<String, String> {
 }
 
 impl PointFlags {
+    /// Fails for the flags about withdrawals, if the source is not a backup target.
+    pub(crate) fn reject_withdrawal_flags(&self) -> Result {
+        if self.allow_missing_withdrawals || self.successor.len() + self.rehearsal.len() > 0 {
+            return Err(Failure::usage(
+                "--allow-missing-withdrawals, --successor and --rehearsal apply only to the \
+                 restore of a backup target",
+            ));
+        }
+        Ok(())
+    }
+
     /// The requested point; `None` for the latest state.
     pub(crate) fn point(&self) -> Result<Option<HistoryPoint>> {
         let at = self.at.as_deref().map(HistoryPoint::parse).transpose();
@@ -66,6 +88,7 @@ impl Backup {
                 path.display()
             )));
         }
+        flags.reject_withdrawal_flags()?;
         if path.is_dir() {
             return from_directory(&datadir::node_dir(path));
         }

@@ -3,9 +3,14 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use crate::backup::{self, Location, Progress, RecoveryOptions, RecoveryTarget, Target};
+use super::PointFlags;
+use crate::backup::{
+    self, CarryOptions, Location, Progress, RecoveryOptions, RecoveryTarget, Target,
+};
 use crate::cli::admin::client::print_withdrawal;
-use crate::cli::console::{Failure, HistoryPoint, Result, eprint_line, human_bytes, with_progress};
+use crate::cli::console::{
+    Failure, HistoryPoint, Result, eprint_line, human_bytes, retry_warnings, with_progress,
+};
 use crate::lock::Mutex;
 use crate::proto::command::Revision;
 use crate::server::Settings;
@@ -13,18 +18,15 @@ use crate::startup::Backup;
 use crate::store::{self, snapshot::Label};
 use crate::unix_time::unix_ms;
 
-/// Loads the newest backup before `point` and replays the archive on it, within the memory limits
-/// of a node with these settings.
-pub(super) fn recover(
-    source: &str,
-    point: Option<HistoryPoint>,
-    limits: &Settings,
-) -> Result<Backup> {
+/// Loads the newest backup before the requested point and replays the archive on it, within the
+/// memory limits of a node with these settings.
+pub(super) fn recover(source: &str, flags: &PointFlags, limits: &Settings) -> Result<Backup> {
     let location = Location::parse(source).map_err(failure)?;
     let latest = Arc::new(Mutex::new(None));
     let reported = Arc::clone(&latest);
     let on_progress = Arc::new(move |progress: Progress| *reported.lock() = Some(progress));
-    let options = backup::Options { on_progress, ..backup::Options::default() };
+    let options =
+        backup::Options { on_progress, on_retry: retry_warnings(), ..backup::Options::default() };
     let target = Target::open(&location, options).map_err(failure)?;
     let status = || match *latest.lock() {
         None => format!("reading {location}"),
@@ -34,7 +36,7 @@ pub(super) fn recover(
         }
     };
     let now = SystemTime::now();
-    let wanted = match point {
+    let wanted = match flags.point()? {
         None => RecoveryTarget::Latest,
         Some(HistoryPoint::Revision(revision)) => RecoveryTarget::Revision(Revision(revision)),
         Some(HistoryPoint::Time(time)) => RecoveryTarget::Time(unix_ms(time)),
@@ -51,9 +53,14 @@ pub(super) fn recover(
     let store_bytes_max = limits.store_bytes_max;
     let load_bytes_max = limits.memory.deleting_store_bytes(store_bytes_max);
     let options = RecoveryOptions { store, store_bytes_max, load_bytes_max, now_ms: unix_ms(now) };
+    let carry = CarryOptions {
+        allows_missing: flags.allow_missing_withdrawals,
+        successors: flags.successor.clone(),
+        rehearsals: flags.rehearsal.clone(),
+    };
     let recover = || {
         let mut recovered = target.recover(wanted, &options)?;
-        let withdrawals = target.carry_withdrawals(&mut recovered)?;
+        let withdrawals = target.carry_withdrawals(&mut recovered, &carry)?;
         Ok((recovered, withdrawals))
     };
     let (recovered, withdrawals) = with_progress(status, recover).map_err(failure)?;

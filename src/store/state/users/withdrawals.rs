@@ -63,17 +63,6 @@ impl ClusterMetadata {
         }
     }
 
-    /// Like [`ClusterMetadata::carry_permissions`] for the state of another cluster. That may be a
-    /// rehearsal, so its passwords and accounts are never adopted.
-    pub(crate) fn carry_from_successor(&mut self, successor: &ClusterMetadata) {
-        let mut later = successor.clone();
-        later.is_enabled &= self.is_enabled;
-        for (name, user) in &mut later.users {
-            user.password = self.users.get(name).and_then(|own| own.password.clone());
-        }
-        self.carry_permissions(&later);
-    }
-
     /// Whether this state has any permission or password that `other` lacks.
     pub(crate) fn allows_more_than(&self, other: &ClusterMetadata) -> bool {
         let mut narrowed = self.clone();
@@ -241,16 +230,6 @@ mod tests {
             }
         }
         all
-    }
-
-    #[test]
-    fn the_accounts_of_another_cluster_are_reported_and_not_adopted() {
-        let (mut restored, mut rehearsal) = <(ClusterMetadata, ClusterMetadata)>::default();
-        rehearsal.users.entry(ROOT.to_owned()).or_default().roles.insert(ROOT.to_owned());
-        rehearsal.is_enabled = true;
-        restored.carry_from_successor(&rehearsal);
-        assert_eq!(restored, ClusterMetadata::default());
-        assert!(restored.allows_more_than(&rehearsal));
     }
 
     proptest! {
