@@ -3,6 +3,19 @@
 groups:
   - name: quicraft
     rules:
+      # This does not use `up`, because service discovery removes the targets of deleted pods.
+      - alert: ClusterDown
+        expr: |
+          group by (namespace, job) (last_over_time(quicraft_has_leader[1d]))
+          unless group by (namespace, job) (quicraft_has_leader)
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "no node of {{ $labels.job }} reports metrics"
+          description: "All nodes are down, or Prometheus cannot reach them."
+          runbook: docs/alerts/ClusterDown.md
+
       - alert: NoLeader
         expr: quicraft_has_leader == 0
         for: 1m

@@ -5,6 +5,28 @@ rule_files:
 evaluation_interval: 1m
 
 tests:
+  - name: all nodes of one cluster are down
+    interval: 1m
+    input_series:
+      - series: quicraft_has_leader{job="quicraft", instance="n1"}
+        values: "1 stale"
+      - series: quicraft_has_leader{job="quicraft", instance="n2"}
+        values: "1x5 stale"
+      - series: quicraft_has_leader{job="other", instance="n1"}
+        values: "1x10"
+    alert_rule_test:
+      - alertname: ClusterDown
+        eval_time: 5m
+        exp_alerts: []
+      - alertname: ClusterDown
+        eval_time: 9m
+        exp_alerts:
+          - exp_labels: {job: quicraft, severity: critical}
+            exp_annotations:
+              summary: no node of quicraft reports metrics
+              description: All nodes are down, or Prometheus cannot reach them.
+              runbook: docs/alerts/ClusterDown.md
+
   - name: no leader
     interval: 1m
     input_series:
