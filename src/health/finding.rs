@@ -117,12 +117,12 @@ impl Name {
             Name::LostEntries => ("lost_entries", "recover.md#a-node-lost-its-data"),
             Name::Rejected => ("turned_away", "tune.md"),
             Name::LinkDown => ("link_down", "recover.md#nodes-cannot-reach-each-other"),
-            Name::AddressLost => ("address_lost", "operate.md#change-a-nodes-address"),
+            Name::AddressLost => ("address_lost", "membership.md#change-a-nodes-address"),
             Name::Backups => ("backups", "backup.md"),
             Name::ArchiveBehind => ("archive_behind", "alerts/BackupFailing.md"),
             Name::BackupOverdue => ("backup_overdue", "alerts/BackupFailing.md"),
             Name::BackupTargetUnusable => ("backup_target_unusable", "alerts/BackupFailing.md"),
-            Name::BackupsSuspended => ("backups_suspended", "backup.md#after-a-restore"),
+            Name::BackupsSuspended => ("backups_suspended", "restore.md#after-a-restore"),
         }
     }
 

@@ -9,6 +9,7 @@ use crate::harness::documents::{blocks, run, run_transcript, run_until, shell, u
 use crate::harness::free_ports;
 
 const OPERATE: &str = include_str!("../../docs/operate.md");
+const MEMBERSHIP: &str = include_str!("../../docs/membership.md");
 const RECOVER: &str = include_str!("../../docs/recover.md");
 
 /// A node process that is killed on drop. Its logs are printed if the test fails.
@@ -115,19 +116,21 @@ impl Machines {
 
 #[test]
 fn three_machines_are_set_up_as_documented() {
-    let transcripts = blocks(OPERATE, "console");
-    let [_, first_steps @ .., transfer, remove, snapshot] = &transcripts[..] else {
+    let mut transcripts = blocks(OPERATE, "console");
+    let snapshot = &transcripts.pop().unwrap();
+    transcripts.extend(blocks(MEMBERSHIP, "console"));
+    let [_, first_steps @ .., transfer, remove] = &transcripts[..] else {
         panic!("{transcripts:?}")
     };
     let files = blocks(OPERATE, "toml");
     let config = &files[0];
-    let config_of_n4 = &files[2];
+    let config_of_n4 = &blocks(MEMBERSHIP, "toml")[0];
 
     let (machines, _nodes) = Machines::bootstrap(4);
     let dir = machines.path();
     first_steps.iter().for_each(|transcript| run_transcript(dir, transcript));
 
-    let _n4 = machines.start(4, config_of_n4, &[line(OPERATE, "quicraft node --join")]);
+    let _n4 = machines.start(4, config_of_n4, &[line(MEMBERSHIP, "quicraft node --join")]);
     let is_voter =
         |list: &str| list.lines().any(|row| row.contains("n4") && !row.contains("learner"));
     run_until(dir, "quicraft member list", is_voter);

@@ -11,7 +11,7 @@ use crate::harness::documents::{
 
 const README: &str = include_str!("../../README.md");
 /// Pages whose transcripts need several machines, or an etcd client (`tests/compat/clients`).
-const TESTED_ELSEWHERE: &[&str] = &["docs/operate.md", "docs/etcd.md"];
+const TESTED_ELSEWHERE: &[&str] = &["docs/operate.md", "docs/membership.md", "docs/etcd.md"];
 
 /// The path and text of each page, in execution order: the quick start, then all other pages.
 fn pages() -> Vec<(PathBuf, String)> {

@@ -11,7 +11,7 @@ use super::output::{print_line, terminal_text};
 /// Arguments of `quicraft manual`.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ManualArgs {
-    /// A page such as backup.md, or a section such as backup.md#after-a-restore. Without it, the
+    /// A page such as backup.md, or a section such as restore.md#after-a-restore. Without it, the
     /// table of contents is printed
     #[arg(value_name = "PAGE[#SECTION]")]
     reference: Option<String>,
@@ -22,6 +22,11 @@ pub(crate) struct ManualArgs {
 
 /// The path below `docs` and the Markdown text of each page. `build.rs` generates the list.
 const PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manual.rs"));
+/// The sections that the messages of earlier versions refer to, each with its current page.
+const MOVED: [(&str, &str); 2] = [
+    ("backup.md#after-a-restore", "restore.md"),
+    ("operate.md#change-a-nodes-address", "membership.md"),
+];
 const CONTENTS: &str = "SUMMARY.md";
 const RESULTS_MAX: usize = 10;
 /// A mention in a heading counts as this many mentions in the text.
@@ -50,6 +55,7 @@ pub(crate) fn run(args: &ManualArgs) -> Result {
 /// prefix of an alert or a link, and may lack the extension.
 fn look_up(reference: &str) -> Option<&'static str> {
     let (path, anchor) = reference.split_once('#').unwrap_or((reference, ""));
+    let path = MOVED.iter().find(|(old, _)| *old == reference).map_or(path, |(_, page)| page);
     let path = path.trim_start_matches("docs/").trim_start_matches("../");
     let stem = |path: &str| path.trim_end_matches(".md").to_lowercase();
     let is_page = |name: &str| stem(name) == stem(path) || name == format!("alerts/{path}");
@@ -133,6 +139,9 @@ mod tests {
     fn every_finding_refers_to_a_page_or_section() {
         for name in Name::all() {
             assert!(look_up(name.page()).is_some(), "{}", name.page());
+        }
+        for (reference, _) in MOVED {
+            assert!(look_up(reference).is_some(), "{reference}");
         }
     }
 
