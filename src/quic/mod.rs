@@ -33,6 +33,7 @@ mod runtime;
 #[cfg(feature = "server")]
 mod tests;
 mod transport;
+mod tunnel;
 mod validity;
 mod writer;
 
@@ -57,6 +58,7 @@ pub use self::{
     reader::{FrameReader, Progress},
     resolve::{can_send, dial_anywhere, race, resolve},
     transport::{CLIENT_STREAMS_MAX, CLIENT_WINDOW_BYTES_MIN, bind, widen},
+    tunnel::socket_over,
     validity::{chain_invalidated, invalidated, revalidate, while_valid},
     writer::{FrameWriter, PushError, WriterDriver},
 };

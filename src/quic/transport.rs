@@ -21,7 +21,7 @@ use super::{Error, PortKind};
 const MTU_BYTES_MIN: u16 = 1200;
 /// The upper bound of MTU discovery. quinn passes ten segments to the kernel per call, and segments
 /// above 6550 bytes would exceed the size limit of a call, losing all ten.
-const MTU_BYTES_MAX: u16 = 6500;
+pub(super) const MTU_BYTES_MAX: u16 = 6500;
 /// The kernel buffer size of an endpoint's socket. With the default of 212 kB, Cubic loses packets.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 /// The receive window of a client stream, which bounds the data buffered for a slowly read scan.

@@ -8,24 +8,26 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read;
+#[cfg(feature = "server")]
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::client::verify_server_name;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{
-    CertificateDer, CertificateRevocationListDer, PrivateKeyDer, ServerName, UnixTime,
-};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
-use rustls::{CertificateError, RootCertStore};
+use rustls::{CertificateError, RootCertStore, Side};
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
-use super::openssl_defaults;
+use super::hosts::verify_host;
+use super::{ALGORITHMS, openssl_defaults};
+#[cfg(feature = "server")]
 use crate::lock::Mutex;
+#[cfg(feature = "server")]
 use crate::pki::{chains_to, id_of, serial_bytes};
 
 /// The files of an existing PKI, and the names that it must have certified. All are optional.
@@ -96,9 +98,36 @@ impl External {
         now: UnixTime,
     ) -> Result<(), rustls::Error> {
         if let Some(authorities) = &self.authorities {
-            match openssl_defaults::verify(end_entity, &self.trusted, now) {
+            match openssl_defaults::verify(
+                end_entity,
+                intermediates,
+                &self.trusted,
+                Side::Client,
+                now,
+            ) {
                 Some(verified) => verified?,
                 None => authorities.verify_client_cert(end_entity, intermediates, now).map(drop)?,
+            }
+        }
+        intermediates.iter().try_for_each(|issuer| self.check_not_revoked(issuer))?;
+        self.check_allowed(end_entity)
+    }
+
+    /// Verifies a server's chain like [`External::verify_client`], but not its host. Without trusted
+    /// CAs, every chain is rejected.
+    pub(super) fn verify_server(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let roots = self.roots.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+        match openssl_defaults::verify(end_entity, intermediates, &self.trusted, Side::Server, now)
+        {
+            Some(verified) => verified?,
+            None => {
+                let (leaf, all) = (ParsedCertificate::try_from(end_entity)?, ALGORITHMS.all);
+                verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, all)?;
             }
         }
         intermediates.iter().try_for_each(|issuer| self.check_not_revoked(issuer))?;
@@ -112,11 +141,7 @@ impl External {
     pub fn check_allowed(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
         self.check_not_revoked(certificate)?;
         let ExternalFiles { allowed_names, allowed_hosts, .. } = &self.files;
-        let is_valid_for = |host: &String| {
-            let parsed = ParsedCertificate::try_from(certificate).ok();
-            let pair = parsed.zip(ServerName::try_from(host.as_str()).ok());
-            pair.is_some_and(|(parsed, host)| verify_server_name(&parsed, &host).is_ok())
-        };
+        let is_valid_for = |host: &String| verify_host(certificate, host).is_ok();
         let has_name = allowed_names.is_empty()
             || common_name(certificate).is_some_and(|name| allowed_names.contains(&name));
         if has_name && (allowed_hosts.is_empty() || allowed_hosts.iter().any(is_valid_for)) {
@@ -126,6 +151,7 @@ impl External {
     }
 
     /// Identifies the trusted CA of a verified chain by its key, which survives the CA's renewal.
+    #[cfg(feature = "server")]
     pub fn authority_of(&self, chain: &[CertificateDer<'_>]) -> Option<String> {
         let parsed: Vec<_> =
             chain.iter().filter_map(|it| X509Certificate::from_der(it).ok()).collect();
@@ -139,12 +165,14 @@ impl External {
     }
 
     /// Whether a CA from [`External::authority_of`] is still trusted.
+    #[cfg(feature = "server")]
     pub(crate) fn trusts(&self, id: &str) -> bool {
         let mut anchors = self.roots.iter().flat_map(|store| &store.roots);
         anchors.any(|anchor| id_of(&anchor.subject_public_key_info) == id)
     }
 
     /// Whether a revocation list has this serial number, which is given in hex.
+    #[cfg(feature = "server")]
     pub(crate) fn lists_serial(&self, serial: &str) -> bool {
         self.revoked.contains(&serial_bytes(serial.trim_start_matches("00")))
     }
@@ -178,9 +206,11 @@ pub(crate) fn serial_and_validity(certificate: &[u8]) -> Option<(String, [u64; 2
 }
 
 /// The current content of [`ExternalFiles`].
+#[cfg(feature = "server")]
 #[derive(Debug)]
 pub struct ExternalKeyring(Mutex<Loaded>);
 
+#[cfg(feature = "server")]
 #[derive(Debug)]
 struct Loaded {
     external: Arc<External>,
@@ -190,6 +220,7 @@ struct Loaded {
     error: Option<ExternalError>,
 }
 
+#[cfg(feature = "server")]
 impl ExternalKeyring {
     /// Loads the files for the first time.
     ///
@@ -233,8 +264,10 @@ impl ExternalFiles {
 }
 
 /// The inode number, size and change time of each file.
+#[cfg(feature = "server")]
 type Stamp = Vec<Option<(u64, u64, i64, i64)>>;
 
+#[cfg(feature = "server")]
 fn stamp(files: &ExternalFiles) -> Stamp {
     let found = files.paths().map(|path| fs::metadata(path).ok());
     found.map(|file| file.map(|it| (it.ino(), it.len(), it.ctime(), it.ctime_nsec()))).collect()
@@ -263,7 +296,9 @@ fn trust(
 ) -> Result<(Arc<RootCertStore>, Arc<dyn ClientCertVerifier>), ExternalError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates {
-        roots.add(certificate.clone()).map_err(|error| unusable(path, error.to_string()))?;
+        roots
+            .add(certificate.clone())
+            .map_err(|_| unusable(path, "it contains a malformed certificate"))?;
     }
     let roots = Arc::new(roots);
     let provider = Arc::new(default_provider());

@@ -7,10 +7,10 @@
 //! cluster that is allowed on the port and has the matching extended key usage. All checks run
 //! during the handshake, so every open connection has passed them.
 
-#[cfg(feature = "server")]
 mod external;
+mod failure;
+mod hosts;
 mod keyring;
-#[cfg(feature = "server")]
 mod openssl_defaults;
 #[cfg(feature = "server")]
 mod pinned;
@@ -24,10 +24,7 @@ use std::sync::{Arc, LazyLock};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{Resumption, verify_server_name};
-use rustls::crypto::{
-    CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature,
-    verify_tls13_signature,
-};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, ParsedCertificate, WantsServerCert};
@@ -37,10 +34,12 @@ use rustls::{
     NamedGroup, SignatureScheme, version::TLS13,
 };
 
+#[cfg(feature = "server")]
+pub use external::ExternalKeyring;
 #[cfg(feature = "etcd")]
 pub(crate) use external::serial_and_validity;
-#[cfg(feature = "server")]
-pub use external::{External, ExternalError, ExternalFiles, ExternalKeyring, common_name};
+pub use external::{External, ExternalError, ExternalFiles, common_name};
+pub use failure::{describe, describe_io};
 pub use keyring::{
     CertificateInvalid, Keyring, LAST_SECOND, revalidate, revalidate_since, time_left,
 };
@@ -196,7 +195,7 @@ macro_rules! verify_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            verify_tls12_signature(message, certificate, signature, &ALGORITHMS)
+            $crate::tls::openssl_defaults::verify_tls12(message, certificate, signature)
         }
 
         fn verify_tls13_signature(
@@ -205,18 +204,20 @@ macro_rules! verify_signatures {
             certificate: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            verify_tls13_signature(message, certificate, signature, &ALGORITHMS)
+            $crate::tls::openssl_defaults::verify_tls13(message, certificate, signature)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            ALGORITHMS.supported_schemes()
+            $crate::tls::ALGORITHMS.supported_schemes()
         }
     };
 }
 
-// Declared after the macro, which it uses.
+// Declared after the macro, which they use.
+mod etcd_client;
 #[cfg(feature = "server")]
 mod etcd_peers;
+pub use etcd_client::etcd_client;
 #[cfg(feature = "server")]
 pub use etcd_peers::{PeerFiles, PeerTls};
 

@@ -1,73 +1,112 @@
-//! Verifies two kinds of client certificate that etcd accepts and webpki does not. Both result from
-//! OpenSSL's defaults, so existing deployments have them:
+//! Verifies the certificates that etcd accepts and webpki does not. They result from OpenSSL's
+//! defaults, so existing deployments have them:
 //!
-//! - An X.509 v1 certificate, from `openssl x509 -req` without extensions before OpenSSL 3.2. It
-//!   must be signed directly by a trusted CA.
-//! - A self-signed certificate that is marked as a CA, from `openssl req -x509`. It must be one of
-//!   the trusted certificates itself.
+//! - An X.509 v1 certificate, from `openssl x509 -req` without extensions before OpenSSL 3.2.
+//! - A certificate that is marked as a CA, from `openssl req -x509`.
+//! - A certificate that is one of the trusted certificates itself, usually a self-signed one.
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::verify_tls13_signature_with_raw_key;
+use rustls::crypto::{
+    verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, UnixTime};
-use rustls::{CertificateError, DigitallySignedStruct, Error};
+use rustls::{CertificateError, DigitallySignedStruct, Error, Side};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 
-use super::{ALGORITHMS, TlsVersion};
+use super::ALGORITHMS;
 
-/// Verifies a client certificate of either kind. Returns `None` for any other certificate.
+/// Verifies a certificate of these kinds that `side` has presented. Each intermediate CA must
+/// follow the certificate that it issued. Returns `None` for any other kind of certificate.
 pub(super) fn verify(
     certificate: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
     trusted: &[CertificateDer<'_>],
+    side: Side,
     now: UnixTime,
 ) -> Option<Result<(), CertificateError>> {
     let leaf = parse(certificate)?;
-    let is_trusted = trusted.iter().any(|it| it[..] == certificate[..]);
-    if !is_trusted && !is_v1(&leaf) {
+    if trusted.iter().any(|it| it[..] == certificate[..]) {
+        return Some(check_usable(&leaf, side, now));
+    }
+    if !is_v1(&leaf) && !leaf.is_ca() {
         return None;
     }
-    let is_issuer = |ca: X509Certificate<'_>| {
-        // Name constraints are evaluated only by webpki.
-        ca.subject().as_raw() == leaf.issuer().as_raw()
-            && matches!(ca.name_constraints(), Ok(None))
-            && is_signed(
-                &ca,
-                ALGORITHMS.all,
-                leaf.tbs_certificate.as_ref(),
-                &leaf.signature_value.data,
-            )
-    };
-    let is_for_clients = leaf
-        .extended_key_usage()
-        .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.client_auth || usage.value.any));
-    let validity = leaf.validity().not_before.timestamp()..=leaf.validity().not_after.timestamp();
-    Some(if !is_trusted && !trusted.iter().filter_map(|der| parse(der)).any(is_issuer) {
-        Err(CertificateError::UnknownIssuer)
-    } else if !i64::try_from(now.as_secs()).is_ok_and(|now| validity.contains(&now)) {
-        Err(CertificateError::Expired)
-    } else if is_for_clients {
-        Ok(())
-    } else {
-        Err(CertificateError::InvalidPurpose)
-    })
+    let roots: Vec<_> = trusted.iter().filter_map(|der| parse(der)).collect();
+    let issuers = intermediates.iter().take(INTERMEDIATES_MAX).map_while(|der| parse(der));
+    let chain: Vec<_> = std::iter::once(leaf).chain(issuers).collect();
+    for (depth, subject) in chain.iter().enumerate() {
+        if roots.iter().any(|root| has_issued(root, subject, depth)) {
+            return Some(chain[..=depth].iter().try_for_each(|it| check_usable(it, side, now)));
+        }
+        if !chain.get(depth + 1).is_some_and(|it| it.is_ca() && has_issued(it, subject, depth)) {
+            break;
+        }
+    }
+    Some(Err(CertificateError::UnknownIssuer))
 }
 
-/// Verifies the handshake signature of a v1 certificate. Returns `None` for any other certificate.
-pub(super) fn verify_handshake(
-    version: TlsVersion,
+/// Whether `ca` has signed `subject`, and may have `depth` intermediate CAs below it.
+fn has_issued(ca: &X509Certificate<'_>, subject: &X509Certificate<'_>, depth: usize) -> bool {
+    let depth_max = ca.basic_constraints().map(|it| it?.value.path_len_constraint);
+    let (content, signature) = (subject.tbs_certificate.as_ref(), &subject.signature_value.data);
+    ca.subject().as_raw() == subject.issuer().as_raw()
+        // Name constraints are evaluated only by webpki.
+        && matches!(ca.name_constraints(), Ok(None))
+        && depth_max.is_ok_and(|max| max.is_none_or(|max| depth <= max as usize))
+        && ca.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()))
+        && is_signed(ca, ALGORITHMS.all, content, signature)
+}
+
+/// Checks the validity period and the extensions of a certificate.
+fn check_usable(
+    certificate: &X509Certificate<'_>,
+    side: Side,
+    now: UnixTime,
+) -> Result<(), CertificateError> {
+    let validity = certificate.validity();
+    let period = validity.not_before.timestamp()..=validity.not_after.timestamp();
+    if !i64::try_from(now.as_secs()).is_ok_and(|now| period.contains(&now)) {
+        return Err(CertificateError::Expired);
+    }
+    if certificate.extensions().iter().any(|it| it.critical && it.parsed_extension().unsupported())
+    {
+        return Err(CertificateError::UnhandledCriticalExtension);
+    }
+    let usage = certificate.extended_key_usage().map_err(|_| CertificateError::BadEncoding)?;
+    let is_allowed = usage.is_none_or(|usage| match side {
+        Side::Client => usage.value.any || usage.value.client_auth,
+        Side::Server => usage.value.any || usage.value.server_auth,
+    });
+    if is_allowed { Ok(()) } else { Err(CertificateError::InvalidPurpose) }
+}
+
+/// Verifies a TLS 1.3 handshake signature, also for a v1 certificate.
+pub(super) fn verify_tls13(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
-) -> Option<Result<HandshakeSignatureValid, Error>> {
-    let leaf = parse(certificate).filter(is_v1)?;
-    if version == TlsVersion::V1_3 {
+) -> Result<HandshakeSignatureValid, Error> {
+    verify_tls13_signature(message, certificate, signed, &ALGORITHMS).or_else(|error| {
+        let leaf = parse(certificate).filter(is_v1).ok_or(error)?;
         let key = leaf.public_key().raw.into();
-        return Some(verify_tls13_signature_with_raw_key(message, &key, signed, &ALGORITHMS));
-    }
-    let is_valid = ALGORITHMS.mapping.iter().any(|(scheme, algorithms)| {
-        *scheme == signed.scheme && is_signed(&leaf, algorithms, message, signed.signature())
-    });
-    let valid = is_valid.then(HandshakeSignatureValid::assertion);
-    Some(valid.ok_or_else(|| CertificateError::BadSignature.into()))
+        verify_tls13_signature_with_raw_key(message, &key, signed, &ALGORITHMS)
+    })
+}
+
+/// Verifies a TLS 1.2 handshake signature, also for a v1 certificate.
+pub(super) fn verify_tls12(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    verify_tls12_signature(message, certificate, signed, &ALGORITHMS).or_else(|error| {
+        let leaf = parse(certificate).filter(is_v1).ok_or(error)?;
+        let is_valid = ALGORITHMS.mapping.iter().any(|(scheme, algorithms)| {
+            *scheme == signed.scheme && is_signed(&leaf, algorithms, message, signed.signature())
+        });
+        let valid = is_valid.then(HandshakeSignatureValid::assertion);
+        valid.ok_or_else(|| CertificateError::BadSignature.into())
+    })
 }
 
 fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
@@ -89,3 +128,5 @@ fn is_signed(
     let key = &signer.public_key().subject_public_key.data;
     algorithms.iter().any(|it| it.verify_signature(key, message, signature).is_ok())
 }
+
+const INTERMEDIATES_MAX: usize = 6;

@@ -10,7 +10,6 @@ use rustls::sign::SingleCertAndKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, SignatureScheme};
 
-use super::openssl_defaults::verify_handshake;
 use super::{
     ClientVerifier, External, PortKind, RejectionLog, TlsPolicy, TlsVersion, common_name, finish,
 };
@@ -118,8 +117,7 @@ impl ClientCertVerifier for TcpVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_handshake(TlsVersion::V1_2, message, certificate, signature)
-            .unwrap_or_else(|| self.cluster.verify_tls12_signature(message, certificate, signature))
+        self.cluster.verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -128,8 +126,7 @@ impl ClientCertVerifier for TcpVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_handshake(TlsVersion::V1_3, message, certificate, signature)
-            .unwrap_or_else(|| self.cluster.verify_tls13_signature(message, certificate, signature))
+        self.cluster.verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -18,6 +18,7 @@ use tokio_rustls::TlsConnector;
 use tonic::{Code, Status};
 
 use crate::proto::address::host_of;
+use crate::tls::describe_io;
 
 /// A connection to a gRPC server. It is closed when the last clone is dropped.
 #[derive(Clone)]
@@ -53,7 +54,8 @@ impl Channel {
             return Channel::handshake(tcp, format!("http://{address}"), timeout).await;
         };
         let name = ServerName::try_from(host_of(address).to_owned()).map_err(unavailable)?;
-        let stream = within(timeout, tls.connect(name, tcp)).await?;
+        let connect = async { tls.connect(name, tcp).await.map_err(|error| describe_io(&error)) };
+        let stream = within(timeout, connect).await?;
         Channel::handshake(stream, format!("https://{address}"), timeout).await
     }
 

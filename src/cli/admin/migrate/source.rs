@@ -6,10 +6,6 @@ use std::time::Duration;
 
 use clap::Args;
 use prost::Message;
-use rustls::crypto::aws_lc_rs;
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::TlsConnector;
 use tonic::{Code, Status};
 
@@ -124,27 +120,9 @@ impl Endpoints {
 }
 
 fn connector(ca: &Path, flags: &SourceFlags) -> console::Result<TlsConnector> {
-    fn unusable<E: std::fmt::Display>(path: &Path) -> impl Fn(E) -> Failure {
-        move |error| Failure::usage(format!("cannot use {}: {error}", path.display()))
-    }
-    let certificates = |path: &Path| -> console::Result<Vec<CertificateDer<'static>>> {
-        let all = CertificateDer::pem_file_iter(path).map_err(unusable(path))?;
-        let all = all.collect::<std::result::Result<Vec<_>, _>>().map_err(unusable(path))?;
-        if all.is_empty() { Err(unusable(path)("it contains no certificate")) } else { Ok(all) }
-    };
-    let mut roots = RootCertStore::empty();
-    certificates(ca)?.into_iter().try_for_each(|it| roots.add(it)).map_err(unusable(ca))?;
-    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()
-        .expect("the default provider supports the default versions")
-        .with_root_certificates(roots);
-    let mut config = match flags.cert.as_deref().zip(flags.key.as_deref()) {
-        Some((cert, key)) => {
-            let private = PrivateKeyDer::from_pem_file(key).map_err(unusable(key))?;
-            builder.with_client_auth_cert(certificates(cert)?, private).map_err(unusable(cert))?
-        }
-        None => builder.with_no_client_auth(),
-    };
+    let pair = flags.cert.as_deref().zip(flags.key.as_deref());
+    let mut config = crate::tls::etcd_client(Some(ca), pair, false)
+        .map_err(|error| Failure::usage(error.to_string()))?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(TlsConnector::from(Arc::new(config)))
 }

@@ -1,0 +1,262 @@
+//! Carries QUIC datagrams over a byte stream.
+//!
+//! | Bytes | Content                                    |
+//! |-------|--------------------------------------------|
+//! | 2     | The length of the datagram, big-endian     |
+//! | n     | The datagram, of 1 to 6500 bytes           |
+//!
+//! A pump writes all queued datagrams with one call, and passes on all datagrams of one read
+//! together. A full send queue drops datagrams, as a router does, so that QUIC's congestion control
+//! slows down. A full receive queue pauses reading.
+
+use std::io::{self, IoSliceMut};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::{Buf, Bytes, BytesMut};
+use quinn::udp::{RecvMeta, Transmit};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::{Notify, mpsc};
+
+use super::transport::MTU_BYTES_MAX;
+use crate::lock::Mutex;
+
+/// Returns a socket that exchanges all its datagrams with `remote` over `stream`, and the pump,
+/// which the caller must run.
+///
+/// The pump completes when the stream ends, or when the socket is dropped and its datagrams are
+/// written. The socket does not report the end of the stream, so the caller closes the endpoint.
+pub fn socket_over<S: AsyncRead + AsyncWrite + Send + 'static>(
+    stream: S,
+    local: SocketAddr,
+    remote: SocketAddr,
+) -> (Arc<dyn AsyncUdpSocket>, impl Future<Output = io::Result<()>> + Send + 'static) {
+    let (sender, received) = ReceiveQueue::new(2);
+    let queue = Arc::new(SendQueue::default());
+    let socket = StreamSocket { local, queue: Arc::clone(&queue), received: Mutex::new(received) };
+    (Arc::new(socket), async move { pump(stream, remote, &queue, &sender).await })
+}
+
+/// Moves datagrams in both directions, until the stream ends or `queue` is closed and empty.
+pub(super) async fn pump(
+    stream: impl AsyncRead + AsyncWrite,
+    remote: SocketAddr,
+    queue: &SendQueue,
+    received: &mpsc::Sender<Batch>,
+) -> io::Result<()> {
+    let (reader, writer) = tokio::io::split(stream);
+    tokio::select! {
+        result = write_frames(writer, queue) => result,
+        result = read_frames(reader, remote, received) => result,
+    }
+}
+
+async fn write_frames(mut writer: impl AsyncWrite + Unpin, queue: &SendQueue) -> io::Result<()> {
+    let mut frames = Vec::new();
+    loop {
+        queue.changed.notified().await;
+        let is_closed = {
+            let mut state = queue.state.lock();
+            std::mem::swap(&mut state.frames, &mut frames);
+            state.is_closed
+        };
+        writer.write_all(&frames).await?;
+        writer.flush().await?;
+        if is_closed {
+            return writer.shutdown().await;
+        }
+        frames.shrink_to(BUFFER_BYTES_MIN.max(4 * frames.len()));
+        frames.clear();
+    }
+}
+
+async fn read_frames(
+    mut reader: impl AsyncRead + Unpin,
+    remote: SocketAddr,
+    received: &mpsc::Sender<Batch>,
+) -> io::Result<()> {
+    let mut buffer = BytesMut::with_capacity(BUFFER_BYTES_MIN);
+    while reader.read_buf(&mut buffer).await? > 0 {
+        // The buffer grows only while reads fill it.
+        let wanted = (2 * buffer.len()).clamp(BUFFER_BYTES_MIN, READ_BYTES_MAX);
+        let complete = complete_bytes(&buffer)?;
+        if complete > 0 {
+            // If the socket was dropped, the pump still has to write its last datagrams.
+            if let Ok(permit) = received.reserve().await {
+                permit.send(Batch { remote, frames: Bytes::copy_from_slice(&buffer[..complete]) });
+            }
+            buffer.advance(complete);
+        }
+        buffer.reserve(wanted - buffer.len());
+    }
+    Ok(())
+}
+
+/// The total length of the complete frames at the start of `bytes`.
+fn complete_bytes(bytes: &[u8]) -> io::Result<usize> {
+    let mut rest = bytes;
+    while let Some((length, after)) = rest.split_first_chunk() {
+        let length = u16::from_be_bytes(*length);
+        if !(1..=MTU_BYTES_MAX).contains(&length) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid datagram length"));
+        }
+        let Some(next) = after.get(length.into()..) else { break };
+        rest = next;
+    }
+    Ok(bytes.len() - rest.len())
+}
+
+/// The datagrams that wait to be written to one stream.
+#[derive(Debug, Default)]
+pub(super) struct SendQueue {
+    state: Mutex<SendState>,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct SendState {
+    frames: Vec<u8>,
+    is_closed: bool,
+}
+
+impl SendQueue {
+    /// Queues the datagrams, or drops them if the queue would exceed `bytes_max`.
+    pub(super) fn push(&self, transmit: &Transmit<'_>, bytes_max: usize) {
+        let mut state = self.state.lock();
+        let was_empty = state.frames.is_empty();
+        let stride = transmit.segment_size.unwrap_or(transmit.contents.len());
+        for datagram in transmit.contents.chunks(stride.max(1)) {
+            let has_space = state.frames.len() + size_of::<u16>() + datagram.len() <= bytes_max;
+            if has_space && datagram.len() <= MTU_BYTES_MAX.into() {
+                state.frames.extend_from_slice(&(datagram.len() as u16).to_be_bytes());
+                state.frames.extend_from_slice(datagram);
+            }
+        }
+        drop(state);
+        if was_empty {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Makes the pump complete once it has written the queued datagrams.
+    pub(super) fn close(&self) {
+        self.state.lock().is_closed = true;
+        self.changed.notify_one();
+    }
+}
+
+/// The complete frames of one read.
+#[derive(Debug)]
+pub(super) struct Batch {
+    remote: SocketAddr,
+    frames: Bytes,
+}
+
+/// The datagrams that the pumps of one socket have read.
+#[derive(Debug)]
+pub(super) struct ReceiveQueue {
+    batches: mpsc::Receiver<Batch>,
+    /// The rest of a batch that was delivered in part.
+    current: Option<Batch>,
+}
+
+impl ReceiveQueue {
+    pub(super) fn new(batches_max: usize) -> (mpsc::Sender<Batch>, ReceiveQueue) {
+        let (sender, batches) = mpsc::channel(batches_max);
+        (sender, ReceiveQueue { batches, current: None })
+    }
+
+    /// Copies one datagram into each buffer, and returns the number of datagrams. If there is none,
+    /// the task is woken when the next one arrives.
+    pub(super) fn fill(
+        &mut self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        metas: &mut [RecvMeta],
+    ) -> usize {
+        let mut count = 0;
+        while count < buffers.len() {
+            let current = self.current.take().map(|batch| Poll::Ready(Some(batch)));
+            let next = current.unwrap_or_else(|| self.batches.poll_recv(context));
+            let Poll::Ready(Some(mut batch)) = next else { break };
+            let len = usize::from(batch.frames.get_u16());
+            if let Some(buffer) = buffers[count].get_mut(..len) {
+                buffer.copy_from_slice(&batch.frames[..len]);
+                metas[count] =
+                    RecvMeta { addr: batch.remote, len, stride: len, ecn: None, dst_ip: None };
+                count += 1;
+            }
+            batch.frames.advance(len);
+            self.current = Some(batch).filter(|batch| !batch.frames.is_empty());
+        }
+        count
+    }
+}
+
+/// A socket on a single stream.
+#[derive(Debug)]
+struct StreamSocket {
+    local: SocketAddr,
+    queue: Arc<SendQueue>,
+    received: Mutex<ReceiveQueue>,
+}
+
+impl AsyncUdpSocket for StreamSocket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(AlwaysWritable)
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.queue.push(transmit, QUEUE_BYTES_MAX);
+        Ok(())
+    }
+
+    fn poll_recv(
+        &self,
+        context: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        metas: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        match self.received.lock().fill(context, buffers, metas) {
+            0 => Poll::Pending,
+            count => Poll::Ready(Ok(count)),
+        }
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(self.local)
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        SEGMENTS_MAX
+    }
+
+    fn may_fragment(&self) -> bool {
+        false
+    }
+}
+
+impl Drop for StreamSocket {
+    fn drop(&mut self) {
+        self.queue.close();
+    }
+}
+
+#[derive(Debug)]
+struct AlwaysWritable;
+
+impl UdpPoller for AlwaysWritable {
+    fn poll_writable(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// The limit of a send queue. The pump holds at most as many bytes again while it writes.
+pub(super) const QUEUE_BYTES_MAX: usize = 512 << 10;
+const BUFFER_BYTES_MIN: usize = 4 << 10;
+const READ_BYTES_MAX: usize = 64 << 10;
+/// The datagrams that quinn may pass in one call.
+const SEGMENTS_MAX: usize = 10;
