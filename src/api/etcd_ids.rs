@@ -20,6 +20,6 @@ pub(crate) fn member_id(cluster_id: u64, node: u64) -> u64 {
 }
 
 /// The etcd version that this API implements. Clients use it for feature detection.
-pub(crate) const VERSION: &str = "3.6.15";
+pub(crate) const VERSION: &str = "3.7.4";
 /// The etcd cluster version and storage version that are reported.
-pub(super) const CLUSTER_VERSION: &str = "3.6.0";
+pub(super) const CLUSTER_VERSION: &str = "3.7.0";

@@ -1,4 +1,4 @@
-//! The TCP listeners that a frontend serves on dedicated threads.
+//! The TCP and Unix socket listeners that a frontend serves on dedicated threads.
 //!
 //! [`Port::bind`] binds the port, and [`Port::serve`] passes each accepted connection to the
 //! frontend. TLS is handled separately, in `tls`.
@@ -6,26 +6,36 @@
 //! Each connection holds a permit ([`TcpPermit`]), and is closed when it is evicted to admit
 //! another connection.
 
+mod listener;
+
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::{SockRef, TcpKeepalive};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::runtime::{Builder, Runtime};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use crate::proto::address::explain_bind;
+use self::listener::{Address, Incoming, Listener};
 use crate::server::{EtcdPort, EtcdUrl, TcpPermit};
 use crate::task;
 
-/// The bound TCP listeners of one frontend, which may not be served yet.
+/// The bound listeners of one frontend, which may not be served yet.
 pub(super) struct Port {
-    /// Each listener, and whether its clients use TLS.
-    listeners: Vec<(std::net::TcpListener, bool)>,
+    listeners: Vec<(Listener, Schemes)>,
     /// A description of the port's clients, for log and error messages.
     clients: &'static str,
+}
+
+/// Whether the clients of a listener use TLS.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Schemes {
+    Only {
+        is_tls: bool,
+    },
+    /// The address is listed with and without TLS, so the first byte of a connection decides.
+    Both,
 }
 
 /// A handle that keeps a port served until it is dropped.
@@ -41,7 +51,8 @@ impl Port {
         is_tls: bool,
         clients: &'static str,
     ) -> io::Result<Port> {
-        Ok(Port { listeners: vec![(listen(address, clients)?, is_tls)], clients })
+        let listener = Listener::bind(&Address::Tcp(address), clients)?;
+        Ok(Port { listeners: vec![(listener, Schemes::Only { is_tls })], clients })
     }
 
     /// Binds listeners of the etcd port; `None` if there are none.
@@ -53,21 +64,24 @@ impl Port {
         etcd: &EtcdPort,
         clients: &'static str,
     ) -> io::Result<Option<Port>> {
-        let mut bound = Vec::new();
-        let mut listeners = Vec::new();
+        let mut addresses = Vec::new();
         for url in urls {
-            let (address, is_tls) = (url.resolve()?, etcd.is_tls(url));
+            let (address, schemes) =
+                (Address::of(url)?, Schemes::Only { is_tls: etcd.is_tls(url) });
             // A list may contain both a host name and its IP address.
-            if !bound.contains(&(address, is_tls)) {
-                bound.push((address, is_tls));
-                listeners.push((listen(address, clients)?, is_tls));
+            match addresses.iter_mut().find(|(known, _)| *known == address) {
+                Some((_, known)) if *known != schemes => *known = Schemes::Both,
+                Some(_) => {}
+                None => addresses.push((address, schemes)),
             }
         }
+        let bind = |(address, schemes)| Ok((Listener::bind(&address, clients)?, schemes));
+        let listeners = addresses.into_iter().map(bind).collect::<io::Result<Vec<_>>>()?;
         Ok((!listeners.is_empty()).then_some(Port { listeners, clients }))
     }
 
     /// Runs `handler` for each connection, until it finishes or the connection is evicted. Its last
-    /// argument says whether the listener uses TLS. A connection for which `acquire` returns no
+    /// argument says whether the client uses TLS. A connection for which `acquire` returns no
     /// permit is closed immediately.
     ///
     /// # Errors
@@ -84,41 +98,49 @@ impl Port {
             .thread_name(name)
             .enable_all()
             .build()?;
-        for &(ref listener, is_tls) in &self.listeners {
+        for &(ref listener, schemes) in &self.listeners {
             let _context = runtime.enter();
-            let listener = TcpListener::from_std(listener.try_clone()?)?;
+            let listener = listener.incoming()?;
             let handler = handler.clone();
-            let handler = move |stream, permit| handler(stream, permit, is_tls);
+            let handler = move |stream, permit| {
+                let handler = handler.clone();
+                async move {
+                    let is_tls = schemes.is_tls(&stream).await?;
+                    handler(stream, permit, is_tls).await
+                }
+            };
             runtime.spawn(accept(listener, self.clients, acquire.clone(), handler));
         }
         Ok(PortGuard(Some(runtime)))
     }
 }
 
-fn listen(address: SocketAddr, clients: &str) -> io::Result<std::net::TcpListener> {
-    let listener = std::net::TcpListener::bind(address).map_err(|error| {
-        let reason = match error.kind() {
-            io::ErrorKind::AddrInUse => format!(
-                "TCP address {address} is in use: stop the other process or choose another address"
-            ),
-            _ => format!("cannot listen for {clients} on {address}: {}", explain_bind(&error)),
-        };
-        io::Error::new(error.kind(), reason)
-    })?;
-    listener.set_nonblocking(true)?;
-    Ok(listener)
+impl Schemes {
+    async fn is_tls(self, stream: &TcpStream) -> io::Result<bool> {
+        if let Schemes::Only { is_tls } = self {
+            return Ok(is_tls);
+        }
+        let mut first = [0];
+        timeout(FIRST_BYTE_TIMEOUT, stream.peek(&mut first)).await??;
+        Ok(first == [TLS_HANDSHAKE])
+    }
+}
+
+/// The client's address, in IPv4 form if it has one; `None` on a Unix socket.
+pub(super) fn client_address(stream: &TcpStream) -> Option<SocketAddr> {
+    stream.peer_addr().ok().map(|address| (address.ip().to_canonical(), address.port()).into())
 }
 
 /// Accepts the connections of one listener.
 async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
-    listener: TcpListener,
+    listener: Incoming,
     clients: &'static str,
     acquire: impl Fn() -> Option<TcpPermit>,
     handler: impl Fn(TcpStream, Arc<TcpPermit>) -> F,
 ) {
     loop {
         let stream = match listener.accept().await {
-            Ok((stream, _)) => stream,
+            Ok(stream) => stream,
             Err(error) => {
                 tracing::debug!("cannot accept a connection for {clients}: {error}");
                 // The process may have run out of file descriptors.
@@ -127,9 +149,6 @@ async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
             }
         };
         let Some(permit) = acquire().map(Arc::new) else { continue };
-        // Without TCP keep-alive, an HTTP/1 watch whose client has vanished would hold its
-        // connection permit forever.
-        let _ = SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE);
         let served = handler(stream, Arc::clone(&permit));
         task::spawn(async move {
             let served = tokio::select! {
@@ -154,9 +173,8 @@ impl Drop for PortGuard {
     }
 }
 
-/// The TCP keep-alive settings for idle connections, as in etcd.
-const KEEPALIVE: TcpKeepalive =
-    TcpKeepalive::new().with_time(KEEPALIVE_INTERVAL).with_interval(KEEPALIVE_INTERVAL);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+/// The content type of the record that starts a TLS connection (RFC 8446, 5.1).
+const TLS_HANDSHAKE: u8 = 22;
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failed `accept`.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);

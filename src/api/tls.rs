@@ -1,6 +1,7 @@
 //! TLS for the TCP ports. New connections always use the current certificates.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use tokio_rustls::server::TlsStream;
 use crate::lock::Mutex;
 use crate::pki::Credentials;
 use crate::server::{EtcdPort, EtcdTls};
-use crate::tls::{self, ClientAuth, External, ExternalKeyring, TlsPolicy};
+use crate::tls::{self, ClientAuth, External, ExternalKeyring, RejectionLog, TlsPolicy};
 
 /// Accepts TLS connections on one port.
 pub(super) struct Acceptors {
@@ -23,6 +24,7 @@ pub(super) struct Acceptors {
     /// The files that replace the node's own certificate and CA.
     external: Option<Arc<ExternalKeyring>>,
     cached: Mutex<Option<Cached>>,
+    failures: RejectionLog,
 }
 
 /// An acceptor, and what it was built from.
@@ -35,8 +37,8 @@ struct Cached {
 impl Acceptors {
     /// Creates acceptors that offer these ALPN protocols.
     pub(super) fn new(protocols: &'static [&'static [u8]], clients: ClientAuth) -> Acceptors {
-        let policy = TlsPolicy::default();
-        Acceptors { protocols, clients, policy, external: None, cached: Mutex::default() }
+        let (policy, cached, failures) = Default::default();
+        Acceptors { protocols, clients, policy, external: None, cached, failures }
     }
 
     /// Creates acceptors with the TLS settings of the etcd port.
@@ -62,6 +64,18 @@ impl Acceptors {
     ) -> io::Result<TlsStream<S>> {
         let acceptor = self.acceptor(current).map_err(io::Error::other)?;
         timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await?
+    }
+
+    /// Logs an error of [`Acceptors::accept`], at a limited rate. A client that only connects and
+    /// disconnects is not logged, because that is how load balancers check a port.
+    pub(super) fn log_failure(&self, from: Option<SocketAddr>, error: &io::Error) {
+        if matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset) {
+            return;
+        }
+        let reason = tls::describe_io(error);
+        let key = format!("{:?} {reason}", from.map(|address| address.ip()));
+        let from = from.map_or_else(|| "a Unix socket".to_owned(), |address| address.to_string());
+        self.failures.warn(&key, format!("TLS handshake with a client at {from} failed: {reason}"));
     }
 
     fn acceptor(&self, credentials: Arc<Credentials>) -> Result<TlsAcceptor, rustls::Error> {

@@ -117,7 +117,7 @@ pub(super) fn warnings(settings: &Settings, machine: Machine) -> Vec<String> {
     let etcd = &settings.etcd;
     if etcd.tls != EtcdTls::Mutual && exposed(etcd).next().is_some() {
         warnings.push(
-            "etcd_tls is not \"mutual\": anyone who can reach etcd_listen has full read, write \
+            "clients need no certificate: anyone who can reach etcd_listen has full read, write \
              and admin access"
                 .to_owned(),
         );

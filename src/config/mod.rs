@@ -59,6 +59,8 @@ pub struct Config {
     pub log_format: diagnostics::LogFormat,
     /// The minimum level of logged messages.
     pub log_level: LevelFilter,
+    /// How the node logs if it was started with etcd's flags.
+    pub etcd_logging: Option<diagnostics::EtcdLogging>,
     /// One-line warnings about settings that are valid but not recommended.
     pub warnings: Vec<String>,
     /// One-line notes about defaults that were derived from this machine.
@@ -152,6 +154,9 @@ impl Config {
                     policy: TlsPolicy::default(),
                     is_insecure: false,
                     token_ttl: Duration::from_secs(300),
+                    jwt: None,
+                    has_gateway: true,
+                    has_strict_reconfig: false,
                     progress: Duration::from_secs(600),
                     threads: 0,
                 },
@@ -180,6 +185,7 @@ impl Config {
             },
             log_format: diagnostics::LogFormat::Text,
             log_level: LevelFilter::INFO,
+            etcd_logging: None,
             warnings: Vec::new(),
             notes: Vec::new(),
             memory_max: None,

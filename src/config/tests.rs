@@ -348,7 +348,7 @@ fn etcd_listeners_are_lists_and_urls_are_advertised_as_given() {
 #[test]
 fn contradictory_etcd_settings_are_rejected() {
     for (text, part) in [
-        ("etcd_listen = \"unix://a:1\"", "is invalid"),
+        ("etcd_listen = \"ftp://a:1\"", "is invalid"),
         ("etcd_listen = \"http://a:1/path\"", "is invalid"),
         ("etcd_listen = \"a:1,\"", "is invalid"),
         ("etcd_advertise = \"0.0.0.0:1\"", "is invalid"),

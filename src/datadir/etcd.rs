@@ -11,6 +11,7 @@
 
 mod owner;
 mod released;
+pub(super) mod separate_wal;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -146,6 +147,7 @@ impl EtcdDir {
     /// Creates the directory in which to build the content of etcd's `member` directory.
     pub fn stage_etcd(&self) -> disk::Result<PathBuf> {
         self.claim()?;
+        separate_wal::remove_moved_wal(&super::wal_dir(&self.outdated_node()))?;
         remove(&self.outdated_node())?;
         create_dir(&self.staged_etcd()).map(|()| self.staged_etcd())
     }
@@ -160,9 +162,16 @@ impl EtcdDir {
         if is_placeholder(&member.join(SEGMENT))? {
             remove(&member.join(SEGMENT))?;
         }
+        if self.etcd_wal().is_symlink() && staged.join(SEGMENT).exists() {
+            // `--wal-dir` may be on another file system, which rules out a rename.
+            duplicate(&staged.join(SEGMENT), &member.join(SEGMENT))?;
+            remove(&staged.join(SEGMENT))?;
+        }
         for file in [SEGMENT, DATABASE] {
             move_siblings(&staged.join(file), parent(&member.join(file)))?;
-            files::if_found(rename(&staged.join(file), &member.join(file)))?;
+            if staged.join(file).exists() {
+                rename(&staged.join(file), &member.join(file))?;
+            }
         }
         remove(&staged)
     }

@@ -24,6 +24,7 @@ mod state;
 use std::path::{Path, PathBuf};
 
 pub use self::etcd::EtcdDir;
+pub use self::etcd::separate_wal::move_wal;
 pub use self::files::lock;
 pub use self::joined::Joined;
 pub use self::markers::{
@@ -50,8 +51,9 @@ pub enum Error {
 
 /// The node directory of a data directory with either layout.
 pub fn node_dir(data: &Path) -> PathBuf {
-    let nested = EtcdDir::new(data).node_dir();
-    if nested.is_dir() && !wal_dir(data).exists() { nested } else { data.to_owned() }
+    let dir = EtcdDir::new(data);
+    let is_native = wal_dir(data).exists() && !dir.has_wal_in_root();
+    if dir.node_dir().is_dir() && !is_native { dir.node_dir() } else { data.to_owned() }
 }
 
 pub fn wal_dir(node_dir: &Path) -> PathBuf {

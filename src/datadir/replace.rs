@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use super::etcd::separate_wal::remove_moved_wal;
 use super::files::{self, remove, rename};
 use super::{
     FORCED_STAGING, JOINED, MEMBERSHIP, SNAPSHOTS, WAL, lost_number, mark_forced, snapshots_dir,
@@ -18,7 +19,7 @@ use crate::disk::{self, Disk, OsDisk, Reserve};
 /// # Errors
 /// I/O errors.
 pub fn set_aside(disk: &dyn Disk, node_dir: &Path) -> disk::Result<Option<PathBuf>> {
-    let names = disk.list_dirs(node_dir)?;
+    let names = subdirectories(disk, node_dir)?;
     let parts = [WAL, SNAPSHOTS].map(str::to_owned);
     let parts: Vec<&String> = parts.iter().filter(|part| names.contains(part)).collect();
     if parts.is_empty() {
@@ -30,11 +31,12 @@ pub fn set_aside(disk: &dyn Disk, node_dir: &Path) -> disk::Result<Option<PathBu
         None => 1,
         Some(last) => {
             // An interrupted call is continued in its directory, which keeps the parts together.
-            let moved = disk.list_dirs(&lost(last))?;
+            let moved = subdirectories(disk, &lost(last))?;
             last + u64::from(moved.iter().any(|part| part == SNAPSHOTS || parts.contains(&part)))
         }
     };
     for old in numbers().filter(|old| number - old >= LOST_DIRS_MAX) {
+        remove_moved_wal(&wal_dir(&lost(old)))?;
         disk.remove_dir(&lost(old))?;
     }
     let to = lost(number);
@@ -46,6 +48,13 @@ pub fn set_aside(disk: &dyn Disk, node_dir: &Path) -> disk::Result<Option<PathBu
     }
     Reserve::discard(disk, &wal_dir(&to))?;
     Ok(Some(to))
+}
+
+/// The subdirectories of `dir`, including a link to a WAL that is stored elsewhere.
+fn subdirectories(disk: &dyn Disk, dir: &Path) -> disk::Result<Vec<String>> {
+    let mut names = disk.list_dirs(dir)?;
+    names.extend(wal_dir(dir).is_symlink().then(|| WAL.to_owned()));
+    Ok(names)
 }
 
 /// Creates the empty node directory in which a forced recovery builds the new data.

@@ -36,7 +36,7 @@ pub fn inspect(data: &Path) -> Result<DirState, Error> {
         return Ok(DirState::Inside(outer));
     }
     let dir = EtcdDir::new(data);
-    let own = node_state(data)?;
+    let own = if dir.has_wal_in_root() { NodeState::Empty } else { node_state(data)? };
     // An operator of etcd may keep backups in a directory named like that of a node's snapshots.
     let is_unrelated = own == NodeState::LostWal
         && !data.join(MEMBERSHIP).exists()

@@ -1,6 +1,6 @@
 //! A node's logging and its diagnostics bundle.
 //!
-//! [`start`] installs the process-wide log subscriber. Lines go to standard error, and the most
+//! [`start`] installs the process-wide log subscriber. Lines go to standard error by default, and
 //! recent ones are also kept in memory for [`Diagnostics::report`]. [`finish`] flushes the logs
 //! before the process exits. Errors of CLI commands are printed elsewhere
 //! (`cli/console/stderr.rs`).
@@ -11,8 +11,10 @@
 //! - A bundle contains no private keys, passwords or client data, and its log lines omit keys.
 
 mod end_reasons;
+mod flag_names;
 mod level;
 mod lines;
+mod outputs;
 mod recent;
 mod report;
 mod stderr_writer;
@@ -32,12 +34,15 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use self::level::Level;
 use self::lines::{LineFormatter, fields_without_keys};
+use self::outputs::Outputs;
 use self::recent::RecentLines;
 use self::stderr_writer::StderrWriter;
 use self::warnings::{WarningLayer, Warnings};
 
 pub use self::end_reasons::{fatal_line, log_exit, log_panic};
+pub use self::flag_names::with_flag_names;
 pub use self::lines::{LogFormat, fields, is_journal, is_journal_stream};
+pub use self::outputs::{LogOutput, Rotation};
 pub use self::report::BundleFile;
 pub use self::targets::released_target;
 pub use self::warnings::Warning;
@@ -49,6 +54,7 @@ pub const AUDIT_TARGET: &str = "quicraft::audit";
 pub struct Diagnostics {
     level: Level,
     format: LogFormat,
+    has_etcd_flags: bool,
     recent: RecentLines,
     warnings: Warnings,
     stderr: StderrWriter,
@@ -73,16 +79,37 @@ pub struct NodeInfo {
     pub config: String,
 }
 
+/// The logging of a node with etcd's flags. Its messages refer to these flags, and its JSON lines
+/// also have etcd's fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EtcdLogging {
+    /// Empty for standard error.
+    pub outputs: Vec<LogOutput>,
+}
+
 /// The logging and diagnostics state. Global, because the tracing subscriber is process-wide.
 static GLOBAL: OnceLock<Diagnostics> = OnceLock::new();
 
 /// Starts logging with this format and minimum level. A second call has no effect.
-pub fn start(about: NodeInfo, format: LogFormat, level: LevelFilter) {
+///
+/// # Errors
+/// If a log file cannot be opened.
+pub fn start(
+    about: NodeInfo,
+    format: LogFormat,
+    level: LevelFilter,
+    etcd: Option<&EtcdLogging>,
+) -> io::Result<()> {
+    let stderr_only = [LogOutput::Stderr];
+    let outputs =
+        etcd.map(|it| &it.outputs[..]).filter(|it| !it.is_empty()).unwrap_or(&stderr_only);
+    let (is_stderr, has_etcd_flags) = (outputs == stderr_only, etcd.is_some());
     let (filter, level) = Level::new(level);
     let recent = RecentLines::default();
     let kept = recent.clone();
-    let is_colorful = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
-    let stderr = StderrWriter::new(io::stderr());
+    let is_colorful =
+        is_stderr && io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    let stderr = StderrWriter::new(Outputs::open(outputs)?);
     let written = stderr.clone();
     let lines = fmt::layer()
         .with_writer(move || written.clone())
@@ -90,7 +117,7 @@ pub fn start(about: NodeInfo, format: LogFormat, level: LevelFilter) {
         .fmt_fields(fields())
         // Do not report failed writes to standard error: printing the report would panic.
         .log_internal_errors(false)
-        .event_format(LineFormatter::new(&about.name, format, is_journal()));
+        .event_format(LineFormatter::new(&about.name, format, is_stderr && is_journal()));
     let kept = fmt::layer()
         .with_writer(move || kept.clone())
         .with_ansi(false)
@@ -103,9 +130,22 @@ pub fn start(about: NodeInfo, format: LogFormat, level: LevelFilter) {
     if layers.try_init().is_ok() {
         let reporting = Mutex::default();
         // Only the first call reaches this point, so setting the global cannot fail.
-        let _ =
-            GLOBAL.set(Diagnostics { level, format, recent, warnings, stderr, about, reporting });
+        let _ = GLOBAL.set(Diagnostics {
+            level,
+            format,
+            has_etcd_flags,
+            recent,
+            warnings,
+            stderr,
+            about,
+            reporting,
+        });
     }
+    Ok(())
+}
+
+fn has_etcd_flags() -> bool {
+    global().is_some_and(|own| own.has_etcd_flags)
 }
 
 /// This process's diagnostics; `None` if it does not run a node.

@@ -27,6 +27,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
         ];
         found.extend(of_one.into_iter().flatten());
         found.extend(certificate(&name, report, quorum));
+        found.extend(external_certificate(&name, report, quorum));
     }
     found.extend(clocks(facts));
     found
@@ -196,6 +197,24 @@ fn certificate(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Findi
     Some(with_command(found, command, own_machine.as_deref().unwrap_or("where ca.key is stored")))
 }
 
+/// The finding for the first certificate from an external CA to expire.
+fn external_certificate(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Finding> {
+    let first = report.external_certificates.iter().min_by_key(|it| it.expires_ms)?;
+    let days_left = first.expires_ms.checked_sub(report.now_ms).map(|left_ms| left_ms / 86_400_000);
+    let (kind, severity, state) = match days_left {
+        Some(EXTERNAL_DAYS_MIN..) => return None,
+        Some(days) => {
+            let state = format!("expires within {}", text::counted(days + 1, "day"));
+            (Name::CertificateExpiring, Severity::Notice, state)
+        }
+        None => (Name::CertificateExpired, severity(quorum), "has expired".to_owned()),
+    };
+    let file = text::sanitize_fragment(&first.file);
+    let text =
+        format!("{name}'s certificate {file} {state}: replace the file; no restart is needed");
+    Some(finding(kind, severity, vec![name.to_owned()], text))
+}
+
 /// The finding for connections and requests rejected since the node started. Handshake timeouts are
 /// excluded, because clients that give up cause them in a healthy cluster too.
 fn rejected(name: &str, stats: &FrontendStats) -> Option<Finding> {
@@ -249,6 +268,8 @@ const STORE_PERCENT_MIN: u128 = 85;
 const DISK_BYTES_MIN: u64 = 10 << 30;
 /// Certificates that are valid for at least this many more days produce no finding.
 const DAYS_MIN: i64 = 31;
+/// The same for external certificates, which tools commonly renew when 30 days are left.
+const EXTERNAL_DAYS_MIN: u64 = 30;
 /// The name under which CA certificates are reported.
 const AUTHORITY: &str = "ca";
 /// Clock skew at which a finding is reported.

@@ -14,6 +14,10 @@ pub struct Calls {
     pub received: Counter,
     /// Bytes sent to clients.
     pub sent: Counter,
+    /// Events sent to watches.
+    pub events: Counter,
+    /// Keep-alives that renewed a lease.
+    pub renewals: Counter,
     /// Call counts by client version.
     pub versions: CallsByVersion,
     /// The number of open connections.
@@ -21,6 +25,18 @@ pub struct Calls {
 }
 
 impl Calls {
+    /// The first method with this name.
+    pub fn method(&self, name: &str) -> Option<&MethodMetrics> {
+        self.methods.iter().find(|method| method.name == name)
+    }
+
+    /// The number of calls of these methods that completed with one of these status codes.
+    pub fn completed(&self, methods: &[&str], codes: &[&str]) -> u64 {
+        let all =
+            methods.iter().filter_map(|name| self.method(name)).flat_map(MethodMetrics::codes);
+        all.filter(|(code, _)| codes.contains(code)).map(|(_, count)| count).sum()
+    }
+
     /// Whether any connection is open.
     pub fn has_connections(&self) -> bool {
         self.connections.load(Ordering::Acquire) > 0

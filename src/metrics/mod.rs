@@ -70,6 +70,9 @@ impl Gauge {
 /// Counts of log lines by level: error, warn, info, and debug or trace. Updated by any thread.
 pub static LOG_LINES: [Counter; 4] = [const { Counter::new() }; 4];
 
+/// Counts of `/health` requests that succeeded and that failed. Updated by any thread.
+pub static HEALTH_PROBES: [Counter; 2] = [const { Counter::new() }; 2];
+
 /// Log lines dropped because standard error did not accept them. Updated by any thread.
 pub static LOG_LINES_LOST: Gauge = Gauge::new();
 
@@ -90,6 +93,18 @@ pub struct Metrics {
     pub calls: OnceLock<Arc<Calls>>,
     /// Watches cancelled because their next revision was compacted. Updated by any thread.
     pub watches_compacted: Counter,
+}
+
+impl Metrics {
+    /// The number of client writes that timed out, or were rejected for lack of a leader or of
+    /// capacity. A write that the node has retried internally is counted once.
+    pub fn failed_writes(&self) -> u64 {
+        let native = self.requests.counts().filter(|it| matches!(it.1, "unknown" | "no_space"));
+        let writes = ["Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke"];
+        let codes = ["Canceled", "DeadlineExceeded", "ResourceExhausted", "Unavailable"];
+        let etcd = self.calls.get().map_or(0, |calls| calls.completed(&writes, &codes));
+        native.map(|(.., count)| count).sum::<u64>() + etcd
+    }
 }
 
 /// Metrics of the node's event loop.

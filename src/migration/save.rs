@@ -57,7 +57,21 @@ impl Snapshot {
         users: Arc<ClusterMetadata>,
         label: Option<Label>,
     ) -> Snapshot {
+        Snapshot::with_version(reader, at, leases, users, label, None)
+    }
+
+    /// Like [`Snapshot::with_label`], with a storage version. Since 3.6, etcd refuses to open a
+    /// file whose version is higher than its own.
+    pub fn with_version(
+        reader: Reader,
+        at: Revision,
+        leases: Vec<LeaseInfo>,
+        users: Arc<ClusterMetadata>,
+        label: Option<Label>,
+        version: Option<&str>,
+    ) -> Snapshot {
         let mut rows = Rows::new();
+        rows.extend(version.map(|version| ((META, b"storageVersion".to_vec()), version.into())));
         if let Some(label) = label {
             let mut revocations = Vec::new();
             proto::encode(&users.enrollment.revocations, &mut revocations);

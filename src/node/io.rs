@@ -9,7 +9,7 @@ use super::divergence::Divergence;
 use super::{ClientIdentity, Responder};
 use crate::proto::client::Manage;
 use crate::proto::command::Level;
-use crate::proto::lease::LeaseRequest;
+use crate::proto::lease::{LeaseId, LeaseRequest};
 use crate::proto::peer::{FetchEntries, FetchRange, FetchSnapshot, Resources, StateHash};
 use crate::raft::{
     Contact, DataId, Index, Membership, MembershipAt, Message, NodeId, RoleKind, Term,
@@ -122,6 +122,8 @@ pub enum RequestBody {
     Read,
     /// Like `Read`, but from a health probe, which does not count as client activity.
     Probe,
+    /// Lists one page of the leases in the local store, which needs no leader.
+    LocalLeases { after: LeaseId },
     /// Requests a snapshot that includes every write acknowledged so far.
     Snapshot,
     /// Changes the membership or transfers leadership.

@@ -324,6 +324,16 @@ impl Node {
         responder.respond(Response::Lease(reply));
     }
 
+    /// One page of the leases, each with the remaining time that was replicated last.
+    pub(super) fn local_leases(&self, after: LeaseId) -> Response {
+        let mut all = self.store.leases_after(after).map(|(id, lease)| {
+            let left_ms = lease.left_ms.unwrap_or(lease.ttl_s * 1000);
+            LeaseInfo { id, ttl_s: lease.ttl_s, left_ms, keys: lease.keys.len() as u64 }
+        });
+        let leases = all.by_ref().take(LEASE_PAGE_MAX).collect();
+        Response::Lease(LeaseReply::Leases { leases, more: all.next().is_some() })
+    }
+
     /// The state of a lease; `None` if its expiry has been proposed.
     fn lease_info(&self, id: LeaseId, lease: &Lease) -> Option<LeaseInfo> {
         let left_ms = self.lessor.left_ms(id)?;

@@ -162,6 +162,7 @@ impl Node {
                 RequestBody::Committed { after, bytes_max } => {
                     responder.respond(Response::Committed(self.committed_after(after, bytes_max)));
                 }
+                RequestBody::LocalLeases { after } => responder.respond(self.local_leases(after)),
                 RequestBody::Lease { .. } if self.remote_leader().is_some() => {
                     responder.refuse(self.not_leader());
                 }

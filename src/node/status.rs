@@ -4,6 +4,7 @@
 use super::{Node, Settings};
 use crate::proto::client::{PeerStatus, RoleName, Status};
 use crate::raft::{NodeId, RoleKind, TICK_MS};
+use crate::store::OperationCounts;
 use crate::wal::DiskSpace;
 
 /// The status of a node that has applied nothing and does not vote.
@@ -20,6 +21,7 @@ pub(super) fn blank(settings: &Settings, id: NodeId) -> Status {
 pub struct Stats {
     /// Counts of client writes by outcome.
     pub outcomes: Outcomes,
+    pub operations: OperationCounts,
     /// Client writes that are in the log but not yet applied.
     pub writes_open: u64,
     /// The number of open client sessions.
@@ -60,6 +62,7 @@ impl Node {
     pub fn stats(&self) -> Stats {
         Stats {
             outcomes: self.outcomes,
+            operations: self.store.operations(),
             writes_open: self.proposals.len() as u64,
             sessions: self.store.sessions() as u64,
             dead_bytes: self.store.dead_bytes(),

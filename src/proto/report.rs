@@ -70,6 +70,9 @@ pub struct Report {
     pub snapshot_failure: Option<Failure>,
     /// When the node is due to renew its certificate; `None` unless it does so automatically.
     pub certificate_renewal_ms: Option<u64>,
+    /// The certificate files from an external CA that the node uses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub external_certificates: Vec<ExternalCertificate>,
     /// The clients that use a certificate although its renewal is overdue.
     pub expiring_clients: Vec<ExpiringClient>,
     /// How long the node has been accepting peer connections.
@@ -82,6 +85,18 @@ pub struct Report {
     pub backup: Option<BackupReport>,
     /// The node's evaluation of cluster health, most urgent first.
     pub findings: Vec<Finding>,
+}
+
+/// A certificate file that the node cannot renew itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ExternalCertificate {
+    /// The file's purpose: `etcd`, `etcd_ca`, `peer`, `peer_ca` or `peer_client`.
+    pub subject: String,
+    /// The file's absolute path.
+    pub file: String,
+    /// When the certificate expires.
+    pub expires_ms: u64,
 }
 
 /// How a node was started, which determines the command to restart it.

@@ -35,10 +35,11 @@ pub struct EtcdStart {
 
 impl EtcdStart {
     /// Locks the directory, completes interrupted operations, and plans the start.
-    pub fn plan(data: &Path, joins: bool, forces: bool) -> Result<EtcdStart> {
+    pub fn plan(data: &Path, wal: Option<&Path>, joins: bool, forces: bool) -> Result<EtcdStart> {
         let dir = EtcdDir::new(data);
         dir.create()?;
         let lock = datadir::lock(data)?;
+        dir.attach_wal(wal)?;
         let intent = Intent::Etcd { joins, forces };
         let first_action = preview(data, &intent).ok();
         let action = decide(data, &intent)?;

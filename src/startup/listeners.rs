@@ -92,7 +92,7 @@ pub(super) fn check_free(Settings { etcd, http, .. }: &Settings) -> Result {
     for (key, urls) in
         [("etcd_listen", &etcd.listen), ("etcd_metrics_listen", &etcd.metrics_listen)]
     {
-        for url in urls {
+        for url in urls.iter().filter(|url| url.socket_path().is_none()) {
             addresses
                 .push((key, url.resolve().map_err(|error| Error::Invalid(error.to_string()))?));
         }

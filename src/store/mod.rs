@@ -69,6 +69,7 @@ use crate::proto::command::{Command, Level, Outcome, Principal, Revision};
 use crate::proto::lease::LeaseId;
 use crate::proto::level;
 use crate::raft::Index;
+pub use state::write::OperationCounts;
 
 /// Store options. They do not affect command outcomes, so they may differ between nodes.
 #[derive(Clone, Copy, Debug)]
@@ -117,6 +118,7 @@ pub struct Store {
     /// The memory regions of replaced shards, which readers may still reference.
     retired: Vec<Arc<Arena>>,
     retired_bytes: u64,
+    operations: OperationCounts,
 }
 
 impl Store {
@@ -142,6 +144,7 @@ impl Store {
             compactions: 0,
             retired: Vec::new(),
             retired_bytes: 0,
+            operations: Default::default(),
         })
     }
 
@@ -169,6 +172,7 @@ impl Store {
             users: &mut self.users,
             history: &mut self.history,
             revision: &mut self.revision,
+            counts: &mut self.operations,
             stamp: self.last_stamp.resolve(stamp),
             level: self.level,
             owner,
@@ -427,6 +431,10 @@ impl Store {
         let reserved =
             self.keys() * DELETION_BYTES + self.leases.bytes() + self.space.stamps.bytes();
         self.bytes() + self.metadata_bytes() + reserved
+    }
+
+    pub fn operations(&self) -> OperationCounts {
+        self.operations
     }
 
     /// The total size of the keys and values at the current revision.

@@ -113,8 +113,8 @@ impl External {
         self.check_allowed(end_entity)
     }
 
-    /// Verifies a server's chain like [`External::verify_client`], but not its host. Without trusted
-    /// CAs, every chain is rejected.
+    /// Verifies a server's chain like [`External::verify_client`], but not its host. Without
+    /// trusted CAs, every chain is rejected.
     pub(super) fn verify_server(
         &self,
         end_entity: &CertificateDer<'_>,

@@ -97,6 +97,20 @@ async fn range_streams_match_etcd_3_7() {
     assert_eq!(actual.lines().count(), recorded.lines().count());
 }
 
+#[tokio::test]
+async fn a_stream_of_keys_can_be_sorted_by_their_values() {
+    let (_server, mut client) = populate(Server::start_node().await, 0, 0).await;
+    for row in ["key: 'k1' value: 'z'", "key: 'k2' value: 'a'"] {
+        client.call("KV/Put", row).await.unwrap();
+    }
+    let request = "key: 'k' range_end: 'l' keys_only: true sort_target: VALUE";
+    let rows = client.call("KV/RangeStream", request).await.unwrap();
+    assert!(
+        rows.find("k2").unwrap() < rows.find("k1").unwrap() && !rows.contains("value"),
+        "{rows}"
+    );
+}
+
 /// The `etcd3gw` client parses each HTTP chunk as one JSON document.
 #[tokio::test]
 async fn each_line_of_a_watch_is_one_chunk_however_long() {

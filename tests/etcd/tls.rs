@@ -164,7 +164,7 @@ async fn http_1_is_served_on_the_same_port() {
     let extra = format!("etcd_listen = \"{address}\"\netcd_tls = \"server\"\n");
     let cluster = Cluster::start_with(1, &extra).await;
     for (path, expected) in [
-        ("/version", "{\"etcdserver\":\"3.6."),
+        ("/version", "{\"etcdserver\":\"3.7."),
         ("/health", "{\"health\":\"true\",\"reason\":\"\"}"),
         ("/readyz", "ok\n"),
         ("/nothing", "404 page not found"),

@@ -54,6 +54,8 @@ impl Member {
         command.args(["etcd", "--data-dir=data", "--log-format=console", "--name", &self.name]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
         command.args(["--heartbeat-interval=50", "--election-timeout=300"]);
+        // These tests are about the leader's own check, which needs no waiting.
+        command.arg("--strict-reconfig-check=false");
         command.args(["--listen-peer-urls", &self.peer_urls[0]]);
         command.args(["--initial-advertise-peer-urls", &self.peer_urls.join(",")]);
         self.child = Some(ChildGuard(command.args(&self.flags).args(flags).spawn().unwrap()));

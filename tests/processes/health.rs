@@ -58,7 +58,8 @@ async fn a_node_without_quorum_is_live_but_not_ready() {
     cluster.kill9(2);
     wait_for(addresses[0], [200, 503, 503, 200]).await;
     let checks = get(addresses[0], "/readyz").unwrap().body;
-    assert_eq!(checks, "[-]linearizable_read failed: quorum read timed out\n");
+    let last = "[+]serializable_read ok\n[-]linearizable_read failed: quorum read timed out\n";
+    assert!(checks.ends_with(last), "{checks}");
     assert_eq!(get(addresses[0], "/health?serializable=true").unwrap().code, 200);
     let endpoint = cluster.endpoint(0);
     let exit_code = |more: &[&str]| {
@@ -117,7 +118,7 @@ async fn a_learner_is_not_ready() {
     joiner.spawn(&["--join", &cluster.endpoint(0), "--http-listen", &address.to_string()]);
     wait_for(address, [200, 503, 200, 200]).await;
     assert_eq!(
-        get(address, "/readyz").unwrap().body,
+        get(address, "/readyz/non_learner").unwrap().body,
         "[-]non_learner failed: the node is a learner\n"
     );
 }

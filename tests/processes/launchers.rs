@@ -2,6 +2,8 @@
 //! starts etcd. Only addresses, ports and paths differ from the originals, which
 //! `tests/compat/launchers` runs unchanged.
 
+mod settings;
+
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};
@@ -273,7 +275,7 @@ async fn kubeadm_starts_it() {
         --watch-progress-notify-interval=5s";
     let mut machine = Machine::new();
     check_control_plane(&mut machine, &line.replace("NAME", HOST_NAME)).await;
-    assert_eq!(machine.log().matches("--snapshot-count has no effect").count(), 1);
+    assert_eq!(machine.log().matches(r#""msg":"--snapshot-count has no effect"#).count(), 1);
 }
 
 #[tokio::test]
@@ -424,7 +426,7 @@ fn the_version_and_the_exit_codes_are_as_scripts_expect() {
 
     let ports = "ETCD_LISTEN_PEER_URLS=http://127.0.0.1:{2380}
         ETCD_LISTEN_CLIENT_URLS=http://127.0.0.1:{2379} ETCD_ADVERTISE_CLIENT_URLS=http://a:1";
-    for (flags, code) in [("--unknown", 2), ("--wal-dir wal", 1), ("--client-cert-auth", 1)] {
+    for (flags, code) in [("--unknown", 2), ("--discovery-srv a", 1), ("--client-cert-auth", 1)] {
         let output = run_until_exit(&mut machine.command(&format!("{ports} etcd {flags}")));
         assert_eq!(output.status.code(), Some(code), "{flags}: {output:?}");
     }

@@ -156,7 +156,7 @@ impl Call {
         self.catches_up_within(CATCH_UP_TIMEOUT).await;
     }
 
-    async fn catches_up_within(&self, limit: Duration) -> bool {
+    pub(super) async fn catches_up_within(&self, limit: Duration) -> bool {
         let service = self.service();
         let read = || service.read(&self.shared.frontend, &[], Consistency::Linearizable);
         // Do not delay every call on a node that has been without a leader for some time.

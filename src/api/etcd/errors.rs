@@ -62,7 +62,7 @@ pub(super) const PEER_URLS_INVALID: Error =
 const LAST_VOTER: Error =
     Error(Code::Unknown, "re-configuration failed due to not enough started members");
 /// Rejects a membership change that would cost the quorum.
-const UNHEALTHY: Error = Error(Code::Unavailable, "unhealthy cluster");
+pub(super) const UNHEALTHY: Error = Error(Code::Unavailable, "unhealthy cluster");
 pub(super) const NOT_A_LEARNER: Error =
     Error(Code::FailedPrecondition, "can only promote a learner member");
 pub(super) const LEARNER_NOT_READY: Error = Error(

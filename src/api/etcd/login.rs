@@ -58,8 +58,19 @@ async fn find(
 ) -> Result<(User, Permissions)> {
     let mut users = users?;
     let token = token(headers).map(|token| (token, token_digest(token)));
-    let name = match token {
-        Some((token, digest)) => {
+    let name = match (token, &call.shared.jwt) {
+        (Some((token, _)), Some(jwt)) => {
+            let claims = jwt.verify(token)?;
+            if claims.revision > users.revision {
+                // This node may lag behind the node that has issued the token.
+                users = call.users().await?;
+            }
+            if !claims.is_current(&users) {
+                return Err(errors::AUTH_OLD_REVISION.into());
+            }
+            claims.username
+        }
+        (Some((token, digest)), None) => {
             if users.user_of(&digest).is_none() {
                 // This node may not yet have applied a token that another node has issued.
                 users = call.users().await?;
@@ -68,9 +79,10 @@ async fn find(
             let name = name.filter(|_| call.shared.tokens.touch(token, digest));
             name.ok_or(errors::INVALID_TOKEN)?.to_owned()
         }
-        None => call.caller.certificate_user.as_deref().ok_or(errors::USER_EMPTY)?.to_owned(),
+        (None, _) => call.caller.certificate_user.as_deref().ok_or(errors::USER_EMPTY)?.to_owned(),
     };
     let permissions = permissions_of(&users, &name);
+    // The digest of a JWT is not replicated, so any later auth revision rejects the request.
     let token = token.map(|(_, digest)| digest);
     Ok((User { name, token, auth_revision: users.revision }, permissions))
 }

@@ -10,7 +10,7 @@
 //! - The response to a write carries the revision that the write created. The local store has
 //!   applied that revision before the response is sent.
 //! - A node's revision never decreases, even across a restart. Until it has caught up with a leader
-//!   after startup, a node serves only the `Health` and `Cluster` services.
+//!   after startup, a node serves only the `Health` and `Cluster` services, and snapshots.
 //! - Errors have etcd's status codes and messages, because clients match on both (`errors`).
 //! - A write whose outcome is unknown fails with `Unavailable`.
 //! - Connections, streams per connection, open requests and memory per principal are bounded.
@@ -19,6 +19,7 @@ mod call;
 mod certificates;
 mod endpoint;
 mod errors;
+mod jwt;
 mod keys;
 mod large_responses;
 mod login;
@@ -27,6 +28,7 @@ pub(crate) mod messages;
 mod methods;
 mod passwords;
 mod shared;
+mod space_alarm;
 mod tokens;
 mod waiters;
 mod wire;
@@ -41,6 +43,7 @@ use crate::server::{Phase, Service, Settings, TcpLimiter};
 use crate::tls::ExternalKeyring;
 pub use endpoint::fuzz;
 use endpoint::routes;
+use jwt::Jwt;
 use shared::Shared;
 
 /// The etcd port, bound but not yet served.
@@ -48,16 +51,20 @@ pub struct Port {
     port: port::Port,
     settings: Settings,
     external: Arc<ExternalKeyring>,
+    jwt: Option<Arc<Jwt>>,
 }
 
 impl Port {
     /// Binds the etcd port, if one is configured.
     ///
     /// # Errors
-    /// If the address cannot be bound, for example because it is in use.
+    /// If the address cannot be bound, or the keys for auth tokens are unusable.
     pub fn bind(settings: &Settings, external: Arc<ExternalKeyring>) -> io::Result<Option<Port>> {
+        let jwt = settings.etcd.jwt.as_ref().map(Jwt::load).transpose();
+        let jwt =
+            jwt.map_err(|why| io::Error::other(format!("--auth-token: {why}")))?.map(Arc::new);
         let port = port::Port::bind_urls(&settings.etcd.listen, &settings.etcd, "etcd clients")?;
-        Ok(port.map(|port| Port { port, settings: settings.clone(), external }))
+        Ok(port.map(|port| Port { port, settings: settings.clone(), external, jwt }))
     }
 
     /// Serves the port.
@@ -73,7 +80,7 @@ impl Port {
         let activity = Arc::clone(&service.activity);
         let external = Arc::clone(&self.external);
         let shared = Shared::new(service, site, &self.settings, keyring, external, routes::calls);
-        let shared = Arc::new(shared);
+        let shared = Arc::new(shared.with_jwt(self.jwt.clone()));
         let limiter = TcpLimiter::for_etcd(self.settings.memory);
         let acquire = move || match activity.phase() {
             Phase::Stopping => None,

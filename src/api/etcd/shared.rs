@@ -4,8 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::certificates::ClientCertificates;
+use super::jwt::Jwt;
 use super::messages::etcdserverpb::ResponseHeader;
 use super::passwords::Passwords;
+use super::space_alarm::SpaceAlarm;
 use super::tokens::Tokens;
 use super::waiters::Waiters;
 use crate::api::etcd_ids::{cluster_id, member_id};
@@ -16,7 +18,7 @@ use crate::pki::{Identity, Role};
 use crate::proto::command::Revision;
 use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, TXN_TOTAL_FACTOR};
 use crate::quic::Keyring;
-use crate::server::{Caller, Service, Settings};
+use crate::server::{Caller, EtcdPort, Service, Settings};
 use crate::tls::ExternalKeyring;
 
 /// State shared by all requests on the etcd port.
@@ -29,6 +31,11 @@ pub(super) struct Shared {
     /// Per-method call metrics, in the order of `routes::ALL`.
     pub(super) calls: Arc<Calls>,
     pub(super) tokens: Tokens,
+    /// Replaces `tokens` if it is set.
+    pub(super) jwt: Option<Arc<Jwt>>,
+    pub(super) settings: EtcdPort,
+    pub(super) has_etcd_flags: bool,
+    pub(super) space_alarm: SpaceAlarm,
     pub(super) passwords: Passwords,
     pub(super) waiters: Waiters,
     /// The interval between progress notifications on an idle watch.
@@ -58,6 +65,10 @@ impl Shared {
             certificates: ClientCertificates::new(&settings.etcd, keyring, external),
             calls: Arc::clone(service.metrics.calls.get_or_init(calls)),
             tokens: Tokens::new(settings.etcd.token_ttl),
+            jwt: None,
+            settings: settings.etcd.clone(),
+            has_etcd_flags: settings.etcd_member.is_some(),
+            space_alarm: SpaceAlarm::new(settings.etcd_member.is_some()),
             passwords: Passwords::new(),
             waiters: Waiters::new(settings.memory.pending_write_bytes()),
             progress: settings.etcd.progress,
@@ -71,6 +82,10 @@ impl Shared {
 
     pub(super) fn member_id(&self, node: u64) -> u64 {
         member_id(self.cluster_id, node)
+    }
+
+    pub(super) fn with_jwt(self, jwt: Option<Arc<Jwt>>) -> Shared {
+        Shared { jwt, ..self }
     }
 
     /// Builds a response header with the given revision.

@@ -21,6 +21,7 @@ use super::access::Requester;
 use super::response::BusyBody;
 use super::routes;
 use super::site::Site;
+use crate::api::port::client_address;
 use crate::api::tls::{Acceptors, reject_plaintext};
 use crate::proto::audit::AuditPort;
 use crate::server::{Remote, TcpPermit};
@@ -45,8 +46,7 @@ pub(super) async fn serve(
     let requester = |chain| {
         if *is_etcd_metrics { Requester::MetricsListener } else { Requester::HttpPort(chain) }
     };
-    stream.set_nodelay(true)?;
-    let remote = Remote { port: AuditPort::Http, address: stream.peer_addr().ok() };
+    let remote = Remote { port: AuditPort::Http, address: client_address(&stream) };
     if is_tls && reject_plaintext(&mut stream).await? {
         return Ok(());
     }
@@ -57,7 +57,8 @@ pub(super) async fn serve(
         return serve_http(stream, site, &permit, requester(Vec::new()), remote).await;
     }
     let credentials = site.credentials().ok_or(io::ErrorKind::NotFound)?;
-    let stream = acceptors.accept(stream, credentials).await?;
+    let accepted = acceptors.accept(stream, credentials).await;
+    let stream = accepted.inspect_err(|error| acceptors.log_failure(remote.address, error))?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let from = remote.address.map(|address| address.ip());
     let _in_use = (tls::certificate(chain).ok().zip(site.overview.service())).map(

@@ -2,7 +2,7 @@
 //!
 //! | path | reports | access |
 //! |---|---|---|
-//! | `/livez` | whether the process is making progress; if not, only a restart helps | public |
+//! | `/livez`, `/livez/CHECK` | whether the process is making progress; if not, only a restart helps | public |
 //! | `/readyz`, `/readyz/CHECK` | whether the node is ready to serve clients | public |
 //! | `/startupz` | whether recovery has finished, and its progress | public |
 //! | `/health` | the same as etcd's `/health` | public |

@@ -1,7 +1,7 @@
 //! Health probe endpoints, in the format of Kubernetes and etcd.
 //!
-//! A failure returns status 503 with one line per failed check. `?verbose` lists every check, and
-//! `?exclude=CHECK` skips one.
+//! A failure returns status 503 with one line per check. `?verbose` also lists the checks after a
+//! success, and `?exclude=CHECK` skips one.
 //!
 //! `/livez` uses only the node's local progress indicators, so it never contacts another node and
 //! never waits.
@@ -10,23 +10,31 @@ use http::{Response, StatusCode};
 
 use super::query::Query;
 use super::response::{Body, json, text};
+use crate::metrics::HEALTH_PROBES;
 use crate::server::{Activity, Check, CheckInputs};
 
-/// `/livez`: whether the process is making progress.
-pub(super) fn livez(facts: &CheckInputs, query: Query<'_>) -> Response<Body> {
-    respond(Check::ALIVE, facts, query)
+/// `/livez`: whether the process is making progress. `/livez/CHECK` runs a single check.
+pub(super) fn livez(facts: &CheckInputs, only: Option<&str>, query: Query<'_>) -> Response<Body> {
+    run(Check::ALIVE, only, &facts.for_liveness(), query)
 }
 
 /// `/readyz`: whether the node is ready to serve clients. `/readyz/CHECK` runs a single check.
 pub(super) fn readyz(facts: &CheckInputs, only: Option<&str>, query: Query<'_>) -> Response<Body> {
-    let checks = match only {
-        None => Check::READY,
-        Some(name) => match Check::READY.iter().position(|check| check.name() == name) {
-            Some(index) => &Check::READY[index..=index],
-            None => return text(StatusCode::NOT_FOUND, "unknown check\n"),
-        },
-    };
-    respond(checks, facts, query)
+    run(Check::READY, only, facts, query)
+}
+
+fn run(all: &[Check], only: Option<&str>, facts: &CheckInputs, query: Query<'_>) -> Response<Body> {
+    match only.map(|name| all.iter().find(|check| check.name() == name)) {
+        None => respond(all, facts, query),
+        Some(Some(check)) => respond(&[*check], facts, query),
+        Some(None) => text(StatusCode::NOT_FOUND, "unknown check\n"),
+    }
+}
+
+/// Whether a request for `/readyz` includes the check that waits for a quorum.
+pub(super) fn needs_quorum(only: Option<&str>, query: Query<'_>) -> bool {
+    let name = Check::LinearizableRead.name();
+    only.is_none_or(|only| only == name) && !query.is("exclude", name)
 }
 
 /// Whether `only` selects a `/readyz` check that needs only local state, and no quorum read.
@@ -62,8 +70,8 @@ fn respond(checks: &[Check], facts: &CheckInputs, query: Query<'_>) -> Response<
     if query.all("exclude").any(|name| checks.iter().all(|check| check.name() != name)) {
         lines += "warning: exclude specifies an unknown check\n";
     }
-    if !query.has("verbose") {
-        lines = lines.split_inclusive('\n').filter(|line| line.starts_with("[-]")).collect();
+    if is_good && !query.has("verbose") {
+        lines.clear();
     }
     if is_good {
         text(StatusCode::OK, lines + "ok\n")
@@ -77,7 +85,9 @@ fn respond(checks: &[Check], facts: &CheckInputs, query: Query<'_>) -> Response<
 /// This is not a liveness probe (use `/livez`): a full disk makes it fail, and a restart would not
 /// help.
 pub(super) fn health(facts: &CheckInputs, query: Query<'_>) -> Response<Body> {
-    match health_problem(facts, query) {
+    let problem = health_problem(facts, query);
+    HEALTH_PROBES[usize::from(problem.is_some())].add_shared(1);
+    match problem {
         None => json(StatusCode::OK, "{\"health\":\"true\",\"reason\":\"\"}"),
         Some(reason) => {
             let body = format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}");

@@ -17,7 +17,7 @@ use crate::server::CheckInputs;
 
 /// The endpoint that a path refers to.
 enum Route<'a> {
-    Livez,
+    Livez(Option<&'a str>),
     Readyz(Option<&'a str>),
     Startupz,
     Health,
@@ -32,7 +32,7 @@ enum Route<'a> {
 impl Route<'_> {
     fn of(path: &str) -> Option<Route<'_>> {
         Some(match path {
-            "/livez" => Route::Livez,
+            "/livez" => Route::Livez(None),
             "/readyz" => Route::Readyz(None),
             "/startupz" => Route::Startupz,
             "/health" => Route::Health,
@@ -41,7 +41,9 @@ impl Route<'_> {
             "/metrics/etcd" if cfg!(feature = "etcd") => Route::MetricsOfEtcd,
             "/api/v1/whoami" => Route::Whoami,
             _ => {
-                if let Some(check) = path.strip_prefix("/readyz/") {
+                if let Some(check) = path.strip_prefix("/livez/") {
+                    Route::Livez(Some(check))
+                } else if let Some(check) = path.strip_prefix("/readyz/") {
                     Route::Readyz(Some(check))
                 } else if let Some(endpoint) = path.strip_prefix("/api/v1/") {
                     Route::Api(Endpoint::of(endpoint)?)
@@ -87,7 +89,7 @@ pub(crate) async fn respond<B>(
 pub(crate) fn is_probe(path: &str) -> bool {
     matches!(
         Route::of(path),
-        Some(Route::Livez | Route::Readyz(_) | Route::Startupz | Route::Health)
+        Some(Route::Livez(_) | Route::Readyz(_) | Route::Startupz | Route::Health)
     )
 }
 
@@ -125,12 +127,18 @@ async fn dispatch<B>(
         return Err(with_allow(text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n")));
     }
     Ok(match route {
-        Route::Livez => probe::livez(&CheckInputs::of(site.overview.activity()), query),
+        Route::Livez(only) => probe::livez(&CheckInputs::of(site.overview.activity()), only, query),
         Route::Readyz(only) if probe::is_local(only) => {
             probe::readyz(&CheckInputs::of(site.overview.activity()), only, query)
         }
+        Route::Readyz(only) if !probe::needs_quorum(only, query) => {
+            probe::readyz(&site.overview.local_facts().await, only, query)
+        }
         Route::Readyz(only) => probe::readyz(&site.overview.facts().await, only, query),
         Route::Startupz => probe::startupz(site.overview.activity()),
+        Route::Health if query.is("serializable", "true") => {
+            probe::health(&site.overview.local_facts().await, query)
+        }
         Route::Health => probe::health(&site.overview.facts().await, query),
         Route::Version => {
             json(StatusCode::OK, concat!("{\"quicraft\":\"", env!("CARGO_PKG_VERSION"), "\"}"))

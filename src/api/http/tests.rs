@@ -11,7 +11,7 @@ fn codes(facts: &CheckInputs) -> [u16; 4] {
     let activity = Activity::default();
     activity.enter(facts.phase);
     let responses = [
-        probe::livez(facts, Query("")),
+        probe::livez(facts, None, Query("")),
         probe::readyz(facts, None, Query("")),
         probe::health(facts, Query("")),
         probe::startupz(&activity),

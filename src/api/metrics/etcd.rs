@@ -4,12 +4,13 @@
 //! Each value has the same meaning as in etcd where Quicraft has an equivalent. Otherwise the help
 //! text describes the difference.
 
+use std::time::Duration;
+
 use super::Families;
 use super::family::Value;
 use super::native::add_each;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION, cluster_id, member_id};
-use crate::metrics::{Calls, MethodMetrics};
-use crate::node::{Outcomes, Stats};
+use crate::metrics::{CODES, Calls, HEALTH_PROBES, Histogram, MethodMetrics, bound};
 use crate::proto::client::{MemberKind, RoleName, Status};
 use crate::server::{ClusterView, PeerTraffic, Service, process_usage};
 
@@ -17,8 +18,10 @@ pub(super) fn families(service: &Service, status: &Status) -> Families {
     let mut families = Families::default();
     add_server(&mut families, service, status);
     add_store(&mut families, service, status);
+    add_operations(&mut families, service);
     add_peers(&mut families, service, status);
     if let Some(calls) = service.metrics.calls.get() {
+        add_methods(&mut families, calls);
         add_calls(&mut families, calls);
     }
     if let Some(usage) = process_usage() {
@@ -43,9 +46,8 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
     // These are gauges in etcd too, despite the `_total` suffix.
     families.set("etcd_server_proposals_committed_total", status.commit_index);
     families.set("etcd_server_proposals_applied_total", status.applied_index);
-    let Stats { outcomes: Outcomes { refused, unknown, .. }, writes_open, .. } = service.stats();
-    families.set("etcd_server_proposals_pending", writes_open);
-    families.set("etcd_server_proposals_failed_total", refused + unknown);
+    families.set("etcd_server_proposals_pending", service.stats().writes_open);
+    families.set("etcd_server_proposals_failed_total", service.metrics.failed_writes());
     let checks = families.add("etcd_server_healthcheck");
     for (name, holds) in [
         ("data_corruption", !service.alarms().corrupt),
@@ -57,7 +59,7 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
     let own = format!("{:x}", member_id(cluster_id(&status.cluster), status.node_id));
     families.add("etcd_server_id").set([&own[..]], 1_u64);
     families.add("etcd_server_version").set([VERSION], 1_u64);
-    families.add("etcd_cluster_version").set([CLUSTER_VERSION], 1_u64);
+    families.add("etcd_cluster_version").set([CLUSTER_VERSION.trim_end_matches(".0")], 1_u64);
 }
 
 fn add_store(families: &mut Families, service: &Service, status: &Status) {
@@ -73,18 +75,77 @@ fn add_store(families: &mut Families, service: &Service, status: &Status) {
     families.set("etcd_disk_backend_commit_duration_seconds", &service.metrics.turns.apply);
 }
 
+fn add_operations(families: &mut Families, service: &Service) {
+    let counts = service.stats().operations;
+    families.set("etcd_mvcc_put_total", counts.puts);
+    families.set("etcd_mvcc_delete_total", counts.deletes);
+    families.set("etcd_mvcc_txn_total", counts.transactions);
+    families.set("etcd_debugging_mvcc_total_put_size_in_bytes", counts.put_bytes);
+    families.set("etcd_debugging_lease_granted_total", counts.granted_leases);
+    families.set("etcd_debugging_lease_revoked_total", counts.removed_leases);
+    families.set("etcd_debugging_server_lease_expired_total", counts.expired_leases);
+    families.set_known("etcd_debugging_auth_revision", service.users().map(|users| users.revision));
+    let metrics = &service.metrics;
+    families.set("etcd_debugging_snap_save_total_duration_seconds", &metrics.checkpoints.duration);
+    families.set("etcd_disk_defrag_inflight", false);
+    families.set("etcd_server_slow_apply_total", slower_than(&metrics.turns.apply, 128));
+    families
+        .set("etcd_server_slow_read_indexes_total", slower_than(&metrics.turns.read_round, 512));
+    // As counters, these would get the suffix `_total`, which they lack in etcd.
+    families.set("etcd_server_health_success", HEALTH_PROBES[0].get());
+    families.set("etcd_server_health_failures", HEALTH_PROBES[1].get());
+}
+
+/// The number of observations above the bucket bound `limit_ms`.
+fn slower_than(times: &Histogram, limit_ms: u64) -> u64 {
+    let by_lower_bound = times.counts().into_iter().skip(1).enumerate();
+    let slow = by_lower_bound.filter(|(below, _)| bound(*below) >= Duration::from_millis(limit_ms));
+    slow.map(|(_, count)| count).sum()
+}
+
+/// Adds the metrics that describe the calls of particular methods.
+fn add_methods(families: &mut Families, calls: &Calls) {
+    let ranges = |codes| calls.completed(&["Range", "RangeStream"], codes);
+    families.set("etcd_mvcc_range_total", ranges(&["OK"]));
+    let failed = ranges(&["Canceled", "DeadlineExceeded", "Unavailable"]);
+    families.set("etcd_server_read_indexes_failed_total", failed);
+    let promotions = calls.completed(&["MemberPromote"], &["OK"]);
+    families.set("etcd_server_learner_promote_successes", promotions);
+    families.set("etcd_debugging_lease_renewed_total", calls.renewals.get());
+    families.set("etcd_debugging_mvcc_events_total", calls.events.get());
+    let closed = calls.completed(&["Watch"], &CODES);
+    let open = calls.method("Watch").map(|watch| watch.started.get().saturating_sub(closed));
+    families.set_known("etcd_debugging_mvcc_watch_stream_total", open);
+    for (family, method) in [
+        ("etcd_mvcc_hash_duration_seconds", "Hash"),
+        ("etcd_mvcc_hash_rev_duration_seconds", "HashKV"),
+        ("etcd_disk_backend_snapshot_duration_seconds", "Snapshot"),
+    ] {
+        families.set_known(family, calls.method(method).map(|method| &method.duration));
+    }
+}
+
 /// Adds the peer metrics, labelled with the member IDs that `etcdctl member list` shows.
 fn add_peers(families: &mut Families, service: &Service, status: &Status) {
     let cluster = cluster_id(&status.cluster);
     let peers = service.monitoring.traffic.read();
+    let id = |id| format!("{:x}", member_id(cluster, id));
     let mut add = |family, value: fn(&PeerTraffic) -> Value| {
-        let id = |id| format!("{:x}", member_id(cluster, id));
         add_each(families, family, &peers, id, value);
     };
     add("etcd_network_peer_round_trip_time_seconds", |peer| Value::times(peer.rtt, peer.rtt_sum));
     add("etcd_network_peer_sent_bytes_total", |peer| peer.totals.sent_bytes.into());
     add("etcd_network_peer_sent_failures_total", |peer| peer.failures.into());
     add("etcd_network_peer_received_bytes_total", |peer| peer.totals.received_bytes.into());
+    let own = id(status.node_id);
+    let active = families.add("etcd_network_active_peers");
+    for (peer, unreachable) in service.monitoring.traffic.unreachable_reasons() {
+        active.set([&own, &id(peer.0)], unreachable.is_none());
+    }
+    let known = families.add("etcd_network_known_peers");
+    for member in service.members() {
+        known.set([&own, &id(member.id)], true);
+    }
 }
 
 /// Adds the gRPC metrics, which exist only if the etcd port is enabled.

@@ -24,6 +24,7 @@ pub use native::native;
 #[cfg(feature = "etcd")]
 pub fn of_etcd(service: &crate::server::Service) -> Families {
     let mut families = etcd::families(service, &service.status());
+    native::add_external_expiry(&mut families, service);
     native::add_process(&mut families);
     families
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Families;
-use super::family::Value;
+use super::family::{Family, Value};
 use crate::health::Name;
 use crate::metrics::{LOG_LINES, LOG_LINES_LOST};
 use crate::node::run::clock_ns;
@@ -247,7 +247,7 @@ fn add_clients(families: &mut Families, service: &Service, status: &Status) {
     families.set("quicraft_watches", status.watches);
     families.set("quicraft_watch_lag_revisions", service.watch_lag());
     families.set("quicraft_watches_compacted_total", service.metrics.watches_compacted.get());
-    let certificates = families.add("quicraft_certificate_expiry_timestamp_seconds");
+    let certificates = add_external_expiry(families, service);
     let (authorities, own): (Vec<_>, Vec<_>) =
         status.certificates.iter().partition(|certificate| certificate.name == "ca");
     for (subject, found) in [("node", own), ("authority", authorities)] {
@@ -263,6 +263,18 @@ fn add_clients(families: &mut Families, service: &Service, status: &Status) {
     for client in service.monitoring.findings.newest().expiring_clients {
         clients.set([&client.name], client.expires_ms / 1000);
     }
+}
+
+/// Adds the family of expiry times, with a series for each external certificate file.
+pub(super) fn add_external_expiry<'a>(
+    families: &'a mut Families,
+    service: &Service,
+) -> &'a mut Family {
+    let family = families.add("quicraft_certificate_expiry_timestamp_seconds");
+    for certificate in service.monitoring.external_certificates.current() {
+        family.set([&certificate.subject], certificate.expires_ms / 1000);
+    }
+    family
 }
 
 fn add_requests(families: &mut Families, service: &Service) {

@@ -41,7 +41,7 @@ fn the_document_lists_the_metrics_for_etcd_in_their_order() {
     let service = service();
     service.metrics.calls.get_or_init(Default::default);
     let mut names = names(&super::of_etcd(&service));
-    names.retain(|name| !name.starts_with("process_"));
+    names.retain(|name| !name.starts_with("process_") && !name.starts_with("quicraft_"));
     assert_eq!(names, listed("\n## etcd-compatible metrics\n"));
 }
 

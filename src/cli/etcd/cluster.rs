@@ -8,10 +8,11 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 
 use aws_lc_rs::digest::{SHA256, digest};
 
-use super::options::{InitialMember, Options, TlsOptions};
+use super::options::{InitialMember, Options, TlsOptions, has_dual_stack};
 use crate::cli::console::{Failure, Result};
-use crate::config::Config;
+use crate::config::{self, Config};
 use crate::datadir::MemberFile;
+use crate::diagnostics::with_flag_names;
 use crate::migration::{self, MemberState};
 use crate::proto::address::check_address;
 use crate::proto::limits::MEMBERS_MAX;
@@ -27,7 +28,7 @@ pub(super) fn config(
     start: &mut EtcdStart,
     keys: Vec<(&'static str, String)>,
 ) -> Result<Config> {
-    let mut config = Config::load(None, |_| None, &keys, None)?;
+    let mut config = Config::load(None, |_| None, &keys, None).map_err(in_terms_of_flags)?;
     let peer_files = peer_files(options)?;
     if peer_files.is_none() {
         config.warnings.push(
@@ -58,6 +59,7 @@ pub(super) fn config(
         client_listen: None,
         etcd_member: Some(EtcdMemberSettings {
             dir: config.settings.data.clone(),
+            wal_dir: options.wal_dir.clone(),
             peer_files,
             hosts,
         }),
@@ -65,6 +67,17 @@ pub(super) fn config(
     };
     start.keep_peer_urls(&mut config.settings)?;
     Ok(config)
+}
+
+/// Omits the origin of an error, which is a flag of `quicraft node` that the operator has not used.
+fn in_terms_of_flags(error: config::Error) -> Failure {
+    Failure::usage(with_flag_names(&match error {
+        config::Error::Rule { rule, .. } => rule,
+        config::Error::BadValue { key, value, allowed, .. } => {
+            format!("{key}: {value:?} is invalid; expected {allowed}")
+        }
+        error => error.to_string(),
+    }))
 }
 
 /// Makes `options` bootstrap the cluster that etcd's data describes. A single member keeps the name
@@ -226,7 +239,8 @@ fn peer_listen(options: &Options, warnings: &mut Vec<String>) -> Result<SocketAd
     };
     let mut chosen = found.iter().copied().min_by_key(rank).expect("the list is never empty");
     // In etcd, 0.0.0.0 also accepts IPv6.
-    if chosen.ip().is_unspecified() && advertised.iter().any(|url| url.address.starts_with('[')) {
+    let is_ipv6 = advertised.iter().any(|url| url.address.starts_with('['));
+    if chosen.ip().is_unspecified() && (is_ipv6 || has_dual_stack()) {
         chosen.set_ip(Ipv6Addr::UNSPECIFIED.into());
     }
     let is_covered = |other: &SocketAddr| {

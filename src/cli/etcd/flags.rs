@@ -108,11 +108,13 @@ pub(super) static TABLE: &[Row] = &[
     honored("version", "Prints the etcd API version and the Quicraft version"),
     honored("config-file FILE", "A YAML file that replaces all flags and `ETCD_*` variables"),
     honored("name NAME, data-dir DIR", "The defaults are `default` and `NAME.etcd`"),
+    honored("wal-dir DIR", "A separate directory for the WAL"),
     honored(
         "listen-client-urls URLS, advertise-client-urls URLS",
-        "The default is `http://localhost:2379`. Unix sockets are rejected",
+        "The default is `http://localhost:2379`. `unix://` and `unixs://` are Unix sockets",
     ),
     honored("listen-client-http-urls URLS", "More client listeners. Each serves gRPC and HTTP"),
+    honored("enable-grpc-gateway, strict-reconfig-check", "The default is `true`"),
     honored("listen-metrics-urls URLS", "Listeners for metrics and health probes"),
     honored(
         "listen-peer-urls URLS, initial-advertise-peer-urls URLS",
@@ -154,10 +156,15 @@ pub(super) static TABLE: &[Row] = &[
     ),
     honored("max-request-bytes N", "Limits a value. The default is 1.5 MiB, the maximum 64 MiB"),
     honored("max-txn-ops N", "The default is 128, the maximum 4096"),
+    honored("auth-token TYPE", "`simple` or `jwt,OPTIONS`, with any `sign-method` except ES512"),
     honored("auth-token-ttl N", "In seconds. The default is 300"),
     honored("watch-progress-notify-interval DURATION", "The default is `10m`"),
     honored("warning-unary-request-duration DURATION", "The threshold of the slow-request log"),
     honored("log-level LEVEL, log-format FORMAT", "The defaults are `info` and `json`"),
+    honored(
+        "log-outputs TARGETS, enable-log-rotation, log-rotation-config-json JSON",
+        "`systemd/journal` is standard error. Rotated files are not compressed",
+    ),
     no_effect("unsafe-no-fsync", "Writes are always durable"),
     no_effect(
         "snapshot-count N, snapshot-catchup-entries N, max-snapshots N, max-wals N",
@@ -175,7 +182,7 @@ pub(super) static TABLE: &[Row] = &[
         "Checksums and state hashes are always verified",
     ),
     no_effect(
-        "pre-vote, initial-election-tick-advance, strict-reconfig-check, max-learners N",
+        "pre-vote, initial-election-tick-advance, max-learners N",
         "The rules for elections and membership changes are fixed",
     ),
     no_effect(
@@ -194,9 +201,8 @@ pub(super) static TABLE: &[Row] = &[
         "The lifetime of generated certificates and the cost of password hashes are fixed",
     ),
     no_effect(
-        "logger NAME, log-outputs TARGETS, log-output TARGET, log-package-levels LEVELS, debug, \
-         enable-log-rotation, log-rotation-config-json JSON",
-        "Logs go to standard error, at `--log-level`",
+        "logger NAME, log-output TARGET, log-package-levels LEVELS, debug",
+        "Replaced by `--log-outputs` and `--log-level`",
     ),
     no_effect(
         "metrics LEVEL, enable-pprof, enable-distributed-tracing, \
@@ -237,13 +243,6 @@ pub(super) static TABLE: &[Row] = &[
         "",
         "Discovery is not supported: list the members in `--initial-cluster`",
     ),
-    rejected(
-        "wal-dir DIR",
-        "",
-        "The WAL is stored in the data directory: put `--data-dir` on the faster disk",
-    ),
-    rejected("auth-token TYPE", "simple", "JWT is not supported: use simple tokens"),
     rejected("host-whitelist HOSTS", "*", "Host names are not checked: use TLS or a firewall"),
-    rejected("enable-grpc-gateway", "true", "The JSON gateway cannot be disabled"),
     rejected("proxy MODE", "off", "There is no v2 proxy: connect clients to the members"),
 ];

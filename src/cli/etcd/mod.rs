@@ -6,7 +6,7 @@
 //!
 //! # Invariants
 //!
-//! - The node writes only inside its data directory, opens only the given ports, and does not read
+//! - The node writes only to the given paths, opens only the given ports, and does not read
 //!   `node.toml`.
 //! - As with etcd, the exit code is 2 for a command line with invalid syntax, and 1 for any other
 //!   error. After a graceful shutdown, the process is terminated by the signal that requested it.
@@ -14,6 +14,7 @@
 mod cluster;
 mod config_file;
 mod exit;
+mod extras;
 mod flags;
 mod options;
 mod settings;
@@ -36,8 +37,9 @@ use super::console::{Failure, Result, print_bytes, terminate_by};
 use super::host::{forced, node, stop};
 use crate::api::ETCD_VERSION;
 use crate::disk::install_sigxfsz_handler;
+use crate::proto::client::MemberKind;
 use crate::proto::report::Start;
-use crate::server::{Overview, Phase};
+use crate::server::{ClusterView, Overview, Phase};
 use crate::startup::{self, EtcdStart, Launch};
 use crate::task;
 
@@ -94,8 +96,9 @@ fn serve(flags: Values) -> Result {
     let notes = values.check_treatments()?;
     let mut options = Options::new(&values)?;
     let translation = settings::translate(&values, &options, &environment)?;
-    let Options { data_dir, is_existing, force_new_cluster, .. } = &options;
-    let mut planned = EtcdStart::plan(data_dir, *is_existing, *force_new_cluster)?;
+    let Options { data_dir, wal_dir, is_existing, force_new_cluster, .. } = &options;
+    let mut planned =
+        EtcdStart::plan(data_dir, wal_dir.as_deref(), *is_existing, *force_new_cluster)?;
     if let Some(state) = planned.etcd_state() {
         cluster::adopt_members(&mut options, state).map_err(|why| {
             let dir = options.data_dir.display();
@@ -103,6 +106,7 @@ fn serve(flags: Values) -> Result {
         })?;
     }
     let mut config = cluster::config(&options, &mut planned, translation.keys)?;
+    translation.extras.apply(&mut config);
     config.warnings.extend(planned.is_already_forced().then(|| forced::ALREADY_FORCED.to_owned()));
     config.notes.extend(notes.into_iter().chain(planned.note()));
     config.warnings.extend(values.warnings.into_iter().chain(translation.warnings));
@@ -129,13 +133,14 @@ fn serve(flags: Values) -> Result {
 async fn log_when_ready(overview: Arc<Overview>) {
     loop {
         tokio::time::sleep(READY_POLL).await;
-        // A probe that failed for lack of a leader would be cached, and delay `/health`.
-        let has_leader = overview.service().is_some_and(|it| it.cluster_view().leader.is_some());
-        if has_leader && overview.activity().phase() == Phase::Running {
-            let condition = overview.facts().await.condition;
-            if condition.quorum_read_ok || condition.is_learner {
-                return info!("ready to serve client requests");
-            }
+        // A probe is not used, because `/health` would then return its cached result.
+        let Some(service) = overview.service() else { continue };
+        let ClusterView { members, leader, .. } = service.cluster_view();
+        let own = members.iter().find(|member| member.id == service.node_id());
+        let is_ready =
+            service.has_caught_up() || own.is_some_and(|it| it.kind == MemberKind::Learner);
+        if leader.is_some() && is_ready && overview.activity().phase() == Phase::Running {
+            return info!("ready to serve client requests");
         }
     }
 }

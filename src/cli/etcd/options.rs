@@ -1,7 +1,10 @@
 //! The typed options of an etcd command line, with etcd's defaults applied.
 
 use std::collections::BTreeMap;
+use std::net::{Ipv6Addr, UdpSocket};
 use std::path::PathBuf;
+
+use socket2::SockRef;
 
 use super::values::Values;
 use crate::cli::console::Result;
@@ -13,6 +16,7 @@ pub(super) struct Options {
     /// `--name` as given, which may be a host name.
     pub(super) name: String,
     pub(super) data_dir: PathBuf,
+    pub(super) wal_dir: Option<PathBuf>,
     /// Never empty. A port may be 0.
     pub(super) listen_peer_urls: Vec<EtcdUrl>,
     /// `--initial-advertise-peer-urls`. Never empty.
@@ -65,8 +69,8 @@ impl Options {
     pub(super) fn new(values: &Values) -> Result<Options> {
         let name = values.text("name").unwrap_or("default").to_owned();
         let advertise_peer_urls = urls(values, "initial-advertise-peer-urls", Some(PEER_PORT))?;
-        let mut listen_client_urls = tcp_urls(values, "listen-client-urls", Some(CLIENT_PORT))?;
-        listen_client_urls.extend(tcp_urls(values, "listen-client-http-urls", None)?);
+        let mut listen_client_urls = urls(values, "listen-client-urls", Some(CLIENT_PORT))?;
+        listen_client_urls.extend(urls(values, "listen-client-http-urls", None)?);
         let state =
             values.choice("initial-cluster-state", &[("new", false), ("existing", true)])?;
         let mut initial_cluster = initial_cluster(values)?;
@@ -76,12 +80,13 @@ impl Options {
         }
         let options = Options {
             data_dir: values.path("data-dir").unwrap_or_else(|| format!("{name}.etcd").into()),
+            wal_dir: values.path("wal-dir"),
             name,
             listen_peer_urls: urls(values, "listen-peer-urls", Some(PEER_PORT))?,
             advertise_peer_urls,
             listen_client_urls,
-            listen_metrics_urls: tcp_urls(values, "listen-metrics-urls", None)?,
-            advertise_client_urls: tcp_urls(values, "advertise-client-urls", Some(CLIENT_PORT))?,
+            listen_metrics_urls: urls(values, "listen-metrics-urls", None)?,
+            advertise_client_urls: urls(values, "advertise-client-urls", Some(CLIENT_PORT))?,
             initial_cluster,
             is_existing: state.unwrap_or(false),
             cluster_token: values.text("initial-cluster-token").unwrap_or("etcd-cluster").into(),
@@ -178,7 +183,9 @@ fn first_set(values: &Values, names: &[&'static str]) -> Option<&'static str> {
 
 /// Reads a list of URLs, which defaults to `default_port` on `localhost`.
 fn urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Vec<EtcdUrl>> {
-    let parse = |text: &String| EtcdUrl::parse_flag(text).map_err(|why| values.error(name, why));
+    let is_for_peers = default_port == Some(PEER_PORT);
+    let parse = if is_for_peers { EtcdUrl::parse_flag } else { EtcdUrl::parse_client_flag };
+    let parse = |text: &String| parse(text).map_err(|why| values.error(name, why));
     let mut urls = values.list(name).iter().map(parse).collect::<Result<Vec<_>>>()?;
     if urls.is_empty() {
         let local = |port| EtcdUrl { is_tls: Some(false), address: format!("localhost:{port}") };
@@ -187,13 +194,10 @@ fn urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Vec<Et
     Ok(urls)
 }
 
-/// Like [`urls`], for client and metrics URLs, whose ports are not chosen by the system.
-fn tcp_urls(values: &Values, name: &str, default_port: Option<u16>) -> Result<Vec<EtcdUrl>> {
-    let urls = urls(values, name, default_port)?;
-    match urls.iter().find(|url| url.port() == 0) {
-        Some(url) => Err(values.error(name, format!("{url} needs a port from 1 to 65535"))),
-        None => Ok(urls),
-    }
+/// Whether a socket on `[::]` accepts both IPv4 and IPv6, as etcd's sockets on `0.0.0.0` do.
+pub(super) fn has_dual_stack() -> bool {
+    let socket = UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0));
+    socket.and_then(|socket| SockRef::from(&socket).only_v6()).is_ok_and(|is_only_v6| !is_only_v6)
 }
 
 /// Reads `NAME=URL,…`, in which a member with several URLs appears once for each.

@@ -5,7 +5,8 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-use super::options::Options;
+use super::extras::Extras;
+use super::options::{Options, has_dual_stack};
 use super::values::{self, Values};
 use crate::cli::console::Result;
 use crate::config::{Config, KEYS, show_size};
@@ -17,6 +18,7 @@ use crate::server::EtcdUrl;
 #[derive(Debug, Default)]
 pub(super) struct Translation {
     pub(super) keys: Vec<(&'static str, String)>,
+    pub(super) extras: Extras,
     pub(super) warnings: Vec<String>,
 }
 
@@ -30,6 +32,7 @@ pub(super) fn translate(
         let variable = environment.iter().find(|(name, _)| *name == *key.variable());
         translation.set_some(key.name, variable.map(|(_, value)| value.to_string_lossy()));
     }
+    translation.extras = Extras::new(values, &mut translation.warnings)?;
     translation.store_quota(values)?;
     translation.set("data", EtcdDir::new(&options.data_dir).node_dir().display());
     translation.set("certs", options.data_dir.join("certs").display());
@@ -81,7 +84,8 @@ impl Translation {
     fn listeners(&mut self, options: &Options) {
         self.set("client_listen", "off");
         // In etcd, 0.0.0.0 also accepts IPv6.
-        let is_ipv6 = options.advertise_client_urls.iter().any(|url| url.address.starts_with('['));
+        let is_ipv6 = has_dual_stack()
+            || options.advertise_client_urls.iter().any(|url| url.address.starts_with('['));
         let bound = |urls: &[EtcdUrl]| -> Vec<EtcdUrl> {
             let dual =
                 |url: &EtcdUrl| match url.address.strip_prefix("0.0.0.0:").filter(|_| is_ipv6) {
@@ -207,10 +211,17 @@ impl Translation {
         match given.unwrap_or(QUOTA_BYTES) {
             // A negative quota disables it.
             ..0 => {}
-            quota if quota < i128::from(fitting) => self.set("store_max", quota.max(1 << 20)),
+            quota @ ..STORE_BYTES_MIN => {
+                if quota < QUOTA_BYTES_MIN {
+                    self.warnings.push(format!("raising store_max to {QUOTA_BYTES_MIN} bytes"));
+                }
+                self.extras.small_quota = u64::try_from(quota.max(QUOTA_BYTES_MIN)).ok();
+                self.set("store_max", STORE_BYTES_MIN);
+            }
+            quota if quota < i128::from(fitting) => self.set("store_max", quota),
             _ => self.warnings.extend(given.map(|quota| {
                 let fitting = show_size(fitting);
-                format!("the quota of {quota} bytes does not fit in memory: using {fitting}")
+                format!("--quota-backend-bytes={quota} does not fit in memory: using {fitting}")
             })),
         }
         Ok(())
@@ -248,3 +259,7 @@ const YEAR_S: i128 = 31_557_600;
 const REQUEST_BYTES: i128 = 3 << 19;
 /// etcd's default for `--quota-backend-bytes`.
 const QUOTA_BYTES: i128 = 2 << 30;
+/// The smallest quota. Unlike in etcd, users and sessions must also fit within it.
+const QUOTA_BYTES_MIN: i128 = 32 << 10;
+/// The minimum of `store_max`.
+const STORE_BYTES_MIN: i128 = 1 << 20;

@@ -73,10 +73,6 @@ fn a_wildcard_listener_accepts_ipv6_if_an_ipv6_address_is_advertised() {
         &format!("{listen} --advertise-client-urls=http://[2001:db8::1]:1"),
         "etcd_listen=http://[::]:1 etcd_metrics_listen=http://[::]:2",
     );
-    assert_keys(
-        &format!("{listen} --advertise-client-urls=http://a:1"),
-        "etcd_listen=http://0.0.0.0:1",
-    );
 }
 
 #[test]
@@ -110,6 +106,7 @@ fn flags_become_settings() {
             "--auto-compaction-mode revision --auto-compaction-retention 5m",
             "history_revisions=unlimited history_age=unlimited",
         ),
+        ("--quota-backend-bytes 1.6777216e+07", "store_max=16777216"),
         ("--log-level WARN", "log_level=warn"),
         ("--log-level fatal --log-format console", "log_level=error log_format=text"),
         (
@@ -155,13 +152,12 @@ fn invalid_input_is_rejected_with_its_source() {
         ("--listen-peer-urls http://a:1/", "no path"),
         ("--listen-peer-urls unix://a:1", "Unix sockets"),
         ("--listen-metrics-urls https://a:1", "needs this flag or --auto-tls"),
-        ("--listen-metrics-urls http://a:0", "--listen-metrics-urls: http://a:0 needs a port"),
         ("--initial-cluster http://a:1", "is not NAME=URL"),
         ("--initial-cluster-state old", "expected one of new, existing"),
         ("--peer-cert-file c", "--peer-key-file is also required"),
         ("--auto-compaction-mode revision --auto-compaction-retention 1x", "number of revisions"),
-        ("ETCD_WAL_DIR=/wal", "ETCD_WAL_DIR is not supported"),
-        ("--auth-token jwt,pub-key=k", "JWT"),
+        ("ETCD_DISCOVERY_SRV=a", "ETCD_DISCOVERY_SRV is not supported"),
+        ("--auth-token jwt,ttl=soon", "--auth-token: ttl is not a duration"),
     ] {
         let error = from_line(line).unwrap_err().to_string();
         assert!(error.contains(message), "{line}: {error}");
@@ -193,7 +189,6 @@ fn a_flag_that_restricts_access_takes_effect_or_is_rejected() {
         "--peer-cert-allowed-cn a",
         "--peer-cert-allowed-hostname a",
         "--host-whitelist a",
-        "--enable-grpc-gateway=false",
     ] {
         assert!(from_line(flag).is_err(), "{flag} without TLS");
         for base in [HTTPS, &with_ca] {
@@ -207,8 +202,12 @@ fn a_flag_that_restricts_access_takes_effect_or_is_rejected() {
 
 #[test]
 fn every_honored_flag_is_read() {
-    let sources =
-        [include_str!("options.rs"), include_str!("settings.rs"), include_str!("sources.rs")];
+    let sources = [
+        include_str!("extras.rs"),
+        include_str!("options.rs"),
+        include_str!("settings.rs"),
+        include_str!("sources.rs"),
+    ];
     for flag in Flag::all().filter(|flag| flag.row.treatment == Treatment::Honored) {
         assert!(sources.concat().contains(&format!("\"{}\"", flag.name)), "--{}", flag.name);
     }

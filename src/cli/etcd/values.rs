@@ -30,6 +30,8 @@ impl Values {
         let invalid = |expected| {
             Failure::usage(format!("{origin}: {text:?} is invalid; expected {expected}"))
         };
+        let plain = without_exponent(text).filter(|_| matches!(flag.placeholder, "N" | "AMOUNT"));
+        let text = plain.as_deref().unwrap_or(text);
         let text = match flag.placeholder {
             "N" if integer(text).is_none() => return Err(invalid("an integer")),
             "DURATION" if duration(text).is_none() => {
@@ -95,6 +97,11 @@ impl Values {
         self.text(name) == Some("true")
     }
 
+    /// The value of a boolean flag whose default is true.
+    pub(super) fn is_not_false(&self, name: &str) -> bool {
+        self.text(name) != Some("false")
+    }
+
     pub(super) fn integer(&self, name: &str) -> Option<i128> {
         self.text(name).and_then(integer)
     }
@@ -141,6 +148,12 @@ fn boolean(text: &str) -> Option<bool> {
         "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
         _ => None,
     }
+}
+
+/// Rewrites an integer that Helm has rendered as a floating-point number, such as `1e+06`.
+fn without_exponent(text: &str) -> Option<String> {
+    let number = text.parse::<f64>().ok().filter(|_| text.contains(['e', 'E', '.']))?;
+    (number.fract() == 0.0).then(|| number.to_string())
 }
 
 /// Parses a signed or unsigned 64-bit integer, whose prefix gives the base as in Go.

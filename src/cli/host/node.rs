@@ -234,7 +234,9 @@ pub(crate) fn launch(
     prepare: Prepare<'_>,
 ) -> startup::Result {
     abort_on_panic();
-    diagnostics::start(about(config), config.log_format, config.log_level);
+    let etcd = config.etcd_logging.as_ref();
+    diagnostics::start(about(config), config.log_format, config.log_level, etcd)
+        .map_err(|error| startup::Error::Invalid(format!("cannot open --log-outputs: {error}")))?;
     install_sigbus_handler(diagnostics::fatal_line(BUS_ERROR)).map_err(runtime_failure)?;
     let shutdown = stop::shutdown(how.is_supervised).map_err(runtime_failure)?;
     config.notes.iter().for_each(|note| info!("{note}"));

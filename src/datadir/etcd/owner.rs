@@ -15,7 +15,10 @@ impl EtcdDir {
         match wals.iter().find_map(|wal| fs::metadata(wal).ok()) {
             Some(owner) if owner.uid() != 0 && rustix::process::geteuid().is_root() => {
                 let member = self.member();
-                give(&member, &owner).map_err(|e| disk::Error::from_io("chown", &member, e))
+                // The segment is outside `member` if the member has a `--wal-dir`.
+                let segment = Some(member.join(super::SEGMENT)).filter(|path| path.exists());
+                let given = segment.iter().chain([&member]).try_for_each(|it| give(it, &owner));
+                given.map_err(|e| disk::Error::from_io("chown", &member, e))
             }
             Some(_) | None => Ok(()),
         }

@@ -13,7 +13,7 @@ use crate::node::{RequestBody, Response};
 use crate::proto::client::{MemberKind, Refusal};
 use crate::proto::report::Start;
 use crate::proto::users::AlarmKind;
-use crate::server::monitoring::checks::QUORUM_TIMEOUT;
+use crate::server::monitoring::checks::{ProbeCache, QUORUM_TIMEOUT};
 use crate::server::service::retry::retry_until;
 use crate::server::{Activity, Alarms, CheckInputs, NodeCondition, Phase, Service, Tokens};
 use crate::task;
@@ -23,6 +23,7 @@ use crate::task;
 pub struct Overview {
     activity: Arc<Activity>,
     service: Mutex<Option<Arc<Service>>>,
+    local_probes: ProbeCache,
     /// The UI tokens, kept here so that they survive in-process restarts of the node.
     pub(crate) tokens: Arc<Tokens>,
     /// How the process was started, for restart hints in health findings.
@@ -53,6 +54,16 @@ impl Overview {
             Some(service) => service.facts().await,
             None => CheckInputs::of(&self.activity),
         }
+    }
+
+    /// Like [`Overview::facts`], without waiting for a quorum read, which is reported as failed.
+    pub async fn local_facts(&self) -> CheckInputs {
+        let mut facts = CheckInputs::of(&self.activity);
+        if let Some(service) = self.service() {
+            let probe = || service.read_condition(false);
+            facts.condition = self.local_probes.get_or_probe(Instant::now(), probe).await;
+        }
+        facts
     }
 
     pub(crate) fn set_service(&self, service: Option<Arc<Service>>) {
@@ -104,6 +115,10 @@ impl Service {
     async fn check_readiness(self: Arc<Service>) -> NodeCondition {
         let until = Instant::now() + QUORUM_TIMEOUT;
         let quorum_read_ok = retry_until(until, || self.probe()).await.is_ok();
+        self.read_condition(quorum_read_ok).await
+    }
+
+    async fn read_condition(self: Arc<Service>, quorum_read_ok: bool) -> NodeCondition {
         // Use a blocking thread: a hung event loop may hold the lock on the published state.
         let condition = task::spawn_blocking(move || self.condition(quorum_read_ok)).await;
         condition.unwrap_or_default()

@@ -13,6 +13,7 @@ use crate::server::admin::node_joins;
 use crate::server::limits::Limits;
 use crate::server::limits::working::WorkingMemory;
 use crate::server::monitoring::Monitoring;
+use crate::server::monitoring::expiry::ExternalCertificates;
 use crate::server::service::confinement::AccessRules;
 use crate::server::service::urls;
 use crate::server::service::{EnrollmentServices, UiAccess};
@@ -65,6 +66,7 @@ impl Service {
             probe_cache: ProbeCache::default(),
             recorder: Recorder::default(),
             trends: Trends::default(),
+            external_certificates: ExternalCertificates::new(settings),
             findings: Findings::default(),
             backups: Default::default(),
             start: overview.start.clone(),

@@ -31,7 +31,7 @@ use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
 use crate::server::peers::{accept, addresses, intake};
 use crate::server::service::{audit, seen_writer, urls};
-use crate::server::settings::setup::{open_options, own_member};
+use crate::server::settings::setup::{move_wal, open_options, own_member};
 use crate::server::{Error, Gates, JoinFn, Member, Overview, Phase, Published, Service, Settings};
 use crate::store::snapshot;
 use crate::task::{self, Boxed};
@@ -55,6 +55,7 @@ pub async fn run(
     let (mut keyring, mut seen) = certificates::load(settings)?;
     let credentials = keyring.current();
     replacement::finish_replacing(settings, &credentials)?;
+    move_wal(settings)?;
     let mut options = open_options(settings, &credentials)?;
     options.disk = Arc::new(overview.activity().read());
     let (own, cluster) = (options.raft.id, options.identity.cluster);

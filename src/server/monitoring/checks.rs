@@ -8,7 +8,7 @@
 //! | `not_repairing` | no WAL repair is in progress | `/readyz` |
 //! | `non_learner` | the node is not a learner | `/readyz` |
 //! | `data_corruption` | the CORRUPT alarm is not raised | `/readyz` |
-//! | `serializable_read` | the node can read its local data | `/readyz` |
+//! | `serializable_read` | the node can read its local data | `/livez`, `/readyz` |
 //! | `linearizable_read` | a quorum read succeeds | `/readyz` |
 //!
 //! A node that has no leader, or whose disk is full or slow, still passes the liveness check,
@@ -38,7 +38,7 @@ pub enum Check {
 
 impl Check {
     /// The liveness checks.
-    pub const ALIVE: &[Check] = &[Check::Turn];
+    pub const ALIVE: &[Check] = &[Check::Turn, Check::SerializableRead];
     /// The checks that need only the node's [`Activity`].
     pub const OWN: &[Check] =
         &[Check::Turn, Check::Started, Check::NotStopping, Check::NotRepairing];
@@ -110,6 +110,13 @@ impl CheckInputs {
     pub fn of(activity: &Activity) -> CheckInputs {
         let condition = NodeCondition::default();
         CheckInputs { phase: activity.phase(), stall_time: activity.stall_time(), condition }
+    }
+
+    /// The inputs for the liveness checks. Reads take no lock on the store, so they succeed unless
+    /// the node hangs or is still loading its data, which a restart would only delay.
+    pub fn for_liveness(mut self) -> CheckInputs {
+        self.condition.local_read_ok = self.phase.is_alive(self.stall_time);
+        self
     }
 
     /// Evaluates one check.

@@ -5,6 +5,7 @@
 
 pub(super) mod backups;
 pub(super) mod checks;
+pub(super) mod expiry;
 pub(super) mod findings;
 pub(super) mod recorder;
 pub(super) mod slow;
@@ -37,6 +38,7 @@ pub struct Monitoring {
     pub(crate) recorder: recorder::Recorder,
     /// Durations of ongoing problems, for health evaluation.
     pub(crate) trends: trends::Trends,
+    pub(crate) external_certificates: expiry::ExternalCertificates,
     pub findings: findings::Findings,
     /// The progress of the scheduled backups.
     pub(crate) backups: backups::BackupProgress,

@@ -32,6 +32,8 @@ struct PeerConnections {
     unreachable_reason: Option<Unreachable>,
     /// The first of the consecutive samples at which the peer was unreachable.
     unreachable_since: Option<Instant>,
+    /// Since when the peer has been reachable at every sample.
+    connected_since: Option<Instant>,
     snapshot: TransferState,
     /// Traffic totals of the closed connections.
     ended: TrafficTotals,
@@ -85,6 +87,7 @@ impl Traffic {
         let peer_state = states.entry(peer).or_default();
         peer_state.reap_closed();
         peer_state.open.push(connection.clone());
+        peer_state.connected_since.get_or_insert_with(Instant::now);
         if connection.side().is_client() {
             peer_state.link = Some(connection.clone());
             peer_state.unreachable_reason = None;
@@ -149,6 +152,18 @@ impl Traffic {
         Some(self.0.lock().get(&peer)?.unreachable_since?.elapsed())
     }
 
+    /// For how long a peer has been reachable, to within a second; `None` if it is unreachable.
+    pub fn connected_for(&self, peer: NodeId) -> Option<Duration> {
+        let since = self.0.lock().get(&peer)?.connected_since;
+        let is_connected = self.unreachable_reason(peer).is_none() || self.is_dialed_by(peer);
+        is_connected.then(|| since.map_or(Duration::ZERO, |since| since.elapsed()))
+    }
+
+    /// Whether a peer has just started, so that only its own connection is open so far.
+    fn is_dialed_by(&self, peer: NodeId) -> bool {
+        self.0.lock().get(&peer).is_some_and(|it| it.link.is_none() && !it.open.is_empty())
+    }
+
     /// Whether any peer has an open connection to this node.
     pub(crate) fn has_incoming(&self) -> bool {
         let is_incoming = |it: &Connection| it.side().is_server() && it.close_reason().is_none();
@@ -176,6 +191,8 @@ impl Traffic {
         for peer_state in self.0.lock().values_mut() {
             peer_state.reap_closed();
             let is_down = peer_state.link.is_none() || peer_state.unreachable_reason.is_some();
+            let since = peer_state.connected_since;
+            peer_state.connected_since = (!is_down).then(|| since.unwrap_or_else(Instant::now));
             let since = peer_state.unreachable_since;
             peer_state.unreachable_since = is_down.then(|| since.unwrap_or_else(Instant::now));
             if let Some(link) = &peer_state.link {

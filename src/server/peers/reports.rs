@@ -128,6 +128,7 @@ impl Service {
             accepts_tokens: self.keyring.current().signer().is_some(),
             snapshot_failure,
             certificate_renewal_ms: self.certificate_renewal_ms(),
+            external_certificates: self.monitoring.external_certificates.current(),
             expiring_clients: self.expiring_clients(now_ms),
             uptime_ms: Some(self.monitoring.started.elapsed().as_millis() as u64),
             lost_address: self.monitoring.lost_address.lock().clone(),

@@ -55,7 +55,7 @@ use crate::proto::client::{
     Consistency, FrontendStats, Manage, MemberInfo, Refusal, Status, Watch,
 };
 use crate::proto::command::{Command, Op, Outcome, Revision, SessionId};
-use crate::proto::lease::LeaseRequest;
+use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::KEY_BYTES_MAX;
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
 use crate::proto::range::End;
@@ -555,6 +555,27 @@ impl Service {
     /// Node statistics from the last event-loop iteration that are not part of the status.
     pub fn stats(&self) -> Stats {
         self.published().stats
+    }
+
+    /// The leases in the local store, which may be stale. The caller must already be authorized.
+    ///
+    /// # Errors
+    /// The refusal, if the node is overloaded or has no readable state.
+    pub async fn local_leases(&self) -> Result<Vec<LeaseInfo>, Refusal> {
+        let mut all = Vec::<LeaseInfo>::new();
+        loop {
+            let after = all.last().map_or(LeaseId::NONE, |last| last.id);
+            match self.request_internal(RequestBody::LocalLeases { after }, 0).await {
+                Response::Lease(LeaseReply::Leases { leases, more }) => {
+                    all.extend(leases);
+                    if !more {
+                        return Ok(all);
+                    }
+                }
+                Response::Refused(refusal) => return Err(refusal),
+                _ => return Err(Refusal::Unknown),
+            }
+        }
     }
 
     /// Sends a lease query or keep-alive to the leader.

@@ -1,31 +1,43 @@
-//! The listen and advertised addresses of the etcd port: `HOST:PORT`, optionally with a scheme.
+//! The listen and advertised addresses of the etcd port: `HOST:PORT`, optionally with a scheme, or
+//! the URL of a Unix socket.
 
 use std::fmt;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
+use std::path::Path;
 
 use crate::proto::address::{Undialable, check_address, host_of, is_host_name};
 
 /// One entry of `etcd_listen`, `etcd_advertise` or `etcd_metrics_listen`, or a URL in etcd's flags.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EtcdUrl {
-    /// Whether the scheme is `https`; `None` without a scheme.
+    /// Whether the scheme is `https` or `unixs`; `None` without a scheme.
     pub is_tls: Option<bool>,
-    /// `HOST:PORT`, as it was given. The host may be a wildcard address.
+    /// `HOST:PORT` as it was given, or a Unix socket's URL. The host may be a wildcard address.
     pub address: String,
 }
 
 impl EtcdUrl {
-    /// Parses `HOST:PORT`, `http://HOST:PORT` or `https://HOST:PORT`.
+    /// Parses `HOST:PORT`, or a URL as [`EtcdUrl::parse_client_flag`] does.
     pub fn parse(text: &str) -> Option<EtcdUrl> {
         let (is_tls, address) = match text.split_once("://") {
-            None => (None, text),
             Some(("http", address)) => (Some(false), address),
             Some(("https", address)) => (Some(true), address),
-            Some(_) => return None,
+            Some(_) | None => (None, text),
         };
-        let is_valid = matches!(check_address(address), Ok(()) | Err(Undialable::Unspecified));
-        is_valid.then(|| EtcdUrl { is_tls, address: address.to_owned() })
+        if matches!(check_address(address), Ok(()) | Err(Undialable::Unspecified)) {
+            return Some(EtcdUrl { is_tls, address: address.to_owned() });
+        }
+        EtcdUrl::parse_client_flag(text).ok().filter(|url| url.port() == 0)
+    }
+
+    /// Like [`EtcdUrl::parse_flag`], and also accepts `unix://PATH` and `unixs://PATH`.
+    ///
+    /// # Errors
+    /// Why the URL is invalid.
+    pub fn parse_client_flag(text: &str) -> Result<EtcdUrl, String> {
+        let socket = EtcdUrl { is_tls: Some(text.starts_with("unixs")), address: text.to_owned() };
+        if socket.socket_path().is_some() { Ok(socket) } else { EtcdUrl::parse_flag(text) }
     }
 
     /// Parses a URL in one of etcd's flags, which needs a scheme and may have port 0.
@@ -38,7 +50,7 @@ impl EtcdUrl {
             Some((scheme, address)) if scheme.eq_ignore_ascii_case("http") => (false, address),
             Some((scheme, address)) if scheme.eq_ignore_ascii_case("https") => (true, address),
             _ if text.starts_with("unix:") || text.starts_with("unixs:") => {
-                return Err(format!("{text:?}: Unix sockets are not supported; use a TCP port"));
+                return Err(format!("{text:?}: Unix sockets need a path, and serve only clients"));
             }
             _ => return Err(format!("{text:?} does not start with http:// or https://")),
         };
@@ -53,13 +65,21 @@ impl EtcdUrl {
         }
     }
 
+    /// The path, if this is the URL of a Unix socket.
+    pub fn socket_path(&self) -> Option<&Path> {
+        let (scheme, rest) = self.address.split_once(':')?;
+        let path = rest.strip_prefix("//").or(rest.starts_with('/').then_some(rest))?;
+        let is_valid = !path.is_empty() && !path.contains(char::is_control);
+        (matches!(scheme, "unix" | "unixs") && is_valid).then(|| Path::new(path))
+    }
+
     pub fn is_https(&self) -> bool {
         self.is_tls == Some(true)
     }
 
     /// The host, without the brackets of an IPv6 address.
     pub fn host(&self) -> &str {
-        host_of(&self.address)
+        if self.socket_path().is_some() { "localhost" } else { host_of(&self.address) }
     }
 
     /// The address, if its host is an IP address.
@@ -67,8 +87,10 @@ impl EtcdUrl {
         self.address.parse().ok()
     }
 
+    /// The port; 0 for a Unix socket, or if the system chooses it.
     pub fn port(&self) -> u16 {
-        self.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or(0)
+        let parts = self.address.rsplit_once(':').filter(|_| self.socket_path().is_none());
+        parts.and_then(|(_, port)| port.parse().ok()).unwrap_or(0)
     }
 
     pub fn is_wildcard(&self) -> bool {
@@ -100,7 +122,8 @@ impl EtcdUrl {
 
 impl fmt::Display for EtcdUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let scheme = self.is_tls.map_or("", |is_tls| if is_tls { "https://" } else { "http://" });
+        let is_tls = self.is_tls.filter(|_| self.socket_path().is_none());
+        let scheme = is_tls.map_or("", |is_tls| if is_tls { "https://" } else { "http://" });
         write!(f, "{scheme}{}", self.address)
     }
 }

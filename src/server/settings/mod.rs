@@ -52,6 +52,12 @@ pub struct EtcdPort {
     pub is_insecure: bool,
     /// How long an etcd auth token stays valid without a request.
     pub token_ttl: Duration,
+    /// Set if auth tokens are JSON Web Tokens.
+    pub jwt: Option<JwtSettings>,
+    /// Whether the JSON gateway is served.
+    pub has_gateway: bool,
+    /// Whether a membership change needs stable connections, as with `--strict-reconfig-check`.
+    pub has_strict_reconfig: bool,
     /// Interval between progress notifications on an idle watch.
     pub progress: Duration,
     /// Number of threads that serve the etcd port.
@@ -63,6 +69,17 @@ impl EtcdPort {
     pub fn is_tls(&self, listener: &EtcdUrl) -> bool {
         listener.is_tls.unwrap_or(self.tls != EtcdTls::Off)
     }
+}
+
+/// The options of `--auth-token jwt`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct JwtSettings {
+    /// The signature algorithm, such as `RS256`.
+    pub method: String,
+    pub public_key: Option<PathBuf>,
+    /// Without a private key, the node accepts tokens but issues none.
+    pub private_key: Option<PathBuf>,
+    pub ttl: Duration,
 }
 
 /// The TLS mode of the etcd port.
@@ -97,6 +114,8 @@ pub struct EtcdMemberSettings {
     /// The directory that contains the [`MemberFile`](crate::datadir::MemberFile). It differs from
     /// `data` while new data is staged in a subdirectory.
     pub dir: PathBuf,
+    /// The directory in which the WAL is stored, if it is separate.
+    pub wal_dir: Option<PathBuf>,
     /// The peer certificates; `None` if members are not authenticated.
     pub peer_files: Option<PeerFiles>,
     /// The hosts in the node's self-signed certificate.

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 
-use crate::datadir::{Joined, MemberFile};
+use crate::datadir::{self, Joined, MemberFile};
 use crate::disk::{self, OsDisk};
 use crate::node::{self, OpenOptions};
 use crate::pki::{self, Authority, Credentials, IssueParams};
@@ -102,6 +102,17 @@ pub(crate) fn renew(settings: &Settings) -> Result<PathBuf, pki::Error> {
 pub(crate) fn check_writable(settings: &Settings) -> Result<(), Error> {
     let data = std::path::absolute(&settings.data).unwrap_or_else(|_| settings.data.clone());
     if disk::is_read_only(&data) { Err(Error::ReadOnly(data)) } else { Ok(()) }
+}
+
+/// Moves a newly created WAL to `--wal-dir`, if that flag was given.
+///
+/// # Errors
+/// On a disk error.
+pub(crate) fn move_wal(settings: &Settings) -> Result<(), Error> {
+    if let Some(dir) = settings.etcd_member.as_ref().and_then(|it| it.wal_dir.as_deref()) {
+        datadir::move_wal(&settings.data, dir, generate_data_id()?.0).map_err(node::Error::from)?;
+    }
+    Ok(())
 }
 
 /// The options for opening the node's data directory.

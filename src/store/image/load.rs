@@ -350,6 +350,7 @@ impl LoadedSnapshot {
             compactions: 0,
             retired: Vec::new(),
             retired_bytes: 0,
+            operations: Default::default(),
         })
     }
 

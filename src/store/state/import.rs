@@ -176,6 +176,7 @@ impl Import {
             compactions: 0,
             retired: Vec::new(),
             retired_bytes: 0,
+            operations: Default::default(),
         }
     }
 }

@@ -23,6 +23,22 @@ use crate::store::keys::keyspace::Keyspace;
 use crate::store::keys::reader::{Range, Reader};
 use crate::store::keys::stamps::RawStamp;
 
+/// What a store has applied since it was loaded. The counts are not part of the replicated state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct OperationCounts {
+    pub puts: u64,
+    /// The total size of the keys and values of `puts`.
+    pub put_bytes: u64,
+    /// Deleted keys.
+    pub deletes: u64,
+    /// Transactions with more than one step.
+    pub transactions: u64,
+    pub granted_leases: u64,
+    /// Leases that were revoked or have expired.
+    pub removed_leases: u64,
+    pub expired_leases: u64,
+}
+
 /// Mutable references to the state that a write can change.
 pub(crate) struct WriteContext<'s> {
     pub(crate) space: &'s mut Keyspace,
@@ -30,6 +46,7 @@ pub(crate) struct WriteContext<'s> {
     pub(crate) users: &'s mut Arc<ClusterMetadata>,
     pub(crate) history: &'s mut History,
     pub(crate) revision: &'s mut Revision,
+    pub(crate) counts: &'s mut OperationCounts,
     /// The author and time of the entry.
     pub(crate) stamp: RawStamp<'s>,
     pub(crate) level: Level,
@@ -55,7 +72,12 @@ impl WriteContext<'_> {
                 Outcome::Written { revision: self.revision.0, existed }
             }
             Op::Transact(ref txn) => self.transact(txn),
-            Op::GrantLease { id, ttl_s } => self.leases.grant(id, ttl_s, self.lease_owner()),
+            Op::GrantLease { id, ttl_s } => {
+                let outcome = self.leases.grant(id, ttl_s, self.lease_owner());
+                self.counts.granted_leases +=
+                    u64::from(matches!(outcome, Outcome::LeaseGranted { .. }));
+                outcome
+            }
             Op::RevokeLease { id } => {
                 if self.remove_lease(id) {
                     Outcome::Written { revision: self.revision.0, existed: true }
@@ -93,11 +115,13 @@ impl WriteContext<'_> {
             users: self.users,
             history: self.history,
             revision: self.revision,
+            counts: self.counts,
             stamp: RawStamp { time_ms, author: &author },
             level: self.level,
             owner: self.owner,
         };
-        expiry.remove_lease(id);
+        let existed = expiry.remove_lease(id);
+        self.counts.expired_leases += u64::from(existed);
     }
 
     /// Whether the entry has a stamp, which implies that the feature level allows recording one.
@@ -111,6 +135,7 @@ impl WriteContext<'_> {
         for key in keys.iter() {
             self.delete(key);
         }
+        self.counts.removed_leases += 1;
         self.finish(!keys.is_empty());
         true
     }
@@ -151,6 +176,10 @@ impl WriteContext<'_> {
 
     /// Sets a key at the next revision and returns whether the key existed.
     fn set(&mut self, key: &[u8], value: NewValue<'_>, lease: NewLease) -> bool {
+        self.counts.puts += 1;
+        if let NewValue::Set(value) | NewValue::Append(value) = value {
+            self.counts.put_bytes += (key.len() + value.len()) as u64;
+        }
         if let NewLease::Own { id, ttl_s } = lease {
             self.leases.grant_implicit(id, ttl_s, self.lease_owner());
         }
@@ -163,6 +192,7 @@ impl WriteContext<'_> {
     fn delete(&mut self, key: &[u8]) -> bool {
         let old = self.space.delete(self.revision.next().0, key);
         self.leases.move_key(key, old.unwrap_or_default(), LeaseId::NONE);
+        self.counts.deletes += u64::from(old.is_some());
         old.is_some()
     }
 
@@ -190,6 +220,7 @@ impl WriteContext<'_> {
         if let Err(refused) = checked.try_for_each(|step| self.check_step(step)) {
             return refused;
         }
+        self.counts.transactions += u64::from(txn.steps.len() > 1);
         let mut has_changed = false;
         for step in steps() {
             match *step {

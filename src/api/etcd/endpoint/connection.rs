@@ -40,6 +40,7 @@ use crate::api::etcd::wire::open_requests::{
 };
 use crate::api::http::BusyBody;
 use crate::api::http2::{self, LongLived, Quota};
+use crate::api::port::client_address;
 use crate::api::tls::reject_plaintext;
 use crate::pki::{Identity, Role};
 use crate::proto::audit::AuditPort;
@@ -54,9 +55,8 @@ pub(crate) async fn serve(
     shared: Arc<Shared>,
     permit: Arc<TcpPermit>,
 ) -> io::Result<()> {
-    stream.set_nodelay(true)?;
     let service = &shared.service;
-    let remote = Remote { port: AuditPort::Etcd, address: stream.peer_addr().ok() };
+    let remote = Remote { port: AuditPort::Etcd, address: client_address(&stream) };
     let anonymous = || anonymous(service, remote.address).audited(service, remote);
     let unused = CertificateUse::default();
     if !is_tls {
@@ -66,7 +66,10 @@ pub(crate) async fn serve(
         return Ok(());
     }
     let accepted = shared.acceptors.accept(stream, service.credentials()).await;
-    let stream = accepted.inspect_err(|error| service.limits.gates.etcd.failed_tcp(error))?;
+    let stream = accepted.inspect_err(|error| {
+        service.limits.gates.etcd.failed_tcp(error);
+        shared.acceptors.log_failure(remote.address, error);
+    })?;
     let chose_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2".as_slice());
     let chain = stream.get_ref().1.peer_certificates().map(<[CertificateDer<'_>]>::to_vec);
     let Some(chain) = chain else {
@@ -275,7 +278,10 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     };
     let response = if is_grpc(request) {
         routes::grpc(inbound).await
-    } else if request.uri().path().starts_with("/v3") && request.method() != Method::OPTIONS {
+    } else if call.shared.settings.has_gateway
+        && request.uri().path().starts_with("/v3")
+        && request.method() != Method::OPTIONS
+    {
         // Boxed, so that this branch does not enlarge the future of every gRPC request.
         Box::pin(json::respond(inbound.call, inbound.request)).await
     } else {

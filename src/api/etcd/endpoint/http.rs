@@ -1,8 +1,9 @@
-//! Plain HTTP on the etcd port. Serves the paths of [`crate::api::http`], except for these two,
+//! Plain HTTP on the etcd port. Serves the paths of [`crate::api::http`], except for these,
 //! which have etcd-specific responses:
 //!
 //! | path | response |
 //! |---|---|
+//! | `/debug/vars` | the Raft status, in etcd's format |
 //! | `/version` | the etcd version that this API implements |
 //! | `/metrics` | Prometheus metrics under etcd's names |
 //!
@@ -16,6 +17,7 @@ use crate::api::etcd::call::Call;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::api::http::{self as plain, Requester, full};
 use crate::api::metrics;
+use crate::proto::client::RoleName;
 use crate::server::Action;
 
 /// Handles a request that is neither gRPC nor for the JSON gateway.
@@ -36,6 +38,9 @@ pub(crate) async fn respond(call: Call, request: Request<Body>) -> Response<Body
             let page = metrics::of_etcd(call.service()).render(None);
             full(StatusCode::OK, page.content_type, page.text).map(Body::new)
         }
+        "/debug/vars" if is_read && plain::may_scrape(&call.shared.site, &request) => {
+            full(StatusCode::OK, "application/json", variables(&call).to_string()).map(Body::new)
+        }
         "/version" if is_read => {
             let versions = format!(
                 "{{\"etcdserver\":\"{VERSION}\",\"etcdcluster\":\"{CLUSTER_VERSION}\",\
@@ -48,4 +53,23 @@ pub(crate) async fn respond(call: Call, request: Request<Body>) -> Response<Body
             response.map(Body::new)
         }
     }
+}
+
+fn variables(call: &Call) -> serde_json::Value {
+    let status = call.service().status();
+    let id = |node: Option<u64>| format!("{:x}", node.map_or(0, |it| call.shared.member_id(it)));
+    let state = match status.role {
+        RoleName::Leader => "StateLeader",
+        RoleName::Candidate => "StateCandidate",
+        RoleName::PreCandidate => "StatePreCandidate",
+        _ => "StateFollower",
+    };
+    serde_json::json!({"raft.status": {
+        "id": id(Some(status.node_id)),
+        "lead": id(status.leader),
+        "raftState": state,
+        "term": status.term,
+        "commit": status.commit_index,
+        "applied": status.applied_index,
+    }})
 }

@@ -81,7 +81,7 @@ pub(crate) async fn respond(mut inbound: Box<CallRequest>, index: usize) -> Resp
 
 /// Whether the response carries a revision, which must not regress across a restart.
 fn reports_revision(method: &Method) -> bool {
-    ![HEALTH, CLUSTER].contains(&method.service)
+    ![HEALTH, CLUSTER].contains(&method.service) && method.name != "Snapshot"
 }
 
 /// Checks that the call is authenticated, if the method requires a user.

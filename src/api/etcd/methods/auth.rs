@@ -59,6 +59,10 @@ pub(crate) async fn authenticate(
     // The frontend writes the token, so the leader does not see the client's certificate then.
     let certified = call.caller.on_behalf_of(Login::Exempt, None);
     call.service().confirm_certificate(&certified).await.map_err(errors::of_read)?;
+    if let Some(jwt) = &call.shared.jwt {
+        let token = jwt.issue(&users, name)?;
+        return Ok(pb::AuthenticateResponse { header: Some(call.shared.current_header()), token });
+    }
     let token = tokens::generate()?;
     let digest = token_digest(&token);
     let users = call

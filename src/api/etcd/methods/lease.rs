@@ -160,6 +160,7 @@ pub(crate) async fn keep_alive(
         check_revoke(&call, LeaseId(id as u64)).await?;
         let leader = call.service().membership.leader();
         let ttl = renew(&call, LeaseId(id as u64)).await?;
+        call.shared.calls.renewals.add_shared(u64::from(ttl > 0));
         // A leader has confirmed its leadership for the renewal, so its own revision is current.
         let was_leader = leader.is_some_and(|(id, _)| id.0 == call.service().node_id());
         if !was_leader || call.service().membership.leader() != leader {

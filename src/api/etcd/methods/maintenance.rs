@@ -21,11 +21,12 @@ use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::auth::{Access, Verb};
 use crate::migration::Snapshot;
 use crate::node::ReadView;
-use crate::proto::client::{Manage, Refusal};
+use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
 use crate::proto::command::Revision;
+use crate::proto::lease::LeaseInfo;
 use crate::proto::users::{Alarm, AlarmKind, MetadataOp};
 use crate::server::{Action, Attempt, Reservation, retry_until};
-use crate::store::Range;
+use crate::store::{ClusterMetadata, Range};
 
 /// Returns the status of this node.
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
@@ -81,8 +82,12 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
         pb::AlarmType::None => return call.catch_up_all().await.map(|()| respond(Vec::new())),
     };
     let alarm = Alarm { member: member_id, kind };
-    let was_on = call.users().await?.alarms.contains(&alarm);
+    call.catch_up_all().await?;
+    let was_on = alarms(&call).contains(&describe(&alarm));
     call.change_users(MetadataOp::SetAlarm { alarm, is_on }).await?;
+    if was_on && !is_on && kind == AlarmKind::NoSpace {
+        call.shared.space_alarm.disarm(call.service());
+    }
     let touched = (is_on || was_on).then_some(describe(&alarm));
     Ok(respond(touched.into_iter().collect()))
 }
@@ -91,7 +96,7 @@ pub(crate) async fn alarm(call: Call, request: pb::AlarmRequest) -> Result<pb::A
 pub(crate) fn alarms(call: &Call) -> Vec<pb::AlarmMember> {
     let raised = call.service().users();
     let raised = raised.iter().flat_map(|users| &users.alarms).map(describe);
-    let full = call.service().full_member().map(|id| call.shared.member_id(id));
+    let full = call.shared.space_alarm.member(call.service()).map(|id| call.shared.member_id(id));
     let full = full.map(|member| describe(&Alarm { member, kind: AlarmKind::NoSpace }));
     raised.chain(full).collect()
 }
@@ -255,11 +260,11 @@ async fn send_snapshot(
     // A backup is never rejected for its size.
     let bytes = bytes.min(call.service().limits.working.bytes_max());
     large_responses::reserve(&call, &mut reservation, bytes).await?;
-    let view = call.read_view(&[Access::all(Verb::Snapshot)], false).await?;
-    let leases = lease::all(&call).await?;
-    let users = call.users().await?;
+    let (view, leases, users) = state_to_save(&call).await?;
     let label = Some(call.service().backup_label());
-    let read = move || Snapshot::with_label(view.reader, view.at, leases, users, label);
+    let version = if call.shared.has_etcd_flags { CLUSTER_VERSION } else { PORTABLE_VERSION };
+    let read =
+        move || Snapshot::with_version(view.reader, view.at, leases, users, label, Some(version));
     let snapshot = long_reads::full_scan(read).await?;
     errors::audit(attempt, None);
     let runtime = Handle::current();
@@ -269,7 +274,7 @@ async fn send_snapshot(
         let mut left = snapshot.bytes();
         snapshot.chunks(|chunk| {
             left -= chunk.len() as u64;
-            let version = CLUSTER_VERSION.to_owned();
+            let version = version.to_owned();
             let blob = Bytes::from(chunk);
             let response =
                 pb::SnapshotResponse { header: None, remaining_bytes: left, blob, version };
@@ -285,6 +290,47 @@ async fn send_snapshot(
     sent.await.map_err(|_| errors::STOPPED)?.map_err(gone)
 }
 
+/// The state with all acknowledged writes or, without a quorum, this member's own state.
+async fn state_to_save(call: &Call) -> Result<(ReadView, Vec<LeaseInfo>, Arc<ClusterMetadata>)> {
+    let (service, accesses) = (call.service(), [Access::all(Verb::Snapshot)]);
+    if has_quorum(call).await? {
+        let view = call.read_view(&accesses, false).await?;
+        return Ok((view, lease::all(call).await?, call.users().await?));
+    }
+    // A member that is still joining may have no data at all.
+    let is_own_vote = |it: &MemberInfo| it.id == service.node_id() && it.kind == MemberKind::Voter;
+    if !service.has_caught_up() && !service.members().iter().any(is_own_vote) {
+        return Err(errors::NO_LEADER.into());
+    }
+    let view = call.read_view(&accesses, true).await?;
+    let leases = service.local_leases().await.map_err(errors::of_read)?;
+    tracing::warn!(
+        "sending a snapshot at revision {} without a quorum: it may be stale, and lack writes \
+         that other members have acknowledged",
+        view.at
+    );
+    let users = Arc::clone(&view.users);
+    Ok((view, leases, users))
+}
+
+/// Waits until this member has either caught up or lost its leader.
+async fn has_quorum(call: &Call) -> Result<bool> {
+    while Instant::now() < call.deadline {
+        if call.catches_up_within(ELECTION_GRACE).await {
+            return Ok(true);
+        }
+        if call.service().position().leader.is_none() {
+            return Ok(false);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Err(errors::TIMED_OUT.into())
+}
+
+/// How long a snapshot waits for an election before it settles for a state that may be stale.
+const ELECTION_GRACE: Duration = Duration::from_secs(3);
+/// The highest storage version that every etcd since 3.4 can open. Its schema is also that of 3.7.
+const PORTABLE_VERSION: &str = "3.6.0";
 /// How often to check whether a leadership transfer has completed.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The maximum number of concurrent snapshot transfers. Each occupies a shared blocking thread.

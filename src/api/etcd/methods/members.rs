@@ -1,11 +1,14 @@
 //! The `Cluster` service: lists the members and changes the membership.
 
+use std::time::Duration;
+
 use tonic::Status;
 
 use super::{Call, Result, errors, pb};
 use crate::auth::{Access, Verb};
 use crate::proto::address::{check_address, url_address};
 use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
+use crate::raft::NodeId;
 use crate::server::retry_until;
 
 /// Lists the members with their URLs.
@@ -30,6 +33,7 @@ pub(crate) async fn add(
     let advice = "to add a member, start the new node with `quicraft node --join HOST:PORT`";
     require_urls(&call, advice).await?;
     let urls = free_urls(&call, &request.peer_ur_ls, None)?;
+    check_stable_quorum(&call, None)?;
     let add = Manage::Add {
         name: urls.clone(),
         peer_address: urls,
@@ -97,11 +101,43 @@ pub(crate) async fn remove(
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse> {
     let id = find(&call, request.id).await?.id;
+    check_stable_quorum(&call, Some(id))?;
     manage(&call, Manage::Remove { id }).await?;
     let (header, mut members) = current_members(&call);
     // A node that has removed itself may not have applied the change yet.
     members.retain(|member| member.id != request.id);
     Ok(pb::MemberRemoveResponse { header, members })
+}
+
+/// Implements `--strict-reconfig-check` for adding a member, or for removing the given one: this
+/// member must have stable connections to a quorum of the resulting voters. The leader always
+/// checks that such a quorum responds, but cannot tell whether its members keep restarting.
+fn check_stable_quorum(call: &Call, removed: Option<u64>) -> Result<()> {
+    let service = call.service();
+    let members = service.members().into_iter();
+    let voters: Vec<u64> =
+        members.filter(|it| it.kind == MemberKind::Voter).map(|it| it.id).collect();
+    let connected_for = |id: u64| {
+        let own = (id == service.node_id()).then_some(Duration::MAX);
+        own.or_else(|| service.monitoring.traffic.connected_for(NodeId(id)))
+    };
+    let is_harmless =
+        removed.is_some_and(|id| !voters.contains(&id) || connected_for(id).is_none());
+    if !call.shared.settings.has_strict_reconfig || voters.len() <= 1 || is_harmless {
+        return Ok(());
+    }
+    let resulting = if removed.is_some() { voters.len() - 1 } else { voters.len() + 1 };
+    let remaining = voters.into_iter().filter(|id| Some(*id) != removed);
+    let stable = remaining.filter(|id| connected_for(*id) >= Some(STABLE_AFTER)).count();
+    if stable > resulting / 2 {
+        return Ok(());
+    }
+    tracing::warn!(
+        "--strict-reconfig-check rejected a membership change: only {stable} of the resulting \
+         {resulting} voters have been connected for {} s",
+        STABLE_AFTER.as_secs()
+    );
+    Err(errors::UNHEALTHY.into())
 }
 
 /// Promotes a learner to voter.
@@ -183,3 +219,5 @@ pub(super) fn is_learner(call: &Call, member: &MemberInfo) -> bool {
 
 /// Maximum number of peer URLs of one member.
 const PEER_URLS_MAX: usize = 16;
+/// etcd's 5 s, for which scripts wait, less the interval at which connections are sampled.
+const STABLE_AFTER: Duration = Duration::from_secs(4);

@@ -50,7 +50,7 @@ pub(crate) async fn range_stream(
                 && left > 0
                 && let Some(mut row) = rows.next()
             {
-                if query.mode == ScanMode::Keys {
+                if query.mode == ScanMode::Keys && property != Sort::Value {
                     row.value = &[];
                 }
                 bytes += row.key.len() + row.value.len() + ROW_BYTES;
@@ -64,14 +64,14 @@ pub(crate) async fn range_stream(
             break;
         }
         last = chunk.kvs.last().map_or_else(Vec::new, |kv| kv.key.to_vec());
-        sort(&mut chunk.kvs, property);
+        sort(&mut chunk.kvs, property, query.mode);
         let sent = pb::RangeStreamResponse { range_response: Some(std::mem::take(&mut chunk)) };
         view = send(&call, &responses, sent, view, at).await?;
     }
     let counted = Select { mode: ScanMode::Count, ..query };
     let count = || view.reader.select(&counted, at).count;
     let count = long_reads::read(&view.reader, [counted.keys], count);
-    sort(&mut chunk.kvs, property);
+    sort(&mut chunk.kvs, property, query.mode);
     chunk.header = Some(call.shared.header(latest));
     chunk.count = count as i64;
     chunk.more = query.mode != ScanMode::Count && count > query.limit;
@@ -122,14 +122,17 @@ fn check(request: &pb::RangeRequest) -> Result<Sort> {
 }
 
 /// Sorts the rows of a chunk, for a request with a sort target but no sort order. As in etcd, the
-/// chunks themselves are in key order.
-fn sort(rows: &mut [KeyValue], property: Sort) {
+/// chunks themselves are in key order. Values that were read only for sorting are then removed.
+fn sort(rows: &mut [KeyValue], property: Sort, mode: ScanMode) {
     match property {
         Sort::Key => {}
         Sort::Version => rows.sort_by_key(|row| row.version),
         Sort::CreateRevision => rows.sort_by_key(|row| row.create_revision),
         Sort::Revision => rows.sort_by_key(|row| row.mod_revision),
         Sort::Value => rows.sort_by(|a, b| a.value.cmp(&b.value)),
+    }
+    if mode == ScanMode::Keys {
+        rows.iter_mut().for_each(|row| row.value = Default::default());
     }
 }
 

@@ -230,6 +230,7 @@ impl Stream {
                 }
                 match events {
                     Some(events) => {
+                        self.call.shared.calls.events.add_shared(events.len() as u64);
                         watch.has_sent = true;
                         if self.call.service().monitoring.prefixes.is_measuring() {
                             let bytes = events.iter().map(Message::encoded_len).sum();

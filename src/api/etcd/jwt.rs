@@ -1,0 +1,181 @@
+//! Issues and verifies auth tokens that are JSON Web Tokens, with etcd's claims.
+//!
+//! The cluster stores nothing about such a token. As in etcd, a token is valid until it expires or
+//! until any user or role changes, and the client then authenticates again.
+
+use std::fs::File;
+use std::path::Path;
+use std::time::Duration;
+
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair,
+};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
+use rustls::pki_types::PrivateKeyDer;
+use rustls::pki_types::pem::PemObject;
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+use x509_parser::der_parser::parse_der;
+use x509_parser::pem::parse_x509_pem;
+use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
+
+use super::errors::{self, Result};
+use crate::pki::token_digest;
+use crate::server::JwtSettings;
+use crate::store::ClusterMetadata;
+use crate::text_input::{self, SETTINGS_BYTES_MAX};
+
+/// The keys and the rules for tokens.
+pub(super) struct Jwt {
+    header: Header,
+    signing: Option<EncodingKey>,
+    verifying: DecodingKey,
+    validation: Validation,
+    ttl: Duration,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Claims {
+    pub(super) username: String,
+    /// The auth revision at which the token was issued.
+    pub(super) revision: u64,
+    #[serde(skip_deserializing)]
+    exp: u64,
+    /// A digest of the user's salted password hash. Other issuers omit it.
+    #[serde(rename = "quicraft_login")]
+    login: Option<String>,
+}
+
+impl Claims {
+    /// Whether no change to the users and roles has invalidated the token. An administrator can
+    /// make several changes with one token, as in etcd, but only until its own password changes.
+    pub(super) fn is_current(&self, users: &ClusterMetadata) -> bool {
+        let has_password = || self.login.is_some() && self.login == login(users, &self.username);
+        self.revision >= users.revision || users.is_root(&self.username) && has_password()
+    }
+}
+
+fn login(users: &ClusterMetadata, name: &str) -> Option<String> {
+    let hash = users.users.get(name)?.password.as_ref()?;
+    Some(BASE64_STANDARD.encode(token_digest(&hash.0)))
+}
+
+impl Jwt {
+    /// Reads the keys, and checks that they belong together.
+    pub(super) fn load(settings: &JwtSettings) -> Result<Jwt, String> {
+        let JwtSettings { method, public_key, private_key, ttl } = settings;
+        let algorithm = method.parse().map_err(|_| {
+            format!("sign-method {method:?} is not supported; expected one of {METHODS}")
+        })?;
+        let private = private_key.as_deref().map(|path| load_key(path, algorithm, key_pair));
+        let (signing, derived) = private.transpose()?.unzip();
+        // A public key must never serve as the secret of an HMAC.
+        let public = public_key.as_deref().filter(|_| !is_hmac(algorithm));
+        let public = public.map(|path| load_key(path, algorithm, public_key_in)).transpose()?;
+        let verifying = public.or(derived).ok_or("priv-key is missing")?;
+        let mut validation = Validation::new(algorithm);
+        validation.required_spec_claims.clear();
+        (validation.leeway, validation.validate_nbf, validation.validate_aud) = (0, true, false);
+        let jwt = Jwt { header: Header::new(algorithm), signing, verifying, validation, ttl: *ttl };
+        let sample = Claims { exp: u32::MAX.into(), ..Claims::default() };
+        if jwt.can_issue() && jwt.sign(&sample).and_then(|token| jwt.verify(&token)).is_err() {
+            return Err(format!("pub-key and priv-key are not a key pair for {method}"));
+        }
+        Ok(jwt)
+    }
+
+    /// Whether users can log in with a password, rather than only with another issuer's token.
+    pub(super) fn can_issue(&self) -> bool {
+        self.signing.is_some()
+    }
+
+    /// Issues a token to a user whose password was verified against `users`.
+    pub(super) fn issue(&self, users: &ClusterMetadata, username: String) -> Result<String> {
+        let exp = jsonwebtoken::get_current_timestamp().saturating_add(self.ttl.as_secs());
+        self.sign(&Claims {
+            login: login(users, &username),
+            username,
+            revision: users.revision,
+            exp,
+        })
+    }
+
+    fn sign(&self, claims: &Claims) -> Result<String> {
+        let verify_only = || Status::unknown("auth: token signing attempted with verify-only key");
+        let key = self.signing.as_ref().ok_or_else(verify_only)?;
+        jsonwebtoken::encode(&self.header, claims, key)
+            .map_err(|error| Status::internal(format!("cannot sign an auth token: {error}")))
+    }
+
+    /// Checks a token's algorithm, signature and validity period.
+    pub(super) fn verify(&self, token: &str) -> Result<Claims> {
+        let decoded = jsonwebtoken::decode(token, &self.verifying, &self.validation);
+        Ok(decoded.map_err(|_| errors::INVALID_TOKEN)?.claims)
+    }
+}
+
+fn load_key<K>(
+    path: &Path,
+    algorithm: Algorithm,
+    parse: fn(&[u8], Algorithm) -> Option<K>,
+) -> Result<K, String> {
+    let content = File::open(path).and_then(|file| text_input::read_all(file, SETTINGS_BYTES_MAX));
+    let content = content.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let key = content.filter(|it| !it.is_empty()).and_then(|it| parse(&it, algorithm));
+    key.ok_or_else(|| format!("{} does not contain a key for {algorithm:?}", path.display()))
+}
+
+fn is_hmac(algorithm: Algorithm) -> bool {
+    matches!(algorithm, Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512)
+}
+
+/// Parses an HMAC secret, or a private key in PKCS#1, PKCS#8 or SEC1 format.
+fn key_pair(file: &[u8], algorithm: Algorithm) -> Option<(EncodingKey, DecodingKey)> {
+    if is_hmac(algorithm) {
+        return Some((EncodingKey::from_secret(file), DecodingKey::from_secret(file)));
+    }
+    let key = PrivateKeyDer::from_pem_slice(file).ok()?;
+    let der = key.secret_der();
+    let ecdsa = |curve| {
+        let pkcs8 = EcdsaKeyPair::from_private_key_der(curve, der).ok()?.to_pkcs8v1().ok()?;
+        Some(EncodingKey::from_ec_der(pkcs8.as_ref()))
+    };
+    let signing = match (algorithm, &key) {
+        (Algorithm::ES256, _) => ecdsa(&ECDSA_P256_SHA256_FIXED_SIGNING)?,
+        (Algorithm::ES384, _) => ecdsa(&ECDSA_P384_SHA384_FIXED_SIGNING)?,
+        (Algorithm::EdDSA, _) => EncodingKey::from_ed_der(der),
+        (_, PrivateKeyDer::Pkcs8(_)) => {
+            // The third field is the key in PKCS#1 format (RFC 5208, 5).
+            let (_, info) = parse_der(der).ok()?;
+            EncodingKey::from_rsa_der(info.as_sequence().ok()?.get(2)?.as_slice().ok()?)
+        }
+        _ => EncodingKey::from_rsa_der(der),
+    };
+    let verifying = verifying_key(&any_supported_type(&key).ok()?.public_key()?, algorithm)?;
+    Some((signing, verifying))
+}
+
+/// Parses a public key or a certificate.
+fn public_key_in(file: &[u8], algorithm: Algorithm) -> Option<DecodingKey> {
+    let (_, pem) = parse_x509_pem(file).ok()?;
+    if let Ok(certificate) = pem.parse_x509() {
+        return verifying_key(certificate.public_key().raw, algorithm);
+    }
+    let pkcs1 = || pem.label.starts_with("RSA").then(|| DecodingKey::from_rsa_der(&pem.contents));
+    verifying_key(&pem.contents, algorithm).or_else(pkcs1)
+}
+
+fn verifying_key(info: &[u8], algorithm: Algorithm) -> Option<DecodingKey> {
+    let key = SubjectPublicKeyInfo::from_der(info).ok()?.1.subject_public_key.data;
+    match algorithm {
+        Algorithm::ES256 | Algorithm::ES384 => Some(DecodingKey::from_ec_der(&key)),
+        Algorithm::EdDSA => (key.len() == 32).then(|| DecodingKey::from_ed_der(&key)),
+        _ => Some(DecodingKey::from_rsa_der(&key)),
+    }
+}
+
+const METHODS: &str =
+    "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384, HS512";

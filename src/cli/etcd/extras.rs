@@ -1,0 +1,83 @@
+//! The flags of etcd that no key in `node.toml` can express.
+
+use std::time::Duration;
+
+use super::values::{self, Values};
+use crate::cli::console::Result;
+use crate::config::Config;
+use crate::diagnostics::{EtcdLogging, LogOutput, Rotation};
+use crate::server::JwtSettings;
+
+/// Changes to the configuration that has been loaded from the translated keys.
+#[derive(Debug, Default)]
+pub(super) struct Extras {
+    jwt: Option<JwtSettings>,
+    has_gateway: bool,
+    has_strict_reconfig: bool,
+    logging: EtcdLogging,
+    /// A quota below the minimum of `store_max`, from which the other limits are still derived.
+    pub(super) small_quota: Option<u64>,
+}
+
+impl Extras {
+    pub(super) fn new(values: &Values, warnings: &mut Vec<String>) -> Result<Extras> {
+        let token = values.text("auth-token").unwrap_or("simple");
+        Ok(Extras {
+            jwt: jwt(token, warnings).map_err(|why| values.error("auth-token", why))?,
+            has_gateway: values.is_not_false("enable-grpc-gateway"),
+            has_strict_reconfig: values.is_not_false("strict-reconfig-check"),
+            logging: logging(values)?,
+            small_quota: None,
+        })
+    }
+
+    pub(super) fn apply(self, config: &mut Config) {
+        let settings = &mut config.settings;
+        settings.etcd.jwt = self.jwt;
+        settings.etcd.has_gateway = self.has_gateway;
+        settings.etcd.has_strict_reconfig = self.has_strict_reconfig;
+        settings.store_bytes_max = self.small_quota.unwrap_or(settings.store_bytes_max);
+        config.etcd_logging = Some(self.logging);
+    }
+}
+
+/// Parses `simple` or `jwt,NAME=VALUE,…`.
+fn jwt(text: &str, warnings: &mut Vec<String>) -> Result<Option<JwtSettings>, String> {
+    let mut options = text.split(',');
+    match options.next() {
+        Some("simple") => return Ok(None),
+        Some("jwt") => {}
+        _ => return Err(format!("{text:?} is invalid; expected simple or jwt")),
+    }
+    let mut jwt = JwtSettings { ttl: JWT_TTL, ..JwtSettings::default() };
+    for option in options {
+        match option.split_once('=').ok_or_else(|| format!("{option:?} is not NAME=VALUE"))? {
+            (_, "") => {}
+            ("sign-method", method) => method.clone_into(&mut jwt.method),
+            ("pub-key", file) => jwt.public_key = Some(file.into()),
+            ("priv-key", file) => jwt.private_key = Some(file.into()),
+            ("ttl", ttl) => jwt.ttl = values::duration(ttl).ok_or("ttl is not a duration")?,
+            (name, _) => warnings.push(format!("ignoring the option {name:?} of --auth-token")),
+        }
+    }
+    Ok(Some(jwt))
+}
+
+fn logging(values: &Values) -> Result<EtcdLogging> {
+    const ROTATION: &str = "log-rotation-config-json";
+    // etcd ignores the case of the keys.
+    let json = values.text(ROTATION).unwrap_or("{}").to_ascii_lowercase();
+    let parse = || serde_json::from_str::<Rotation>(&json).map_err(|it| values.error(ROTATION, it));
+    let rotation = values.is_true("enable-log-rotation").then(parse).transpose()?;
+    let output = |target: &String| match target.as_str() {
+        "default" | "stderr" | "/dev/stderr" | "systemd/journal" => LogOutput::Stderr,
+        "stdout" | "/dev/stdout" => LogOutput::Stdout,
+        path => LogOutput::File(path.trim_start_matches("file://").into(), rotation),
+    };
+    let mut outputs: Vec<_> = values.list("log-outputs").iter().map(output).collect();
+    outputs.dedup();
+    Ok(EtcdLogging { outputs })
+}
+
+/// etcd's default lifetime of a JWT.
+const JWT_TTL: Duration = Duration::from_secs(300);
