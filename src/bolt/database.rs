@@ -1,5 +1,6 @@
 //! Reads a bbolt database from untrusted bytes.
 
+use std::cell::Cell;
 use std::io;
 
 use super::Error;
@@ -13,7 +14,11 @@ type Read<'f> = Box<dyn Fn(u64, &mut [u8]) -> io::Result<()> + 'f>;
 /// A read-only bbolt database.
 pub struct Database<'f> {
     read: Read<'f>,
-    meta: Meta,
+    meta: Cell<Meta>,
+    /// Whether another process may commit transactions while the file is read.
+    is_live: bool,
+    /// Set when such a commit has interrupted a traversal.
+    was_interrupted: Cell<bool>,
 }
 
 /// A key-value pair in a bucket.
@@ -46,6 +51,8 @@ struct Walk<'d, V> {
     /// once, so this limit detects cycles.
     pages_left: u64,
     last_key: Option<Vec<u8>>,
+    /// Whether the rows up to `last_key` are being skipped, after an interruption.
+    is_resuming: bool,
     /// Called with each row, and whether its value is a bucket.
     visit: V,
 }
@@ -59,23 +66,19 @@ impl<'f> Database<'f> {
         bytes: u64,
         read: impl Fn(u64, &mut [u8]) -> io::Result<()> + 'f,
     ) -> Result<Database<'f>, Error> {
-        let meta = |offset: u64| {
-            let mut page = [0; META_BYTES];
-            if bytes < offset + META_BYTES as u64 {
-                return Err(Error::at(bytes, "the file is truncated"));
-            }
-            read(offset, &mut page)?;
-            Meta::decode(&page, offset)
-        };
-        let first = meta(0)?;
-        let second = meta(u64::from(first.page_bytes))?;
-        let meta = if second.transaction > first.transaction { second } else { first };
-        let is_complete =
-            meta.pages.checked_mul(meta.page_bytes.into()).is_some_and(|all| all <= bytes);
-        if !is_complete || second.page_bytes != first.page_bytes {
-            return Err(Error::at(bytes, "the file has the wrong length"));
-        }
-        Ok(Database { read: Box::new(read), meta })
+        let meta = Cell::new(current_meta(bytes, &read)?);
+        Ok(Database { read: Box::new(read), meta, is_live: false, was_interrupted: false.into() })
+    }
+
+    /// Like [`Database::open`], for a file that bbolt is writing to. Each row is intact, but the
+    /// rows may belong to different transactions.
+    ///
+    /// # Errors
+    /// As [`Database::open`].
+    pub fn open_live(
+        read: impl Fn(u64, &mut [u8]) -> io::Result<()> + 'f,
+    ) -> Result<Database<'f>, Error> {
+        Ok(Database { is_live: true, ..Database::open(u64::MAX, read)? })
     }
 
     /// Calls `visit` with each row of a bucket, in key order. A missing bucket is treated as empty.
@@ -87,7 +90,6 @@ impl<'f> Database<'f> {
         bucket: &[u8],
         mut visit: impl FnMut(Row<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        let Some(Bucket { offset, value }) = self.bucket(bucket)? else { return Ok(()) };
         let rows = |row: Row<'_>, is_bucket: bool| {
             if is_bucket {
                 Err(Error::at(row.offset, "unexpected nested bucket").into())
@@ -96,13 +98,28 @@ impl<'f> Database<'f> {
             }
         };
         let mut walk = self.walk(rows);
-        if value.len() < BUCKET_BYTES {
-            return Err(Error::at(offset, "a bucket has no root page").into());
+        let mut stalls = 0;
+        loop {
+            let walked = walk.bucket(bucket);
+            stalls = if walk.is_resuming { stalls + 1 } else { 0 };
+            if !self.was_interrupted.take() || stalls > STALLS_MAX {
+                return walked;
+            }
+            (walk.pages_left, walk.is_resuming) = (self.meta.get().pages, true);
         }
-        match number(&value, 0, 8) {
-            0 => walk.page(&Page::of(offset, &value[BUCKET_BYTES..])?, DEPTH_MAX),
-            root => walk.tree(root, offset, 0),
+    }
+
+    /// Checks that the pages read so far are intact. bbolt overwrites the pages of a transaction
+    /// only after it has committed a later one.
+    fn check_unchanged(&self) -> Result<(), Error> {
+        if self.is_live {
+            let current = current_meta(u64::MAX, &self.read);
+            if !current.is_ok_and(|current| self.meta.replace(current) == current) {
+                self.was_interrupted.set(true);
+                return Err(io::Error::other("the file changes faster than it can be read").into());
+            }
         }
+        Ok(())
     }
 
     /// Looks up a bucket in the root bucket.
@@ -114,18 +131,24 @@ impl<'f> Database<'f> {
             }
             Ok::<_, Error>(())
         });
-        walk.tree(self.meta.root, 0, 0)?;
+        walk.tree(self.meta.get().root, 0, 0)?;
         Ok(found)
     }
 
     fn walk<V>(&self, visit: V) -> Walk<'_, V> {
-        Walk { database: self, pages_left: self.meta.pages, last_key: None, visit }
+        Walk {
+            database: self,
+            pages_left: self.meta.get().pages,
+            last_key: None,
+            is_resuming: false,
+            visit,
+        }
     }
 
     /// Reads page `id` into `buffer`. `from` is the offset of the referring entry, for errors.
     fn read<'b>(&self, id: u64, from: u64, buffer: &'b mut Vec<u8>) -> Result<Page<'b>, Error> {
-        let page_bytes = u64::from(self.meta.page_bytes);
-        if id >= self.meta.pages {
+        let page_bytes = u64::from(self.meta.get().page_bytes);
+        if id >= self.meta.get().pages {
             return Err(Error::at(from, "a page is past the end of the file"));
         }
         let offset = id * page_bytes;
@@ -136,7 +159,7 @@ impl<'f> Database<'f> {
             return Err(Error::at(offset, "a page has the wrong ID"));
         }
         let count = 1 + u64::from(header.overflow);
-        if count > self.meta.pages - id || count * page_bytes > LONG_PAGE_BYTES_MAX {
+        if count > self.meta.get().pages - id || count * page_bytes > LONG_PAGE_BYTES_MAX {
             return Err(Error::at(offset, "a page is too long"));
         }
         if count > 1 {
@@ -152,10 +175,27 @@ where
     V: FnMut(Row<'_>, bool) -> Result<(), E>,
     E: From<Error>,
 {
+    fn bucket(&mut self, name: &[u8]) -> Result<(), E> {
+        let Some(Bucket { offset, value }) = self.database.bucket(name)? else { return Ok(()) };
+        if value.len() < BUCKET_BYTES {
+            return Err(Error::at(offset, "a bucket has no root page").into());
+        }
+        match number(&value, 0, 8) {
+            0 => self.page(&Page::of(offset, &value[BUCKET_BYTES..])?, DEPTH_MAX),
+            root => self.tree(root, offset, 0),
+        }
+    }
+
+    fn has_visited(&self, key: &[u8]) -> bool {
+        self.last_key.as_ref().is_some_and(|last| &last[..] >= key)
+    }
+
     /// Visits the rows in the subtree of page `id`. `from` is the offset of the referring entry.
     fn tree(&mut self, id: u64, from: u64, depth: usize) -> Result<(), E> {
         let mut buffer = Vec::new();
-        let page = self.database.read(id, from, &mut buffer)?;
+        let page = self.database.read(id, from, &mut buffer);
+        self.database.check_unchanged()?;
+        let page = page?;
         let left = self.pages_left.checked_sub(1 + u64::from(page.header.overflow));
         match left {
             Some(left) if depth < DEPTH_MAX => self.pages_left = left,
@@ -170,16 +210,23 @@ where
             let entry = HEADER_BYTES + index * ENTRY_BYTES;
             let from = page.offset + entry as u64;
             if page.header.kind == BRANCH {
-                self.tree(number(page.bytes, entry + 8, 8), from, depth + 1)?;
+                let end = page.branch_key(index + 1).filter(|_| self.is_resuming);
+                if !end.is_some_and(|end| self.has_visited(end)) {
+                    self.tree(number(page.bytes, entry + 8, 8), from, depth + 1)?;
+                }
                 continue;
             }
             let (row, is_bucket) = page.row(entry)?;
             // Reject overlapping rows, so that a small file cannot expand into much more data.
             let rest = bytes_left.checked_sub(row.key.len() + row.value.len());
             bytes_left = rest.ok_or_else(|| Error::at(from, "rows overlap"))?;
-            if self.last_key.as_ref().is_some_and(|last| &last[..] >= row.key) {
+            if self.has_visited(row.key) {
+                if self.is_resuming {
+                    continue;
+                }
                 return Err(Error::at(from, "the keys are not in order").into());
             }
+            self.is_resuming = false;
             let last = self.last_key.get_or_insert_default();
             last.clear();
             last.extend_from_slice(row.key);
@@ -205,6 +252,14 @@ impl<'a> Page<'a> {
         Ok(Page { offset, bytes, header })
     }
 
+    /// The first key of a branch's child, if that child exists.
+    fn branch_key(&self, index: usize) -> Option<&'a [u8]> {
+        let entry =
+            (index < self.header.count.into()).then_some(HEADER_BYTES + index * ENTRY_BYTES)?;
+        let [distance, bytes] = [0, 4].map(|at| number(self.bytes, entry + at, 4) as usize);
+        self.bytes[entry..].get(distance..)?.get(..bytes)
+    }
+
     /// The row of the leaf entry at page offset `entry`, and whether its value is a bucket.
     fn row(&self, entry: usize) -> Result<(Row<'a>, bool), Error> {
         let offset = self.offset + entry as u64;
@@ -221,6 +276,32 @@ impl<'a> Page<'a> {
     }
 }
 
+/// Reads the newer meta page of a file of length `bytes`.
+fn current_meta(
+    bytes: u64,
+    read: &impl Fn(u64, &mut [u8]) -> io::Result<()>,
+) -> Result<Meta, Error> {
+    let meta = |offset: u64| {
+        let mut page = [0; META_BYTES];
+        if bytes < offset + META_BYTES as u64 {
+            return Err(Error::at(bytes, "the file is truncated"));
+        }
+        read(offset, &mut page)?;
+        Meta::decode(&page, offset)
+    };
+    let first = meta(0)?;
+    let second = meta(u64::from(first.page_bytes))?;
+    let meta = if second.transaction > first.transaction { second } else { first };
+    let is_complete =
+        meta.pages.checked_mul(meta.page_bytes.into()).is_some_and(|all| all <= bytes);
+    if !is_complete || second.page_bytes != first.page_bytes {
+        return Err(Error::at(bytes, "the file has the wrong length"));
+    }
+    Ok(meta)
+}
+
+/// How often in a row a traversal may be interrupted before it reaches a new row.
+const STALLS_MAX: u32 = 10_000;
 /// The size of the header of a bucket's value: root page and sequence number.
 const BUCKET_BYTES: usize = 16;
 /// An upper bound on tree depth: a branch has at least two children, and a file under 2^48 pages.

@@ -269,7 +269,7 @@ fn run_client_command(command: ClientCommand, matches: &clap::ArgMatches) -> Res
         }
         ClientCommand::Bench(args) => admin::bench::run(&args, &flags)?,
         #[cfg(feature = "etcd")]
-        ClientCommand::Migrate(command) => admin::migrate::run(&command, &flags)?,
+        ClientCommand::Migrate(command) => admin::migrate::run(&command, &flags, etcd::check::run)?,
         ClientCommand::Debug(args) => admin::debug::run(&args, &flags)?,
         ClientCommand::Ca(command) => admin::ca::run(&command, &flags)?,
         ClientCommand::Lock(args) => return keys::lock::lock(args, &flags),

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, MEMBER_FILE, files};
 use crate::disk::{OsDisk, ReadDisk};
+use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::Contact;
 
 /// The contents of `etcd-member.toml`.
@@ -21,9 +22,32 @@ pub struct MemberFile {
     pub name: String,
     /// Random text from which the node derives the secrets that must survive a restart.
     pub secret: String,
+    /// The IDs that this member reports until the cluster has replicated its IDs.
+    #[serde(default, skip_serializing_if = "Option::is_none", with = "as_json")]
+    pub etcd_ids: Option<EtcdIds>,
     /// The initial members in the order of their IDs, or only this member if it joined.
     #[serde(with = "super::joined::contacts")]
     pub members: Vec<Contact>,
+}
+
+/// Stores the IDs as JSON in a string, because TOML's integers are signed.
+mod as_json {
+    use serde::{Deserialize, Deserializer, Serializer, de};
+
+    use super::EtcdIds;
+
+    pub(super) fn serialize<S: Serializer>(
+        ids: &Option<EtcdIds>,
+        to: S,
+    ) -> Result<S::Ok, S::Error> {
+        to.collect_str(&serde_json::json!(ids))
+    }
+
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+        from: D,
+    ) -> Result<Option<EtcdIds>, D::Error> {
+        serde_json::from_str(&String::deserialize(from)?).map_err(de::Error::custom)
+    }
 }
 
 impl MemberFile {

@@ -1,5 +1,7 @@
 //! Encodes the batches that a live migration sends to its target.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use crate::proto::limits::{
     KEY_BYTES_MAX, MIGRATION_BATCH_BYTES_MAX, VALUE_BYTES_CEILING, key_is_valid,
 };
@@ -80,6 +82,25 @@ impl Batch {
         self.push(&Record::Users(&encoded));
     }
 
+    /// Keeps only the last change of each key in each revision, as the target requires.
+    #[must_use]
+    pub fn deduplicated(self) -> Batch {
+        fn key<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
+            match *record {
+                Record::Put { key, .. } | Record::Delete { key } => Some(key),
+                _ => None,
+            }
+        }
+        let mut batch = Batch { revision: self.revision, ..Batch::new(self.after) };
+        let records: Vec<_> = Record::all(&self.bytes).flatten().collect();
+        for changes in records.chunk_by(|a, b| key(a).and(key(b)).is_some()) {
+            let mut changes = Vec::from_iter(changes);
+            keep_last(&mut changes, |change| key(change).unwrap_or_default());
+            changes.into_iter().for_each(|change| batch.push(change));
+        }
+        batch
+    }
+
     /// Whether the batch should be sent before another revision is added.
     pub fn is_full(&self) -> bool {
         self.bytes.len() >= BATCH_BYTES || self.records >= BATCH_RECORDS
@@ -88,6 +109,15 @@ impl Batch {
     /// Returns the batch, and leaves an empty one that follows it.
     pub fn take(&mut self) -> Batch {
         std::mem::replace(self, Batch::new(self.revision))
+    }
+}
+
+/// Removes each change of a revision whose key is changed again.
+pub(super) fn keep_last<T>(changes: &mut Vec<T>, key: impl Fn(&T) -> &[u8]) {
+    if !changes.is_sorted_by(|a, b| key(a) < key(b)) {
+        let last: BTreeMap<_, _> = changes.iter().map(key).zip(0_usize..).collect();
+        let (kept, mut positions) = (BTreeSet::from_iter(last.into_values()), 0..);
+        changes.retain(|_| positions.next().is_some_and(|position| kept.contains(&position)));
     }
 }
 

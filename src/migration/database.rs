@@ -20,6 +20,8 @@ use crate::proto::migration::Record;
 #[derive(Clone)]
 pub struct EtcdDatabase {
     pub(super) file: Arc<dyn File>,
+    /// Whether etcd is writing to the file.
+    pub(super) is_live: bool,
 }
 
 /// Identifies the keys of a store that an etcd database has no further record of.
@@ -44,13 +46,16 @@ impl EtcdDatabase {
     /// # Errors
     /// If the file cannot be opened.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<EtcdDatabase, Error> {
-        Ok(EtcdDatabase { file: disk.open(path)? })
+        Ok(EtcdDatabase { file: disk.open(path)?, is_live: false })
     }
 
     pub(super) fn bolt(&self) -> Result<Database<'_>, Error> {
         let read = |offset, buffer: &mut [u8]| -> io::Result<()> {
             self.file.read_at(offset, buffer).map_err(io::Error::other)
         };
+        if self.is_live {
+            return Ok(Database::open_live(read)?);
+        }
         Ok(Database::open(self.file.bytes()?, read)?)
     }
 
@@ -59,7 +64,7 @@ impl EtcdDatabase {
     /// # Errors
     /// If the file is unreadable or corrupt.
     pub fn oldest(&self) -> Result<u64, Error> {
-        Ok(load::oldest(&self.bolt()?)?.0)
+        Ok(load::compacted(&self.bolt()?)?.unwrap_or_default().0.max(1))
     }
 
     /// Indexes the key versions for comparison with a store at `revision`.
@@ -117,7 +122,7 @@ impl EtcdDatabase {
         })?;
         batch.advance(oldest);
         batch.push(&Record::Compact(oldest));
-        batch.replace_users(&users::users(&database)?);
+        batch.replace_users(&users::Accounts::read(&database)?.into_metadata());
         batch.push(&Record::Loading(false));
         Ok(send(batch)?)
     }

@@ -1,7 +1,7 @@
 //! Errors of importing and exporting data. The caller adds the file name to the message.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::batch::Oversized;
 use crate::proto::command::Revision;
@@ -23,14 +23,18 @@ pub enum Error {
     #[error(transparent)]
     Database(#[from] bolt::Error),
     /// The file is intact, but the store rejects a key or lease in it.
-    #[error("cannot import {subject} at offset {offset}: {cause}")]
-    Rejected { subject: String, offset: u64, cause: ImportError },
+    #[error("cannot import {subject} {}: {cause}", location(*.offset))]
+    Rejected { subject: String, offset: Option<u64>, cause: ImportError },
     /// A change of a live migration exceeds a limit.
     #[error(transparent)]
     Oversized(#[from] Oversized),
-    /// The WAL of an etcd member cannot be interpreted.
-    #[error("cannot read etcd's WAL in {}: {reason}", .dir.display())]
-    EtcdWal { dir: PathBuf, reason: &'static str },
+    /// A file of an etcd member cannot be interpreted.
+    #[error("cannot read {}: {reason}", .path.display())]
+    File { path: PathBuf, reason: String },
+    #[error("it belongs to etcd {0}, and only etcd 3.4 to 3.7 are supported")]
+    Version(String),
+    #[error("its keys and history need more than {} of memory", text::human_bytes(*.0))]
+    Memory(u64),
     /// An entry that may be uncommitted has no exact equivalent in etcd.
     #[error("it stopped before it knew whether {0} was committed")]
     Uncommitted(&'static str),
@@ -42,7 +46,7 @@ pub enum Error {
     /// The WAL of an older version cannot be read.
     #[error(transparent)]
     Log(#[from] wal::Error),
-    /// A log entry of an older version cannot be decoded.
+    /// A log entry of etcd or of an older version cannot be decoded.
     #[error("log entry {index} is not a valid command")]
     InvalidEntry { index: Index },
     /// The start of the log was purged, and no valid snapshot covers it.
@@ -56,20 +60,29 @@ pub enum Error {
     Store(#[from] store::Error),
 }
 
+fn location(offset: Option<u64>) -> String {
+    offset.map_or("in the WAL".to_owned(), |offset| format!("at offset {offset}"))
+}
+
 impl Error {
+    pub(super) fn file(path: &Path, reason: impl ToString) -> Error {
+        Error::File { path: path.to_owned(), reason: reason.to_string() }
+    }
+
+    /// Adds the name of the database to an error about its content.
+    pub(super) fn in_file(self, path: &Path) -> Error {
+        if matches!(self, Error::Database(_)) { Error::file(path, self) } else { self }
+    }
+
     /// The error for a key that the store rejects.
-    pub(super) fn key(row: bolt::Row<'_>, key: &[u8], at: Revision, cause: ImportError) -> Error {
+    pub(super) fn key(offset: Option<u64>, key: &[u8], at: Revision, cause: ImportError) -> Error {
         let key = text::sanitize_fragment(&String::from_utf8_lossy(key));
-        Error::Rejected {
-            subject: format!("key {key} of revision {at}"),
-            offset: row.offset,
-            cause,
-        }
+        Error::Rejected { subject: format!("key {key} of revision {at}"), offset, cause }
     }
 
     /// The error for a lease that the store rejects.
-    pub(super) fn lease(row: bolt::Row<'_>, id: LeaseId, cause: ImportError) -> Error {
-        Error::Rejected { subject: format!("lease {id}"), offset: row.offset, cause }
+    pub(super) fn lease(offset: Option<u64>, id: LeaseId, cause: ImportError) -> Error {
+        Error::Rejected { subject: format!("lease {id}"), offset, cause }
     }
 
     pub(super) fn corrupt(row: bolt::Row<'_>, reason: &'static str) -> Error {

@@ -6,11 +6,12 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, Digest, SHA256, SHA256_OUTPUT_LEN};
 use prost::Message;
 
+use super::builder::{Builder, Change};
 use super::error::Error;
 use super::records::{
     ALARMS, KEYS, KeyValue, LABEL, LEASES, Lease, META, OLDEST, QUICRAFT, REVOCATIONS, RevisionKey,
 };
-use super::users::users;
+use super::users::Accounts;
 use crate::bolt::{Database, Row, is_database};
 use crate::disk::{Disk, File};
 use crate::proto;
@@ -75,7 +76,7 @@ pub fn load(
         file.read_at(offset, buffer).map_err(io::Error::other)
     })?;
     let mut import = Import::new(options(bytes, &digest))?;
-    let mut users = users(&database)?;
+    let mut users = Accounts::read(&database)?.into_metadata();
     let label = backup_details(&database, &mut users)?;
     let found = ImportSummary {
         bytes,
@@ -87,9 +88,10 @@ pub fn load(
         alarms: count(&database, ALARMS)?,
     };
     import.users(users);
-    let oldest = oldest(&database)?;
-    keys(&database, &mut import)?;
-    Ok((import.finish(oldest), found))
+    let oldest = compacted(&database)?.unwrap_or_default();
+    let mut builder = Builder::unlimited(import);
+    keys(&database, &mut builder)?;
+    Ok((builder.import.finish(oldest), found))
 }
 
 /// The SHA-256 of the first `content` bytes of a file, and whether the next 32 bytes match it.
@@ -119,7 +121,7 @@ fn options(bytes: u64, digest: &Digest) -> Options {
     Options::new(bytes.saturating_mul(4) + SPARE_BYTES, u64::from_le_bytes(*seed))
 }
 
-fn leases(database: &Database<'_>, import: &mut Import) -> Result<u64, Error> {
+pub(super) fn leases(database: &Database<'_>, import: &mut Import) -> Result<u64, Error> {
     let mut count = 0;
     database.rows(LEASES.as_bytes(), |row| {
         let lease = Lease::decode(row.value);
@@ -128,7 +130,7 @@ fn leases(database: &Database<'_>, import: &mut Import) -> Result<u64, Error> {
         let left_ms = (left_s > 0).then(|| left_s.saturating_mul(1000));
         count += 1;
         let id = LeaseId(lease.id.cast_unsigned());
-        import.lease(id, ttl_s, left_ms).map_err(|cause| Error::lease(row, id, cause))
+        import.lease(id, ttl_s, left_ms).map_err(|cause| Error::lease(Some(row.offset), id, cause))
     })?;
     Ok(count)
 }
@@ -156,46 +158,41 @@ fn backup_details(
 }
 
 /// Reads etcd's compaction revision, which is the oldest readable revision.
-pub(super) fn oldest(database: &Database<'_>) -> Result<Revision, Error> {
-    let mut oldest = Revision::default();
+pub(super) fn compacted(database: &Database<'_>) -> Result<Option<Revision>, Error> {
+    let mut oldest = None;
     database.rows(META.as_bytes(), |row| {
         if OLDEST.iter().any(|key| row.key == key.as_bytes()) {
             let position =
                 RevisionKey::decode(row.value).filter(|position| position.revision.0 < INDEX_MAX);
             let position =
                 position.ok_or_else(|| Error::corrupt(row, "invalid compaction revision"))?;
-            oldest = oldest.max(position.revision);
+            oldest = oldest.max(Some(position.revision));
         }
         Ok::<_, Error>(())
     })?;
     Ok(oldest)
 }
 
-fn keys(database: &Database<'_>, import: &mut Import) -> Result<(), Error> {
+pub(super) fn keys(database: &Database<'_>, builder: &mut Builder) -> Result<(), Error> {
+    let (mut current, mut changes) = (Revision::default(), Vec::new());
     database.rows(KEYS.as_bytes(), |row| {
-        let position = RevisionKey::decode(row.key);
-        let position = position.ok_or_else(|| Error::corrupt(row, "invalid revision key"))?;
+        let RevisionKey { revision, is_tombstone, .. } = RevisionKey::decode(row.key)
+            .ok_or_else(|| Error::corrupt(row, "invalid revision key"))?;
         let record = KeyValue::decode(row.value);
         let record = record.map_err(|_| Error::corrupt(row, "a value cannot be decoded"))?;
-        let revision = position.revision;
-        if row.value.is_empty() && !position.is_tombstone {
-            // `etcdutl snapshot restore --bump-revision` writes an empty row to skip revisions.
-            return import.skip_to(revision).map_err(|cause| Error::key(row, b"", revision, cause));
+        let offset = Some(row.offset);
+        if revision != current {
+            builder.add(std::mem::replace(&mut current, revision), &mut changes)?;
         }
-        let added = if position.is_tombstone {
-            import.delete(&record.key, revision)
-        } else {
-            import.put(&store::Row {
-                key: &record.key,
-                value: &record.value,
-                revision,
-                create_revision: Revision(record.create_revision.cast_unsigned()),
-                version: record.version.cast_unsigned(),
-                lease: record.lease.cast_unsigned(),
-            })
-        };
-        added.map_err(|cause| Error::key(row, &record.key, revision, cause))
-    })
+        if row.value.is_empty() && !is_tombstone {
+            // `etcdutl snapshot restore --bump-revision` writes an empty row to skip revisions.
+            let skipped = builder.import.skip_to(revision);
+            return skipped.map_err(|cause| Error::key(offset, b"", revision, cause));
+        }
+        changes.push(Change { record, is_tombstone, offset });
+        Ok(())
+    })?;
+    builder.add(current, &mut changes)
 }
 
 fn count(database: &Database<'_>, bucket: &str) -> Result<u64, Error> {

@@ -3,8 +3,8 @@
 //! `load` reads a file from `etcdctl snapshot save` into a [`Store`], and [`write()`] saves that as
 //! a Quicraft snapshot. A [`Snapshot`] exports a store as a file for `etcdutl snapshot restore`.
 //! [`load_backup`] and [`load_directory`] read data from older versions.
-//! An [`EtcdDatabase`] yields the [`Batch`]es of a live migration, and the [`MemberState`] that
-//! decides whether etcd's data directory can be taken over. A [`MemberWriter`] writes one.
+//! An [`EtcdDatabase`] yields the [`Batch`]es of a live migration. [`EtcdFiles`] reads etcd's data
+//! directory and replays its WAL, and a [`MemberWriter`] writes one.
 //!
 //! Keys keep their revisions, versions and leases, and the readable history is preserved, as are
 //! users, roles and whether authentication is enabled. Alarms and members are never imported. A
@@ -33,13 +33,16 @@
 //! [`Store`]: crate::store::Store
 
 mod batch;
+mod builder;
 mod database;
 mod error;
-mod etcd_member;
-mod etcd_wal;
 mod legacy;
 mod load;
+mod member;
+mod raft_records;
 mod records;
+mod replay;
+mod requests;
 mod save;
 #[cfg(test)]
 mod tests;
@@ -49,8 +52,9 @@ mod users;
 pub use batch::{Batch, Oversized};
 pub use database::{EtcdDatabase, KnownVersions};
 pub use error::Error;
-pub use etcd_member::{EtcdMember, MemberState};
 pub use legacy::{load_backup, load_directory};
 pub use load::{ImportSummary, is_snapshot, load, write};
+pub use member::{EtcdFiles, EtcdMember, MemberState, MembershipChange};
+pub use replay::{Imported, LoadOptions};
 pub use save::Snapshot;
 pub use to_etcd::{EtcdCluster, MemberWriter};

@@ -1,6 +1,7 @@
 //! The records stored in etcd's bbolt buckets.
 
 use crate::proto::command::Revision;
+use crate::proto::range::{End, KeyRange};
 
 /// One version of a key. A tombstone has only `key` set.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -69,6 +70,36 @@ pub(super) struct RolePermission {
     /// The exclusive end of the range. Empty for a single key, a zero byte for no upper bound.
     #[prost(bytes = "vec", tag = "3")]
     pub(super) range_end: Vec<u8>,
+}
+
+impl RolePermission {
+    /// Whether the permission includes `READ` or `WRITE`.
+    pub(super) fn allows(&self, kind: i32) -> bool {
+        self.kind == kind || self.kind == READ_WRITE
+    }
+}
+
+pub(super) const READ: i32 = 0;
+pub(super) const WRITE: i32 = 1;
+const READ_WRITE: i32 = 2;
+
+/// Interprets a range in etcd's notation.
+pub(super) fn key_range<'a>(key: &'a [u8], range_end: &'a [u8]) -> KeyRange<'a> {
+    let to = match range_end {
+        [] => End::One,
+        [0] => End::Open,
+        end => End::Before(end),
+    };
+    KeyRange { from: key, to }
+}
+
+/// The key of a row in the `alarm` bucket.
+#[derive(prost::Message)]
+pub(super) struct Alarm {
+    #[prost(uint64, tag = "1")]
+    pub(super) member: u64,
+    #[prost(int32, tag = "2")]
+    pub(super) kind: i32,
 }
 
 /// The key of a change in etcd's `key` bucket.

@@ -351,8 +351,8 @@ fn an_invalid_key_is_identified_in_the_error() {
     let long = refused(position(3, 0), change(&[b'x'; 4097], 3, 1));
     assert!(long.starts_with("cannot import key xxx"), "{long}");
     assert!(long.contains("… of revision 3 at offset 16400: a key is empty or longer"), "{long}");
-    let twice = refused(position(2, 1), change(b"a", 2, 2));
-    assert!(twice.ends_with("a revision changes a key twice"), "{twice}");
+    let twice = loaded(&file_of(&[fine.clone(), (position(2, 1), change(b"a", 2, 2))])).unwrap().0;
+    assert_eq!(twice.reader().get(b"a", Revision(2)).unwrap().version, 2);
     let young = refused(position(3, 0), change(b"b", 4, 1));
     assert!(young.ends_with("a key has an invalid create revision or version"), "{young}");
     let many = refused(position(3, 0), change(b"b", 3, -1));

@@ -147,6 +147,7 @@ impl Restriction {
             | MetadataOp::RecordCertificates { .. }
             | MetadataOp::SetAlarm { .. }
             | MetadataOp::AddToken { .. }
+            | MetadataOp::SetEtcdIds(_)
             | MetadataOp::SetUrl { .. }
             | MetadataOp::Audit(_)
             | MetadataOp::SetBackupSchedule(_)

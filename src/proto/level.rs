@@ -50,6 +50,8 @@ pub const LEASE_OWNERS: Level = Level(10);
 pub const AUTHORITIES: Level = Level(10);
 /// The first level that records read-only clients permanently, and decides a client's default role.
 pub const DEFAULT_ROLES: Level = Level(11);
+/// The first level at which a log entry can record etcd's cluster and member IDs.
+pub const ETCD_IDS: Level = Level(11);
 /// The first level with a replicated audit log.
 pub const AUDIT: Level = Level(9);
 /// The first level at which log entries and snapshots record the author and time of each revision.
@@ -112,6 +114,7 @@ pub fn needed(command: &Command<'_>) -> Level {
             Op::Users(MetadataOp::RecordChains { .. } | MetadataOp::SetAuthorities(_)) => {
                 AUTHORITIES
             }
+            Op::Users(MetadataOp::SetEtcdIds(_)) => ETCD_IDS,
             Op::Users(_) => Level(1),
             Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),

@@ -169,9 +169,6 @@ pub enum MigrationRefusal {
     #[error("the request does not match the progress of the migration")]
     OutOfOrder,
     /// The batch is malformed, or exceeds a limit of the store.
-    #[error(
-        "etcd has data that cannot be stored: a revision that changes a key twice, or too many \
-         leases, users or roles"
-    )]
+    #[error("etcd has data that cannot be stored: too many leases, users or roles")]
     Invalid,
 }

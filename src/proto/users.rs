@@ -15,6 +15,7 @@ use self::access::ClientChange;
 use super::audit::AuditRecord;
 use super::backup::Schedule;
 use super::certificate_use::CertificateRecord;
+use super::etcd_ids::EtcdIds;
 use super::range::{End, KeyRange};
 
 /// The name of the etcd root user and of the root role.
@@ -177,6 +178,8 @@ pub enum MetadataOp {
     },
     /// Records the IDs of the CAs that the leader trusts. Any other recorded CA has been dropped.
     SetAuthorities(Vec<String>),
+    /// Records the IDs for etcd clients, unless the cluster already has them.
+    SetEtcdIds(EtcdIds),
 }
 
 /// The replicated state of a join token.
@@ -216,6 +219,7 @@ impl MetadataOp {
                 | MetadataOp::RecordChains { .. }
                 | MetadataOp::SetAuthorities(_)
                 | MetadataOp::CreateConfinedToken { .. }
+                | MetadataOp::SetEtcdIds(_)
                 | MetadataOp::SetUrl { .. }
                 | MetadataOp::SetBackupSchedule(_)
                 | MetadataOp::AddToken { .. }

@@ -16,6 +16,7 @@ use super::{bootstrap, join};
 use crate::datadir::{self, EtcdDir, MemberFile};
 use crate::disk::ReadDisk;
 use crate::migration::MemberState;
+use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::Contact;
 use crate::server::{self, Overview, Phase, Settings};
 use crate::task;
@@ -56,7 +57,7 @@ impl EtcdStart {
 
     /// The state of the etcd member whose data is about to be taken over.
     pub fn etcd_state(&self) -> Option<&MemberState> {
-        self.takeover.as_ref().map(|takeover| &takeover.state)
+        self.takeover.as_ref().map(|takeover| &takeover.files.state)
     }
 
     /// The member that the directory holds. Without one, call [`EtcdStart::define_member`].
@@ -71,10 +72,11 @@ impl EtcdStart {
         cluster: String,
         name: String,
         members: Vec<Contact>,
+        etcd_ids: Option<EtcdIds>,
     ) -> Result<MemberFile> {
         let [high, low] = [server::generate_data_id()?.0, server::generate_data_id()?.0];
         let secret = format!("{high:016x}{low:016x}");
-        Ok(self.new_member.insert(MemberFile { cluster, name, secret, members }).clone())
+        Ok(self.new_member.insert(MemberFile { cluster, name, secret, etcd_ids, members }).clone())
     }
 
     /// Before a forced recovery, saves this member's current peer URLs in its file and in

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use super::directory::decide;
 use super::error::{Error, Result};
-use super::local_member::known_membership;
+use super::local_member::{known_membership, member_id};
 use super::plan::{Action, Intent, Obstacle};
 use super::successor::{OldNodes, plan_successor};
 use crate::disk::{Disk, OsDisk, ReadDisk};
 use crate::node::{self, Salvaged, State};
 use crate::proto::address::url_address;
 use crate::proto::command::Revision;
+use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::{Index, Term};
 use crate::server::{self, PathProbe, Settings};
 use crate::store::Recovery;
@@ -71,6 +72,7 @@ fn rebuild(settings: &Settings, old_nodes: OldNodes) -> Result<Forced> {
         Ok(()) | Err(node::Error::Outdated(_)) => {}
         Err(error) => return Err(error.into()),
     }
+    let old_id = member_id(settings)?;
     let others = other_members(settings).into_iter().map(|(name, _)| name).collect();
     let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
     let Salvaged { store, last, committed, corruption, .. } = node::salvage(&disk, data)?;
@@ -82,6 +84,11 @@ fn rebuild(settings: &Settings, old_nodes: OldNodes) -> Result<Forced> {
     let old = store.preview(options.identity.cluster);
     let mut new = plan_successor(std::slice::from_ref(settings), &old, old_nodes)?;
     new.last_member_id = known_membership(settings).last_id;
+    // As in etcd, the survivor keeps its member ID, although its node ID may change.
+    new.rebase.etcd_ids = old.users.etcd_ids.as_ref().map(|ids| {
+        let members = new.members.keys().map(|node| (node.0, ids.member(old_id))).collect();
+        EtcdIds { cluster: ids.cluster, members }
+    });
     new.rebase.recovery = Some(Recovery::new("cluster.force", old.revision.0));
     let staged = Settings { data: datadir::stage_forced(data)?, ..settings.clone() };
     let mut state = State::Store { store: Box::new(store), cluster: old.cluster };

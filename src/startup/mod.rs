@@ -16,6 +16,7 @@ mod directory;
 mod enroll;
 mod error;
 mod etcd;
+pub mod etcd_check;
 mod etcd_peers;
 mod first_start;
 mod force;

@@ -2,7 +2,7 @@
 //!
 //! # Invariants
 //!
-//! - A directory is taken over only if its database has every write that etcd has acknowledged.
+//! - A directory is taken over only if its log has every write that etcd has acknowledged.
 //! - etcd's files are in {} until the imported data is durable.
 
 use std::fs::{File, TryLockError};
@@ -14,20 +14,20 @@ use tracing::info;
 
 use super::bootstrap::initial_members;
 use super::error::{Error, Result};
+use super::etcd_check;
 use crate::datadir::EtcdDir;
 use crate::disk::ReadDisk;
-use crate::migration::{self, EtcdDatabase, MemberState};
+use crate::migration::{self, EtcdFiles, Imported, MemberState};
 use crate::node;
 use crate::proto::address::url_address;
 use crate::server::{self, Settings};
 use crate::store::Rebase;
-use crate::text::{counted, human_bytes, shell_quote};
+use crate::text::counted;
 
 /// The import of etcd's data.
 pub(super) struct Takeover {
     dir: EtcdDir,
-    database: EtcdDatabase,
-    pub(super) state: MemberState,
+    pub(super) files: EtcdFiles,
     /// Keeps etcd from opening the database during the import.
     _lock: File,
 }
@@ -43,32 +43,25 @@ impl Takeover {
         }
         let lock = lock(root, &path)?;
         let disk = ReadDisk::default();
-        let database = EtcdDatabase::open(&disk, &path).map_err(unreadable(root))?;
-        let state = database.member_state(&disk, &dir.etcd_wal()).map_err(unreadable(root))?;
-        check_complete(root, &state, is_forced)?;
-        Ok(Takeover { dir: dir.clone(), database, state, _lock: lock })
+        let files = EtcdFiles::open(&disk, &path, &dir.etcd_wal()).map_err(unreadable(root))?;
+        check_complete(root, &files.state, is_forced)?;
+        Ok(Takeover { dir: dir.clone(), files, _lock: lock })
     }
 
     /// Imports the database into the staging directory of `settings`, and installs the result.
     pub(super) fn run(self, settings: &Settings) -> Result {
-        let (dir, database) = (self.dir.root(), &self.database);
+        let (dir, files) = (self.dir.root(), &self.files);
         info!("taking over etcd's data in {}", self.dir.member().display());
-        let (origin, bytes) = database.content_digest().map_err(unreadable(dir))?;
-        if bytes > settings.store_bytes_max {
-            let why = format!(
-                "its keys and history need {} of memory, and the store is limited to {}. Raise the \
-                 memory limit and --quota-backend-bytes, or run `etcdctl compaction` on etcd",
-                human_bytes(bytes),
-                human_bytes(settings.store_bytes_max)
-            );
-            return Err(refusal(dir, &why));
-        }
-        let loaded = migration::load(&ReadDisk::default(), &self.dir.database(), true);
-        let (store, found) = loaded.map_err(|error| refusal(dir, &error.to_string()))?;
+        let Imported { store, warnings, .. } =
+            etcd_check::check(files, settings).map_err(|why| refusal(dir, &why))?;
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        let origin = files.content_digest().map_err(unreadable(dir))?;
+        let (leases, users) = (store.leases() as u64, store.users().users.len() as u64);
+        let etcd_ids = settings.etcd_member.as_ref().and_then(|it| it.etcd_ids.clone());
         let (revision, keys) = (store.revision(), store.keys());
         let members = initial_members(settings);
         let recovery = Some(crate::store::Recovery::new("migration.takeover", revision.0));
-        let rebase = Rebase { recovery, ..Rebase::to(revision) };
+        let rebase = Rebase { recovery, etcd_ids, ..Rebase::to(revision) };
         // etcd's data does not record the IDs that an earlier Quicraft cluster assigned, so new IDs
         // start at a random number. Several initial members must agree on it.
         let seed = match members.len() {
@@ -83,8 +76,8 @@ impl Takeover {
         info!(
             "took over etcd's data at revision {revision}: {}, {}, {}; etcd's files are in {}",
             counted(keys, "key"),
-            counted(found.leases, "lease"),
-            counted(found.users, "user"),
+            counted(leases, "lease"),
+            counted(users, "user"),
             self.dir.outdated_etcd().display()
         );
         Ok(())
@@ -107,7 +100,7 @@ fn lock(dir: &Path, path: &Path) -> Result<File> {
 /// Checks that no acknowledged write can be missing from the database. With `is_forced`, the
 /// operator accepts the loss of what only other members have.
 fn check_complete(dir: &Path, state: &MemberState, is_forced: bool) -> Result {
-    let is_alone = matches!(&state.members[..], [only] if only.id == state.member_id);
+    let is_alone = !state.has_peers() && !state.members_at(state.last_index).is_empty();
     if state.has_run && !is_alone && !is_forced {
         return Err(refusal(
             dir,
@@ -123,26 +116,6 @@ fn check_complete(dir: &Path, state: &MemberState, is_forced: bool) -> Result {
         let why = format!(
             "another member is reachable at {url}, so --force-new-cluster would split the \
              cluster. Stop all members, and force only the one with the latest data"
-        );
-        return Err(refusal(dir, &why));
-    }
-    if state.has_corrupt_alarm {
-        return Err(refusal(
-            dir,
-            "it has a CORRUPT alarm, so it is damaged, or a migration has moved its later writes \
-             to another cluster. To use it anyway, start etcd, run `etcdctl alarm disarm`, and \
-             stop etcd with SIGTERM",
-        ));
-    }
-    if state.unapplied > 0 {
-        // Without a quorum, etcd does not apply the end of its WAL.
-        let force = if is_alone { "" } else { " --force-new-cluster" };
-        let why = format!(
-            "etcd was not stopped cleanly, and its database may lack {} of its WAL. Start etcd \
-             itself once more with its usual flags (`etcd --data-dir {}{force}`), and stop it \
-             with SIGTERM",
-            counted(state.unapplied, "write"),
-            quoted(dir)
         );
         return Err(refusal(dir, &why));
     }
@@ -170,10 +143,6 @@ fn unreadable(dir: &Path) -> impl Fn(migration::Error) -> Error {
                       and restore that file into a new directory with `etcdutl snapshot restore`";
         refusal(dir, &format!("{error}. {advice}"))
     }
-}
-
-fn quoted(path: &Path) -> String {
-    shell_quote(&path.to_string_lossy()).to_string()
 }
 
 const FIRST_ID_MAX: u64 = 1_000_000_000;

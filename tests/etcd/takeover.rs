@@ -120,6 +120,15 @@ async fn a_stopped_etcd_is_taken_over_with_its_history_leases_and_users() {
 }
 
 #[tokio::test]
+async fn a_killed_etcd_is_taken_over_with_the_writes_in_its_wal() {
+    let mut data = EtcdDir::stopped();
+    data.requests.extend([put_request(), put_request()]);
+    let member = Member::with(&data);
+    let _process = member.start();
+    member.expect("KV/Range", r#"key: "a""#, "mod_revision:7").await;
+}
+
+#[tokio::test]
 async fn the_members_that_restored_one_snapshot_form_a_cluster() {
     let all = [Member::new(), Member::new(), Member::new()];
     let listed = (1..).zip(&all).map(|(n, member)| (format!("cp{n}"), member.peer_url.clone()));
@@ -140,11 +149,6 @@ async fn the_last_survivor_of_a_cluster_is_taken_over_by_force() {
     let address = free_address();
     let mut data = EtcdDir::stopped();
     data.members.push(("other".to_owned(), format!("http://{address}")));
-    let mut behind = data.clone();
-    behind.requests.push(put_request());
-    let error = Member { is_forced: true, ..Member::with(&behind) }.refusal();
-    assert!(error.contains(" --force-new-cluster`"), "{error}");
-
     let mut member = Member { is_forced: true, ..Member::with(&data) };
     let files = member.etcd_files("member");
     let other = TcpListener::bind(address).unwrap();
@@ -168,10 +172,6 @@ async fn the_last_survivor_of_a_cluster_is_taken_over_by_force() {
 #[test]
 fn a_directory_that_may_lack_acknowledged_writes_is_refused() {
     let stopped = EtcdDir::stopped();
-    let mut killed = stopped.clone();
-    killed.requests.push(put_request());
-    assert!(Member::with(&killed).refusal().contains("may lack 1 write of its WAL"));
-
     let mut clustered = stopped.clone();
     clustered.members.push(("other".to_owned(), "http://127.0.0.1:1".to_owned()));
     assert!(Member::with(&clustered).refusal().contains("a cluster with other members"));
@@ -189,8 +189,8 @@ fn a_directory_that_may_lack_acknowledged_writes_is_refused() {
 
     let wal = member.path("member/wal/0000000000000000-0000000000000000.wal");
     let [_, bytes] = member.etcd_files("member");
-    fs::write(&wal, &bytes[..bytes.len() - 4096 - 9]).unwrap();
-    assert!(member.refusal().contains("a record is incomplete or corrupt"));
+    fs::write(&wal, [&bytes[..99], &[!bytes[99]], &bytes[100..]].concat()).unwrap();
+    assert!(member.refusal().contains("a record is corrupt"));
     fs::remove_file(&wal).unwrap();
     assert!(member.refusal().contains("a segment is missing"));
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quicraft::datadir;
 use quicraft::disk::{Disk, OsDisk};
-use quicraft::migration::EtcdDatabase;
+use quicraft::migration::{EtcdFiles, LoadOptions};
 use quicraft::raft::{HardState, Index};
 use quicraft::wal::{self, BatchBuilder, LogIo};
 use rustix::process::Signal;
@@ -180,12 +180,18 @@ async fn only_committed_entries_are_in_the_database_and_later_ones_in_the_wal() 
     for ((member, ids), stages) in members.iter().zip(ids).zip([2, 1, 0]) {
         convert(member).unwrap();
         let path = member.data().join("member/snap/db");
-        let database = EtcdDatabase::open(&OsDisk, &path).unwrap();
-        let state = database.member_state(&OsDisk, &member.data().join("member/wal")).unwrap();
+        let etcd = EtcdFiles::open(&OsDisk, &path, &member.data().join("member/wal")).unwrap();
+        let state = &etcd.state;
+        let options =
+            LoadOptions { bytes_max: 64 << 20, value_bytes_max: 1 << 20, election_timeout_ms: 1 };
+        let revision = |index| etcd.load(index, &options).unwrap().store.revision().0;
         let [cluster_id, member_id] = [state.cluster_id, state.member_id].map(|id| id.to_string());
         assert_eq!(json!({"cluster_id": cluster_id, "member_id": member_id}), ids);
-        // A stage has seven revisions, a grant, a revocation and a compaction.
-        assert_eq!((state.members.len(), state.unapplied), (3, stages * 10));
+        // A stage has seven revisions.
+        assert_eq!(
+            (state.members.len(), revision(state.last_index) - revision(0)),
+            (3, stages * 7)
+        );
         files.push(fs::read(path).unwrap());
     }
     assert!(files.iter().all(|file| *file == files[0]));

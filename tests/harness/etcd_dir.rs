@@ -7,6 +7,7 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
+use crc_fast::{CrcAlgorithm, Digest};
 use quicraft::bolt::{Layout, Writer};
 
 /// The state of one etcd member.
@@ -100,15 +101,18 @@ impl EtcdDir {
     }
 
     fn wal(&self) -> Vec<u8> {
-        let members = self.member_json().map(|json| (1, 1, bytes(4, json.as_bytes())));
+        let members = (1..)
+            .zip(self.member_json())
+            .map(|(id, json)| (1, 1, [number(3, id), bytes(4, json.as_bytes())].concat()));
         let entries = members.chain(self.requests.iter().map(|request| (0, 2, request.clone())));
         let entries = (1..).zip(entries).map(|(index, (kind, term, data))| {
             (2, [number(1, kind), number(2, term), number(3, index), bytes(4, &data)].concat())
         });
         let metadata = [number(1, self.own as u64 + 1), number(2, 0xc1)].concat();
-        let mut wal = Vec::new();
+        let (mut wal, mut crc) = (Vec::new(), Digest::new(CrcAlgorithm::Crc32Iscsi));
         for (kind, data) in [(4, Vec::new()), (1, metadata)].into_iter().chain(entries) {
-            let record = [number(1, kind), bytes(3, &data)].concat();
+            crc.update(&data);
+            let record = [number(1, kind), number(2, crc.finalize()), bytes(3, &data)].concat();
             let padding = record.len().next_multiple_of(8) - record.len();
             let flags = if padding > 0 { 0x80 | padding as u64 } else { 0 };
             wal.extend((flags << 56 | record.len() as u64).to_le_bytes());
@@ -127,7 +131,9 @@ pub fn put_request() -> Vec<u8> {
 
 /// The request with which etcd 3.4 publishes a member's attributes at every start.
 pub fn publish_request() -> Vec<u8> {
-    [number(1, 9), bytes(2, b"PUT"), bytes(3, b"/0/members/1/attributes"), number(10, 0)].concat()
+    let value = bytes(4, br#"{"name":"default"}"#);
+    [number(1, 9), bytes(2, b"PUT"), bytes(3, b"/0/members/1/attributes"), value, number(10, 0)]
+        .concat()
 }
 
 fn varint(value: u64) -> Vec<u8> {

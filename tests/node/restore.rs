@@ -130,6 +130,7 @@ fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
             keeps_ca,
             revocations,
             recovery: None,
+            etcd_ids: None,
         };
         let new = NewCluster {
             members: bootstrap(1).members,

@@ -16,7 +16,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
     ("auth", &["proto"]),
     ("pki", &["text.rs", "disk", "proto"]),
     ("wal", &["raft", "disk"]),
-    ("datadir", &["raft", "disk", "wal"]),
+    ("datadir", &["raft", "disk", "proto", "wal"]),
     ("diagnostics", &["text.rs", "metrics", "disk", "wal", "datadir"]),
     ("store", &["raft", "disk", "proto"]),
     ("migration", &["text.rs", "raft", "disk", "bolt", "proto", "wal", "datadir", "store"]),

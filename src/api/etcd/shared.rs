@@ -10,7 +10,6 @@ use super::passwords::Passwords;
 use super::space_alarm::SpaceAlarm;
 use super::tokens::Tokens;
 use super::waiters::Waiters;
-use crate::api::etcd_ids::{cluster_id, member_id};
 use crate::api::http::Site;
 use crate::api::tls::Acceptors;
 use crate::metrics::Calls;
@@ -42,8 +41,7 @@ pub(super) struct Shared {
     pub(super) progress: Duration,
     /// The admin identity with which the etcd frontend performs its own internal operations.
     pub(super) frontend: Arc<Caller>,
-    cluster_id: u64,
-    member_id: u64,
+    node_id: u64,
 }
 
 impl Shared {
@@ -57,8 +55,7 @@ impl Shared {
         calls: fn() -> Arc<Calls>,
     ) -> Shared {
         let name = service.status().cluster;
-        let cluster_id = cluster_id(&name);
-        let member_id = member_id(cluster_id, service.node_id());
+        let node_id = service.node_id();
         service.enrollment.seen.external.get_or_init(|| Arc::clone(&external));
         Shared {
             acceptors: Acceptors::for_etcd(PROTOCOLS, &settings.etcd, Arc::clone(&external)),
@@ -75,13 +72,12 @@ impl Shared {
             frontend: Arc::new(service.caller(Identity::client(&name, FRONTEND_NAME, Role::Admin))),
             service,
             site,
-            cluster_id,
-            member_id,
+            node_id,
         }
     }
 
     pub(super) fn member_id(&self, node: u64) -> u64 {
-        member_id(self.cluster_id, node)
+        self.service.etcd_ids().member(node)
     }
 
     pub(super) fn with_jwt(self, jwt: Option<Arc<Jwt>>) -> Shared {
@@ -96,10 +92,10 @@ impl Shared {
 
     /// Builds a response header with this node's current revision.
     pub(super) fn current_header(&self) -> ResponseHeader {
-        let at = self.service.position();
+        let (at, ids) = (self.service.position(), self.service.etcd_ids());
         ResponseHeader {
-            cluster_id: self.cluster_id,
-            member_id: self.member_id,
+            cluster_id: ids.cluster,
+            member_id: ids.member(self.node_id),
             revision: at.revision as i64,
             raft_term: at.term,
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::Families;
 use super::family::Value;
 use super::native::add_each;
-use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION, cluster_id, member_id};
+use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::metrics::{CODES, Calls, HEALTH_PROBES, Histogram, MethodMetrics, bound};
 use crate::proto::client::{MemberKind, RoleName, Status};
 use crate::server::{ClusterView, PeerTraffic, Service, process_usage};
@@ -56,7 +56,7 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
     ] {
         checks.set(["readyz", name], u64::from(holds));
     }
-    let own = format!("{:x}", member_id(cluster_id(&status.cluster), status.node_id));
+    let own = format!("{:x}", service.etcd_ids().member(status.node_id));
     families.add("etcd_server_id").set([&own[..]], 1_u64);
     families.add("etcd_server_version").set([VERSION], 1_u64);
     families.add("etcd_cluster_version").set([CLUSTER_VERSION.trim_end_matches(".0")], 1_u64);
@@ -127,9 +127,8 @@ fn add_methods(families: &mut Families, calls: &Calls) {
 
 /// Adds the peer metrics, labelled with the member IDs that `etcdctl member list` shows.
 fn add_peers(families: &mut Families, service: &Service, status: &Status) {
-    let cluster = cluster_id(&status.cluster);
     let peers = service.monitoring.traffic.read();
-    let id = |id| format!("{:x}", member_id(cluster, id));
+    let id = |id| format!("{:x}", service.etcd_ids().member(id));
     let mut add = |family, value: fn(&PeerTraffic) -> Value| {
         add_each(families, family, &peers, id, value);
     };

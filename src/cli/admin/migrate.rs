@@ -23,6 +23,7 @@ mod to_etcd;
 mod verify;
 
 use std::cell::Cell;
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -44,6 +45,16 @@ use crate::proto::migration::{MigrationStatus, Phase};
 /// Subcommands of `quicraft migrate`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum MigrateCommand {
+    /// Check whether `quicraft etcd` can replace an etcd member, without stopping it
+    ///
+    /// Run it on the member's machine, with etcd's flags, ETCD_* variables and memory limit. It
+    /// checks the flags, certificates, version, alarms, key and value sizes, memory and disk space.
+    /// It changes nothing, and does not connect to a cluster.
+    Check {
+        /// The flags of etcd, after `--`
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        etcd_flags: Vec<OsString>,
+    },
     /// Copy a running etcd cluster into this empty cluster, and follow its changes
     ///
     /// Keys keep their revisions, history and leases, and users keep their passwords. This cluster
@@ -88,10 +99,15 @@ pub(crate) struct FromEtcdArgs {
     source: SourceFlags,
 }
 
-/// Runs a `quicraft migrate` subcommand.
-pub(crate) fn run(command: &MigrateCommand, flags: &ClientFlags) -> Result {
+/// Runs a `quicraft migrate` subcommand. `check` comes from the layer that parses etcd's flags.
+pub(crate) fn run(
+    command: &MigrateCommand,
+    flags: &ClientFlags,
+    check: fn(&[OsString], &Output) -> Result,
+) -> Result {
     let timeout = flags.timeout.max(REQUEST_TIMEOUT_MIN);
     match command {
+        MigrateCommand::Check { etcd_flags } => check(etcd_flags, &Output::stdout(flags.output)),
         MigrateCommand::FromEtcd(args) => {
             let endpoints = Endpoints::new(&args.source, timeout)?;
             flags.with_client(false, async |client, output| {

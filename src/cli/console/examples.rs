@@ -58,6 +58,7 @@ const EXAMPLES: &[&str] = &[
     "quicraft lock backup --now --ttl 1m -- ./backup.sh  # exit code 8 if the lock is held",
     "quicraft elect mail 10.0.0.1:25 -- ./serve-mail",
     "quicraft elect mail --observe",
+    "quicraft migrate check -- --data-dir /var/lib/etcd  # with all of etcd's flags",
     "quicraft migrate from-etcd http://10.0.0.1:2379,http://10.0.0.2:2379  # copy and follow",
     "quicraft migrate from-etcd https://10.0.0.1:2379 --cacert ca.crt --cert c.crt --key c.key",
     "quicraft migrate from-etcd http://10.0.0.1:2379 --cutover",

@@ -15,6 +15,7 @@ use crate::datadir::MemberFile;
 use crate::diagnostics::with_flag_names;
 use crate::migration::{self, MemberState};
 use crate::proto::address::check_address;
+use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::limits::MEMBERS_MAX;
 use crate::raft::Contact;
 use crate::server::{
@@ -38,7 +39,8 @@ pub(super) fn config(
                 .to_owned(),
         );
     }
-    let MemberFile { name, members, .. } = member_file(options, start, &mut config.warnings)?;
+    let MemberFile { name, members, etcd_ids, .. } =
+        member_file(options, start, &mut config.warnings)?;
     let member = |(id, Contact { name, peer_address, client_address })| Member {
         id,
         name,
@@ -62,6 +64,7 @@ pub(super) fn config(
             wal_dir: options.wal_dir.clone(),
             peer_files,
             hosts,
+            etcd_ids,
         }),
         ..config.settings
     };
@@ -103,6 +106,13 @@ pub(super) fn adopt_members(options: &mut Options, state: &MemberState) -> Resul
     Ok(())
 }
 
+/// Validates the cluster flags without creating a member, and returns the peer certificates.
+pub(super) fn check(options: &Options, warnings: &mut Vec<String>) -> Result<Option<PeerFiles>> {
+    initial_members(options, warnings).map_err(Failure::usage)?;
+    peer_listen(options, warnings)?;
+    peer_files(options)
+}
+
 /// The peer URLs of each other member in `--initial-cluster`.
 pub(super) fn other_members(options: &Options) -> Vec<String> {
     let others = options.initial_cluster.iter().filter(|member| member.name != options.name);
@@ -123,7 +133,25 @@ fn member_file(
     }
     let members = initial_members(options, warnings)
         .map_err(|why| Failure::usage(format!("invalid --initial-cluster: {why}")))?;
-    Ok(start.define_member(cluster_name(options), options.name.clone(), members)?)
+    let ids = (!options.is_existing).then(|| etcd_ids(options, start.etcd_state()));
+    Ok(start.define_member(cluster_name(options), options.name.clone(), members, ids)?)
+}
+
+/// The IDs of the initial members: from etcd's data, or else as etcd computes them.
+fn etcd_ids(options: &Options, state: Option<&MemberState>) -> EtcdIds {
+    let initial = options.initial_cluster.iter();
+    let Some(state) = state else {
+        let urls = initial.map(|it| it.peer_urls.iter().map(EtcdUrl::to_string).collect());
+        return EtcdIds::of_bootstrap(&options.cluster_token, urls);
+    };
+    let id = |InitialMember { name, peer_urls }: &InitialMember| {
+        let is_listed =
+            |url: &String| EtcdUrl::parse_flag(url).is_ok_and(|it| peer_urls.contains(&it));
+        let found = state.members.iter().find(|it| it.peer_urls.iter().any(is_listed));
+        if *name == options.name { Some(state.member_id) } else { found.map(|it| it.id) }
+    };
+    let members = (1..).zip(initial).filter_map(|(node, it)| Some((node, id(it)?))).collect();
+    EtcdIds { cluster: state.cluster_id, members }
 }
 
 /// The members that bootstrap the cluster, or only this member if it joins.

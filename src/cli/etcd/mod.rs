@@ -11,6 +11,7 @@
 //! - As with etcd, the exit code is 2 for a command line with invalid syntax, and 1 for any other
 //!   error. After a graceful shutdown, the process is terminated by the signal that requested it.
 
+pub(super) mod check;
 mod cluster;
 mod config_file;
 mod exit;

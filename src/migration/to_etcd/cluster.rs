@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value as Json, json};
 
-use crate::migration::etcd_member::EtcdMember;
+use crate::migration::member::EtcdMember;
 use crate::migration::records::{CONSISTENT_INDEX, MEMBERS, META};
 use crate::migration::save::Rows;
 
@@ -31,7 +31,7 @@ impl EtcdCluster {
             ((META, b"term".to_vec()), term.to_be_bytes().to_vec()),
         ]);
         // Each member publishes its client URLs when it starts.
-        for (EtcdMember { id, name, peer_urls }, is_learner) in self.members() {
+        for (EtcdMember { id, name, peer_urls, .. }, is_learner) in self.members() {
             let row =
                 json!({"id": id, "name": name, "peerURLs": peer_urls, "isLearner": is_learner});
             rows.insert((MEMBERS, format!("{id:x}").into_bytes()), row.to_string().into_bytes());
@@ -42,7 +42,7 @@ impl EtcdCluster {
     /// A v2 store that contains only the members.
     pub(super) fn v2_store(&self) -> Vec<u8> {
         let mut members = Map::new();
-        for (EtcdMember { id, name, peer_urls }, is_learner) in self.members() {
+        for (EtcdMember { id, name, peer_urls, .. }, is_learner) in self.members() {
             let path = format!("/0/members/{id:x}");
             let key = |name, value: Json| {
                 let path = format!("{path}/{name}");

@@ -6,9 +6,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use prost::{Message, Oneof};
+use prost::Message;
 
 use crate::migration::error::Error;
+use crate::migration::requests::{
+    Delete, Grant, Header, Operation, Put, RaftRequest, Request, Step, Transaction,
+};
 use crate::migration::save::History;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
@@ -61,7 +64,7 @@ impl Translator {
             if compacted.is_renumbered_by_compaction() {
                 return Err(Error::Uncommitted("a history compaction"));
             }
-            requests.push(Request::Compact(store.oldest().0));
+            requests.push(Request::Compact(store.oldest().0.cast_signed()));
         }
         let count = etcd_index(store).saturating_sub(self.index) as usize;
         if count < requests.len().max(1) {
@@ -88,8 +91,8 @@ impl Translator {
         }
         let before = std::mem::replace(&mut self.leases, lease_ids(store));
         let granted = store.leases_after(LeaseId::NONE).filter(|(id, _)| !before.contains(id));
-        let grants =
-            granted.map(|(id, it)| Request::GrantLease(Grant { ttl_s: it.ttl_s, id: id.0 }));
+        let grants = granted
+            .map(|(id, it)| Request::GrantLease(Grant { ttl_s: it.ttl_s.cast_signed(), id: id.0 }));
         let revocations = before.difference(&self.leases).map(|id| Request::RevokeLease(id.0));
         (grants.collect(), revocations.collect())
     }
@@ -97,7 +100,7 @@ impl Translator {
     /// The request runs as root, because etcd checks permissions again when it applies an entry.
     fn encode(&self, request: Request) -> Vec<u8> {
         let header = Header { user: ROOT.to_owned(), auth_revision: self.users.revision };
-        RaftRequest { header, request: Some(request) }.encode_to_vec()
+        RaftRequest { header, request: Some(request), auth: None }.encode_to_vec()
     }
 }
 
@@ -117,80 +120,20 @@ fn transaction(reader: &Reader, revision: Revision) -> Result<Request, Error> {
     let operations = reader.changes_within(revision..=revision).map(|change| {
         let key = change.key().to_vec();
         match change.value() {
-            Some(new) => {
-                let put = Put { key, value: new.value.to_vec(), lease: new.lease };
-                Operation { put: Some(put), delete: None }
-            }
-            None => Operation { put: None, delete: Some(key) },
+            Some(new) => Operation::Put(Put {
+                key,
+                value: new.value.to_vec(),
+                lease: new.lease,
+                ..Put::default()
+            }),
+            None => Operation::Delete(Delete { key, ..Delete::default() }),
         }
     });
-    let success: Vec<_> = operations.collect();
+    let success: Vec<_> = operations.map(|it| Step { operation: Some(it) }).collect();
     if success.is_empty() {
         return Err(Error::Uncommitted("an import"));
     }
-    Ok(Request::Transaction(Transaction { success }))
-}
-
-/// etcd's `InternalRaftRequest`.
-#[derive(Message)]
-struct RaftRequest {
-    #[prost(oneof = "Request", tags = "6, 7, 8, 9")]
-    request: Option<Request>,
-    #[prost(message, required, tag = "100")]
-    header: Header,
-}
-
-#[derive(Message)]
-struct Header {
-    #[prost(string, tag = "2")]
-    user: String,
-    #[prost(uint64, tag = "3")]
-    auth_revision: u64,
-}
-
-/// Here and in [`Operation`], a plain value is encoded as a message with that value in field 1.
-#[derive(Oneof)]
-enum Request {
-    #[prost(message, tag = "6")]
-    Transaction(Transaction),
-    #[prost(message, tag = "7")]
-    Compact(u64),
-    #[prost(message, tag = "8")]
-    GrantLease(Grant),
-    #[prost(message, tag = "9")]
-    RevokeLease(u64),
-}
-
-#[derive(Message)]
-struct Grant {
-    #[prost(uint64, tag = "1")]
-    ttl_s: u64,
-    #[prost(uint64, tag = "2")]
-    id: u64,
-}
-
-#[derive(Message)]
-struct Transaction {
-    #[prost(message, repeated, tag = "2")]
-    success: Vec<Operation>,
-}
-
-#[derive(Message)]
-struct Operation {
-    #[prost(message, optional, tag = "2")]
-    put: Option<Put>,
-    #[prost(message, optional, tag = "3")]
-    delete: Option<Vec<u8>>,
-}
-
-#[derive(Message)]
-struct Put {
-    #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
-    #[prost(bytes = "vec", tag = "2")]
-    value: Vec<u8>,
-    #[prost(uint64, tag = "3")]
-    lease: u64,
+    Ok(Request::Transaction(Transaction { success, ..Transaction::default() }))
 }
 
 /// More than the number of leases in any store, so that every index is positive.

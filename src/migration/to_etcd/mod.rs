@@ -21,8 +21,9 @@ use std::sync::Arc;
 
 pub use self::cluster::EtcdCluster;
 use self::entries::Translator;
-use self::raft_files::{Position, Segment};
+use self::raft_files::Segment;
 use super::error::Error;
+use super::raft_records::Position;
 use super::save::Snapshot;
 use crate::datadir::EtcdDir;
 use crate::disk::{self, Disk, NewFile, OsDisk, PacedWriter, write_new};

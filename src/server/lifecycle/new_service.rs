@@ -15,6 +15,7 @@ use crate::server::limits::working::WorkingMemory;
 use crate::server::monitoring::Monitoring;
 use crate::server::monitoring::expiry::ExternalCertificates;
 use crate::server::service::confinement::AccessRules;
+use crate::server::service::etcd_ids::IdSources;
 use crate::server::service::urls;
 use crate::server::service::{EnrollmentServices, UiAccess};
 use crate::server::{
@@ -90,6 +91,7 @@ impl Service {
             watches: Watches::new(state.hash_seed),
             snapshots: SnapshotSource { dir: state.snapshot_dir, rate: settings.transfer_rate },
             etcd_urls: urls::advertised(settings),
+            id_sources: IdSources::new(settings),
             was_read: false.into(),
             auth_is_current: false.into(),
             has_caught_up: false.into(),

@@ -17,6 +17,7 @@
 pub(super) mod audit;
 pub(super) mod caller;
 pub(super) mod confinement;
+pub(super) mod etcd_ids;
 pub(super) mod inbox;
 pub(super) mod pulse;
 pub(super) mod retry;
@@ -89,6 +90,7 @@ pub struct Service {
     pub snapshots: SnapshotSource,
     /// The URLs that this node advertises to etcd clients.
     pub(crate) etcd_urls: Vec<String>,
+    pub(crate) id_sources: etcd_ids::IdSources,
 
     /// Set when a client has performed a local read, bypassing the event loop.
     pub(crate) was_read: AtomicBool,

@@ -45,7 +45,7 @@ fn join(urls: &[String]) -> Option<String> {
     lists.find(|list| list.len() <= URL_BYTES_MAX)
 }
 
-/// Keeps the replicated URLs up to date. Runs until dropped.
+/// Keeps the replicated URLs and IDs up to date. Runs until dropped.
 pub(crate) async fn run(service: Arc<Service>) {
     let cluster = service.status().cluster;
     let caller = service.caller(Identity::client(&cluster, WRITER, Role::Admin));
@@ -59,15 +59,16 @@ pub(crate) async fn run(service: Arc<Service>) {
     while service.catch_up(&caller, Instant::now() + TIMEOUT).await.is_err() {
         sleep(INTERVAL).await;
     }
+    let next_change = || service.outdated_url().or_else(|| service.unreplicated_ids());
     loop {
         let until = Instant::now() + TIMEOUT;
         // The local state may be stale, so catch up and check again before writing.
-        if service.outdated_url().is_none() {
+        if next_change().is_none() {
             service.pulse.next().await;
             continue;
         }
         if service.catch_up(&caller, until).await.is_ok()
-            && let Some(op) = service.outdated_url()
+            && let Some(op) = next_change()
         {
             // On failure, the next iteration finds the same outdated URL and retries.
             let _ = service.apply(&caller, &Op::Users(op), until).await;

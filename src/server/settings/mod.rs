@@ -14,6 +14,7 @@ use std::time::Duration;
 use self::etcd_url::EtcdUrl;
 use self::memory::MemoryBudget;
 use crate::pki::Role;
+use crate::proto::etcd_ids::EtcdIds;
 use crate::tls::TlsPolicy;
 pub use crate::tls::{ExternalFiles, PeerFiles};
 pub use crate::wal::LogIo;
@@ -118,6 +119,8 @@ pub struct EtcdMemberSettings {
     pub wal_dir: Option<PathBuf>,
     /// The peer certificates; `None` if members are not authenticated.
     pub peer_files: Option<PeerFiles>,
+    /// The IDs in the member file.
+    pub etcd_ids: Option<EtcdIds>,
     /// The hosts in the node's self-signed certificate.
     pub hosts: Vec<String>,
 }

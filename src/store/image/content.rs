@@ -216,6 +216,7 @@ pub(crate) fn state(
     }
     state.extend(users.encode_authorities().map(|section| (Tag::AUTHORITIES, section)));
     state.extend(users.backup.as_ref().map(|schedule| (Tag::BACKUP_SCHEDULE, encode(schedule))));
+    state.extend(users.etcd_ids.as_ref().map(|ids| (Tag::ETCD_IDS, encode(ids))));
     if *users.audit != AuditLog::default() {
         state.push((Tag::AUDIT, encode(&users.audit)));
     }

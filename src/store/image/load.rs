@@ -321,6 +321,9 @@ impl LoadedSnapshot {
         if let Some(migration) = self.section(Tag::MIGRATION) {
             users.migration = Some(crate::proto::decode(migration, "migration").ok()?);
         }
+        if let Some(ids) = self.section(Tag::ETCD_IDS) {
+            users.etcd_ids = Some(crate::proto::decode(ids, "etcd IDs").ok()?);
+        }
         if let Some(audit) = self.section(Tag::AUDIT) {
             users.audit = crate::proto::decode(audit, "audit log").ok()?;
         }

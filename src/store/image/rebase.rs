@@ -15,6 +15,7 @@ use super::sections::{BLOCK_BYTES, Section, Tag};
 use super::shared::file::{FileSource, in_parallel};
 use super::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::Revision;
+use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::users::{ALL_NODES, Revocations};
 use crate::store::{ClusterMetadata, Error, Recovery, Store};
 
@@ -34,6 +35,8 @@ pub struct Rebase {
     pub revocations: Revocations,
     /// What the new cluster reports in its audit log.
     pub recovery: Option<Recovery>,
+    /// The IDs that the new cluster reports to etcd clients, unless it derives them from its name.
+    pub etcd_ids: Option<EtcdIds>,
 }
 
 impl Rebase {
@@ -45,6 +48,7 @@ impl Rebase {
             keeps_ca: false,
             revocations: Revocations::new(),
             recovery: None,
+            etcd_ids: None,
         }
     }
 
@@ -63,6 +67,7 @@ impl Rebase {
         users.enrollment.join_tokens.clear();
         users.enrollment.creators.clear();
         users.enrollment.grants.clear();
+        users.etcd_ids = self.etcd_ids.clone().map(Arc::new);
         // A CA that is missing from the restored files was not dropped.
         Arc::make_mut(&mut users.authorities).trusted.clear();
         Arc::make_mut(&mut users.audit).unreported.clone_from(&self.recovery);

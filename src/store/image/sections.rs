@@ -77,6 +77,7 @@ impl Tag {
     pub(crate) const READ_ONLY: Tag = Tag(*b"RDON");
     pub(crate) const AUTHORITIES: Tag = Tag(*b"AUTH");
     pub(crate) const BACKUP_SCHEDULE: Tag = Tag(*b"BKUP");
+    pub(crate) const ETCD_IDS: Tag = Tag(*b"EIDS");
     pub(crate) const AUDIT: Tag = Tag(*b"AUDT");
     pub(crate) const HISTORY: Tag = Tag(*b"HIST");
     pub(crate) const STAMPS: Tag = Tag(*b"STMP");
@@ -110,6 +111,7 @@ impl Tag {
             Tag::STAMPS,
             Tag::MIGRATION,
             Tag::AUDIT,
+            Tag::ETCD_IDS,
             Tag::BACKUP_SCHEDULE,
         ];
         let others =
@@ -123,7 +125,8 @@ impl Section {
     /// The table entry for a new section of this length.
     pub(crate) fn of(tag: Tag, bytes: u64) -> Section {
         // Older releases may skip the sections that a restore writes at any feature level.
-        let is_required = ![Tag::DEAD, Tag::AUDIT, Tag::AUTHORITIES, Tag::READ_ONLY].contains(&tag);
+        let is_required = ![Tag::DEAD, Tag::AUDIT, Tag::ETCD_IDS, Tag::AUTHORITIES, Tag::READ_ONLY]
+            .contains(&tag);
         Section { tag, is_required, version: 0, bytes }
     }
 

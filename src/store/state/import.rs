@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::authors::LastStamp;
 use super::history::History;
-use super::leases::Leases;
+use super::leases::{Keys, Leases};
 use super::once::DedupTable;
 use super::session::Sessions;
 use crate::proto::command::{Level, Outcome, Revision};
@@ -18,7 +18,7 @@ use crate::proto::lease::LeaseId;
 use crate::proto::limits::{VALUE_BYTES_CEILING, key_is_valid};
 use crate::raft::{INDEX_MAX, Index};
 use crate::store::keys::keyspace::Keyspace;
-use crate::store::keys::reader::{Range, Row};
+use crate::store::keys::reader::{Reader, Row};
 use crate::store::keys::versions::VersionHeader;
 use crate::store::{ClusterMetadata, Error, Options, Store};
 
@@ -69,6 +69,39 @@ impl Import {
             Outcome::LeasesFull => Err(ImportError("there are too many leases")),
             _ => Err(ImportError("a lease ID is zero or duplicated")),
         }
+    }
+
+    /// The keys of a lease, if it exists.
+    pub fn lease_keys(&self, id: LeaseId) -> Option<&Keys> {
+        self.leases.get(id).map(|lease| &lease.keys)
+    }
+
+    /// Removes a lease, and returns its keys for the caller to delete.
+    pub fn remove_lease(&mut self, id: LeaseId) -> Keys {
+        self.leases.remove(id).unwrap_or_default()
+    }
+
+    /// Sets the remaining time of each lease to its TTL plus `grace_ms`.
+    pub fn renew_leases(&mut self, grace_ms: u64) {
+        let all = self.leases.after(LeaseId::NONE).map(|(id, lease)| (id, lease.ttl_s));
+        for (id, ttl_s) in Vec::from_iter(all) {
+            self.leases.checkpoint_ttl(id, ttl_s * 1000 + grace_ms);
+        }
+    }
+
+    pub fn revision(&self) -> Revision {
+        self.newest
+    }
+
+    /// The memory used by the keys and their history.
+    pub fn bytes(&self) -> u64 {
+        self.space.bytes()
+    }
+
+    /// Reads the changes so far. The last revision must be complete.
+    pub fn reader(&mut self) -> Reader {
+        self.space.publish(self.newest);
+        self.space.reader()
     }
 
     /// Adds a put. The lease ID is kept even if that lease has expired, so that code that copies an
@@ -135,6 +168,9 @@ impl Import {
             return Err(ImportError("the data exceeds the store's memory limit"));
         }
         self.newest = revision;
+        let old = LeaseId(newest.map_or(0, |newest| newest.lease()));
+        let new = Some(LeaseId(header.lease)).filter(|id| self.leases.get(*id).is_some());
+        self.leases.move_key(key, old, new.unwrap_or(LeaseId::NONE));
         self.space.add(key, header, value);
         Ok(())
     }
@@ -145,7 +181,12 @@ impl Import {
     /// # Panics
     /// If `oldest` is not below `INDEX_MAX`.
     pub fn finish(self, oldest: Revision) -> Store {
-        let Import { mut space, mut leases, users, newest, options } = self;
+        self.finish_after(oldest, Index(0))
+    }
+
+    /// Like [`Import::finish`], with an applied index of at least `index`.
+    pub fn finish_after(self, oldest: Revision, index: Index) -> Store {
+        let Import { mut space, leases, users, newest, options } = self;
         let revision = newest.max(oldest);
         assert!(revision.0 < INDEX_MAX, "revision {revision} is out of range");
         let mut history = History::default();
@@ -153,12 +194,6 @@ impl Import {
         space.retain_from(history.oldest());
         space.set_oldest(history.oldest());
         space.publish(revision);
-        for row in space.reader().scan(Range::ALL, revision) {
-            let lease = LeaseId(row.lease);
-            if leases.get(lease).is_some() {
-                leases.move_key(row.key, LeaseId::NONE, lease);
-            }
-        }
         Store {
             users: Arc::new(users),
             space,
@@ -169,7 +204,7 @@ impl Import {
             last_stamp: LastStamp::default(),
             level: Level::FIRST,
             // Treat each imported revision as one log entry.
-            applied: Index(revision.0),
+            applied: Index(revision.0).max(index),
             revision,
             state_hash: 0,
             options,

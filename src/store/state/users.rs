@@ -29,6 +29,7 @@ use super::read_only::ReadOnlyClients;
 use crate::proto::backup::{Schedule, TARGET_BYTES_MAX};
 use crate::proto::certificate_use::CertificateRecord;
 use crate::proto::command::{Level, Outcome};
+use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::level;
 use crate::proto::limits::{
     ALARMS_MAX, PERMISSIONS_MAX, ROLES_MAX, TOKENS_MAX, URL_BYTES_MAX, URLS_MAX, USERS_MAX,
@@ -78,6 +79,9 @@ pub struct ClusterMetadata {
     /// The trusted and the dropped CAs, which snapshots store in a separate section.
     #[serde(skip)]
     pub authorities: Arc<AuthorityHistory>,
+    /// The IDs for etcd clients, which snapshots store in a separate section.
+    #[serde(skip)]
+    pub etcd_ids: Option<Arc<EtcdIds>>,
 }
 
 /// Maps an auth token's digest to its user and its creation sequence number.
@@ -118,6 +122,7 @@ impl Default for ClusterMetadata {
             confinements: Arc::default(),
             audit: Arc::default(),
             authorities: Arc::default(),
+            etcd_ids: None,
         }
     }
 }
@@ -277,6 +282,7 @@ impl ClusterMetadata {
             MetadataOp::RecordChains { records, now_ms } => self.record_chains(records, *now_ms)?,
             MetadataOp::SetAuthorities(ids) => Arc::make_mut(&mut self.authorities).set(ids)?,
             MetadataOp::Admit { digest, .. } => return self.admit(digest, op),
+            MetadataOp::SetEtcdIds(ids) => _ = self.etcd_ids.get_or_insert(ids.clone().into()),
             MetadataOp::SetUrl { member, url } => self.set_url(*member, url.as_ref())?,
             MetadataOp::SetBackupSchedule(schedule) => self.set_backup(schedule)?,
             MetadataOp::Audit(records) => Arc::make_mut(&mut self.audit).append(records)?,

@@ -94,10 +94,8 @@ impl<'a> Mirror<'a> {
         let newest = self.source.revision_since(self.target.revision).await?;
         let mut batch = Batch::new(self.target.revision);
         let lag = newest - batch.after;
-        let mut is_fragment = false;
-        while batch.revision < newest || is_fragment {
+        while batch.revision < newest {
             let response = self.next_response(batch.after).await?;
-            is_fragment = response.fragment;
             for event in response.events {
                 let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision.cast_unsigned());
                 if revision > batch.revision && batch.is_full() {

@@ -246,13 +246,13 @@ impl Source {
         opened.await.map_err(|status| self.error(&status))
     }
 
-    /// Watches all keys after `revision`, as `WatchResponse` messages.
+    /// Watches all keys after `revision`, as `WatchResponse` messages. Fragments are not requested,
+    /// because etcd needs quadratic time to split a response.
     pub(super) async fn watch(&self, revision: u64) -> Result<Responses> {
         let create = watch_request::RequestUnion::CreateRequest(pb::WatchCreateRequest {
             key: FIRST_KEY.into(),
             range_end: NO_END.into(),
             start_revision: revision.cast_signed() + 1,
-            fragment: true,
             ..Default::default()
         });
         let request = pb::WatchRequest { request_union: Some(create) };

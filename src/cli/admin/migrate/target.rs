@@ -42,7 +42,7 @@ impl Target {
 
     /// Applies a batch, unless it is empty.
     pub(super) async fn apply(&mut self, batch: Batch) -> Result {
-        let Batch { after, revision, records, bytes } = batch;
+        let Batch { after, revision, records, bytes } = batch.deduplicated();
         let limit = self.client.value_bytes_max().unwrap_or(0);
         let part_bytes = limit.clamp(PART_BYTES_MIN, PART_BYTES_MAX) as usize;
         let mut offset = 0;

@@ -6,12 +6,13 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::api::etcd_ids::{cluster_id, member_id};
 use crate::cli::console::{Failure, Output, Result, counted};
 use crate::datadir::{EtcdDir, MemberFile};
 use crate::disk::{Disk, ReadDisk};
 use crate::migration::{self, EtcdCluster, EtcdMember, MemberWriter};
 use crate::node::StoppedNode;
+use crate::pki;
+use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::{Membership, NodeId};
 use crate::startup;
 
@@ -50,49 +51,61 @@ fn convert(node_dir: &Path, staging: &Path) -> Result<Summary, String> {
     let disk: Arc<dyn Disk> = Arc::new(ReadDisk::default());
     let file = MemberFile::read(node_dir).map_err(|error| error.to_string())?;
     let mut node = StoppedNode::read(&disk, node_dir).map_err(with_advice)?;
-    let cluster = settled_cluster(&node, &file)?;
+    let ids = node.store.users().etcd_ids.as_deref().or(file.etcd_ids.as_ref()).cloned();
+    let ids = ids.unwrap_or_else(|| EtcdIds::derived(pki::cluster_id(&file.cluster)));
+    let cluster = settled_cluster(&node, &file, &ids)?;
     let mut writer = MemberWriter::create(staging, &cluster, &node.store, node.applied_term)
         .map_err(|error| error.to_string())?;
     while node.apply_next().map_err(with_advice)? {
         writer.append(&node.store, node.applied_term).map_err(with_advice)?;
     }
-    let vote = node.hard_state.voted_for.map(|id| member_id(cluster.cluster_id, id.0));
+    let vote = node.hard_state.voted_for.map(|id| ids.member(id.0));
     writer.finish(node.hard_state.term, vote).map_err(|error| error.to_string())?;
     let members = cluster.voters.len() + cluster.learners.len();
     Ok(Summary { revision: node.store.revision().0, keys: node.store.keys(), members })
 }
 
 /// The node's cluster, provided that no uncommitted entry changes it.
-fn settled_cluster(node: &StoppedNode, file: &MemberFile) -> Result<EtcdCluster, String> {
+fn settled_cluster(
+    node: &StoppedNode,
+    file: &MemberFile,
+    ids: &EtcdIds,
+) -> Result<EtcdCluster, String> {
     if !node.memberships.last().is_some_and(|latest| latest.is_member(node.id)) {
         let why = "it has been removed from its cluster, or has not joined it yet. Convert the \
                    other members, and add this one to etcd with an empty data directory";
         return Err(why.to_owned());
     }
-    let mut clusters = node.memberships.iter().map(|it| describe(it, node.id, file));
+    let mut clusters = node.memberships.iter().map(|it| describe(it, node.id, file, ids));
     let committed = clusters.next().flatten();
     let settled = committed.filter(|it| clusters.all(|later| later.as_ref() == Some(it)));
     settled.ok_or_else(|| with_advice(migration::Error::Uncommitted("a membership change")))
 }
 
 /// Describes a membership with the IDs that etcd clients know. `None` during a joint change.
-fn describe(membership: &Membership, own: NodeId, file: &MemberFile) -> Option<EtcdCluster> {
-    let cluster_id = cluster_id(&file.cluster);
+fn describe(
+    membership: &Membership,
+    own: NodeId,
+    file: &MemberFile,
+    ids: &EtcdIds,
+) -> Option<EtcdCluster> {
     let member = |id: &NodeId| {
         // The log has the addresses of the initial members only once a leader has recorded them.
         let name = membership.name_of(*id)?;
         let initial = || file.members.iter().find(|it| it.name == name);
         let urls = &membership.contacts.get(id).or_else(initial)?.peer_address;
         Some(EtcdMember {
-            id: member_id(cluster_id, id.0),
+            id: ids.member(id.0),
             // A member that has not started yet is named after its URLs.
             name: if name == urls { String::new() } else { name.to_owned() },
             peer_urls: urls.split(',').map(str::to_owned).collect(),
+            is_learner: membership.learners.contains_key(id),
+            client_urls: Vec::new(),
         })
     };
     (!membership.is_joint()).then_some(EtcdCluster {
-        cluster_id,
-        member_id: member_id(cluster_id, own.0),
+        cluster_id: ids.cluster,
+        member_id: ids.member(own.0),
         voters: membership.voters.iter().map(member).collect::<Option<_>>()?,
         learners: membership.learners.keys().map(member).collect::<Option<_>>()?,
     })

@@ -12,7 +12,7 @@ use super::source::{FIRST_KEY, NO_END};
 use crate::api::etcd::messages::etcdserverpb::RangeRequest;
 use crate::api::etcd::messages::mvccpb::KeyValue;
 use crate::cli::console::{counted, terminal_text};
-use crate::client::{Row, ScanMode, ScanRequest};
+use crate::client::{Client, Row, ScanMode, ScanRequest};
 
 /// Compares all keys and their number, and then the changed keys until few enough are left for the
 /// write pause.
@@ -85,6 +85,7 @@ async fn page(mirror: &mut Mirror<'_>, from: Bytes) -> Result<Option<Bytes>> {
             end = Some(row.key);
             break;
         }
+        check_size(&mirror.target.client, &row.key, &row.value)?;
         bytes += row.key.len() + row.value.len();
         rows.push(key_value(row));
     }
@@ -111,12 +112,26 @@ async fn changed_keys(mirror: &mut Mirror<'_>) -> Result {
             let (theirs, own) = tokio::try_join!(source.range(revision, request), own)?;
             let Some(theirs) = theirs else { return Ok(Some(key)) };
             let own = own.map(|value| key_value(Row::new(key, value)));
+            own.iter().try_for_each(|it| check_size(&client, &it.key, &it.value))?;
             compare(revision, &theirs.kvs, own.as_slice()).map(|()| None)
         }
     });
     let left = concurrently(comparisons).await?;
     verification(mirror).changed.extend(left.into_iter().flatten());
     Ok(())
+}
+
+/// Checks that clients will be able to write a value again after the cutover.
+fn check_size(target: &Client, key: &[u8], value: &[u8]) -> Result {
+    match target.value_bytes_max() {
+        Some(limit) if value.len() as u64 > limit => Err(Error::refused(format!(
+            "the value of key {} is {} bytes, and this cluster accepts at most {limit}, so there \
+             was no cutover: raise value_max (--max-request-bytes) on all nodes, or delete the key",
+            terminal_text(key),
+            value.len()
+        ))),
+        Some(_) | None => Ok(()),
+    }
 }
 
 fn key_value(row: Row) -> KeyValue {

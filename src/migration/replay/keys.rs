@@ -1,0 +1,151 @@
+//! Executes etcd's puts, deletions and transactions.
+//!
+//! All comparisons and checks see the state before the request, also in nested transactions. Each
+//! write sees the earlier writes of its request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Replay;
+use crate::migration::builder::Change;
+use crate::migration::error::Error;
+use crate::migration::records::{KeyValue, key_range};
+use crate::migration::requests::{Compare, Delete, Operation, Put};
+use crate::proto::lease::LeaseId;
+use crate::store::{Range, Reader, Row};
+
+/// The changes of one request.
+struct Writes {
+    before: Reader,
+    changes: Vec<Change>,
+    /// The position of each key's last change.
+    latest: BTreeMap<Vec<u8>, usize>,
+}
+
+impl Replay {
+    pub(super) fn execute(&mut self, operation: &Operation) -> Result<(), Error> {
+        let before = self.builder.import.reader();
+        let mut selected = Vec::new();
+        select(&before, operation, &mut selected);
+        if !selected.iter().all(|operation| self.is_valid(&before, operation)) {
+            return Ok(());
+        }
+        let mut writes = Writes { before, changes: Vec::new(), latest: BTreeMap::new() };
+        for operation in selected {
+            match operation {
+                Operation::Put(put) => writes.put(put),
+                Operation::Delete(delete) => writes.delete(delete),
+                Operation::Range(_) | Operation::Transaction(_) => {}
+            }
+        }
+        self.commit(writes.changes)
+    }
+
+    /// Creates the next revision, unless there are no changes.
+    pub(super) fn commit(&mut self, mut changes: Vec<Change>) -> Result<(), Error> {
+        self.builder.add(self.builder.import.revision().next(), &mut changes)
+    }
+
+    fn is_valid(&self, before: &Reader, operation: &Operation) -> bool {
+        match operation {
+            Operation::Range(range) => {
+                range.revision == 0 || (self.compacted..=self.revision()).contains(&range.revision)
+            }
+            Operation::Put(put) => {
+                let needs_key = put.ignore_value || put.ignore_lease;
+                (put.lease == 0 || self.builder.import.lease_keys(LeaseId(put.lease)).is_some())
+                    && (!needs_key || before.get(&put.key, before.latest()).is_some())
+            }
+            Operation::Delete(_) | Operation::Transaction(_) => true,
+        }
+    }
+}
+
+/// Lists the operations in the branches that the comparisons select.
+fn select<'a>(reader: &Reader, operation: &'a Operation, selected: &mut Vec<&'a Operation>) {
+    let Operation::Transaction(txn) = operation else { return selected.push(operation) };
+    let succeeds = txn.compare.iter().all(|compare| holds(reader, compare));
+    let steps = if succeeds { &txn.success } else { &txn.failure };
+    steps.iter().flat_map(|step| &step.operation).for_each(|it| select(reader, it, selected));
+}
+
+fn holds(reader: &Reader, compare: &Compare) -> bool {
+    let range = Range::of(&key_range(&compare.key, &compare.range_end));
+    let mut rows = reader.scan(range, reader.latest()).peekable();
+    if rows.peek().is_none() {
+        return compare.target != VALUE && holds_for(&KeyValue::default(), compare);
+    }
+    rows.all(|row| holds_for(&record(row), compare))
+}
+
+fn holds_for(record: &KeyValue, compare: &Compare) -> bool {
+    let order = match compare.target {
+        0 => record.version.cmp(&compare.version),
+        1 => record.create_revision.cmp(&compare.create_revision),
+        2 => record.mod_revision.cmp(&compare.mod_revision),
+        VALUE => record.value.cmp(&compare.value),
+        4 => record.lease.cmp(&compare.lease),
+        _ => std::cmp::Ordering::Equal,
+    };
+    match compare.relation {
+        0 => order.is_eq(),
+        1 => order.is_gt(),
+        2 => order.is_lt(),
+        3 => order.is_ne(),
+        _ => true,
+    }
+}
+
+impl Writes {
+    fn put(&mut self, put: &Put) {
+        let revision = self.before.latest().next().0.cast_signed();
+        let old = match self.latest.get(&put.key) {
+            Some(&position) => self.changes[position].record.clone(),
+            None => self.before.row(&put.key, self.before.latest()).map(record).unwrap_or_default(),
+        };
+        let record = KeyValue {
+            key: put.key.clone(),
+            create_revision: if old.version == 0 { revision } else { old.create_revision },
+            mod_revision: revision,
+            version: old.version + 1,
+            value: if put.ignore_value { old.value } else { put.value.clone() },
+            lease: if put.ignore_lease { old.lease } else { put.lease.cast_signed() },
+        };
+        self.push(Change { record, is_tombstone: false, offset: None });
+    }
+
+    fn delete(&mut self, delete: &Delete) {
+        let (range, before) = (key_range(&delete.key, &delete.range_end), self.before.clone());
+        let stored = before.scan(Range::of(&range), before.latest()).map(|row| row.key);
+        let written = self.latest.keys().map(|key| &key[..]).filter(|key| range.contains(key));
+        let exists =
+            |key: &&[u8]| self.latest.get(*key).is_none_or(|at| !self.changes[*at].is_tombstone);
+        let keys: BTreeSet<_> = stored.chain(written).filter(exists).collect();
+        for change in Vec::from_iter(keys.into_iter().map(tombstone)) {
+            self.push(change);
+        }
+    }
+
+    fn push(&mut self, change: Change) {
+        self.latest.insert(change.record.key.clone(), self.changes.len());
+        self.changes.push(change);
+    }
+}
+
+pub(super) fn tombstone(key: &[u8]) -> Change {
+    let record = KeyValue { key: key.to_vec(), ..KeyValue::default() };
+    Change { record, is_tombstone: true, offset: None }
+}
+
+fn record(row: Row<'_>) -> KeyValue {
+    KeyValue {
+        key: row.key.to_vec(),
+        create_revision: row.create_revision.0.cast_signed(),
+        mod_revision: row.revision.0.cast_signed(),
+        version: row.version.cast_signed(),
+        value: row.value.to_vec(),
+        lease: row.lease.cast_signed(),
+    }
+}
+
+/// The target of a comparison of values, which is false for a missing key.
+const VALUE: i32 = 3;

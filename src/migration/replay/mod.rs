@@ -1,0 +1,214 @@
+//! Applies etcd's Raft entries to the content of its database, with the results that etcd has when
+//! it recovers.
+//!
+//! etcd evaluates alarms, permissions and leases only when it applies an entry, so its log also has
+//! rejected requests. The quota rejects nothing: a write that exceeds it takes effect, and a later
+//! entry raises the NOSPACE alarm.
+//!
+//! etcd's files record only the minor version. Where its patch releases differ, no write to a key
+//! without write permission is applied, and the other checks follow the earlier releases of 3.4 and
+//! 3.5, so that no acknowledged write is dropped.
+
+mod accounts;
+mod keys;
+mod permissions;
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, RandomState};
+
+use prost::Message;
+
+use super::builder::Builder;
+use super::database::EtcdDatabase;
+use super::error::Error;
+use super::load;
+use super::raft_records::Entry;
+use super::records::{ALARMS, Alarm};
+use super::requests::{AlarmRequest, Grant, Header, Operation, RaftRequest, Request, Transaction};
+use super::users::Accounts;
+use crate::proto::command::Revision;
+use crate::proto::lease::LeaseId;
+use crate::proto::limits::{LEASE_TTL_S_MAX, VALUE_BYTES_CEILING};
+use crate::raft::Index;
+use crate::store::{Import, Options, Store};
+use crate::text::{counted, sanitize_fragment};
+
+/// The settings that affect the import of an etcd member.
+#[derive(Clone, Copy, Debug)]
+pub struct LoadOptions {
+    /// The memory at which loading fails.
+    pub bytes_max: u64,
+    /// The value size above which a warning is given.
+    pub value_bytes_max: usize,
+    pub election_timeout_ms: u64,
+}
+
+/// The data of an etcd member.
+pub struct Imported {
+    pub store: Store,
+    /// The size that counts against the store's limit.
+    pub bytes: u64,
+    pub has_corrupt_alarm: bool,
+    pub has_space_alarm: bool,
+    pub warnings: Vec<String>,
+}
+
+/// etcd's state machine.
+pub(super) struct Replay {
+    builder: Builder,
+    accounts: Accounts,
+    /// The kind and the member of each alarm.
+    alarms: BTreeSet<(i32, u64)>,
+    /// The compaction revision; -1 before the first compaction.
+    compacted: i64,
+    minor_version: u64,
+    ttl_s_min: u64,
+}
+
+impl Replay {
+    pub(super) fn new(
+        file: &EtcdDatabase,
+        minor_version: u64,
+        options: &LoadOptions,
+    ) -> Result<Replay, Error> {
+        let &LoadOptions { bytes_max, value_bytes_max, election_timeout_ms } = options;
+        let database = file.bolt()?;
+        let address_bytes =
+            bytes_max.saturating_add(bytes_max / 8 + 2 * VALUE_BYTES_CEILING as u64);
+        let import = Import::new(Options::new(address_bytes, RandomState::new().hash_one(0)))?;
+        let omitted_bytes = file.is_live.then_some(0);
+        let mut builder =
+            Builder { bytes_max, value_bytes_max, omitted_bytes, ..Builder::unlimited(import) };
+        load::leases(&database, &mut builder.import)?;
+        load::keys(&database, &mut builder)?;
+        let oldest = load::compacted(&database)?;
+        let revision = builder.import.revision().max(oldest.unwrap_or_default());
+        builder.import.skip_to(revision).expect("both revisions are valid");
+        let mut alarms = BTreeSet::new();
+        database.rows(ALARMS.as_bytes(), |row| {
+            let alarm = Alarm::decode(row.key).map_err(|_| Error::corrupt(row, "invalid alarm"))?;
+            alarms.insert((alarm.kind, alarm.member));
+            Ok::<_, Error>(())
+        })?;
+        Ok(Replay {
+            builder,
+            accounts: Accounts::read(&database)?,
+            alarms,
+            compacted: oldest.map_or(-1, |oldest| oldest.0.cast_signed()),
+            minor_version,
+            ttl_s_min: (election_timeout_ms * 3 / 2).div_ceil(1000),
+        })
+    }
+
+    pub(super) fn apply(&mut self, entry: &Entry) -> Result<(), Error> {
+        let RaftRequest { request, header, auth } = RaftRequest::decode(&entry.data[..])
+            .map_err(|_| Error::InvalidEntry { index: Index(entry.index) })?;
+        if let Some(request) = auth.filter(|_| self.is_admin(&header)) {
+            self.accounts.apply(request, self.minor_version, entry.index);
+        }
+        let operation = match request {
+            Some(Request::Alarm(AlarmRequest { action, member, kind })) => {
+                if action == ACTIVATE {
+                    self.alarms.insert((kind, member));
+                } else if action == DEACTIVATE {
+                    self.alarms.remove(&(kind, member));
+                }
+                return Ok(());
+            }
+            None => return Ok(()),
+            Some(_) if self.has_alarm(CORRUPT) => return Ok(()),
+            Some(Request::Compact(revision)) => {
+                if revision <= self.revision() {
+                    self.compacted = self.compacted.max(revision);
+                }
+                return Ok(());
+            }
+            Some(Request::GrantLease(grant)) => return self.grant(&grant),
+            Some(Request::RevokeLease(id)) => return self.revoke(&header, LeaseId(id)),
+            Some(Request::Put(put)) => Operation::Put(put),
+            Some(Request::Delete(delete)) => Operation::Delete(delete),
+            Some(Request::Transaction(txn)) => Operation::Transaction(self.as_recovered(txn)),
+        };
+        let lacks_space = self.has_alarm(NOSPACE) && self.needs_space(&operation, 0);
+        if lacks_space || !self.permits(&header, &operation, false) {
+            return Ok(());
+        }
+        self.execute(&operation)
+    }
+
+    /// Before etcd 3.7, a member without a waiting client drops the outermost reads unchecked.
+    fn as_recovered(&self, mut txn: Transaction) -> Transaction {
+        if self.minor_version < 7 {
+            for steps in [&mut txn.success, &mut txn.failure] {
+                steps.retain(|step| !matches!(step.operation, Some(Operation::Range(_))));
+            }
+        }
+        txn
+    }
+
+    fn needs_space(&self, operation: &Operation, depth: usize) -> bool {
+        match operation {
+            Operation::Put(_) => true,
+            Operation::Transaction(txn) if depth == 0 || self.minor_version >= 6 => {
+                txn.operations().any(|it| self.needs_space(it, depth + 1))
+            }
+            _ => false,
+        }
+    }
+
+    fn grant(&mut self, grant: &Grant) -> Result<(), Error> {
+        let (id, ttl_s) = (LeaseId(grant.id), u64::try_from(grant.ttl_s).unwrap_or(0));
+        let is_new = id.is_some() && self.builder.import.lease_keys(id).is_none();
+        if !is_new || ttl_s > LEASE_TTL_S_MAX || self.has_alarm(NOSPACE) {
+            return Ok(());
+        }
+        let granted = self.builder.import.lease(id, ttl_s.max(self.ttl_s_min), None);
+        granted.map_err(|cause| Error::lease(None, id, cause))
+    }
+
+    fn revoke(&mut self, header: &Header, id: LeaseId) -> Result<(), Error> {
+        if !self.permits_lease(header, id) {
+            return Ok(());
+        }
+        let attached = self.builder.import.remove_lease(id);
+        self.commit(attached.iter().map(keys::tombstone).collect())
+    }
+
+    fn revision(&self) -> i64 {
+        self.builder.import.revision().0.cast_signed()
+    }
+
+    fn has_alarm(&self, kind: i32) -> bool {
+        self.alarms.iter().any(|alarm| alarm.0 == kind)
+    }
+
+    /// Gives each lease its TTL plus `grace_ms`. Checkpoints are ignored, because a keep-alive that
+    /// followed one may not be in the log.
+    pub(super) fn renew_leases(&mut self, grace_ms: u64) {
+        self.builder.import.renew_leases(grace_ms);
+    }
+
+    /// Returns the state, with an applied index of at least `index`.
+    pub(super) fn finish(self, index: Index) -> Imported {
+        let [has_corrupt_alarm, has_space_alarm] = [CORRUPT, NOSPACE].map(|it| self.has_alarm(it));
+        let Builder { mut import, large_values, omitted_bytes, .. } = self.builder;
+        import.users(self.accounts.into_metadata());
+        let store = import.finish_after(Revision(self.compacted.max(0).cast_unsigned()), index);
+        let warnings = Vec::from_iter(large_values.first().map(|key| {
+            format!(
+                "--max-request-bytes is too low to rewrite {}, such as {}",
+                counted(large_values.len() as u64, "key"),
+                sanitize_fragment(&String::from_utf8_lossy(key))
+            )
+        }));
+        let bytes = store.counted_bytes() + omitted_bytes.unwrap_or(0);
+        Imported { store, bytes, has_corrupt_alarm, has_space_alarm, warnings }
+    }
+}
+
+/// The kinds of alarms.
+const NOSPACE: i32 = 1;
+const CORRUPT: i32 = 2;
+/// The actions of an alarm request.
+const ACTIVATE: i32 = 1;
+const DEACTIVATE: i32 = 2;

@@ -1,0 +1,80 @@
+//! Authorizes a request as etcd does when it applies the entry.
+
+use super::Replay;
+use crate::migration::records::{READ, WRITE};
+use crate::migration::requests::{Header, Operation};
+use crate::proto::lease::LeaseId;
+
+/// A bound of a half-open key range.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Bound {
+    Key(Vec<u8>),
+    Infinite,
+}
+
+impl Replay {
+    pub(super) fn is_admin(&self, header: &Header) -> bool {
+        !self.accounts.is_enabled || self.accounts.is_root(&header.user)
+    }
+
+    /// A transaction needs the permissions for both of its branches.
+    pub(super) fn permits(&self, header: &Header, operation: &Operation, is_in_txn: bool) -> bool {
+        let reads = |key, end| self.permits_range(header, READ, key, end);
+        let writes = |key, end| self.permits_range(header, WRITE, key, end);
+        match operation {
+            Operation::Range(range) => reads(&range.key, &range.range_end),
+            Operation::Put(put) if is_in_txn && self.minor_version < 6 => writes(&put.key, &[]),
+            Operation::Put(put) => {
+                writes(&put.key, &[])
+                    && (!put.prev_kv || reads(&put.key, &[]))
+                    && self.permits_lease(header, LeaseId(put.lease))
+            }
+            Operation::Delete(it) => {
+                writes(&it.key, &it.range_end) && (!it.prev_kv || reads(&it.key, &it.range_end))
+            }
+            Operation::Transaction(txn) => {
+                txn.compare.iter().all(|it| reads(&it.key, &it.range_end))
+                    && txn.operations().all(|it| self.permits(header, it, true))
+            }
+        }
+    }
+
+    /// Using a lease needs write permission for all of its keys.
+    pub(super) fn permits_lease(&self, header: &Header, id: LeaseId) -> bool {
+        let mut keys = self.builder.import.lease_keys(id).into_iter().flat_map(|keys| keys.iter());
+        self.is_admin(header) || keys.all(|key| self.permits_range(header, WRITE, key, &[]))
+    }
+
+    fn permits_range(&self, header: &Header, kind: i32, key: &[u8], end: &[u8]) -> bool {
+        let accounts = &self.accounts;
+        if accounts.is_enabled && header.auth_revision < accounts.revision {
+            return false;
+        }
+        if self.is_admin(header) {
+            return true;
+        }
+        let (start, end) = bounds(key, end);
+        let roles = accounts.users.get(&header.user).into_iter().flat_map(|user| &user.roles);
+        let all = roles.filter_map(|role| accounts.roles.get(role)).flatten();
+        let granted = all.filter(|it| it.allows(kind)).map(|it| bounds(&it.key, &it.range_end));
+        let mut overlapping: Vec<_> = granted.filter(|it| it.0 < end && start < it.1).collect();
+        overlapping.sort();
+        let mut covered = start;
+        !overlapping.is_empty()
+            && overlapping.into_iter().all(|(from, to)| {
+                let is_adjacent = from <= covered;
+                covered = to.max(covered.clone());
+                is_adjacent
+            })
+            && covered >= end
+    }
+}
+
+fn bounds(key: &[u8], end: &[u8]) -> (Bound, Bound) {
+    let end = match end {
+        [] => Bound::Key([key, &[0]].concat()),
+        [0] => Bound::Infinite,
+        end => Bound::Key(end.to_vec()),
+    };
+    (Bound::Key(key.to_vec()), end)
+}

@@ -1,0 +1,52 @@
+//! Chooses the cluster and member IDs that are reported to etcd clients.
+//!
+//! The replicated IDs take precedence. An initial member knows them from its flags, and replicates
+//! them for the members that join later. A cluster without them derives its IDs from its name.
+
+use std::sync::{Arc, OnceLock};
+
+use super::Service;
+use crate::pki;
+use crate::proto::etcd_ids::EtcdIds;
+use crate::proto::level;
+use crate::proto::users::MetadataOp;
+use crate::server::Settings;
+
+#[derive(Default)]
+pub(crate) struct IdSources {
+    replicated: OnceLock<Arc<EtcdIds>>,
+    initial: Option<EtcdIds>,
+    derived: OnceLock<EtcdIds>,
+    has_etcd_flags: bool,
+}
+
+impl IdSources {
+    pub(crate) fn new(settings: &Settings) -> IdSources {
+        let member = settings.etcd_member.as_ref();
+        let initial = member.and_then(|member| member.etcd_ids.clone());
+        IdSources { initial, has_etcd_flags: member.is_some(), ..IdSources::default() }
+    }
+}
+
+impl Service {
+    pub fn etcd_ids(&self) -> &EtcdIds {
+        let IdSources { initial, derived, .. } = &self.id_sources;
+        let derive = || EtcdIds::derived(pki::cluster_id(&self.status().cluster));
+        self.replicated_ids().or(initial.as_ref()).unwrap_or_else(|| derived.get_or_init(derive))
+    }
+
+    fn replicated_ids(&self) -> Option<&EtcdIds> {
+        let IdSources { replicated, has_etcd_flags, .. } = &self.id_sources;
+        if *has_etcd_flags && replicated.get().is_none() {
+            let ids = self.published().users.as_ref()?.etcd_ids.clone()?;
+            replicated.get_or_init(|| ids);
+        }
+        replicated.get().map(|ids| &**ids)
+    }
+
+    /// The operation that replicates the initial IDs, if that is necessary and possible.
+    pub(super) fn unreplicated_ids(&self) -> Option<MetadataOp> {
+        let ids = self.id_sources.initial.as_ref().filter(|_| self.replicated_ids().is_none())?;
+        (self.status().level >= level::ETCD_IDS).then(|| MetadataOp::SetEtcdIds(ids.clone()))
+    }
+}

@@ -1,0 +1,87 @@
+//! Checks whether a node with the given settings can take over the data of an etcd member.
+
+use std::fs::{File, TryLockError};
+use std::path::Path;
+
+use crate::datadir::EtcdDir;
+use crate::disk::{Disk, OsDisk, ReadDisk};
+use crate::migration::{self, EtcdFiles, Imported, LoadOptions};
+use crate::server::Settings;
+use crate::text::human_bytes;
+
+/// Opens the files of an etcd that may be running. No lock is kept, so that etcd can always start.
+pub fn inspect(dir: &EtcdDir, wal: Option<&Path>) -> Result<EtcdFiles, String> {
+    let database = &dir.database();
+    if dir.node_dir().exists() {
+        return Err("it already belongs to Quicraft".to_owned());
+    }
+    let is_running = File::open(database)
+        .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)));
+    let open = if is_running { EtcdFiles::open_live } else { EtcdFiles::open };
+    open(&ReadDisk::default(), database, wal.unwrap_or(&dir.etcd_wal()))
+        .map_err(|error| error.to_string())
+}
+
+/// Only memory limits a load, so that writes after the check cannot make it fail on the quota.
+pub(super) fn load_options(settings: &Settings) -> LoadOptions {
+    LoadOptions {
+        bytes_max: settings.memory.store_bytes().max(settings.store_bytes_max),
+        value_bytes_max: settings.value_bytes_max,
+        election_timeout_ms: settings.election_timeout.as_millis() as u64,
+    }
+}
+
+/// Loads the member's whole log, and checks the result. The error is the reason with advice.
+pub fn check(files: &EtcdFiles, settings: &Settings) -> Result<Imported, String> {
+    let loaded = files.load(files.state.last_index, &load_options(settings));
+    let mut imported = loaded.map_err(|error| match error {
+        migration::Error::Memory(_) => format!("{error}. {MEMORY_ADVICE}"),
+        migration::Error::Rejected { .. } => {
+            format!("{error}. Delete it in etcd, and run `etcdctl compaction`")
+        }
+        error => error.to_string(),
+    })?;
+    if imported.has_corrupt_alarm {
+        return Err(
+            "it has a CORRUPT alarm, so it is corrupt, or a migration has moved its later \
+                    writes to another cluster. To use it anyway, run `etcdctl alarm disarm` on etcd"
+                .to_owned(),
+        );
+    }
+    if imported.bytes > settings.store_bytes_max {
+        return Err(format!(
+            "its keys and history need {} of memory, and the store is limited to {}. \
+             {MEMORY_ADVICE}",
+            human_bytes(imported.bytes),
+            human_bytes(settings.store_bytes_max)
+        ));
+    }
+    if imported.has_space_alarm {
+        // The remaining members would be unhealthy, which would stall a rolling replacement.
+        if files.state.has_run && files.state.has_peers() {
+            return Err("it has a NOSPACE alarm. Run `etcdctl compaction`, `etcdctl defrag` and \
+                        `etcdctl alarm disarm` on etcd"
+                .to_owned());
+        }
+        imported.warnings.push("the takeover clears etcd's NOSPACE alarm".to_owned());
+    }
+    check_disk(imported.bytes, settings)?;
+    Ok(imported)
+}
+
+/// A node needs space for two snapshots, two WAL segments and the ballast file.
+fn check_disk(store_bytes: u64, settings: &Settings) -> Result<(), String> {
+    let needed = 2 * store_bytes + 3 * settings.segment_bytes;
+    match settings.data.ancestors().find_map(|path| OsDisk.space(path).ok()) {
+        Some(space) if space.free_bytes < needed => Err(format!(
+            "it needs {} of disk space in addition to etcd's files, and {} is free. Enlarge the \
+             volume, or run `etcdctl compaction` and `etcdctl defrag` on etcd",
+            human_bytes(needed),
+            human_bytes(space.free_bytes)
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+const MEMORY_ADVICE: &str =
+    "Raise the memory limit and --quota-backend-bytes, or run `etcdctl compaction` on etcd";
