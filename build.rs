@@ -8,7 +8,8 @@ use std::process::Command;
 
 fn main() {
     // Watch only the sources: a new commit alone does not change the binary, so it is not rebuilt.
-    for path in SOURCE.iter().chain(&["build.rs"]).flat_map(|path| files(Path::new(path))) {
+    for path in SOURCE.iter().chain(&["build.rs", CONTENTS]).flat_map(|path| files(Path::new(path)))
+    {
         println!("cargo::rerun-if-changed={}", path.display());
     }
     list_manual().expect("cannot write to OUT_DIR");
@@ -69,5 +70,8 @@ fn git(args: &[&str]) -> Option<String> {
 }
 
 /// The files and directories from which the binary is built.
-const SOURCE: &[&str] = &["src", "docs", "node.toml", "Cargo.toml", "Cargo.lock"];
+const SOURCE: &[&str] = &["src", "node.toml", "Cargo.toml", "Cargo.lock"];
+/// Changes whenever a page is added or removed. The pages themselves are not watched, because that
+/// would recompile the library after each edit.
+const CONTENTS: &str = "docs/SUMMARY.md";
 const DIGITS: usize = 7;

@@ -7,5 +7,6 @@ use std::process::ExitCode;
 static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    quicraft::cli::MANUAL.get_or_init(|| include!(concat!(env!("OUT_DIR"), "/manual.rs")));
     quicraft::cli::main()
 }

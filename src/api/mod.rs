@@ -31,7 +31,6 @@ use crate::tls::ExternalKeyring;
 /// The frontends of a node, with the TCP listeners that they bind. The HTTP frontend is served as
 /// soon as it is bound, and stays available while the node is being repaired.
 pub struct Frontends {
-    #[cfg(feature = "etcd")]
     site: Arc<http::Site>,
     _http: Option<port::PortGuard>,
     _etcd_metrics: Option<port::PortGuard>,
@@ -67,7 +66,6 @@ impl Frontends {
             _http: http::open(settings, &site)?,
             _etcd_metrics: http::open_etcd_metrics(&settings.etcd, &site, external)?,
             join: join::bind(settings),
-            #[cfg(feature = "etcd")]
             site,
         })
     }
@@ -79,9 +77,11 @@ impl Frontends {
         endpoint: Option<Endpoint>,
         keyring: Keyring,
     ) -> FrontendsGuard {
+        let native = quic::Frontend::new(Arc::clone(&service), Arc::clone(&self.site));
         #[cfg(feature = "etcd")]
         let etcd = self.etcd.as_ref().and_then(|port| {
-            let opened = port.open(Arc::clone(&service), Arc::clone(&self.site), keyring.clone());
+            let site = Arc::clone(&self.site);
+            let opened = port.open(Arc::clone(&service), site, native.clone(), keyring.clone());
             opened.inspect_err(|error| tracing::error!("cannot serve the etcd port: {error}")).ok()
         });
         #[cfg(not(feature = "etcd"))]
@@ -95,7 +95,7 @@ impl Frontends {
                 .ok()
         });
         if let Some(endpoint) = endpoint {
-            quic::open(service, endpoint, keyring);
+            native.listen(endpoint, keyring);
         }
         FrontendsGuard { _etcd: etcd, _join: join }
     }

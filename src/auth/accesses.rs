@@ -73,29 +73,20 @@ pub fn of_lease(request: &LeaseRequest) -> Access<'static> {
     })
 }
 
-/// Returns the access that an `AdminRequest` request requires.
-pub fn of_inspect(request: &AdminRequest) -> Access<'static> {
+/// Returns the access that an administrative request requires.
+pub fn of_admin(request: &AdminRequest) -> Access<'static> {
+    use AdminRequest::*;
+    use CertificateRequest::{Authority, ListClients, Renew};
     Access::all(match request {
-        AdminRequest::Health
-        | AdminRequest::Pass
-        | AdminRequest::Certificates(
-            CertificateRequest::Renew { .. } | CertificateRequest::Authority(AuthorityStep::Status),
-        ) => Verb::Status,
-        AdminRequest::Metrics
-        | AdminRequest::Facts
-        | AdminRequest::Migration
-        | AdminRequest::Backup(BackupRequest::Identity) => Verb::Monitor,
-        AdminRequest::LogLevel { .. }
-        | AdminRequest::Report
-        | AdminRequest::Audit(_)
-        | AdminRequest::CreateJoinToken { .. }
-        | AdminRequest::CreateConfinedToken { .. }
-        | AdminRequest::Backup(_)
-        | AdminRequest::Certificates(_) => Verb::Manage,
-        AdminRequest::DialBack { .. } => Verb::Join,
-        AdminRequest::Top(_) => Verb::Monitor,
-        // `Service::du` also authorizes a read of the prefix.
-        AdminRequest::Du(_) => Verb::Status,
+        Health | Status | Hello | Pass => Verb::Status,
+        Certificates(Renew { .. } | Authority(AuthorityStep::Status)) => Verb::Status,
+        // The prefix and the relayed request are authorized separately.
+        Du(_) | Relay { .. } => Verb::Status,
+        Metrics | Facts | Migration | Top(_) | Backup(BackupRequest::Identity) => Verb::Monitor,
+        DialBack { .. } => Verb::Join,
+        Audit(_) | Certificates(ListClients) => Verb::Manage,
+        LogLevel { .. } | Report | Backup(_) => Verb::Operate,
+        CreateJoinToken { .. } | CreateConfinedToken { .. } | Certificates(_) => Verb::Operate,
     })
 }
 

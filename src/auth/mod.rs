@@ -40,8 +40,10 @@ pub enum Verb {
     Compact,
     /// Join the cluster as a member.
     Join,
-    /// Change the membership, the leader, or a node's log level.
+    /// Change the membership, the leader, or the permissions of clients.
     Manage,
+    /// Make a node write files, contact a URL, or reveal its environment.
+    Operate,
 }
 
 /// An action on a key range, for which a request must be authorized.
@@ -71,18 +73,17 @@ pub struct Privileges {
 /// # Errors
 /// If any of the accesses is not allowed.
 pub fn authorize(privileges: &Privileges, accesses: &[Access<'_>]) -> Result<(), Denial<'static>> {
-    let is_allowed = |access: &Access<'_>| {
-        privileges.verbs.contains(&access.verb)
-            && privileges.user.as_ref().is_none_or(|permissions| permissions.allow(access))
+    let allow = |permissions: &Option<Arc<Permissions>>| {
+        permissions.as_ref().is_none_or(|it| accesses.iter().all(|access| it.allow(access)))
     };
-    if !accesses.iter().all(is_allowed) {
-        return Err(Denial::Role(privileges.role));
-    }
-    match &privileges.confinement {
-        Some(ranges) if !accesses.iter().all(|access| ranges.allow(access)) => {
-            Err(Denial::Confined)
-        }
-        _ => Ok(()),
+    if !accesses.iter().all(|access| privileges.verbs.contains(&access.verb)) {
+        Err(Denial::decode(privileges.role))
+    } else if !allow(&privileges.user) {
+        Err(Denial::User)
+    } else if !allow(&privileges.confinement) {
+        Err(Denial::Confined)
+    } else {
+        Ok(())
     }
 }
 
@@ -105,8 +106,17 @@ impl Privileges {
     /// The role that may read and write all keys and manage the cluster.
     pub const ADMIN: Privileges = {
         use Verb::*;
-        let verbs = &[Write, Read, Session, Status, Monitor, List, Snapshot, Compact, Join, Manage];
+        let verbs = &[
+            Write, Read, Session, Status, Monitor, List, Snapshot, Compact, Join, Manage, Operate,
+        ];
         Privileges::of_role("admin", verbs)
+    };
+    /// A client without a certificate while etcd authentication is disabled. It may do all that the
+    /// etcd API offers, and nothing that affects the machine.
+    pub const ANONYMOUS: Privileges = {
+        use Verb::*;
+        let verbs = &[Write, Read, Session, Status, Monitor, List, Snapshot, Compact, Manage];
+        Privileges::of_role("anonymous", verbs)
     };
     /// The role that may read and write all keys.
     pub const READ_WRITE: Privileges = {

@@ -40,7 +40,12 @@ impl Permissions {
             Verb::Status | Verb::Session | Verb::List => true,
             Verb::Read => self.reads.cover(&access.range),
             Verb::Write => self.writes.cover(&access.range),
-            Verb::Monitor | Verb::Snapshot | Verb::Compact | Verb::Join | Verb::Manage => false,
+            Verb::Monitor
+            | Verb::Snapshot
+            | Verb::Compact
+            | Verb::Join
+            | Verb::Manage
+            | Verb::Operate => false,
         }
     }
 }

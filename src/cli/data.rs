@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::admin::client::{self as clients, ClientCommand};
 use super::admin::{audit, du, health, log_level, member, probe, status, token, top, ui};
+use super::console::flags::needs_ca;
 use super::console::{Failure, Format, Output, Result, eprint_line, read_value, terminal_text};
 use super::keys::{delete, history, jsonl, lease, local, put, scan, txn, undelete, watch};
 use crate::client::{Client, Error, Row};
@@ -147,12 +148,9 @@ pub(super) enum DataCommand {
     /// Print a link to a node's status page
     ///
     /// The link contains a UI token that is valid for 1 hour and has this client's read
-    /// permissions.
-    Ui {
-        /// Also open the page in a browser
-        #[arg(long)]
-        open: bool,
-    },
+    /// permissions. Through the etcd port, or if the node has no HTTP port, the command serves the
+    /// page itself until Ctrl-C.
+    Ui(ui::UiArgs),
     /// Manage cluster members
     #[command(subcommand, alias = "members")]
     Member(member::MemberCommand),
@@ -231,7 +229,7 @@ impl DataCommand {
         match self {
             DataCommand::Get(args) => args.local,
             DataCommand::Scan(args) => args.local,
-            DataCommand::Top(_) | DataCommand::Du(_) => true,
+            DataCommand::Top(_) | DataCommand::Du(_) | DataCommand::Ui(_) => true,
             _ => false,
         }
     }
@@ -259,7 +257,7 @@ impl DataCommand {
     /// Runs the command. If the cluster is unhealthy, a failure includes the diagnosis.
     pub(super) async fn run(self, client: &Client, output: &Output) -> Result {
         use DataCommand::{Du, Health, Top, Ui};
-        if matches!(self, Health { .. } | Ui { .. } | Top(_) | Du(_)) {
+        if matches!(self, Health { .. } | Ui(_) | Top(_) | Du(_)) {
             return self.execute(client, output).await;
         }
         let reads = self.reads();
@@ -290,6 +288,7 @@ impl DataCommand {
                 DataCommand::Scan(scan) => scan::run(scan, client, output).await,
                 DataCommand::Watch(args) => watch::run(args, client, output).await,
                 DataCommand::Member(command) => member::run(&command, client, output).await,
+                DataCommand::Token(_) if client.uses_etcd_port() => Err(needs_ca()),
                 DataCommand::Token(command) => token::run(&command, client, output).await,
                 DataCommand::Audit(args) => audit::run(args, client, output).await,
                 DataCommand::Client(command) => clients::run(&command, client, output).await,
@@ -301,7 +300,7 @@ impl DataCommand {
                 DataCommand::Top(args) => top::run(args, client, output).await,
                 DataCommand::Du(args) => du::run(args, client, output).await,
                 DataCommand::Health { local } => probe::run(local, client, output).await,
-                DataCommand::Ui { open } => ui::run(open, client, output).await,
+                DataCommand::Ui(args) => ui::run(args, client, output).await,
             }
         })
     }

@@ -27,7 +27,10 @@ use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 
+use self::admin::backup::BackupCommand;
+use self::admin::snapshot::SnapshotCommand;
 pub use self::console::failure::EXIT_CODES;
+pub use self::console::manual::MANUAL;
 use self::console::{ClientFlags, Failure, Result, eprint_line, print_bytes, print_line};
 use self::data::DataCommand;
 use crate::disk::install_sigxfsz_handler;
@@ -67,10 +70,10 @@ enum Command {
     Log(host::log::LogCommand),
     /// Schedule, list and verify backups
     #[command(subcommand)]
-    Backup(admin::backup::BackupCommand),
+    Backup(BackupCommand),
     /// Save, inspect and restore backup files
     #[command(subcommand)]
-    Snapshot(admin::snapshot::SnapshotCommand),
+    Snapshot(SnapshotCommand),
     /// Read or search the manual
     Manual(console::manual::ManualArgs),
     /// Print a shell completion script
@@ -167,6 +170,13 @@ pub fn main() -> ExitCode {
                 Err(failure) => Err(failure),
             },
             Command::Log(command) => host::log::run(&command),
+            #[cfg(feature = "etcd")]
+            Command::Snapshot(SnapshotCommand::Restore(ref args))
+            | Command::Backup(BackupCommand::Snapshot(SnapshotCommand::Restore(ref args)))
+                if let Some(dir) = &args.etcd.data_dir =>
+            {
+                etcd::restore::run(args, dir)
+            }
             Command::Backup(command) => admin::backup::run(command, &matches),
             Command::Snapshot(command) => admin::snapshot::run(command),
             Command::Manual(args) => console::manual::run(&args),

@@ -11,14 +11,13 @@ use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::client::connections::connection::Link;
 use crate::client::connections::dial_error::{DialError, Target};
 use crate::client::connections::response::Response;
 use crate::client::connections::retry::{self, Attempts, Request};
 use crate::client::connections::routes::Routes;
 use crate::client::connections::send_once::send_once;
 use crate::client::{Client, Error, LogLevel, Status, unexpected};
-use crate::proto::client::{Manage, MemberInfo};
+use crate::proto::client::{HelloReply, Manage, MemberInfo};
 use crate::proto::frame::FrameKind;
 use crate::proto::handshake::Hello;
 use crate::proto::inspect::{AdminRequest, CheckResult, Pass};
@@ -46,23 +45,11 @@ const LEADER_POLL: Duration = Duration::from_millis(20);
 /// The "no leader" error text. It cites the recovery guide, because quorum may be lost for good.
 const LEADERLESS: &str = "no leader. If a majority cannot be restored, force a new cluster: \
      see `quicraft manual recover.md#permanent-loss-of-quorum`";
+const LEADER_SILENT: &str = "the leader does not respond: see `quicraft status`";
 /// How long to wait for a member to respond. Allows for a heavily loaded machine.
-#[cfg(feature = "server")]
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-const FACTS_TIMEOUT: Duration = Duration::from_millis(500);
 const STATUS: &str = "a status request";
 const INSPECT: &str = "an inspect request";
-
-/// One member of the cluster with its status.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct NodeStatus {
-    /// The member.
-    pub member: MemberInfo,
-    /// The member's status, or the reason it could not be fetched.
-    pub status: Result<Status, Error>,
-}
 
 /// The self-reported health of the node at one endpoint.
 #[derive(Clone, Debug)]
@@ -88,45 +75,40 @@ pub struct UiToken {
     pub is_remote: bool,
 }
 
-/// A member's status, along with its view of the cluster.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct NodeReport {
-    /// The member and its status.
-    pub status: NodeStatus,
-    /// The member's health report on itself and its peers, as JSON. `None` from an older version.
-    pub facts: Option<Bytes>,
-    /// Whether the member is unreachable because nothing is listening on its port.
-    pub is_closed: bool,
-    /// Whether this client is confined, so that the member has withheld its report and has zeroed
-    /// the numbers in its status that describe all keys.
-    #[cfg_attr(not(interior), doc(hidden))]
-    pub is_withheld: bool,
-}
-
 impl Client {
     /// Fetches the member list from the leader. [`Client::members`] may be stale.
     ///
     /// # Errors
     /// As [`Client::get`].
     pub async fn current_members(&self) -> Result<Vec<MemberInfo>, Error> {
-        let hello =
-            |response| if let Response::Hello(hello) = response { Some(hello) } else { None };
-        let what = "a member list request";
+        let mut last = None;
         let pending = async {
             loop {
-                let hello = self
-                    .request(FrameKind::Hello, Target::Leader, &Hello::OWN, what, hello)
-                    .await?;
+                let hello = self.hello(Target::Leader).await?;
                 if self.inner.routes.on_hello(&hello) {
                     return Ok(self.members());
                 }
-                // The queried node is not the leader, or there is no leader yet.
+                last = Some(if hello.leader.is_some() { LEADER_SILENT } else { LEADERLESS });
+                if let Some(leader) = hello.leader
+                    && let Ok(Ok(hello)) =
+                        timeout(MEMBER_TIMEOUT, self.hello(Target::Node(leader))).await
+                    && self.inner.routes.on_hello(&hello)
+                {
+                    return Ok(self.members());
+                }
+                self.inner.routes.rotate();
                 sleep(LEADER_POLL).await;
             }
         };
-        let timed_out = Error::Timeout { may_have_happened: false, last: Some(LEADERLESS.into()) };
-        timeout(self.timeout, pending).await.unwrap_or(Err(timed_out))
+        let result = timeout(self.timeout, pending).await;
+        result
+            .unwrap_or(Err(Error::Timeout { may_have_happened: false, last: last.map(Into::into) }))
+    }
+
+    async fn hello(&self, to: Target) -> Result<Box<HelloReply>, Error> {
+        let hello =
+            |response| if let Response::Hello(hello) = response { Some(hello) } else { None };
+        self.request(FrameKind::Hello, to, &Hello::OWN, "a member list request", hello).await
     }
 
     /// Changes the cluster's membership or leader. Returns the ID of the affected member once the
@@ -239,66 +221,6 @@ impl Client {
         })
     }
 
-    /// Fetches the status of all nodes, ordered by ID. Each node is queried once, with a timeout of
-    /// at most one second.
-    pub async fn status_all(&self) -> Vec<NodeStatus> {
-        self.status_within(self.timeout.min(STATUS_TIMEOUT)).await
-    }
-
-    pub(in crate::client) async fn status_within(&self, limit: Duration) -> Vec<NodeStatus> {
-        self.survey(limit, false).await.into_iter().map(|report| report.status).collect()
-    }
-
-    /// Fetches the status of all nodes, along with each node's view of itself and its peers.
-    pub async fn inspect_all(&self) -> Vec<NodeReport> {
-        let limit = self.timeout.min(STATUS_TIMEOUT);
-        let started = Instant::now();
-        let reports = self.survey(limit, true).await;
-        if started.elapsed() < limit / 4 {
-            return reports;
-        }
-        // The reports were made before a slow node timed out, so query again for fresher ones.
-        let again = self.survey(limit / 4, true).await;
-        let newest = |first: NodeReport| {
-            let id = first.status.member.id;
-            let later = again.iter().find(|report| report.status.member.id == id);
-            later.filter(|report| report.status.status.is_ok()).cloned().unwrap_or(first)
-        };
-        reports.into_iter().map(newest).collect()
-    }
-
-    fn survey(&self, limit: Duration, wants_facts: bool) -> Boxed<'_, Vec<NodeReport>> {
-        Box::pin(async move {
-            let _ = timeout(limit / 4, self.inner.routes.refresh_members(&|| true)).await;
-            let deadline = Instant::now() + limit;
-            let mut pending = JoinSet::new();
-            for member in self.members() {
-                let routes = Arc::clone(&self.inner.routes);
-                pending.spawn(async move {
-                    let pending =
-                        timeout_at(deadline, survey_member(&routes, &member, wants_facts)).await;
-                    let timed_out = Error::Timeout { may_have_happened: false, last: None };
-                    let (status, facts, is_closed) =
-                        match pending.unwrap_or(Err((timed_out, false))) {
-                            Ok((status, facts)) => (Ok(status), facts, false),
-                            Err((error, is_closed)) => (Err(error), Ok(None), is_closed),
-                        };
-                    // The denial may have timed out.
-                    let is_zeroed = |it: &Status| {
-                        it.applied_index > 0 && (it.state_hash, it.store_bytes) == (0, 0)
-                    };
-                    let is_withheld = matches!(facts, Err(Error::Denied { .. }))
-                        || status.as_ref().is_ok_and(is_zeroed);
-                    let (status, facts) = (NodeStatus { member, status }, facts.ok().flatten());
-                    NodeReport { status, facts, is_closed, is_withheld }
-                });
-            }
-            let mut all = pending.join_all().await;
-            all.sort_by_key(|one| one.status.member.id);
-            all
-        })
-    }
-
     /// Checks whether the node at each endpoint is ready to serve clients.
     pub async fn health(&self) -> Vec<EndpointHealth> {
         let mut pending = JoinSet::new();
@@ -360,34 +282,6 @@ impl Client {
     }
 }
 
-/// Fetches a member's status and, optionally, its JSON health report. The `bool` returned with an
-/// error is true if nothing is listening on the member's port.
-async fn survey_member(
-    routes: &Arc<Routes>,
-    member: &MemberInfo,
-    wants_facts: bool,
-) -> Result<(Status, Result<Option<Bytes>, Error>), (Error, bool)> {
-    let link = routes.link_to_member(member).await.map_err(|error| {
-        let is_closed = error.closed;
-        (error.into_error(), is_closed)
-    })?;
-    let status = status_once(&link, member).await.map_err(|error| (error, false))?;
-    if !wants_facts {
-        return Ok((status, Ok(None)));
-    }
-    // The report is optional: a hung disk may delay it, and older versions do not support it.
-    let facts = send_once(&link, FrameKind::Inspect, &AdminRequest::Facts, INSPECT);
-    let facts = timeout(FACTS_TIMEOUT, facts).await;
-    Ok((status, facts.map_or(Ok(None), |facts| facts.map(Response::only_file))))
-}
-
-async fn status_once(link: &Link, member: &MemberInfo) -> Result<Status, Error> {
-    match send_once(link, FrameKind::Status, &(), STATUS).await? {
-        Response::Status(status) if status.node_id == member.id => Ok(*status),
-        _ => Err(unexpected(member.id, STATUS)),
-    }
-}
-
 /// Sends one `AdminRequest` request to the node at `address`, without retries.
 async fn inspect_once(
     routes: &Arc<Routes>,
@@ -445,8 +339,9 @@ impl Client {
     /// # Errors
     /// As [`Client::get`].
     pub(crate) async fn leader_report(&self) -> Result<Report, Error> {
-        self.request(FrameKind::Inspect, Target::Leader, &AdminRequest::Facts, INSPECT, json_file)
-            .await
+        self.current_members().await?;
+        let to = self.hello(Target::Leader).await?.leader.map_or(Target::Leader, Target::Node);
+        self.request(FrameKind::Inspect, to, &AdminRequest::Facts, INSPECT, json_file).await
     }
 
     /// Lists the unexpired join tokens.

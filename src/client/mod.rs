@@ -25,6 +25,7 @@
 //! | Watch for changes | [`Client::watch`] |
 //! | Expire keys when this process exits | [`Client::lease`] |
 //! | Take a distributed lock, or elect a leader | [`Client::lock`], [`Client::elect`] |
+//! | Connect with the credentials of an etcd cluster | [`Builder::etcd_port`] |
 //! | Use the client without async | [`blocking`] |
 //!
 //! # Guarantees
@@ -46,6 +47,7 @@ mod data;
 mod former_names;
 mod options;
 mod requests;
+mod survey;
 #[cfg(all(test, feature = "server"))]
 mod tests;
 
@@ -64,9 +66,7 @@ use self::connections::dial_error::{DialError, Target};
 use self::connections::response::Response;
 use self::connections::retry::{self, Attempts, NodeResponse, Request};
 use self::connections::routes::Routes;
-use self::connections::transport::Transport;
 use self::coordination::lock::LOCK_TTL;
-use self::options::parse_endpoint;
 use self::requests::session::Session;
 use crate::lock::Mutex;
 use crate::proto::client::Get;
@@ -75,7 +75,8 @@ use crate::proto::frame::FrameKind;
 use crate::proto::limits::key_is_valid;
 use crate::task::Boxed;
 
-pub use self::cluster::{EndpointHealth, NodeReport, NodeStatus, UiToken};
+pub use self::cluster::{EndpointHealth, UiToken};
+pub use self::connections::etcd_port::EtcdCredentials;
 pub use self::connections::response::ScanEnd;
 pub use self::coordination::lease::Lease;
 pub use self::coordination::lock::{Leadership, Lock, Observer};
@@ -92,6 +93,7 @@ pub use self::requests::snapshot::SnapshotStream;
 pub use self::requests::txn::Transaction;
 pub use self::requests::watch::{Revisions, Watch, WatchStream};
 pub use self::requests::write::{Removed, Write, Written};
+pub use self::survey::{NodeReport, NodeStatus};
 pub use crate::pki::Credentials;
 pub use crate::proto::client::{
     CertificateStatus, ChangeKinds, Consistency, FrontendStats, Manage, MemberInfo, MemberKind,
@@ -174,17 +176,10 @@ impl Client {
 
     fn open(builder: Builder) -> Boxed<'static, Result<Client, Error>> {
         Box::pin(async move {
-            let Builder { options, credentials, is_pinned } = builder;
-            let timeout = options.timeout.min(TIMEOUT_MAX);
+            let timeout = builder.options.timeout.min(TIMEOUT_MAX);
             let deadline = Instant::now() + timeout;
-            let endpoints = options.endpoints.iter().map(|endpoint| parse_endpoint(endpoint));
-            let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
-            let transport = match credentials {
-                Some(credentials) => Transport::new(credentials, None)?,
-                None => Transport::from_files(&options.certs, &options.name)?,
-            };
             let inner = Inner {
-                routes: Routes::new(transport, endpoints, is_pinned),
+                routes: builder.routes()?,
                 session: Mutex::default(),
                 has_written: AtomicBool::new(false),
                 cleanup_tasks: Mutex::default(),
@@ -288,6 +283,12 @@ impl Client {
         *self.inner.routes.leader.borrow()
     }
 
+    /// Whether the client connects through the etcd port.
+    #[cfg(feature = "server")]
+    pub(crate) fn uses_etcd_port(&self) -> bool {
+        self.inner.routes.uses_etcd_port()
+    }
+
     /// Closes the session and the connections. Operations in progress on other clones fail.
     pub async fn close(&self) {
         self.shutdown().await;
@@ -389,8 +390,8 @@ impl Client {
 
     /// Whether every endpoint resolves to the address of a member.
     async fn knows_all_endpoints(&self) -> bool {
-        if self.inner.routes.has_all_endpoints() {
-            return true;
+        if self.inner.routes.has_all_endpoints() || self.inner.routes.uses_etcd_port() {
+            return self.inner.routes.has_all_endpoints();
         }
         let mut known = Vec::new();
         for member in self.members() {

@@ -2,9 +2,13 @@
 
 use std::net::Ipv6Addr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Client, Error};
+use super::connections::etcd_port::is_tls;
+use super::connections::routes::Routes;
+use super::connections::transport::{NativePort, Transport};
+use super::{Client, Error, EtcdCredentials};
 use crate::pki::Credentials;
 use crate::proto::address::check_address;
 use crate::proto::limits::WAIT_MAX;
@@ -68,6 +72,7 @@ impl Default for Options {
 pub struct Builder {
     pub(super) options: Options,
     pub(super) credentials: Option<Credentials>,
+    pub(super) etcd: Option<EtcdCredentials>,
     pub(super) is_pinned: bool,
 }
 
@@ -103,6 +108,15 @@ impl Builder {
         self
     }
 
+    /// Connects through the etcd port instead of the native port, with the permissions that these
+    /// credentials have in the etcd API. The endpoints are then etcd's client URLs, and the client
+    /// is [pinned](Builder::pinned) to them.
+    #[must_use]
+    pub fn etcd_port(mut self, credentials: EtcdCredentials) -> Builder {
+        self.etcd = Some(credentials);
+        self.pinned()
+    }
+
     /// Sets the timeout of [`Builder::connect`] and of each operation, including its retries.
     /// Capped at [`TIMEOUT_MAX`].
     #[must_use]
@@ -116,8 +130,7 @@ impl Builder {
     /// default the client connects directly to the leader, which is faster, and falls back to other
     /// nodes if the leader is unreachable.
     ///
-    /// Membership changes are not forwarded, so they succeed only if a pinned client's endpoint is
-    /// the leader. Requests addressed to a specific node still go to that node.
+    /// A request for a specific node still goes to that node, or is relayed to it.
     #[must_use]
     pub fn pinned(mut self) -> Builder {
         self.is_pinned = true;
@@ -131,14 +144,40 @@ impl Builder {
     pub async fn connect(self) -> Result<Client, Error> {
         Client::open(self).await
     }
+
+    /// Checks the endpoints and loads the credentials.
+    pub(super) fn routes(self) -> Result<Arc<Routes>, Error> {
+        let Builder { options, credentials, etcd, is_pinned } = self;
+        let parse = |endpoint: &String| match &etcd {
+            Some(etcd) => etcd.url(endpoint).map_err(|reason| invalid(endpoint, reason)),
+            None => parse_endpoint(endpoint),
+        };
+        let endpoints = options.endpoints.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
+        let transport = match (etcd, credentials) {
+            (Some(etcd), _) => {
+                if endpoints.iter().any(|url| is_tls(url)) {
+                    etcd.connector().map_err(Error::Credentials)?;
+                }
+                Transport::Etcd(etcd)
+            }
+            (None, Some(credentials)) => Transport::Native(NativePort::new(credentials, None)?),
+            (None, None) => {
+                Transport::Native(NativePort::from_files(&options.certs, &options.name)?)
+            }
+        };
+        Ok(Routes::new(transport, endpoints, is_pinned))
+    }
 }
 
 const DEFAULT_PORT: u16 = 7001;
 
+fn invalid(endpoint: &str, reason: String) -> Error {
+    Error::Endpoint { endpoint: text::sanitize_fragment(endpoint), reason }
+}
+
 /// Normalizes an endpoint to `HOST:PORT`.
-pub(super) fn parse_endpoint(endpoint: &str) -> Result<String, Error> {
-    let bad =
-        |reason: String| Error::Endpoint { endpoint: text::sanitize_fragment(endpoint), reason };
+fn parse_endpoint(endpoint: &str) -> Result<String, Error> {
+    let bad = |reason| invalid(endpoint, reason);
     let host_port = match endpoint.split_once("://") {
         Some((scheme, rest)) if matches!(&*scheme.to_ascii_lowercase(), "https" | "quicraft") => {
             rest.strip_suffix('/').unwrap_or(rest)

@@ -11,6 +11,7 @@ use super::forms::{
     Bounds, Choice, CustomFormat, List, Optional, ValueFormat, blocks, count, size, time,
 };
 use super::{Config, Error, Origin};
+use crate::backup::Location;
 use crate::diagnostics::LogFormat;
 use crate::pki::Role;
 use crate::proto::address::{check_address, is_host_name, is_name};
@@ -108,7 +109,7 @@ macro_rules! keys {
 }
 
 /// All scalar keys, in the order of the sample file.
-pub static KEYS: [Key; 46] = keys! {
+pub static KEYS: [Key; 47] = keys! {
     "name" "NAME" => settings.name: NAME,
         "Name of this node in the member list";
     "data" "DIR" => settings.data: DIRECTORY,
@@ -187,6 +188,8 @@ pub static KEYS: [Key; 46] = keys! {
         "Interval between automatic history compactions";
     "transfer_rate" "SIZE" => settings.transfer_rate: size(0, 1 << 40),
         "Rate limit for sending snapshots, in bytes per second";
+    "backup_target" "TARGET" => settings.backup_target: Optional("off", BACKUP_TARGET),
+        "Directory or S3 URL to which backups are enabled at startup";
     "memory_max" "SIZE" => memory_max: Optional("auto", size(MEMORY_BYTES_MIN, 1 << 50)),
         "Memory budget of the process, from which all other memory limits are derived";
     "store_max" "SIZE" => store_max: Optional("auto", size(1 << 20, STORE_BYTES_CEILING)),
@@ -215,6 +218,14 @@ const DIRECTORY: CustomFormat<PathBuf> = CustomFormat {
 };
 const OPTIONAL_FILE: Optional<CustomFormat<PathBuf>> =
     Optional("off", CustomFormat { allowed: "a file path", ..DIRECTORY });
+const BACKUP_TARGET: CustomFormat<String> = CustomFormat {
+    allowed: "an absolute path that all nodes share, or s3://BUCKET/PREFIX without credentials",
+    read: |text| {
+        let is_absolute = text.starts_with('/') || text.contains("://");
+        Location::parse(text).ok().filter(|_| is_absolute).map(|location| location.to_string())
+    },
+    show: String::clone,
+};
 const LISTEN: CustomFormat<SocketAddr> = CustomFormat {
     allowed: "an IP address and a port from 1 to 65535, such as \"0.0.0.0:7001\"",
     read: |text| text.parse().ok().filter(|address: &SocketAddr| address.port() != 0),

@@ -173,6 +173,7 @@ impl Config {
                 history_age: Some(Duration::from_secs(3600)),
                 history_interval: Duration::ZERO,
                 transfer_rate: 256 << 20,
+                backup_target: None,
                 memory: MemoryBudget::AMPLE,
                 store_bytes_max: 0,
                 snapshot_store_bytes_max: 0,
@@ -202,7 +203,9 @@ impl Config {
         if key.field.set(self, value).is_none() {
             let allowed = key.field.allowed();
             let key = key.name.to_owned();
-            return Err(Error::BadValue { origin, key, value: value.to_owned(), allowed });
+            // An invalid URL may contain credentials.
+            let value = if key == "backup_target" { "…" } else { value }.to_owned();
+            return Err(Error::BadValue { origin, key, value, allowed });
         }
         self.origins.insert(key.name, origin);
         Ok(())

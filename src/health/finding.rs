@@ -49,7 +49,7 @@ pub enum Name {
     CertificateExpiring,
     /// A member's clock differs from those of the other members.
     ClockSkew,
-    /// The data of two members has diverged.
+    /// A `CORRUPT` alarm is raised.
     Diverged,
     /// A member has rejected connections or requests because of its limits.
     Rejected,

@@ -17,7 +17,7 @@ use crate::proto::report::{Behind, Report};
 pub enum WriteAvailability {
     /// The write succeeds.
     Succeed,
-    /// The write is rejected for lack of space. Deletes and reads still succeed.
+    /// The write is rejected for lack of space, or because of an alarm. Reads still succeed.
     Refused,
     /// The write is blocked until there is a quorum with free disk space.
     #[default]
@@ -111,6 +111,8 @@ impl<'a> Quorum<'a> {
             it.status.is_disk_full
                 || it.disks_limited_by.is_some()
                 || it.is_store_full == Some(true)
+                || it.is_corrupt
+                || it.has_space_alarm
         };
         match (self.accepts_writes(), leader.is_some_and(refuses)) {
             (false, _) => WriteAvailability::Wait,

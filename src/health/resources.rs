@@ -1,4 +1,4 @@
-//! Per-member findings: full disks and stores, failing snapshots, certificates, clocks, divergence.
+//! Per-member findings: full disks and stores, failing snapshots, certificates, clocks, alarms.
 
 use super::cluster::{grouped, names, severity};
 use super::facts::{ClusterState, MemberView};
@@ -22,7 +22,8 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
             too_small(&name, report),
             disk(&name, report),
             snapshots(&name, report),
-            diverged(&name, report),
+            alarm(report),
+            backup_target(&name, report),
             rejected(&name, &report.status.doors),
         ];
         found.extend(of_one.into_iter().flatten());
@@ -152,12 +153,24 @@ fn on_machine(name: &str) -> String {
     format!("on the machine of {name}")
 }
 
-fn diverged(name: &str, report: &Report) -> Option<Finding> {
-    report.is_corrupt.then(|| {
-        let text = format!("{name}'s data has diverged from another member's: back up all nodes");
-        let found = finding(Name::Diverged, Severity::Bad, vec![name.to_owned()], text);
-        with_command(found, "quicraft snapshot save copy.snap", "anywhere")
-    })
+/// The finding for an alarm that a client has raised. Alarms apply to the whole cluster.
+fn alarm(report: &Report) -> Option<Finding> {
+    let (name, text) = if report.is_corrupt {
+        (Name::Diverged, "a CORRUPT alarm is raised: writes are rejected until it is disarmed")
+    } else if report.has_space_alarm {
+        (Name::StoreFull, "a NOSPACE alarm is raised: new data is rejected until it is disarmed")
+    } else {
+        return None;
+    };
+    let found = finding(name, Severity::Bad, Vec::new(), text.to_owned());
+    Some(with_command(found, "quicraft audit", "as an admin, to see who raised it"))
+}
+
+fn backup_target(name: &str, report: &Report) -> Option<Finding> {
+    let why = text::sanitize_line(report.backup_target_error.as_ref()?);
+    let text = format!("{name} cannot enable the backups to its backup_target");
+    let found = finding(Name::BackupTargetUnusable, Severity::Warning, vec![name.to_owned()], text);
+    Some(Finding { reasons: vec![format!("{name}: {why}")], ..found })
 }
 
 /// The finding for the certificate that expires first. A certificate that the node renews itself is

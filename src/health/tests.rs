@@ -354,7 +354,7 @@ fn each_resource_problem_has_a_finding() {
         ),
         (
             Box::new(|report| report.is_corrupt = true),
-            "Bad data_differs: n2's data has diverged from another member's: back up all nodes",
+            "Bad data_differs: a CORRUPT alarm is raised: writes are rejected until it is disarmed",
         ),
     ];
     for (change, expected) in cases {

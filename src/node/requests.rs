@@ -28,6 +28,7 @@ use crate::proto::limits::{
 use crate::proto::migration::{MigrationOp, MigrationRefusal};
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
+use crate::proto::users::AlarmKind;
 use crate::raft::{EntryKind, Event, Index, NodeId, Refused, RoleKind};
 use crate::store::{DELETION_BYTES, Range};
 use crate::wal::{Batch, BatchBuilder, DiskSpace, ENTRY_HEADER_BYTES};
@@ -408,6 +409,7 @@ impl Node {
             _ => Vec::new(),
         };
         let need = self.need_of(op)?;
+        self.check_alarms(op, need.adds)?;
         let growth = self.check_capacity(need)?;
         if (need.adds || matches!(op, Op::Transact(_))) && self.has_inherited_backlog() {
             return Err(Refusal::BUSY);
@@ -420,6 +422,23 @@ impl Node {
         }
         self.restrictions.record(&command, self.store.users());
         Ok((growth, grants))
+    }
+
+    /// Rejects a write that an alarm forbids.
+    fn check_alarms(&self, op: &Op<'_>, adds: bool) -> Result<(), Refusal> {
+        let users = self.store.users();
+        let refusal = match op {
+            Op::Users(_) | Op::Migrate { .. } => return Ok(()),
+            _ if users.has_alarm(AlarmKind::Corrupt) => Refusal::corrupt_alarm(),
+            _ if adds && users.has_alarm(AlarmKind::NoSpace) => Refusal::NoSpace,
+            _ => return Ok(()),
+        };
+        // An entry that this node has not applied may have cleared the alarm.
+        Err(match self.raft.role() {
+            RoleKind::Leader if self.has_inherited_backlog() => Refusal::BUSY,
+            RoleKind::Leader => refusal,
+            _ => self.not_leader(),
+        })
     }
 
     /// Whether this node is the leader, and has yet to apply an entry of an earlier term.

@@ -109,9 +109,18 @@ impl Identity {
     #[cfg_attr(not(interior), doc(hidden))]
     pub fn principal(&self) -> Principal {
         let kind = if self.is_node() { "node" } else { "client" };
-        let hash = digest(&SHA256, format!("{kind}/{}", self.name()).as_bytes());
+        Identity::hash(&format!("{kind}/{}", self.name()))
+    }
+
+    /// The principal of an etcd user that has logged in over a connection with this identity.
+    #[cfg(feature = "server")]
+    pub(crate) fn principal_of_user(&self, user: &str) -> Principal {
+        Identity::hash(&format!("user/{}/{user}", self.name()))
+    }
+
+    fn hash(text: &str) -> Principal {
         let mut first = [0; 8];
-        first.copy_from_slice(&hash.as_ref()[..8]);
+        first.copy_from_slice(&digest(&SHA256, text.as_bytes()).as_ref()[..8]);
         Principal(u64::from_le_bytes(first).max(1))
     }
 

@@ -70,6 +70,13 @@ pub fn url_address(url: &str) -> Option<&str> {
     url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"))
 }
 
+/// Whether this is a comma-separated list of URLs at which a member can be reached.
+pub fn are_peer_urls(list: &str) -> bool {
+    const URLS_MAX: usize = 16;
+    let is_valid = |url| url_address(url).is_some_and(|address| check_address(address).is_ok());
+    list.split(',').count() <= URLS_MAX && list.split(',').all(is_valid)
+}
+
 /// Explains why a listen address cannot be bound.
 pub fn explain_bind(error: &io::Error) -> String {
     if error.kind() != io::ErrorKind::AddrNotAvailable {

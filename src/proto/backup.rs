@@ -56,6 +56,11 @@ pub struct Retention {
     pub monthly: u32,
 }
 
+impl Retention {
+    /// The retention of a new schedule.
+    pub const INITIAL: Retention = Retention { hourly: 24, daily: 14, monthly: 6 };
+}
+
 /// A request that manages backups. The reply is a report of one JSON file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupRequest {

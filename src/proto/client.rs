@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::author::Stamp;
 use super::command::{Level, Outcome};
 use super::handshake::TailWith;
-use super::inspect::{CheckResult, Pass, ReportFile};
+use super::inspect::{CheckResult, PageHead, Pass, RelayFailure, ReportFile};
 use super::lease::{LeaseId, LeaseReply};
 use super::range::KeyRange;
 use super::select::Filter;
@@ -285,6 +285,22 @@ pub enum Manage {
     },
 }
 
+#[cfg(feature = "server")]
+impl Manage {
+    /// Adds a member for the node that will start with etcd's flags and these peer URLs.
+    pub(crate) fn reserve(urls: &str, is_learner: bool) -> Manage {
+        let [name, peer_address, client_address] = [urls, urls, ""].map(str::to_owned);
+        Manage::Add {
+            name,
+            peer_address,
+            client_address,
+            data: 0,
+            stays: is_learner,
+            rejoins: false,
+        }
+    }
+}
+
 /// The reply to [`Hello`](super::handshake::Hello). Its format is the same in all versions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HelloReply {
@@ -445,6 +461,14 @@ pub enum Reply<'a> {
         /// Whether the limit has cut off older changes.
         more: bool,
     },
+    /// The encoded reply of another member to a relayed request.
+    #[serde(borrow)]
+    Relayed(Result<&'a serde_bytes::Bytes, RelayFailure>),
+    /// The first reply to a [`PageRequest`](super::inspect::PageRequest).
+    PageHead(PageHead),
+    /// The next bytes of a page's body, which ends with the stream.
+    #[serde(borrow)]
+    PageChunk(&'a serde_bytes::Bytes),
 }
 
 /// Why a request was rejected. The variant determines how the client should react.
@@ -524,6 +548,12 @@ impl Refusal {
     /// The rejection for a brief overload.
     pub const BUSY: Refusal = Refusal::Busy { retry_after_ms: 20 };
 
+    /// The rejection of a write while a `CORRUPT` alarm is raised.
+    pub fn corrupt_alarm() -> Refusal {
+        let reason = "a CORRUPT alarm is raised: see `quicraft manual alerts/Corruption.md`";
+        Refusal::Invalid { reason: reason.to_owned() }
+    }
+
     /// The form for native clients and older nodes, which cannot decode [`Refusal::Change`].
     pub fn without_cause(self) -> Refusal {
         match self {
@@ -544,7 +574,7 @@ impl Refusal {
 /// Why access was denied. On the wire, it is the `role` of [`Refusal::Denied`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denial<'a> {
-    /// The client's role, or its etcd user, lacks the permission.
+    /// The client's role lacks the permission.
     Role(&'a str),
     /// The client's certificate has been revoked.
     Revoked,
@@ -552,12 +582,17 @@ pub enum Denial<'a> {
     Confined,
     /// An etcd client must authenticate again.
     Unauthenticated,
+    /// The request needs a client certificate or an etcd user.
+    Anonymous,
+    /// The client's etcd user lacks the permission.
+    User,
 }
 
 impl<'a> Denial<'a> {
     /// Reads the `role` of a denial.
     pub fn decode(role: &'a str) -> Denial<'a> {
-        let causes = [Denial::Revoked, Denial::Confined, Denial::Unauthenticated];
+        use Denial::{Anonymous, Confined, Revoked, Unauthenticated, User};
+        let causes = [Revoked, Confined, Unauthenticated, Anonymous, User];
         causes.into_iter().find(|cause| cause.encode() == role).unwrap_or(Denial::Role(role))
     }
 
@@ -567,6 +602,8 @@ impl<'a> Denial<'a> {
             Denial::Revoked => "revoked",
             Denial::Confined => "confined",
             Denial::Unauthenticated => "unauthenticated",
+            Denial::Anonymous => "anonymous",
+            Denial::User => "user",
         }
     }
 }

@@ -116,6 +116,10 @@ pub enum FrameKind {
     StartResponse = 41,
     /// [`super::client::History`], on its own stream. Many [`FrameKind::Reply`] frames follow.
     History = 42,
+    /// [`super::inspect::PageRequest`], on its own stream. Many [`FrameKind::Reply`] frames follow.
+    Page = 43,
+    /// [`super::peer::RelayedRequest`], on its own stream. A [`FrameKind::Reply`] follows.
+    Relay = 44,
 }
 
 impl FrameKind {
@@ -251,7 +255,7 @@ mod tests {
     fn each_kind_is_read_by_the_number_that_it_is_written_with() {
         let kinds: Vec<u8> =
             (0..=u8::MAX).filter_map(FrameKind::from_u8).map(|it| it as u8).collect();
-        let last = FrameKind::History as u8;
+        let last = FrameKind::Relay as u8;
         assert_eq!(kinds, (1..=last).collect::<Vec<_>>());
     }
 

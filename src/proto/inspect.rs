@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::audit::AuditQuery;
 use super::backup::BackupRequest;
-use super::certificates::CertificateRequest;
+use super::certificates::{AuthorityStep, CertificateRequest};
 use super::usage::{Grouping, TopRequest};
 use super::users::Permission;
 
@@ -80,7 +80,73 @@ pub enum AdminRequest {
         /// The ranges to grant.
         ranges: Vec<Permission>,
     },
+    /// Has the node pass a request on to a member that the client cannot reach. The reply is
+    /// [`Relayed`](super::client::Reply::Relayed).
+    Relay {
+        /// The ID of the member.
+        to: u64,
+        /// The encoded [`AdminRequest`].
+        request: Vec<u8>,
+    },
+    /// The relayed form of a status request.
+    Status,
+    /// The relayed form of a request for the members and the leader.
+    Hello,
 }
+
+impl AdminRequest {
+    /// Whether a member may make this request on behalf of a client. It may not change which CAs
+    /// another member trusts, because that would outlast its own removal.
+    pub fn is_relayable(&self) -> bool {
+        use AdminRequest::*;
+        matches!(
+            self,
+            Status
+                | Hello
+                | Facts
+                | Metrics
+                | Report
+                | LogLevel { .. }
+                | Backup(_)
+                | Certificates(
+                    CertificateRequest::ListOwners
+                        | CertificateRequest::ListClients
+                        | CertificateRequest::Authority(AuthorityStep::Status)
+                )
+        )
+    }
+}
+
+/// Why a node cannot relay a request to a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayFailure {
+    /// Whether the member's host has reported that nothing is listening.
+    pub is_closed: bool,
+    /// The explanation for an operator.
+    pub reason: String,
+}
+
+/// An HTTP `GET` request for the status page, with the permissions of the connection's client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageRequest {
+    /// The path and the query.
+    pub target: String,
+    /// The `Last-Event-ID` header, with which a browser resumes a stream.
+    pub last_event_id: Option<String>,
+}
+
+/// The start of the response to a [`PageRequest`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageHead {
+    /// The HTTP status code.
+    pub status: u16,
+    /// The names and values of the headers.
+    pub headers: Vec<(String, String)>,
+}
+
+/// The reason for rejecting [`AdminRequest::Pass`] at a node without an HTTP port.
+pub const NO_HTTP_PORT: &str =
+    "the HTTP port of this node is disabled: set http_listen in its node.toml";
 
 /// The name of the check that a joining node is reachable at its peer address.
 pub const PEER_ADDRESS: &str = "peer_address";

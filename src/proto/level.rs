@@ -60,6 +60,8 @@ pub const AUTHORS: Level = Level(9);
 pub const COMMIT_NOTICES: Level = Level(9);
 /// The first level at which the rejection of a forwarded membership change carries its cause.
 pub const CHANGE_CAUSES: Level = Level(10);
+/// The first level at which every node serves its status page over the native protocol.
+pub const PAGES: Level = Level(11);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]

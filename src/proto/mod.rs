@@ -61,6 +61,10 @@ use serde::{Deserialize, Serialize};
 pub const PEER_ALPN: &[u8] = b"quicraft-peer/1";
 /// ALPN ID of the native client port. Like [`PEER_ALPN`], it never changes.
 pub const CLIENT_ALPN: &[u8] = b"quicraft-client/1";
+/// The path on the etcd port at which HTTP/1.1 is upgraded to the native protocol.
+pub const UPGRADE_PATH: &str = "/quicraft/native";
+/// The `Upgrade` header of a request for [`UPGRADE_PATH`].
+pub const UPGRADE_PROTOCOL: &str = "quicraft";
 
 /// Stream error code: the client has not read its replies for too long.
 pub const STREAM_REPLIES_UNREAD: u32 = 5;

@@ -363,6 +363,26 @@ pub struct ForwardedClient<'a> {
     pub login: Login,
 }
 
+/// Ends the [`ForwardedClient::uri`] of an etcd user that manages its own sessions. They belong to
+/// the user, because several users may share a certificate, or have none.
+pub const USER_SESSIONS: &str = "#user";
+
+/// An administrative request that one member makes to another on behalf of a client.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayedRequest<'a> {
+    /// The client, which the relaying member has authorized.
+    #[serde(borrow)]
+    pub client: ForwardedClient<'a>,
+    /// An auth revision at which the client is confined, if it is.
+    pub confined_at: Option<u64>,
+    /// The common name in a certificate of an external CA.
+    pub common_name: Option<&'a str>,
+    /// The port and the remote address of the client's connection, for the audit log.
+    pub remote: Option<(super::audit::AuditPort, Option<std::net::SocketAddr>)>,
+    /// The client's request.
+    pub request: super::inspect::AdminRequest,
+}
+
 /// Splits a forwarded write into the client identity and the command.
 ///
 /// # Errors

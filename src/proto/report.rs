@@ -62,8 +62,12 @@ pub struct Report {
     pub store_bytes_needed: Option<u64>,
     /// Whether the disk is too full even for the WAL, so that nothing is written.
     pub waits_for_room: Option<bool>,
-    /// Whether the node's state differs from another node's, or a `CORRUPT` alarm is raised.
+    /// Whether a `CORRUPT` alarm is raised for any member.
     pub is_corrupt: bool,
+    /// Whether a client has raised a `NOSPACE` alarm for any member.
+    pub has_space_alarm: bool,
+    /// Why the node has not enabled the backups to its `backup_target`.
+    pub backup_target_error: Option<String>,
     /// Whether machines can enroll at this node with a join token.
     pub accepts_tokens: bool,
     /// Set while the node's snapshots are failing.

@@ -34,6 +34,7 @@ mod runtime;
 mod tests;
 mod transport;
 mod tunnel;
+mod upgraded;
 mod validity;
 mod writer;
 
@@ -59,6 +60,7 @@ pub use self::{
     resolve::{can_send, dial_anywhere, race, resolve},
     transport::{CLIENT_STREAMS_MAX, CLIENT_WINDOW_BYTES_MIN, bind, widen},
     tunnel::socket_over,
+    upgraded::Upgraded,
     validity::{chain_invalidated, invalidated, revalidate, while_valid},
     writer::{FrameWriter, PushError, WriterDriver},
 };

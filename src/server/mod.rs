@@ -41,6 +41,7 @@ mod usage;
 
 pub use activity::{Activity, Phase, RecoveryProgress};
 pub use admin::certificates::StreamGrant;
+pub use admin::dispatch::AdminResponse;
 pub use admission::dial_back::{DialBack, JoinListener, has_free_ports};
 pub use admission::path_probe::{PathError, PathProbe};
 pub use admission::{check_joining, check_member_name};
@@ -65,6 +66,7 @@ pub use monitoring::findings::Findings;
 pub use monitoring::slow::{Awaited, SlowClients};
 pub use monitoring::traffic::{PeerTraffic, Traffic, TrafficTotals};
 pub use service::caller::{Caller, Encoder, RequestBatch};
+pub use service::login::Proof;
 pub use service::retry::retry_until;
 pub use service::seen::{CertificateUse, SeenCertificates};
 pub use service::snapshot_source::{Error as SourceError, SnapshotReader, Throttle};

@@ -24,6 +24,8 @@ pub enum Intent {
     Restore(String),
     /// `snapshot restore`: create an initial member from a backup.
     InitFromBackup,
+    /// `snapshot restore --data-dir`: the same for a member that starts with etcd's flags.
+    InitEtcdFromBackup,
     /// `node --force-new-cluster`.
     Force,
     /// `etcd`, with `--initial-cluster-state=existing` or `--force-new-cluster` as given.
@@ -117,7 +119,10 @@ pub fn plan(state: &DirState, intent: &Intent) -> Result<Action, Obstacle> {
         (Inside(outer), _) => Err(Obstacle::Inside(outer.clone())),
         (Conflict, _) => Err(Obstacle::Conflict),
 
-        (Node(node @ NodeState::Empty), _) => plan_node(node, intent),
+        (Node(node @ NodeState::Empty), _) | (EtcdMember(node), Intent::InitEtcdFromBackup) => {
+            plan_node(node, intent)
+        }
+        (_, Intent::InitEtcdFromBackup) => Err(Obstacle::HasData),
         (Node(_) | Parent, Intent::Etcd { .. } | Intent::ToEtcd) => Err(Obstacle::NativeNode),
         // The subdirectory may be old data that the operator has moved aside.
         (Parent, _) => plan_node(&NodeState::Empty, intent),
@@ -146,6 +151,7 @@ fn plan_node(state: &NodeState, intent: &Intent) -> Result<Action, Obstacle> {
     };
     use NodeState::{Empty, Interrupted, LostWal, Member, Outdated};
     match (state, intent) {
+        (_, Intent::InitEtcdFromBackup) => plan_node(state, &InitFromBackup),
         (Empty, Restart | Force | ToEtcd) => Err(Obstacle::NoData),
         (Empty, Init | Bootstrap | Etcd { joins: false, .. }) => Ok(Action::Bootstrap),
         (Empty, BootstrapOrJoin) => Ok(Action::BootstrapOrJoin),

@@ -5,6 +5,8 @@
 //! one, and no other command bootstraps in between.
 
 mod certificates;
+#[cfg(feature = "etcd")]
+pub(super) mod etcd_member;
 
 use std::collections::BTreeSet;
 use std::fs;

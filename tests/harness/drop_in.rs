@@ -23,7 +23,9 @@ pub struct DropIn {
     name: String,
     pub client: SocketAddr,
     pub peer_url: String,
-    initial_cluster: String,
+    pub initial_cluster: String,
+    /// Additional environment variables.
+    pub env: Vec<(&'static str, String)>,
     /// The etcd auth token that requests carry.
     token: Option<String>,
 }
@@ -41,6 +43,7 @@ impl DropIn {
             client: free_address(),
             peer_url,
             initial_cluster: initial_cluster.clone(),
+            env: Vec::new(),
             token: None,
         })
     }
@@ -57,6 +60,7 @@ impl DropIn {
         let mut command = Command::new(binary.as_ref());
         clear_env(&mut command);
         command.env("QUICRAFT_SEGMENT", "64KiB").env("QUICRAFT_SNAPSHOT_AFTER", "512KiB");
+        command.envs(self.env.clone());
         command.args((!binary.as_ref().ends_with("etcd")).then_some("etcd"));
         command.args(["--data-dir=data", "--name", &self.name]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);

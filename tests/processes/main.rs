@@ -25,6 +25,7 @@ mod disaster_recovery;
 mod disk_images;
 mod divergence;
 mod etcd_cluster;
+mod etcd_port;
 mod examples;
 mod exit_codes;
 mod export_import;

@@ -40,7 +40,7 @@ const CASES: &[Case] = &[
     ("backups_suspended: Backups are suspended…", |n3| backup(n3).is_suspended = true),
     ("too_small: n3 is too small…", |n3| report(n3).store_bytes_needed = Some(1 << 40)),
     ("turned_away: n3 has rejected…", |n3| report(n3).status.doors.busy = 1),
-    ("data_differs: n3's data…", |n3| report(n3).is_corrupt = true),
+    ("data_differs: a CORRUPT alarm…", |n3| report(n3).is_corrupt = true),
     ("certificate_expired: the CA's certificate…", |n3| {
         report(n3).status.certificates.iter_mut().for_each(|it| it.days_left = -1);
     }),

@@ -71,7 +71,21 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "migration",
         ],
     ),
-    ("config", &["raft", "disk", "diagnostics", "proto", "pki", "wal", "tls", "client", "server"]),
+    (
+        "config",
+        &[
+            "raft",
+            "disk",
+            "diagnostics",
+            "proto",
+            "pki",
+            "wal",
+            "backup",
+            "tls",
+            "client",
+            "server",
+        ],
+    ),
     (
         "startup",
         &[
@@ -202,6 +216,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "data",
             "connections",
             "requests",
+            "survey.rs",
             "cluster.rs",
             "coordination",
             "options.rs",

@@ -18,7 +18,7 @@ use crate::proto::client::Consistency;
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::txn::{Select, Step, Txn};
 use crate::proto::usage::Load;
-use crate::proto::users::{AlarmKind, MetadataOp};
+use crate::proto::users::MetadataOp;
 use crate::server::{Caller, Service, retry_until};
 use crate::store::{ClusterMetadata, TxnOutcome};
 
@@ -169,11 +169,6 @@ impl Call {
             self.caller.load.add(Load { writes: 1, ..Load::default() });
         }
         self.confirm_auth().await?;
-        if self.check_alarms(op).is_err() {
-            // Catch up before rejecting the write: the alarm may already have been cleared.
-            Box::pin(self.catch_up_all()).await?;
-            self.check_alarms(op)?;
-        }
         let applied = self.service().apply(&self.caller, op, self.deadline).await;
         let outcome = applied.map_err(errors::of_write)?;
         if let Outcome::Written { revision, .. } = outcome {
@@ -190,26 +185,6 @@ impl Call {
                 Ok((Some(self.shared.header(Revision(revision))), existed))
             }
             outcome => Err(errors::of_outcome(outcome)),
-        }
-    }
-
-    /// Rejects a client write that an alarm raised through the etcd API forbids.
-    fn check_alarms(&self, op: &Op<'_>) -> Result<()> {
-        let adds = match op {
-            Op::Users(_) | Op::Migrate { .. } => return Ok(()),
-            Op::Put { .. } | Op::Append { .. } | Op::GrantLease { .. } => true,
-            Op::Transact(txn) => txn.steps.iter().any(|step| matches!(step, Step::Put { .. })),
-            Op::Delete { .. }
-            | Op::RevokeLease { .. }
-            | Op::RevokeUnused { .. }
-            | Op::Compact { .. } => false,
-        };
-        let has =
-            |users: &ClusterMetadata, kind| users.alarms.iter().any(|alarm| alarm.kind == kind);
-        match self.service().users() {
-            Some(users) if has(&users, AlarmKind::Corrupt) => Err(errors::CORRUPT.into()),
-            Some(users) if adds && has(&users, AlarmKind::NoSpace) => Err(errors::NO_SPACE.into()),
-            _ => Ok(()),
         }
     }
 

@@ -163,6 +163,7 @@ pub(super) fn of_write(refusal: Refusal) -> Status {
         Refusal::Compacted { .. } => COMPACTED,
         _ if refusal.denial() == Some(Denial::Unauthenticated) => AUTH_OLD_REVISION,
         Refusal::Denied { .. } => DENIED,
+        _ if refusal == Refusal::corrupt_alarm() => CORRUPT,
         Refusal::Invalid { reason } => {
             return Status::invalid_argument(format!("etcdserver: {reason}"));
         }

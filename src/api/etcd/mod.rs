@@ -75,11 +75,13 @@ impl Port {
         &self,
         service: Arc<Service>,
         site: Arc<Site>,
+        native: super::quic::Frontend,
         keyring: Keyring,
     ) -> io::Result<port::PortGuard> {
         let activity = Arc::clone(&service.activity);
         let external = Arc::clone(&self.external);
-        let shared = Shared::new(service, site, &self.settings, keyring, external, routes::calls);
+        let shared =
+            Shared::new(service, site, native, &self.settings, keyring, external, routes::calls);
         let shared = Arc::new(shared.with_jwt(self.jwt.clone()));
         let limiter = TcpLimiter::for_etcd(self.settings.memory);
         let acquire = move || match activity.phase() {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
+
 use super::certificates::ClientCertificates;
 use super::jwt::Jwt;
 use super::messages::etcdserverpb::ResponseHeader;
@@ -11,6 +13,7 @@ use super::space_alarm::SpaceAlarm;
 use super::tokens::Tokens;
 use super::waiters::Waiters;
 use crate::api::http::Site;
+use crate::api::quic::Frontend;
 use crate::api::tls::Acceptors;
 use crate::metrics::Calls;
 use crate::pki::{Identity, Role};
@@ -27,6 +30,10 @@ pub(super) struct Shared {
     pub(super) certificates: ClientCertificates,
     /// The state for serving plain HTTP paths.
     pub(super) site: Arc<Site>,
+    /// Serves the connections that are upgraded to the native protocol.
+    pub(super) native: Frontend,
+    /// Limits the upgraded connections, which need more memory than other connections.
+    pub(super) upgrades: Arc<Semaphore>,
     /// Per-method call metrics, in the order of `routes::ALL`.
     pub(super) calls: Arc<Calls>,
     pub(super) tokens: Tokens,
@@ -49,6 +56,7 @@ impl Shared {
     pub(super) fn new(
         service: Arc<Service>,
         site: Arc<Site>,
+        native: Frontend,
         settings: &Settings,
         keyring: Keyring,
         external: Arc<ExternalKeyring>,
@@ -57,6 +65,7 @@ impl Shared {
         let name = service.status().cluster;
         let node_id = service.node_id();
         service.enrollment.seen.external.get_or_init(|| Arc::clone(&external));
+        let upgrades = settings.memory.pending_write_bytes() / UPGRADE_BYTES;
         Shared {
             acceptors: Acceptors::for_etcd(PROTOCOLS, &settings.etcd, Arc::clone(&external)),
             certificates: ClientCertificates::new(&settings.etcd, keyring, external),
@@ -73,6 +82,8 @@ impl Shared {
             service,
             site,
             node_id,
+            native,
+            upgrades: Arc::new(Semaphore::new(upgrades.max(UPGRADES_MIN))),
         }
     }
 
@@ -113,6 +124,9 @@ impl Shared {
 }
 
 const PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
+/// The typical memory of an upgraded connection's buffers.
+const UPGRADE_BYTES: usize = 256 << 10;
+const UPGRADES_MIN: usize = 32;
 /// The client name under which the frontend performs its own writes.
 const FRONTEND_NAME: &str = "etcd-door";
 /// The list items that a request may have, however low `txn_max` is.

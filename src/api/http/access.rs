@@ -4,6 +4,7 @@
 //! Cookies are not used. A browser may present its certificate for a cross-site request, but it
 //! does not expose the response to the other site, and no path modifies anything.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{AUTHORIZATION, WWW_AUTHENTICATE};
@@ -30,6 +31,8 @@ pub(crate) enum Requester {
     MetricsListener,
     /// A client on the HTTP port, with its certificate chain (empty if it presented none).
     HttpPort(Vec<CertificateDer<'static>>),
+    /// A native client that serves the status page to a local browser.
+    Native(Arc<Caller>),
 }
 
 /// Authenticates a request by its UI token or client certificate.
@@ -46,6 +49,9 @@ pub(super) fn authenticate<'a, B>(
         return Err(text(StatusCode::SERVICE_UNAVAILABLE, reason));
     };
     let admitted = match (token(request.headers()), requester) {
+        (_, Requester::Native(caller)) => {
+            Some((Caller::clone(caller), Instant::now() + RECHECK_INTERVAL))
+        }
         (Some(token), _) => service.token_holder(token),
         (None, Requester::HttpPort(chain)) => by_certificate(&service, chain),
         (None, Requester::EtcdPort | Requester::MetricsListener) => None,

@@ -41,12 +41,14 @@ mod tests;
 use std::io;
 use std::sync::Arc;
 
+pub(super) use access::Requester;
 #[cfg(feature = "etcd")]
-pub(super) use access::{Requester, may_scrape};
+pub(super) use access::may_scrape;
 #[cfg(feature = "etcd")]
 pub(super) use response::{BusyBody, full};
 #[cfg(feature = "etcd")]
-pub(super) use routes::{is_probe, respond};
+pub(super) use routes::is_probe;
+pub(super) use routes::respond;
 pub use site::Site;
 
 use self::connection::Listener;

@@ -13,6 +13,7 @@ use super::query::Query;
 use super::response::{Body, add_security_headers, json, text};
 use super::site::Site;
 use super::{hosts, metrics, probe};
+use crate::proto::client::Denial;
 use crate::server::CheckInputs;
 
 /// The endpoint that a path refers to.
@@ -104,7 +105,7 @@ fn with_allow(mut response: Response<Body>) -> Response<Body> {
 fn is_host_allowed<B>(site: &Site, requester: &Requester, request: &Request<B>) -> bool {
     let accepts_any = match requester {
         Requester::EtcdPort => request.uri().path() == "/health",
-        Requester::MetricsListener => true,
+        Requester::MetricsListener | Requester::Native(_) => true,
         Requester::HttpPort(_) => false,
     };
     accepts_any || hosts::are_allowed(request, |name| site.is_own_name(name))
@@ -120,6 +121,8 @@ async fn dispatch<B>(
     let route = match requester {
         Requester::MetricsListener => Route::on_metrics_port(request.uri().path()),
         Requester::EtcdPort | Requester::HttpPort(_) => Route::of(request.uri().path()),
+        Requester::Native(_) => Route::of(request.uri().path())
+            .filter(|route| matches!(route, Route::File(_) | Route::Api(_) | Route::Whoami)),
     };
     let route = route.ok_or_else(not_found)?;
     let query = Query::of(request);
@@ -161,6 +164,9 @@ async fn dispatch<B>(
         Route::File(file) => file.respond(),
         Route::Api(endpoint) => {
             let api_request = authenticate(site, requester, request)?;
+            if endpoint == Endpoint::Settings && api_request.caller.is_anonymous() {
+                return Err(page::error_response(Denial::Anonymous.into()));
+            }
             let result = page::respond(endpoint, api_request, &site.cache, &site.overview).await;
             result.map_err(page::error_response)?
         }

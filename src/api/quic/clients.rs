@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quinn::{Connection, Endpoint, SendStream};
 
-use super::requests;
 use super::streams::{Stream, StreamLimits, Streams, send_replies};
+use super::{Frontend, requests};
 use crate::proto::audit::AuditPort;
 use crate::proto::closing::Closing;
 use crate::proto::handshake::VERSIONS;
@@ -15,22 +15,23 @@ use crate::server::{Caller, ConnectionGuard, Remote, WindowReservation};
 use crate::task;
 
 /// Accepts clients until the endpoint is closed.
-pub(super) async fn accept(streams: Arc<Streams>, endpoint: Endpoint, keyring: Keyring) {
+pub(super) async fn accept(frontend: Frontend, endpoint: Endpoint, keyring: Keyring) {
     while let Some(incoming) = endpoint.accept().await {
-        let Some(admitted) = streams.service.limits.gates.client.admit(incoming) else { continue };
-        let streams = Arc::clone(&streams);
+        let gate = &frontend.streams.service.limits.gates.client;
+        let Some(admitted) = gate.admit(incoming) else { continue };
+        let frontend = frontend.clone();
         let keyring = keyring.clone();
         task::spawn(async move {
             if let Some((connection, _, _permit)) = admitted.accept().await {
-                let served = serve(&streams, connection.clone());
+                let served = serve(&frontend, connection.clone());
                 quic::while_valid(&connection, &keyring, served).await;
             }
         });
     }
 }
 
-async fn serve(streams: &Arc<Streams>, connection: Connection) {
-    let service = &streams.service;
+async fn serve(frontend: &Frontend, connection: Connection) {
+    let service = &frontend.streams.service;
     // The handshake has verified the certificate and its identity.
     let Ok(certificate) = quic::certificate_of(&connection) else { return };
     let from = Some(connection.remote_address().ip());
@@ -41,6 +42,25 @@ async fn serve(streams: &Arc<Streams>, connection: Connection) {
     let remote = Remote { port: AuditPort::Native, address: Some(connection.remote_address()) };
     let caller = Arc::new(caller.audited(service, remote));
     let _connected = ConnectionGuard::new(&caller.account);
+    tokio::select! {
+        () = serve_streams(frontend, &connection, &caller) => {}
+        () = in_use.superseded() => {
+            let reason = b"the client's certificate was renewed";
+            connection.close(Closing::CertificateInvalid.into(), reason);
+        }
+        () = service.membership.fenced(&caller.identity.who) => {
+            connection.close(Closing::Removed.into(), b"this node was removed from the cluster");
+        }
+    }
+}
+
+/// Accepts the streams of a connection until it is closed.
+pub(super) async fn serve_streams(
+    frontend: &Frontend,
+    connection: &Connection,
+    caller: &Arc<Caller>,
+) {
+    let (streams, service) = (&frontend.streams, &frontend.streams.service);
     let limits = StreamLimits::new(connection.clone());
     let partial_frames = PartialFrames::new(Arc::clone(&caller.account.partial_frames));
     // On exit, wake stream readers that are waiting for memory, so that they free their buffers.
@@ -48,32 +68,18 @@ async fn serve(streams: &Arc<Streams>, connection: Connection) {
         scopeguard::guard(Arc::clone(&partial_frames), |partial_frames| partial_frames.end());
     let frame_bytes_max = service.limits.value_bytes_max + FRAME_OVERHEAD_BYTES_MAX;
     let mut window = WindowReservation::new(Arc::clone(&caller.account));
-    widen(&mut window, &connection);
+    widen(&mut window, connection);
     // Small requests share the first stream. Large ones and scans use others, at lower priority.
     let mut is_shared = true;
-    let mut fenced = std::pin::pin!(service.membership.fenced(&caller.identity.who));
-    let mut superseded = std::pin::pin!(in_use.superseded());
-    loop {
-        let accepted = tokio::select! {
-            accepted = connection.accept_bi() => accepted,
-            () = &mut superseded => {
-                let reason = b"the client's certificate was renewed";
-                return connection.close(Closing::CertificateInvalid.into(), reason);
-            }
-            () = &mut fenced => {
-                let reason = b"this node was removed from the cluster";
-                return connection.close(Closing::Removed.into(), reason);
-            }
-        };
-        let Ok((send, recv)) = accepted else { return };
-        widen(&mut window, &connection);
+    while let Ok((send, recv)) = connection.accept_bi().await {
+        widen(&mut window, connection);
         // Setting the priority fails only if the stream is closed, which the first write detects.
         let _ = send.set_priority(i32::from(is_shared));
-        let stream = start(streams, send, is_shared, &caller, &limits);
+        let stream = start(streams, send, is_shared, caller, &limits);
         let reader = FrameReader::limited(recv, frame_bytes_max, Arc::clone(&partial_frames));
-        let connection = connection.clone();
+        let (connection, site) = (connection.clone(), Arc::clone(&frontend.site));
         task::spawn(async move {
-            if let Err(error) = requests::serve(&stream, reader).await {
+            if let Err(error) = requests::serve(&stream, site, reader).await {
                 on_error(&connection, &stream, &error);
             }
         });

@@ -74,12 +74,13 @@ impl Gets {
     ) {
         let full = buffer.len() + capacity;
         let mut start = self.key_start(self.replied);
-        let is_confined = caller.is_confined_at(view);
+        let is_restricted = caller.is_restricted_at(view);
         while buffer.len() < full
             && let Some(request) = self.requests.get(self.replied)
         {
             let key = &self.keys[start..request.key_end];
-            let authorized = is_confined.then(|| caller.authorize(&[Access::key(Verb::Read, key)]));
+            let authorized =
+                is_restricted.then(|| caller.authorize(&[Access::key(Verb::Read, key)]));
             let found = match authorized {
                 Some(Err(refusal)) => Err(refusal),
                 _ => view.at(request.revision).map(|at| view.reader.get(key, at)),

@@ -1,6 +1,8 @@
 //! The native frontend: serves Quicraft's own clients with pipelined frames over QUIC.
 //!
-//! [`open`] serves the native port. The first stream of a connection carries all small requests.
+//! A [`Frontend`] serves the native port, and the upgraded connections of the etcd port.
+//!
+//! The first stream of a connection carries all small requests.
 //! Large requests, scans, watches and snapshots each use a dedicated stream, at a lower priority.
 //!
 //! Each stream has two tasks: `requests` reads frames and calls the service, and `streams` sends
@@ -12,8 +14,8 @@
 mod clients;
 mod gets;
 mod history;
-mod inspect;
 mod load;
+mod page;
 mod requests;
 mod rows;
 mod scan;
@@ -26,15 +28,44 @@ mod watch;
 
 use std::sync::Arc;
 
-use quinn::Endpoint;
+use quinn::{Connection, Endpoint};
+use tokio::runtime::Handle;
 
+use self::streams::Streams;
+use super::http::Site;
+use super::metrics;
 use crate::quic::Keyring;
-use crate::server::Service;
+use crate::server::{Caller, Service};
 use crate::task;
 
-/// Serves clients until the endpoint is closed.
-pub fn open(service: Arc<Service>, endpoint: Endpoint, keyring: Keyring) {
-    let streams = Arc::new(streams::Streams::new(service));
-    task::spawn(streams::reset_stalled_loop(Arc::downgrade(&streams)));
-    task::spawn(clients::accept(streams, endpoint, keyring));
+/// What all native connections share.
+#[derive(Clone)]
+pub struct Frontend {
+    streams: Arc<Streams>,
+    site: Arc<Site>,
+    /// The runtime of the node's event loop, on which all streams are served.
+    runtime: Handle,
+}
+
+impl Frontend {
+    /// Must be called on the runtime of the node's event loop.
+    pub fn new(service: Arc<Service>, site: Arc<Site>) -> Frontend {
+        service.render_metrics.get_or_init(|| {
+            |service| metrics::native(&service.activity, Some(service)).render(None).text
+        });
+        let streams = Arc::new(Streams::new(service));
+        task::spawn(streams::reset_stalled_loop(Arc::downgrade(&streams)));
+        Frontend { streams, site, runtime: Handle::current() }
+    }
+
+    /// Serves clients until the endpoint is closed.
+    pub fn listen(self, endpoint: Endpoint, keyring: Keyring) {
+        task::spawn(clients::accept(self, endpoint, keyring));
+    }
+
+    /// Serves an authenticated connection until it is closed.
+    pub fn serve(&self, connection: Connection, caller: Arc<Caller>) {
+        let (frontend, _context) = (self.clone(), self.runtime.enter());
+        task::spawn(async move { clients::serve_streams(&frontend, &connection, &caller).await });
+    }
 }

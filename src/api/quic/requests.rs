@@ -5,19 +5,21 @@ use std::sync::Arc;
 
 use super::gets::Gets;
 use super::streams::{Stream, code_label, op_label};
-use super::{history, inspect, load, scan, snapshot, txn, watch};
+use super::{history, load, page, scan, snapshot, txn, watch};
+use crate::api::http::Site;
 use crate::auth::{Access, Verb};
 use crate::metrics::{Op, RequestResult};
 use crate::node::{Request, RequestBody};
-use crate::pki::{Identity, IdentityKind};
+use crate::pki::Identity;
 use crate::proto;
-use crate::proto::client::{Consistency, Get, HelloReply, Manage, Refusal, Reply};
+use crate::proto::client::{Consistency, Get, Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind};
-use crate::proto::handshake::{Hello, TailWith, VERSIONS, Versions};
+use crate::proto::handshake::{Hello, VERSIONS, Versions};
+use crate::proto::inspect::AdminRequest;
 use crate::proto::limits::{KEY_BYTES_MAX, key_is_valid};
 use crate::quic::{self, FrameReader};
 use crate::raft::{ChangeRefused, NodeId};
-use crate::server::{Awaited, ClusterView, Encoder, RequestBatch, Service, check_joining};
+use crate::server::{Action, AdminResponse, Awaited, Encoder, RequestBatch, Service};
 use crate::task;
 
 /// Reads and handles requests until the stream ends.
@@ -26,10 +28,11 @@ use crate::task;
 /// On a stream error or an invalid frame. The caller closes the connection for invalid frames.
 pub(super) async fn serve(
     stream: &Arc<Stream>,
+    site: Arc<Site>,
     mut reader: FrameReader,
 ) -> Result<(), quic::Error> {
     stream.set_progress(reader.progress());
-    let mut dispatcher = Dispatcher::new(Arc::clone(stream));
+    let mut dispatcher = Dispatcher { site: Some(site), ..Dispatcher::new(Arc::clone(stream)) };
     let mut frames = Vec::new();
     let result = loop {
         if let Err(code) = stream.until_readable().await {
@@ -65,6 +68,7 @@ pub(super) async fn serve(
 /// Dispatches the requests of one stream.
 pub(super) struct Dispatcher {
     stream: Arc<Stream>,
+    site: Option<Arc<Site>>,
     requests: RequestBatch,
     /// The protocol versions that the client supports, if this node supports none of them.
     other_versions: Option<Versions>,
@@ -72,7 +76,7 @@ pub(super) struct Dispatcher {
 
 impl Dispatcher {
     pub(super) fn new(stream: Arc<Stream>) -> Dispatcher {
-        Dispatcher { stream, requests: RequestBatch::default(), other_versions: None }
+        Dispatcher { stream, site: None, requests: RequestBatch::default(), other_versions: None }
     }
 
     /// Handles the requests in these frames.
@@ -87,6 +91,7 @@ impl Dispatcher {
         for (index, frame) in frames.drain(..).enumerate() {
             let request_id = frame.request_id;
             let op = op_label(frame.kind);
+            let is_immediate = matches!(frame.kind, FrameKind::Hello | FrameKind::Status);
             let result = match frame.kind {
                 _ if index >= capacity => {
                     service.limits.accounts.count_busy();
@@ -96,9 +101,7 @@ impl Dispatcher {
                 _ => self.request(frame),
             };
             match result {
-                Ok(()) if op == Op::Status => {
-                    service.metrics.requests.count(op, RequestResult::Ok, 1)
-                }
+                Ok(()) if is_immediate => service.metrics.requests.count(op, RequestResult::Ok, 1),
                 // Other requests are counted in the metrics when their reply is sent.
                 Ok(()) => {}
                 Err(refusal) => stream.finish(request_id, op, Some(Reply::Refused(refusal))),
@@ -164,7 +167,7 @@ impl Dispatcher {
                 };
                 decode::<Hello>(&frame, "hello")?;
                 caller.authorize(&[Access::all(Verb::Status)])?;
-                stream.reply_directly(number, &Reply::Hello(hello(service, version)));
+                stream.reply_directly(number, &Reply::Hello(service.hello(version)));
             }
             FrameKind::Status => {
                 caller.authorize(&[Access::all(Verb::Status)])?;
@@ -173,17 +176,20 @@ impl Dispatcher {
             }
             FrameKind::Inspect => {
                 let request = decode(&frame, "inspect request")?;
-                inspect::respond(number, request, stream)?;
+                task::spawn(run_admin(number, request, Arc::clone(stream)));
             }
             FrameKind::Scan | FrameKind::History | FrameKind::Watch | FrameKind::GetSnapshot => {
                 start_streaming(frame, stream)?;
             }
             FrameKind::Manage => {
                 let manage: Manage = decode(&frame, "cluster management request")?;
-                check_manage(&manage, &caller.identity.who).map_err(|reason| invalid(&reason))?;
-                let is_join = matches!(manage, Manage::Add { .. });
-                let verb = if is_join { Verb::Join } else { Verb::Manage };
-                task::spawn(run_manage(number, manage, verb, Arc::clone(stream)));
+                task::spawn(run_manage(number, manage, Arc::clone(stream)));
+            }
+            FrameKind::Page => {
+                let request = decode(&frame, "page request")?;
+                let site = self.site.clone().filter(|_| stream.reserve());
+                let site = site.ok_or_else(|| invalid("pages require a dedicated stream"))?;
+                task::spawn(page::run(number, request, site, Arc::clone(stream)));
             }
             _ => return Err(invalid("not a request")),
         }
@@ -192,11 +198,18 @@ impl Dispatcher {
 }
 
 /// Changes the membership or transfers leadership, and sends the reply.
-async fn run_manage(number: u64, manage: Manage, verb: Verb, stream: Arc<Stream>) {
-    let managed = stream.service.manage_audited(&stream.caller, manage, verb).await;
+async fn run_manage(number: u64, manage: Manage, stream: Arc<Stream>) {
+    let mut attempt = stream.caller.attempt(Action::of_manage(&manage, &stream.service.members()));
+    let managed = stream.service.manage(&stream.caller, manage).await;
+    attempt.finish_unless_retried(managed.as_ref().err());
     let managed = managed.map_err(Refusal::without_cause);
     let reply = managed.map_or_else(Reply::Refused, |NodeId(id)| Reply::Managed { id });
     stream.finish(number, Op::Write, Some(reply));
+}
+
+async fn run_admin(number: u64, request: AdminRequest, stream: Arc<Stream>) {
+    let result = stream.service.admin(&stream.caller, request).await;
+    stream.finish(number, Op::Status, Some(AdminResponse::reply(&result)));
 }
 
 /// Validates a get and adds it to the linearizable or the local batch.
@@ -240,19 +253,6 @@ fn start_streaming(frame: Frame, stream: &Arc<Stream>) -> Result<(), Refusal> {
     Ok(())
 }
 
-fn hello(service: &Service, version: u16) -> HelloReply {
-    let ClusterView { members, leader, applied_index } = service.cluster_view();
-    HelloReply {
-        version,
-        node_id: service.node_id(),
-        leader,
-        members,
-        value_bytes_max: service.limits.value_bytes_max as u64,
-        applied_index,
-        tail: TailWith(service.membership.fingerprint()),
-    }
-}
-
 /// Rejects requests from a removed node, so that it learns why before it is disconnected.
 fn check_fence(service: &Service, identity: &Identity) -> Result<(), Refusal> {
     if !service.membership.is_fenced(&identity.who) {
@@ -271,12 +271,4 @@ fn decode<'a, T: serde::Deserialize<'a>>(
     what: &'static str,
 ) -> Result<T, Refusal> {
     proto::decode(&frame.body, what).map_err(|error| invalid(&error.to_string()))
-}
-
-/// Validates a join request: a node certificate permits joining only under its own name.
-fn check_manage(manage: &Manage, who: &IdentityKind) -> Result<(), String> {
-    let Manage::Add { name, peer_address, client_address, .. } = manage else {
-        return Ok(());
-    };
-    check_joining(name, [peer_address, client_address], who)
 }

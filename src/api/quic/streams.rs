@@ -516,7 +516,7 @@ pub(super) fn op_label(kind: FrameKind) -> Op {
         FrameKind::Transact | FrameKind::TransactAnywhere | FrameKind::Query => Op::Transaction,
         FrameKind::Watch => Op::Watch,
         FrameKind::GetSnapshot => Op::Snapshot,
-        FrameKind::Status | FrameKind::Hello | FrameKind::Inspect => Op::Status,
+        FrameKind::Status | FrameKind::Hello | FrameKind::Inspect | FrameKind::Page => Op::Status,
         _ => Op::Write,
     }
 }

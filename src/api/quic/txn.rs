@@ -174,7 +174,7 @@ impl Applied {
 /// Checks that a read-only transaction is still authorized, and that every revision that its chosen
 /// branch reads is available. Returns whether its top-level comparisons succeeded.
 fn check_at(txn: &Txn<'_>, view: &ReadView, caller: &Caller) -> Result<bool, Refusal> {
-    if caller.is_confined_at(view) {
+    if caller.is_restricted_at(view) {
         caller.authorize(&accesses::of_txn(txn))?;
     }
     let chosen = view.reader.txn_path(txn, view.at);

@@ -72,13 +72,13 @@ pub(crate) struct EnableArgs {
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = BACKUP_INTERVAL)]
     every: Duration,
     /// Number of hourly backups to keep
-    #[arg(long, value_name = "N", default_value_t = 24, value_parser = KEPT)]
+    #[arg(long, value_name = "N", default_value_t = INITIAL.hourly, value_parser = KEPT)]
     keep_hourly: u32,
     /// Number of daily backups to keep
-    #[arg(long, value_name = "N", default_value_t = 14, value_parser = KEPT)]
+    #[arg(long, value_name = "N", default_value_t = INITIAL.daily, value_parser = KEPT)]
     keep_daily: u32,
     /// Number of monthly backups to keep
-    #[arg(long, value_name = "N", default_value_t = 6, value_parser = KEPT)]
+    #[arg(long, value_name = "N", default_value_t = INITIAL.monthly, value_parser = KEPT)]
     keep_monthly: u32,
     #[command(flatten, next_help_heading = "Cluster")]
     flags: ClientFlags,
@@ -379,6 +379,7 @@ fn failure(error: backup::Error) -> Failure {
 
 const WITHHELD: &str =
     "permission denied: the state of the backups is withheld from a confined client";
+const INITIAL: Retention = Retention::INITIAL;
 const KEPT: Bounds<u32> = count(0, 10_000);
 /// How long a node may take to check a target, including its retries.
 const TARGET_TIMEOUT: Duration = Duration::from_secs(120);

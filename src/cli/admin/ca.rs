@@ -50,6 +50,7 @@ pub(crate) struct StepArgs {
 }
 
 pub(crate) fn run(command: &CaCommand, flags: &ClientFlags) -> Result {
+    flags.require_ca()?;
     flags.with_client(false, async |client, output| {
         let limit = flags.timeout;
         if matches!(command, CaCommand::Status) {

@@ -9,7 +9,9 @@ use serde_json::json;
 
 use crate::cli::console::{Column, Failure, Output, Result, table, terminal_text, terminal_width};
 use crate::client::{Client, Manage, MemberInfo, MemberKind};
-use crate::proto::address::check_address;
+use crate::proto::address::{check_address, url_address};
+use crate::server::check_member_name;
+use crate::text::shell_quote;
 
 /// Subcommands of `quicraft member`.
 #[derive(Clone, Debug, Subcommand)]
@@ -21,7 +23,7 @@ pub(crate) enum MemberCommand {
     Add {
         /// Name of the node, as in its certificate
         name: String,
-        /// Address at which other nodes connect to the new member
+        /// Address at which other nodes connect to the new member; with etcd's flags, its peer URL
         #[arg(long, value_name = "HOST:PORT")]
         peer: String,
         /// Address at which clients connect, until the node advertises its own [default: the --peer
@@ -73,6 +75,9 @@ fn default_client_address(peer: &str) -> Result<String> {
 pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Output) -> Result {
     let (done, name, manage) = match command {
         MemberCommand::List => return list(client, output),
+        MemberCommand::Add { name, peer, learner, .. } if has_peer_urls(client) => {
+            return reserve(name, peer, *learner, client, output).await;
+        }
         MemberCommand::Add { name, peer, client, learner } => {
             let client_address = match client {
                 Some(address) => address.clone(),
@@ -108,6 +113,37 @@ pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Outpu
     };
     let id = client.manage(&manage).await?;
     output.line(|| format!("{name} {done} (id {id})"), || json!({"name": name, "id": id}))
+}
+
+/// Whether the members were started with etcd's flags.
+fn has_peer_urls(client: &Client) -> bool {
+    client.members().iter().any(|member| url_address(&member.peer_address).is_some())
+}
+
+/// Adds a member that starts with etcd's flags, and prints the flags that it needs.
+async fn reserve(
+    name: &str,
+    urls: &str,
+    is_learner: bool,
+    client: &Client,
+    output: &Output,
+) -> Result {
+    check_member_name(name).map_err(Failure::usage)?;
+    let members = client.current_members().await?;
+    if members.iter().any(|member| member.name == name) {
+        return Err(Failure::refused(format!("a member is already named {name}")));
+    }
+    let id = client.manage(&Manage::reserve(urls, is_learner)).await?;
+    let started = members.iter().filter(|member| member.name != member.peer_address);
+    let all = started.map(|it| (&*it.name, &*it.peer_address)).chain([(name, urls)]);
+    let all = all.flat_map(|(name, urls)| urls.split(',').map(move |url| format!("{name}={url}")));
+    let all = all.collect::<Vec<_>>().join(",");
+    let [quoted, urls, all] = [name, urls, &all].map(shell_quote);
+    let text = format!(
+        "{name} was added (id {id}). Start it with: --name {quoted} --initial-advertise-peer-urls \
+         {urls} --initial-cluster {all} --initial-cluster-state existing"
+    );
+    output.line(|| terminal_text(text.as_bytes()), || json!({"name": name, "id": id}))
 }
 
 /// Transfers leadership to a member and waits until it is the leader.

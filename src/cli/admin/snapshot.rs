@@ -29,7 +29,7 @@ use crate::client::{Client, Error};
 use crate::config::{KEYS, SKIPPED_REVISIONS};
 use crate::disk::PacedWriter;
 use crate::node;
-use crate::pki::{self, CA_CERT_FILE, Credentials};
+use crate::pki::{self, CA_CERT_FILE};
 use crate::proto::level;
 use crate::server::{self, Settings};
 use crate::startup::{self, Backup};
@@ -63,11 +63,15 @@ pub(crate) enum SnapshotCommand {
         #[arg(short, long, value_enum, value_name = "FORMAT", default_value_t = Format::Text)]
         output: Format,
     },
-    /// Initialize one node of a new cluster with its own CA from a snapshot
+    /// Initialize one member of a new cluster from a backup
     ///
-    /// To restore a cluster in one step and keep its CA, use `quicraft node --new --restore`.
+    /// With --data-dir, creates the data directory of a member that starts with etcd's flags. Run
+    /// it for each member, with that member's --name and otherwise the same arguments.
     ///
-    /// This command is for clusters whose node.toml lists all members. Run it instead of `quicraft
+    /// To restore any other cluster in one step and keep its CA, use `quicraft node --new
+    /// --restore`.
+    ///
+    /// Without --data-dir, node.toml must list all members. Run this command instead of `quicraft
     /// node --init`, once on each node and with the same file. The new cluster needs its own CA and
     /// certificates: run `quicraft cert init` in an empty directory. Its revisions start above the
     /// old cluster's, and older revisions cannot be read. FILE can also be a backup target, an etcd
@@ -96,16 +100,36 @@ pub(crate) enum SnapshotCommand {
 pub(crate) struct RestoreArgs {
     /// Snapshot to restore, or - for standard input
     #[arg(value_name = "FILE|-")]
-    file: PathBuf,
+    pub(crate) file: PathBuf,
     /// Number of revisions to skip, so that none is reused. Must exceed the number that the old
     /// cluster wrote after the snapshot, and be the same on all nodes
     #[arg(long, value_name = "N", default_value_t = SKIP_REVISIONS_DEFAULT,
           value_parser = SKIPPED_REVISIONS)]
-    skip_revisions: u64,
+    pub(crate) skip_revisions: u64,
     #[command(flatten)]
-    point: PointFlags,
+    pub(crate) point: PointFlags,
     #[command(flatten)]
-    node: NodeFlags,
+    pub(crate) node: NodeFlags,
+    #[command(flatten)]
+    pub(crate) etcd: EtcdMemberFlags,
+}
+
+/// The flags of `etcdutl snapshot restore`, apart from `--name`.
+#[derive(Clone, Debug, Args)]
+#[command(next_help_heading = "Member with etcd's flags")]
+pub(crate) struct EtcdMemberFlags {
+    /// Create this data directory for `quicraft etcd`
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: Option<PathBuf>,
+    /// All members of the new cluster
+    #[arg(long, value_name = "NAME=URL,…", requires = "data_dir")]
+    pub(crate) initial_cluster: Option<String>,
+    /// Distinguishes clusters that are restored from the same backup with the same members
+    #[arg(long, value_name = "TOKEN", requires = "data_dir")]
+    pub(crate) initial_cluster_token: Option<String>,
+    /// Peer URLs of the member, if there is no --initial-cluster
+    #[arg(long, value_name = "URL,…", requires = "data_dir")]
+    pub(crate) initial_advertise_peer_urls: Option<String>,
 }
 
 /// Hides a node setting from `snapshot restore --help` unless a restore uses it. It still parses.
@@ -152,14 +176,13 @@ fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
         flags.with_client(false, async |client, _| match download(client, &mut staged).await {
             Err(Failure::Client(Error::NoSpace)) => Err(snapshot_failed(client)),
             Err(failure) => Err(health::explain(failure, client, true).await),
-            done => done,
+            Ok(()) => Ok(client.local_status().await?.cluster),
         });
-    saved.map_err(|failure| target.staging_failure(failure))?;
+    let cluster = saved.map_err(|failure| target.staging_failure(failure))?;
     let copy = staged.try_clone()?;
     let dir = dir_of(path, copy);
     let mut about = describe(&dir, path)?;
     if about.level >= level::LABELS {
-        let cluster = Credentials::load(&flags.certs, &flags.name()?)?.identity().cluster.clone();
         let label = Label { taken_ms: started.as_millis() as u64, cluster };
         let bytes = label.encode();
         let appended = staged.write_all_at(&bytes, about.bytes);
@@ -221,7 +244,10 @@ async fn download_once(client: &Client, staged: &File, bar: &ProgressBar) -> Res
 }
 
 fn restore(args: RestoreArgs) -> Result {
-    let RestoreArgs { file, skip_revisions, point, node } = args;
+    let RestoreArgs { file, skip_revisions, point, node, etcd } = args;
+    if etcd.data_dir.is_some() {
+        return Err(Failure::usage("--data-dir requires a binary with the etcd feature"));
+    }
     let settings = node.config_args().load()?.settings;
     let backup = open(&file, &point, &settings)?;
     let note = suspension_note(&backup.about);

@@ -3,32 +3,93 @@
 //! The token is in the URL fragment, which browsers never send to a server. `--open` also keeps it
 //! out of process arguments, where other local users could read it.
 
+mod proxy;
+
 use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use clap::Args;
 use serde_json::json;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
-use crate::cli::console::{Failure, Output, Result, eprint_line};
-use crate::client::Client;
+use self::proxy::Proxy;
+use crate::cli::console::{Failure, Output, Result, Signals, eprint_line};
+use crate::client::{Client, Error};
+use crate::proto::address::url_address;
+use crate::proto::inspect::NO_HTTP_PORT;
+use crate::proto::level;
+use crate::task;
 
-/// Prints the link and, if `opens` is set, opens it in a browser.
-pub(crate) async fn run(opens: bool, client: &Client, output: &Output) -> Result {
-    let pass = client.ui_token().await?;
-    let link = format!("{}/#token={}", pass.url, pass.token);
-    let minutes = pass.ttl.as_secs() / 60;
-    output.line(
-        || link.clone(),
-        || json!({"link": link, "url": pass.url, "token": pass.token, "minutes": minutes}),
-    )?;
-    if pass.is_remote {
-        let port = pass.url.rsplit_once(':').map_or("", |(_, port)| port);
-        eprint_line(format_args!(
-            "The page is reachable only from the node's own machine. From another machine, first \
-             run: ssh -N -L {port}:127.0.0.1:{port} HOST"
-        ));
+/// Arguments of `quicraft ui`.
+#[derive(Clone, Debug, Args)]
+pub(crate) struct UiArgs {
+    /// Also open the page in a browser
+    #[arg(long)]
+    open: bool,
+    /// Serve the page on this port of 127.0.0.1 until Ctrl-C, for a cluster whose HTTP port the
+    /// browser cannot reach [default: a free port]
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0")]
+    serve: Option<u16>,
+}
+
+/// Prints a link to a node's HTTP port, or serves the page if there is none.
+pub(crate) async fn run(args: UiArgs, client: &Client, output: &Output) -> Result {
+    if args.serve.is_some() || client.uses_etcd_port() {
+        return serve(&args, client, output).await;
     }
-    if opens { open(&link).await } else { Ok(()) }
+    let pass = match client.ui_token().await {
+        Err(Error::Invalid { reason }) if reason == NO_HTTP_PORT => {
+            return serve(&args, client, output).await;
+        }
+        pass => pass?,
+    };
+    if pass.is_remote || !is_reachable(&pass.url).await {
+        // A script expects the command to exit.
+        if output.terminal && client.local_status().await?.level >= level::PAGES {
+            return serve(&args, client, output).await;
+        }
+        eprint_line("This machine cannot reach the node's HTTP port: run `quicraft ui --serve`.");
+    }
+    show(&args, &pass.url, &pass.token, Some(pass.ttl), output).await
+}
+
+async fn is_reachable(url: &str) -> bool {
+    let connected = TcpStream::connect(url_address(url).unwrap_or(url));
+    matches!(timeout(CONNECT_TIMEOUT, connected).await, Ok(Ok(_)))
+}
+
+async fn serve(args: &UiArgs, client: &Client, output: &Output) -> Result {
+    if !client.uses_etcd_port() && client.local_status().await?.level < level::PAGES {
+        return Err(Failure::refused("to serve the status page, first upgrade all members"));
+    }
+    let mut signals = Signals::new()?;
+    let proxy = Proxy::bind(args.serve.unwrap_or(0), client).await?;
+    let shown = async {
+        eprint_line("Serving the status page until Ctrl-C.");
+        show(args, &proxy.url, &proxy.token, None, output).await?;
+        signals.next().await;
+        Ok(())
+    };
+    tokio::select! {
+        result = shown => result,
+        failure = proxy.run() => Err(failure),
+    }
+}
+
+async fn show(
+    args: &UiArgs,
+    url: &str,
+    token: &str,
+    ttl: Option<Duration>,
+    output: &Output,
+) -> Result {
+    let link = format!("{url}/#token={token}");
+    let minutes = ttl.map(|ttl| ttl.as_secs() / 60);
+    let json = || json!({"link": link, "url": url, "token": token, "minutes": minutes});
+    output.line(|| link.clone(), json)?;
+    if args.open { open(&link).await } else { Ok(()) }
 }
 
 /// Opens the link in a browser through a temporary redirect page that only its owner can read.
@@ -38,8 +99,10 @@ async fn open(link: &str) -> Result {
     let refresh = format!("<meta http-equiv=\"refresh\" content=\"0;url={link}\">\n");
     file.write_all(refresh.as_bytes()).map_err(refused)?;
     let mut command = Command::new("xdg-open");
-    let silent = command.arg(file.path()).stdout(Stdio::null()).stderr(Stdio::null());
-    let started = silent.status().map_err(refused)?;
+    command.arg(file.path()).stdout(Stdio::null()).stderr(Stdio::null());
+    // xdg-open may wait for the browser, which may in turn wait for this process.
+    let started = task::spawn_blocking(move || command.status()).await;
+    let started = started.unwrap_or_else(|error| Err(error.into())).map_err(refused)?;
     if !started.success() {
         return Err(Failure::refused("xdg-open found no browser: open the link manually"));
     }
@@ -48,4 +111,5 @@ async fn open(link: &str) -> Result {
     Ok(())
 }
 
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const BROWSER_DELAY: Duration = Duration::from_secs(5);

@@ -373,7 +373,9 @@ fn client_text(error: &Error) -> String {
                 "{error}: stay within its prefixes, or ask an administrator to run `quicraft \
                  client grant NAME --prefix PREFIX`"
             ),
-            Denial::Role(_) | Denial::Unauthenticated => format!("{error}: {}", role_advice(role)),
+            Denial::Role(_) => format!("{error}: {}", role_advice(role)),
+            Denial::User => format!("{error}: select another user with --user"),
+            Denial::Anonymous | Denial::Unauthenticated => error.to_string(),
         },
         Error::OtherCluster { .. } => format!(
             "{error}: remove the wrong cluster's addresses from --endpoints or client.toml; to \

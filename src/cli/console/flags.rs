@@ -1,14 +1,18 @@
 //! The connection and output flags shared by all commands that connect to a cluster.
 //!
 //! Endpoints come from the first of: `--endpoints`, `QUICRAFT_ENDPOINTS`, `<certs>/client.toml`
-//! (written by `quicraft cluster`), and the default local address.
+//! (written by `quicraft cluster`), and the default local address. A command uses the etcd port if
+//! its flags ask for that, or if Quicraft is not configured but `etcdctl` is.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Arg, Args, Command};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
 
 use super::client_name::{self, ClientName};
+use super::etcd_flags::{EtcdFlags, variable};
 use super::failure::{Failure, Result};
 use super::output::{Format, Output};
 use super::stderr;
@@ -16,19 +20,19 @@ use super::tasks::runtime;
 use crate::client::{Builder, Client, Credentials, Options};
 use crate::config::TIMEOUT;
 use crate::config::client_file;
-use crate::pki::CA_CERT_FILE;
+use crate::pki::{CA_CERT_FILE, Certificate};
 use crate::task::LocalBoxed;
 
 /// Connection and output flags.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Cluster")]
 pub(crate) struct ClientFlags {
-    /// Node addresses; one reachable node is enough [default: from client.toml in the --certs
-    /// directory, or 127.0.0.1:7001]
+    /// Node addresses or etcd client URLs; one reachable node is enough [default: from client.toml
+    /// in the --certs directory, or 127.0.0.1:7001]
     #[arg(long, env = "QUICRAFT_ENDPOINTS", value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub(crate) endpoints: Vec<String>,
     /// Directory that contains ca.crt and the client's NAME.crt and NAME.key
-    #[arg(long, env = "QUICRAFT_CERTS", value_name = "DIR", default_value = "certs")]
+    #[arg(long, env = "QUICRAFT_CERTS", value_name = "DIR", default_value = DEFAULT_CERTS)]
     pub(crate) certs: PathBuf,
     /// Client name; selects the certificate DIR/NAME.crt. If the default does not exist, the only
     /// certificate in DIR is used
@@ -47,6 +51,8 @@ pub(crate) struct ClientFlags {
     /// Same as `-o json`
     #[arg(id = "json", long, hide = true, conflicts_with = "output")]
     pub(crate) json: bool,
+    #[command(flatten)]
+    etcd: EtcdFlags,
 }
 
 impl ClientFlags {
@@ -70,7 +76,7 @@ impl ClientFlags {
     fn connect(&self, pinned: bool) -> LocalBoxed<'_, Result<Client>> {
         Box::pin(async move {
             stderr::show_warnings();
-            let builder = Builder::from(self.options()?);
+            let builder = self.builder()?;
             let builder = if pinned { builder.pinned() } else { builder };
             self.open(builder).await
         })
@@ -79,6 +85,7 @@ impl ClientFlags {
     /// Connects with a certificate that the client neither reloads nor renews.
     pub(crate) fn connect_with(&self, credentials: Credentials) -> LocalBoxed<'_, Result<Client>> {
         Box::pin(async move {
+            self.require_ca()?;
             let builder = Client::builder().endpoints(self.endpoints()?).timeout(self.timeout);
             self.open(builder.credentials(credentials)).await
         })
@@ -86,15 +93,52 @@ impl ClientFlags {
 
     async fn open(&self, builder: Builder) -> Result<Client> {
         let client = builder.connect().await?;
-        if self.explicit_endpoints().next().is_none() {
+        if self.explicit_endpoints().next().is_none() && !client.uses_etcd_port() {
             client_file::refresh(&self.certs, &client.members());
         }
         Ok(client)
     }
 
+    /// Configures a client for the port that the flags and the environment select.
+    pub(crate) fn builder(&self) -> Result<Builder> {
+        if !self.uses_etcd_port() {
+            return self.options().map(Builder::from);
+        }
+        let given = self.explicit_endpoints().collect::<Vec<_>>().join(",");
+        let list = Some(given).filter(|it| !it.is_empty()).or_else(|| variable("ENDPOINTS"));
+        let endpoints = list.as_deref().unwrap_or("127.0.0.1:2379").split(',').map(str::trim);
+        let builder = Client::builder().endpoints(endpoints.filter(|it| !it.is_empty()));
+        Ok(builder.timeout(self.timeout).etcd_port(self.etcd.with_variables().credentials()?))
+    }
+
+    fn uses_etcd_port(&self) -> bool {
+        let has_scheme = |scheme| self.explicit_endpoints().any(|it| it.starts_with(scheme));
+        if self.etcd.are_set() || ["http://", "unix://", "unixs://"].into_iter().any(has_scheme) {
+            return true;
+        }
+        let is_etcd_configured = has_scheme("https://")
+            || variable("ENDPOINTS").is_some()
+            || self.etcd.with_variables().are_set();
+        is_etcd_configured && !self.is_configured()
+    }
+
+    /// Whether there is a configuration for the native port. The default directory may instead
+    /// contain the certificates of an etcd cluster.
+    fn is_configured(&self) -> bool {
+        let is_ours = |der: CertificateDer<'_>| Certificate::parse(&der).is_ok();
+        self.certs != Path::new(DEFAULT_CERTS)
+            || matches!(self.name, ClientName::Explicit(_))
+            || CertificateDer::from_pem_file(self.certs.join(CA_CERT_FILE)).is_ok_and(is_ours)
+    }
+
+    /// Fails if the command would connect through the etcd port.
+    pub(crate) fn require_ca(&self) -> Result {
+        if self.uses_etcd_port() { Err(needs_ca()) } else { Ok(()) }
+    }
+
     /// Builds the client options from the flags. Fails if `client.toml` is invalid or a certificate
     /// is missing.
-    pub(crate) fn options(&self) -> Result<Options> {
+    fn options(&self) -> Result<Options> {
         let name = self.name()?;
         self.check_certs(&name)?;
         Ok(Options {
@@ -121,7 +165,7 @@ impl ClientFlags {
         if is_missing(CA_CERT_FILE) {
             return Err(Failure::usage(format!(
                 "{dir}/ca.crt not found: specify the cluster's certificate directory with --certs \
-                 or QUICRAFT_CERTS"
+                 or QUICRAFT_CERTS, or its etcd port with --endpoints URL"
             )));
         }
         if is_missing(&format!("{name}.crt")) {
@@ -144,8 +188,19 @@ impl ClientFlags {
     }
 }
 
+/// The failure of a command that manages certificates or join tokens through the etcd port.
+pub(crate) fn needs_ca() -> Failure {
+    Failure::usage(
+        "this command needs Quicraft's CA, so it does not work through the etcd port. A cluster \
+         that was started with etcd's flags uses your own CA instead",
+    )
+}
+
+const DEFAULT_CERTS: &str = "certs";
+
 /// Adds `flags` to `command`, or to each of its subcommands. If the command already uses a flag's
-/// short option, only the long option is added.
+/// short option, only the long option is added. A long option that describes the source of a
+/// migration gets the prefix `target-`.
 pub(crate) fn add_to(command: Command, flags: &Command) -> Command {
     if command.has_subcommands() {
         return command.mut_subcommands(|command| add_to(command, flags));
@@ -155,7 +210,14 @@ pub(crate) fn add_to(command: Command, flags: &Command) -> Command {
         Some(letter) if taken.contains(&letter) => flag.clone().short(None::<char>),
         _ => flag.clone(),
     };
-    command.args(flags.get_arguments().map(free))
+    let distinct = |flag: Arg| match flag.get_long() {
+        Some(long) if command.get_arguments().any(|own| own.get_long() == Some(long)) => {
+            flag.clone().long(format!("target-{long}"))
+        }
+        _ => flag,
+    };
+    let flags: Vec<Arg> = flags.get_arguments().map(free).map(distinct).collect();
+    command.args(flags)
 }
 
 #[cfg(test)]
@@ -174,6 +236,7 @@ mod tests {
             timeout: Duration::from_secs(1),
             output: Format::Text,
             json: false,
+            etcd: EtcdFlags::default(),
         };
         let text = flags.options().unwrap_err().to_string();
         assert!(

@@ -2,6 +2,7 @@
 //! references in messages work on a machine that has nothing else.
 
 use std::cmp::Reverse;
+use std::sync::OnceLock;
 
 use clap::Args;
 
@@ -20,17 +21,24 @@ pub(crate) struct ManualArgs {
     search: Option<String>,
 }
 
-/// The path below `docs` and the Markdown text of each page. `build.rs` generates the list.
-const PAGES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/manual.rs"));
 /// The sections that the messages of earlier versions refer to, each with its current page.
 const MOVED: [(&str, &str); 2] = [
     ("backup.md#after-a-restore", "restore.md"),
     ("operate.md#change-a-nodes-address", "membership.md"),
 ];
+/// The path below `docs` and the Markdown text of each page. The binary sets it from the list that
+/// `build.rs` generates, so that editing a page does not recompile the library.
+pub static MANUAL: OnceLock<&[(&str, &str)]> = OnceLock::new();
 const CONTENTS: &str = "SUMMARY.md";
 const RESULTS_MAX: usize = 10;
 /// A mention in a heading counts as this many mentions in the text.
 const HEADING_WEIGHT: usize = 10;
+
+fn pages() -> &'static [(&'static str, &'static str)] {
+    #[cfg(test)]
+    MANUAL.get_or_init(|| include!(concat!(env!("OUT_DIR"), "/manual.rs")));
+    MANUAL.get().copied().unwrap_or_default()
+}
 
 /// Runs `quicraft manual`.
 pub(crate) fn run(args: &ManualArgs) -> Result {
@@ -59,7 +67,7 @@ fn look_up(reference: &str) -> Option<&'static str> {
     let path = path.trim_start_matches("docs/").trim_start_matches("../");
     let stem = |path: &str| path.trim_end_matches(".md").to_lowercase();
     let is_page = |name: &str| stem(name) == stem(path) || name == format!("alerts/{path}");
-    let &(_, page) = PAGES.iter().find(|(name, _)| is_page(name))?;
+    let &(_, page) = pages().iter().find(|(name, _)| is_page(name))?;
     if anchor.is_empty() {
         return Some(page);
     }
@@ -73,7 +81,7 @@ fn look_up(reference: &str) -> Option<&'static str> {
 fn search(term: &str) -> Vec<String> {
     let term = term.trim().to_lowercase();
     let mut results = Vec::new();
-    for (name, page) in PAGES.iter().filter(|(name, _)| *name != CONTENTS && !term.is_empty()) {
+    for (name, page) in pages().iter().filter(|(name, _)| *name != CONTENTS && !term.is_empty()) {
         let headings = headings(page);
         let ends = headings.iter().skip(1).map(|next| next.offset).chain([page.len()]);
         for (heading, end) in headings.iter().zip(ends) {

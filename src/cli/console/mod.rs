@@ -4,6 +4,7 @@ pub(super) mod client_name;
 pub(super) mod command;
 pub(super) mod confirm;
 pub(super) mod environment;
+mod etcd_flags;
 pub(super) mod examples;
 pub(super) mod failure;
 pub(super) mod flags;

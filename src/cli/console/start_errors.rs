@@ -62,6 +62,9 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
             "this command did not restore it, and nothing was changed. To start that node, run \
              `quicraft node`. To restore, move the directory away or use another one"
         }
+        (Obstacle::HasData, Intent::InitEtcdFromBackup) => {
+            "nothing was changed. To restore, move the directory away or choose another --data-dir"
+        }
         (Obstacle::HasData, _) => return node::Error::NotEmpty(dir.to_owned()).to_string(),
         (Obstacle::LostWal | Obstacle::Restoring, _) if has_etcd_flags => &format!(
             "if the other members have a quorum, {ADD_AGAIN}. Otherwise restore a backup into an \

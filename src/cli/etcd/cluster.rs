@@ -41,12 +41,6 @@ pub(super) fn config(
     }
     let MemberFile { name, members, etcd_ids, .. } =
         member_file(options, start, &mut config.warnings)?;
-    let member = |(id, Contact { name, peer_address, client_address })| Member {
-        id,
-        name,
-        peer_address,
-        client_address,
-    };
     let hosts = options
         .advertise_client_urls
         .iter()
@@ -56,7 +50,7 @@ pub(super) fn config(
     let hosts = hosts.map(|host| host.trim_end_matches('.').to_owned()).collect();
     config.settings = Settings {
         name,
-        members: (1..).zip(members).map(member).collect(),
+        members: numbered(members),
         peer_listen: peer_listen(options, &mut config.warnings)?,
         client_listen: None,
         etcd_member: Some(EtcdMemberSettings {
@@ -138,7 +132,7 @@ fn member_file(
 }
 
 /// The IDs of the initial members: from etcd's data, or else as etcd computes them.
-fn etcd_ids(options: &Options, state: Option<&MemberState>) -> EtcdIds {
+pub(super) fn etcd_ids(options: &Options, state: Option<&MemberState>) -> EtcdIds {
     let initial = options.initial_cluster.iter();
     let Some(state) = state else {
         let urls = initial.map(|it| it.peer_urls.iter().map(EtcdUrl::to_string).collect());
@@ -155,7 +149,10 @@ fn etcd_ids(options: &Options, state: Option<&MemberState>) -> EtcdIds {
 }
 
 /// The members that bootstrap the cluster, or only this member if it joins.
-fn initial_members(options: &Options, warnings: &mut Vec<String>) -> Result<Vec<Contact>, String> {
+pub(super) fn initial_members(
+    options: &Options,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Contact>, String> {
     let Options { name, initial_cluster: all, advertise_peer_urls, .. } = options;
     let own = all.iter().find(|member| member.name == *name);
     let own = own.ok_or_else(|| format!("it does not contain this member's --name, {name}"))?;
@@ -191,7 +188,7 @@ fn initial_members(options: &Options, warnings: &mut Vec<String>) -> Result<Vec<
 
 /// Derives the cluster's full name from the token and the initial members, in whatever order they
 /// were given. A joining node replaces it with the name that the cluster reports.
-fn cluster_name(options: &Options) -> String {
+pub(super) fn cluster_name(options: &Options) -> String {
     let mut text = format!("\"{}\"", options.cluster_token);
     for InitialMember { name, peer_urls } in &options.initial_cluster {
         for url in BTreeSet::from_iter(peer_urls) {
@@ -201,6 +198,17 @@ fn cluster_name(options: &Options) -> String {
     let hash = digest(&SHA256, text.as_bytes());
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     format!("etcd-{}-{}", hex(&hash.as_ref()[..4]), hex(&hash.as_ref()[4..8]))
+}
+
+/// Assigns the IDs of the initial members.
+pub(super) fn numbered(members: Vec<Contact>) -> Vec<Member> {
+    let member = |(id, Contact { name, peer_address, client_address })| Member {
+        id,
+        name,
+        peer_address,
+        client_address,
+    };
+    (1..).zip(members).map(member).collect()
 }
 
 fn joined(urls: &[EtcdUrl]) -> String {

@@ -18,6 +18,7 @@ mod exit;
 mod extras;
 mod flags;
 mod options;
+pub(super) mod restore;
 mod settings;
 mod sources;
 mod values;

@@ -233,8 +233,9 @@ fn as_millis(time: Duration) -> i128 {
 }
 
 /// Settings without a counterpart in etcd, which are read from their `QUICRAFT_*` variables.
-const NATIVE_KEYS: [&str; 8] = [
+const NATIVE_KEYS: [&str; 9] = [
     "api_threads",
+    "backup_target",
     "etcd_role",
     "lease_reads",
     "log_io",

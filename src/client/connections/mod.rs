@@ -6,7 +6,9 @@
 
 pub(super) mod connection;
 pub(super) mod dial_error;
+pub(super) mod etcd_port;
 pub(super) mod files;
+pub(super) mod relay;
 pub(super) mod renewal;
 pub(super) mod response;
 pub(super) mod retry;

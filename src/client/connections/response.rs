@@ -12,7 +12,7 @@ use crate::client::data::steps::{StepResult, Transacted};
 use crate::proto::client::{HelloReply, Refusal, Reply, Status};
 use crate::proto::command::Outcome;
 use crate::proto::frame::{Frame, FrameKind};
-use crate::proto::inspect::{CheckResult, Pass, ReportFile};
+use crate::proto::inspect::{CheckResult, Pass, RelayFailure, ReportFile};
 use crate::proto::lease::LeaseReply;
 use crate::proto::{Malformed, decode};
 use crate::quic::FrameReader;
@@ -91,6 +91,12 @@ pub(in crate::client) enum Response {
     Pass(Pass),
     /// The names and contents of the requested files.
     Report(Vec<(String, Bytes)>),
+    /// The encoded reply of the member to which a request was relayed.
+    Relayed(Result<Bytes, RelayFailure>),
+    #[cfg(feature = "server")]
+    PageHead(crate::proto::inspect::PageHead),
+    #[cfg(feature = "server")]
+    PageChunk(Bytes),
 }
 
 impl Response {
@@ -162,8 +168,16 @@ impl Response {
             }
             #[cfg(feature = "server")]
             Reply::HistoryEnd { oldest, more } => Response::HistoryEnd { oldest, more },
+            Reply::Relayed(reply) => Response::Relayed(reply.map(|reply| body.slice_ref(reply))),
+            #[cfg(feature = "server")]
+            Reply::PageHead(head) => Response::PageHead(head),
+            #[cfg(feature = "server")]
+            Reply::PageChunk(bytes) => Response::PageChunk(body.slice_ref(bytes)),
             #[cfg(not(feature = "server"))]
-            Reply::History { .. } | Reply::HistoryEnd { .. } => return Err(Malformed("reply")),
+            Reply::History { .. }
+            | Reply::HistoryEnd { .. }
+            | Reply::PageHead(_)
+            | Reply::PageChunk(_) => return Err(Malformed("reply")),
             Reply::Health(checks) => Response::Health(checks),
             Reply::Pass(pass) => Response::Pass(pass),
             Reply::Report(files) => {

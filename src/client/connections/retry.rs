@@ -16,13 +16,14 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::connection::{Link, Purpose};
+use super::connection::{ConnectionLost, Link, Purpose};
 use super::dial_error::Target;
+use super::relay;
 use super::response::{Failure, Replies, Response};
 use super::routes::Routes;
 use crate::client::Error;
 use crate::client::data::error::refusal_text;
-use crate::proto::client::{Consistency, Get, Query, Refusal};
+use crate::proto::client::{Consistency, Denial, Get, Query, Refusal};
 use crate::proto::frame::FrameKind;
 use crate::proto::limits::LARGE_BYTES;
 use crate::proto::{Malformed, decode, encode};
@@ -86,7 +87,13 @@ pub(in crate::client) async fn send_with_retry(
     attempts: &mut Attempts,
 ) -> Result<NodeResponse, Error> {
     loop {
-        let link = match routes.link(request.to).await {
+        let link = match request.to {
+            Target::Node(id) if relay::supports(request.kind) => {
+                Box::pin(relay::link(routes, id)).await
+            }
+            to => routes.link(to).await,
+        };
+        let link = match link {
             Ok(link) => link,
             Err(error) if error.is_final(request.to) => return Err(error.into_error()),
             Err(_) if routes.is_closed() => return Err(Error::Closed),
@@ -112,9 +119,9 @@ pub(in crate::client) async fn send_with_retry(
             Ok(response) => {
                 let Response::Refused(refusal) = &response.first else {
                     attempts.in_flight = false;
-                    // Any node serves watches, so a watch response does not identify the leader.
+                    // Any node serves these requests, so a response does not identify the leader.
                     let needs_leader = request.to == Target::Leader
-                        && request.kind != FrameKind::Watch
+                        && !matches!(request.kind, FrameKind::Watch | FrameKind::Manage)
                         && !routes.is_pinned;
                     if needs_leader && routes.leader.borrow().is_none() {
                         routes.set_leader(link.node_id());
@@ -130,7 +137,8 @@ pub(in crate::client) async fn send_with_retry(
                     routes.forget_leader(link.node_id());
                 }
                 routes.rotate();
-                if *routes.leader.borrow() == Some(link.node_id()) || !link.is_open() {
+                let is_leader = *routes.leader.borrow() == Some(link.node_id());
+                if is_leader || !link.is_open() || matches!(request.to, Target::Node(_)) {
                     pause(routes, request.to, attempts).await;
                 }
             }
@@ -149,11 +157,24 @@ async fn send(
     request: &Request<'_>,
     attempts: &mut Attempts,
 ) -> Result<NodeResponse, Failure> {
+    if let Target::Node(node_id) = request.to
+        && node_id != link.node_id()
+    {
+        let relayed = Box::pin(relay::call(link, node_id, kind, request.encode)).await?;
+        let first = relayed.map_err(|failure| ConnectionLost {
+            reason: format!("cannot reach node {node_id}: {}", failure.reason),
+        })?;
+        return Ok(NodeResponse { first, rest: None, node_id });
+    }
     let is_sent = &mut attempts.in_flight;
     let node_id = link.node_id();
     let is_long = matches!(
         kind,
-        FrameKind::Scan | FrameKind::History | FrameKind::GetSnapshot | FrameKind::Watch
+        FrameKind::Scan
+            | FrameKind::History
+            | FrameKind::GetSnapshot
+            | FrameKind::Watch
+            | FrameKind::Page
     );
     let mut is_found = false;
     if !is_long && request.bytes <= LARGE_BYTES {
@@ -182,7 +203,7 @@ async fn send(
     };
     let rest = is_long.then(|| {
         let reader = dedicated.into_reader();
-        let is_watch = kind == FrameKind::Watch;
+        let is_watch = matches!(kind, FrameKind::Watch | FrameKind::Page);
         let reader = if is_watch { reader.quiet() } else { reader };
         let _guard = is_watch.then(|| Routes::guard(link));
         Replies { reader, arrived, node_id, _guard }
@@ -245,6 +266,11 @@ async fn on_refusal(
         }
         Refusal::Unknown => {
             attempts.unresolved = true;
+            pause(routes, to, attempts).await;
+        }
+        // The users have changed since the connection logged in.
+        _ if refusal.denial() == Some(Denial::Unauthenticated) => {
+            link.close("the login is no longer valid");
             pause(routes, to, attempts).await;
         }
         other => return Err(Error::from_refusal(other).expect("other rejections are permanent")),

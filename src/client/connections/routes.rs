@@ -101,13 +101,19 @@ impl Routes {
         result
     }
 
-    /// Returns a connection to the member with this ID, which may have joined or moved recently.
-    async fn link_to_node(self: &Arc<Self>, node: u64) -> Result<Arc<Link>, DialError> {
+    /// The member with this ID, which may have joined recently.
+    pub(super) async fn member(self: &Arc<Self>, node: u64) -> Result<MemberInfo, DialError> {
         let known = || self.state.lock().members.get(&node).cloned();
         if known().is_none() {
             self.refresh_members(&|| known().is_some()).await;
         }
-        let member = known().ok_or_else(|| DialError::no_member(node))?;
+        known().ok_or_else(|| DialError::no_member(node))
+    }
+
+    /// Returns a connection to the member with this ID, which may have moved recently.
+    async fn link_to_node(self: &Arc<Self>, node: u64) -> Result<Arc<Link>, DialError> {
+        let known = || self.state.lock().members.get(&node).cloned();
+        let member = self.member(node).await?;
         let address = &member.client_address;
         let linked = timeout(DIAL_TIMEOUT, self.link_to_member(&member)).await;
         match linked.unwrap_or_else(|_| Err(DialError::silent(address))) {
@@ -144,6 +150,10 @@ impl Routes {
         member: &MemberInfo,
     ) -> Result<Arc<Link>, DialError> {
         let address = member.client_address.clone();
+        if self.uses_etcd_port() {
+            let open = self.links().into_iter().find(|link| link.node_id() == member.id);
+            return open.ok_or_else(|| DialError::unreachable(address, "not connected"));
+        }
         let name = Some(member.name.clone());
         let link = self.link_to(address, name).await?;
         link.verify_member(member).map(|()| link)
@@ -312,9 +322,27 @@ impl Routes {
 
     /// Closes all connections and prevents new ones.
     pub(in crate::client) async fn close(&self) {
-        self.transport.renewed().await;
+        let Transport::Native(port) = &self.transport else { return self.close_links() };
+        port.renewed().await;
         self.close_links();
-        self.transport.drain().await;
+        port.drain().await;
+    }
+
+    /// Whether the client connects through the etcd port. It then dials only its endpoints, because
+    /// only they are known to be safe destinations for its password.
+    pub(in crate::client) fn uses_etcd_port(&self) -> bool {
+        matches!(self.transport, Transport::Etcd(_))
+    }
+
+    /// An open connection. After a failed request, it is another one.
+    pub(super) fn any_link(&self) -> Option<Arc<Link>> {
+        let state = self.state.lock();
+        state.open_links().nth(state.next.checked_rem(state.open_links().count())?).cloned()
+    }
+
+    /// The open connections.
+    pub(in crate::client) fn links(&self) -> Vec<Arc<Link>> {
+        self.state.lock().open_links().cloned().collect()
     }
 
     fn close_links(&self) {

@@ -16,13 +16,18 @@ pub(in crate::client) async fn send_once(
     request: &(impl Serialize + Sync),
     what: &str,
 ) -> Result<Response, Error> {
-    let unreachable = |cause| Error::Unreachable { tried: vec![(link.address.clone(), cause)] };
     let called = link.call(kind, &|body| encode(request, body), Purpose::Once, &mut false).await;
-    let frame = called.map_err(|lost| unreachable(lost.reason))?;
-    match Response::from_frame(&frame) {
-        Ok(Response::Refused(refusal)) => Err(Error::from_refusal(&refusal)
-            .unwrap_or_else(|| unreachable("the node is too busy".to_owned()))),
-        Ok(response) => Ok(response),
-        Err(_) => Err(unexpected(link.node_id(), what)),
-    }
+    let frame = called.map_err(|lost| unreachable(link, lost.reason))?;
+    accepted(link, Response::from_frame(&frame).map_err(|_| unexpected(link.node_id(), what))?)
+}
+
+/// Converts a rejection to an error.
+pub(in crate::client) fn accepted(link: &Link, response: Response) -> Result<Response, Error> {
+    let Response::Refused(refusal) = response else { return Ok(response) };
+    let busy = || unreachable(link, "the node is too busy".to_owned());
+    Err(Error::from_refusal(&refusal).unwrap_or_else(busy))
+}
+
+fn unreachable(link: &Link, cause: String) -> Error {
+    Error::Unreachable { tried: vec![(link.address.clone(), cause)] }
 }

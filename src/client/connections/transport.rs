@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::connection::{Link, reader};
 use super::dial_error::DialError;
+use super::etcd_port::EtcdCredentials;
 use super::files::{Files, log_warnings};
 use super::renewal;
 use super::response::Response;
@@ -24,13 +25,14 @@ use crate::proto::closing::Closing;
 use crate::proto::encode;
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::handshake::Hello;
-use crate::quic::{self, FrameWriter, Keyring, PortKind, WriterDriver};
+use crate::quic::{self, FrameReader, FrameWriter, Keyring, PortKind, WriterDriver};
 use crate::task;
 
 /// The initial timeout before all addresses of a host name are redialed, which avoids QUIC's
 /// growing retransmission intervals. It doubles with each round, so that it eventually exceeds any
 /// round-trip time.
 const ROUND_MIN: Duration = Duration::from_secs(2);
+const CLOSED: &str = "the node closed the connection";
 /// The capacity of a connection's send queue. Callers wait while the queue is full.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 /// How long to wait for an ICMP error that reports a closed port.
@@ -40,31 +42,65 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(5);
 /// How long closing waits for a certificate renewal, which is fast unless the disk is slow.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The port through which a client connects to nodes.
+#[derive(Debug)]
+pub(in crate::client) enum Transport {
+    Native(NativePort),
+    Etcd(EtcdCredentials),
+}
+
+impl Transport {
+    /// Connects to node `name`, or any node of the cluster. The caller must apply a timeout.
+    pub(super) async fn dial(
+        &self,
+        address: &str,
+        name: Option<&str>,
+    ) -> Result<Arc<Link>, DialError> {
+        let (upgraded, connection) = match self {
+            Transport::Native(port) => return port.dial(address, name).await,
+            Transport::Etcd(credentials) => credentials.dial(address).await?,
+        };
+        let mut carrying = Box::pin(upgraded.run(connection.clone()));
+        let (link, reader) = tokio::select! {
+            greeted = greet(address, &connection, None) => greeted?,
+            () = &mut carrying => return Err(DialError::unreachable(address, CLOSED)),
+        };
+        let own = Arc::clone(&link);
+        task::spawn(async move {
+            tokio::select! {
+                () = own.read(reader) => {}
+                () = carrying => own.close(CLOSED),
+            }
+        });
+        Ok(link)
+    }
+}
+
 /// The socket and the certificates that all connections of a client share.
 #[derive(Debug)]
-pub(in crate::client) struct Transport {
+pub(in crate::client) struct NativePort {
     endpoint: quinn::Endpoint,
     keyring: Keyring,
     files: Option<Arc<Files>>,
 }
 
-impl Transport {
+impl NativePort {
     /// Opens a socket. Must be called inside a tokio runtime. Without `files`, the credentials are
     /// never reloaded.
     pub(in crate::client) fn new(
         credentials: Credentials,
         files: Option<Files>,
-    ) -> Result<Transport, Error> {
+    ) -> Result<NativePort, Error> {
         let files = files.map(Arc::new);
         let endpoint = quic::client_endpoint().map_err(|error| Error::Local(error.to_string()))?;
         log_warnings(&credentials);
-        Ok(Transport { endpoint, keyring: Keyring::new(credentials), files })
+        Ok(NativePort { endpoint, keyring: Keyring::new(credentials), files })
     }
 
     /// Creates a transport that loads its certificates from files.
-    pub(in crate::client) fn from_files(certs: &Path, name: &str) -> Result<Transport, Error> {
+    pub(in crate::client) fn from_files(certs: &Path, name: &str) -> Result<NativePort, Error> {
         let (credentials, files) = Files::open(certs, name)?;
-        Transport::new(credentials, Some(files))
+        NativePort::new(credentials, Some(files))
     }
 
     /// Returns the credentials, reloading them if their files have changed.
@@ -108,30 +144,8 @@ impl Transport {
             None => quic::dial_any(endpoint, addr, &credentials).await,
         };
         let connection = connection.map_err(|error| failed(&error))?;
-        let mut unfinished = CloseOnDrop(Some(connection.clone()));
-        let lost = |error| failed(&quic::Error::Lost(quic::explain(&error)));
-        let (send, receive) = connection.open_bi().await.map_err(lost)?;
-        let (writer, driver) = FrameWriter::new(QUEUE_BYTES_MAX);
-        let hello = writer.push(|buffer| {
-            encode_frame(buffer, FrameKind::Hello, 0, |body| {
-                encode(&Hello::OWN, body);
-            });
-        });
-        hello.expect("a new send queue is open and has space for the Hello");
-        let mut reader = reader(receive);
-        task::spawn(drive(driver, send));
-        let mut frames = Vec::new();
-        reader.read_batch(&mut frames).await.map_err(|error| failed(&error))?;
-        let reply = frames.first().map(hello_reply);
-        let hello = match reply {
-            Some(Ok(hello)) => hello,
-            Some(Err(reason)) => return Err(DialError::unreachable(address, reason)),
-            None => return Err(DialError::unreachable(address, "the node closed the connection")),
-        };
-        let node_name = quic::identity_of(&connection).map_err(|error| failed(&error))?;
-        let node_name = node_name.name().to_owned();
-        unfinished.0 = None;
-        let link = Link::new(address.into(), node_name, hello, connection.clone(), writer);
+        let identity = quic::identity_of(&connection).map_err(|error| failed(&error))?;
+        let (link, reader) = greet(address, &connection, Some(identity.name())).await?;
         let own = Arc::clone(&link);
         let keyring = self.keyring.clone();
         let renewing = renewal::run(self.files.clone(), keyring.clone(), Arc::clone(&link));
@@ -158,6 +172,40 @@ impl Transport {
     pub(in crate::client) async fn drain(&self) {
         let _ = timeout(DRAIN_TIMEOUT, self.endpoint.wait_idle()).await;
     }
+}
+
+/// Exchanges `Hello`. `certified` is the name in the node's certificate, if it has one.
+async fn greet(
+    address: &str,
+    connection: &quinn::Connection,
+    certified: Option<&str>,
+) -> Result<(Arc<Link>, FrameReader), DialError> {
+    let failed = |error: &quic::Error| DialError::from_quic(address, error);
+    let mut unfinished = CloseOnDrop(Some(connection.clone()));
+    let lost = |error| failed(&quic::Error::Lost(quic::explain(&error)));
+    let (send, receive) = connection.open_bi().await.map_err(lost)?;
+    let (writer, driver) = FrameWriter::new(QUEUE_BYTES_MAX);
+    let hello = writer.push(|buffer| {
+        encode_frame(buffer, FrameKind::Hello, 0, |body| {
+            encode(&Hello::OWN, body);
+        });
+    });
+    hello.expect("a new send queue is open and has space for the Hello");
+    let mut reader = reader(receive);
+    task::spawn(drive(driver, send));
+    let mut frames = Vec::new();
+    reader.read_batch(&mut frames).await.map_err(|error| failed(&error))?;
+    let reply = frames.first().map(hello_reply);
+    let hello = match reply {
+        Some(Ok(hello)) => hello,
+        Some(Err(reason)) => return Err(DialError::unreachable(address, reason)),
+        None => return Err(DialError::unreachable(address, CLOSED)),
+    };
+    let own = hello.members.iter().find(|member| member.id == hello.node_id);
+    let node_name = certified.or(own.map(|own| &*own.name)).unwrap_or_default().to_owned();
+    unfinished.0 = None;
+    let link = Link::new(address.into(), node_name, hello, connection.clone(), writer);
+    Ok((link, reader))
 }
 
 /// Closes a connection whose `Hello` fails. Otherwise its writer task would keep it open until the

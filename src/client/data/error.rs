@@ -78,7 +78,8 @@ pub enum Error {
     #[error("{}", denial_text(role))]
     Denied {
         /// The role of the certificate, `revoked` if the certificate has been revoked, or
-        /// `confined` if the request is outside the client's key ranges.
+        /// `confined` if the request is outside the client's key ranges. On the etcd port, it
+        /// is `user` if the etcd user lacks the permission, or `anonymous`.
         role: String,
     },
     /// The request was rejected as invalid.
@@ -287,7 +288,14 @@ fn denial_text(role: &str) -> String {
     match Denial::decode(role) {
         Denial::Revoked => "permission denied: the certificate was revoked".to_owned(),
         Denial::Confined => "permission denied: this client is confined to other keys".to_owned(),
-        Denial::Role(_) | Denial::Unauthenticated => {
+        Denial::Anonymous => {
+            "permission denied for an anonymous client: use a client certificate, \
+             or enable etcd authentication and log in as root"
+                .to_owned()
+        }
+        Denial::User => "permission denied for this etcd user".to_owned(),
+        Denial::Unauthenticated => "permission denied: the login is no longer valid".to_owned(),
+        Denial::Role(_) => {
             format!("permission denied for a certificate with role {role:?}")
         }
     }

@@ -3,6 +3,8 @@
 #[cfg(feature = "server")]
 pub(super) mod history;
 pub(super) mod leases;
+#[cfg(feature = "server")]
+mod page;
 pub(super) mod pending_read;
 pub(super) mod scan;
 pub(super) mod session;

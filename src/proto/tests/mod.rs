@@ -79,6 +79,8 @@ fn golden(kind: FrameKind) -> String {
             frames::<Watch<'_>>(kind) + &frames::<(Watch<'_>, super::client::WatchOption)>(kind)
         }
         FrameKind::History => frames::<super::client::History<'_>>(kind),
+        FrameKind::Page => frames::<super::inspect::PageRequest>(kind),
+        FrameKind::Relay => frames::<super::peer::RelayedRequest<'_>>(kind),
         FrameKind::Get => frames::<Get<'_>>(kind),
         FrameKind::Scan => frames::<Scan<'_>>(kind),
         FrameKind::Status | FrameKind::GetSnapshot | FrameKind::GetMembers => {

@@ -14,7 +14,7 @@ use crate::proto::certificate_use::CertificateIssuer;
 use crate::proto::certificates::{Authorities, AuthorityStep, KnownOwners, Revoked};
 use crate::proto::client::{Denial, Refusal};
 use crate::proto::command::{Op, Outcome};
-use crate::proto::inspect::Pass;
+use crate::proto::inspect::{NO_HTTP_PORT, Pass};
 use crate::proto::users::{CertificateOwner, MetadataOp, Revocation, revocation_of};
 use crate::server::credentials::ui_tokens::{Holder, TTL};
 use crate::server::service::Service;
@@ -217,8 +217,7 @@ impl Service {
     /// If the caller is not a client with read permission, or the HTTP port is disabled.
     pub fn issue_ui_token(&self, caller: &Caller) -> Result<Pass, Refusal> {
         caller.authorize(&[Access::all(Verb::List)])?;
-        let no_port = "the HTTP port of this node is disabled: set http_listen in its node.toml";
-        let address = self.ui.http.listen.ok_or_else(|| invalid(no_port))?;
+        let address = self.ui.http.listen.ok_or_else(|| invalid(NO_HTTP_PORT))?;
         let identity = caller.identity.clone();
         let revoked = self.revoked_before(&identity.who);
         let token = self.ui.tokens.issue(identity, revoked, Instant::now())?;

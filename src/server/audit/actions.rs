@@ -69,7 +69,12 @@ impl Action {
             Verb::Session => Some(Action::denial("write", "a session or lease")),
             Verb::List => Some(Action::denial("read", "a list of leases or keys")),
             Verb::Monitor => Some(Action::query("status")),
-            Verb::Status | Verb::Snapshot | Verb::Compact | Verb::Join | Verb::Manage => None,
+            Verb::Status
+            | Verb::Snapshot
+            | Verb::Compact
+            | Verb::Join
+            | Verb::Manage
+            | Verb::Operate => None,
         }
     }
 
@@ -119,9 +124,12 @@ impl Action {
     }
 
     /// The action of a request to one node.
-    pub fn of_inspect(request: &AdminRequest) -> Action {
+    pub fn of_admin(request: &AdminRequest) -> Action {
         match request {
             AdminRequest::Health
+            | AdminRequest::Status
+            | AdminRequest::Hello
+            | AdminRequest::Relay { .. }
             | AdminRequest::Metrics
             | AdminRequest::Facts
             | AdminRequest::Migration => Action::query("status"),
@@ -244,8 +252,8 @@ mod tests {
                 id: "qcc_SECRET".to_owned(),
             }),
         ] {
-            assert_eq!(Action::of_inspect(&request).target, "", "{request:?}");
+            assert_eq!(Action::of_admin(&request).target, "", "{request:?}");
         }
-        assert_eq!(Action::of_inspect(&backup("s3://bucket/prod")).target, "s3://bucket/prod");
+        assert_eq!(Action::of_admin(&backup("s3://bucket/prod")).target, "s3://bucket/prod");
     }
 }

@@ -4,7 +4,8 @@
 //! once per second. From the reports it learns the progress, and whether it is the *uploader*
 //! (`uploader`). The uploader archives committed entries (`archiver`) and takes the full backups
 //! (`full`). It also repairs, prunes and merges the archive (`maintenance`). `requests` handles
-//! `quicraft backup`. The objects in the target belong to [`crate::backup`].
+//! `quicraft backup`, and `configured` the `backup_target` setting. The objects in the target
+//! belong to [`crate::backup`].
 //!
 //! # Invariants
 //!
@@ -15,6 +16,7 @@
 
 mod archiver;
 pub(super) mod chunk_reader;
+pub(super) mod configured;
 mod full;
 mod job;
 mod maintenance;

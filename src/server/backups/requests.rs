@@ -89,7 +89,7 @@ impl Service {
     }
 
     /// Creates this cluster's directory in the target.
-    async fn prepare(
+    pub(super) async fn prepare(
         &self,
         target: String,
         schedule: Option<&Schedule>,

@@ -94,9 +94,7 @@ impl Service {
     pub fn alarms(&self) -> Alarms {
         let is_full = self.full_member().is_some();
         let certificates = self.status().certificates;
-        let published = self.published();
-        let raised = published.users.iter().flat_map(|users| &users.alarms);
-        let has = |kind| raised.clone().any(|alarm| alarm.kind == kind);
+        let has = |kind| self.users().is_some_and(|users| users.has_alarm(kind));
         Alarms {
             no_space: is_full || has(AlarmKind::NoSpace),
             corrupt: has(AlarmKind::Corrupt),

@@ -73,6 +73,7 @@ impl Service {
             start: overview.start.clone(),
             started: Instant::now(),
             lost_address: Mutex::default(),
+            backup_target_error: Mutex::default(),
         };
         let enrollment = EnrollmentServices {
             issuer: Issuer::new(settings.certs.clone(), settings.certificate_life),
@@ -98,6 +99,7 @@ impl Service {
             activity: Arc::clone(overview.activity()),
             auditor: Arc::new(Auditor::new(&settings.name)),
             metrics,
+            render_metrics: Default::default(),
             monitoring,
             limits,
             enrollment,

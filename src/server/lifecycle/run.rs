@@ -99,6 +99,8 @@ pub async fn run(
     accept_peers(&ports, receiver, Arc::clone(&service));
     start_frontends(Arc::clone(&service), ports.client.clone(), keyring);
     let mut background = spawn_background(&service, overview, watch, own_member(settings)?);
+    let target = settings.backup_target.clone();
+    background.spawn(Box::pin(backups::configured::enable(Arc::clone(&service), target)));
     let result = match opening {
         Opening::Ready(opened) => {
             let Opened { node, writer, notes, promise } = *opened;

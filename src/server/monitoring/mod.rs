@@ -48,4 +48,6 @@ pub struct Monitoring {
     pub(crate) started: Instant,
     /// The node's peer address, while its machine does not have it.
     pub(crate) lost_address: Mutex<Option<String>>,
+    /// Why the backups to `backup_target` could not be enabled.
+    pub(crate) backup_target_error: Mutex<Option<String>>,
 }

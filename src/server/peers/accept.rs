@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use super::intake::Receiver;
 use super::streams::Frames;
-use super::{addresses, discovery, etcd_members, fetch, forwarded, reports, top};
+use super::{addresses, discovery, etcd_members, fetch, forwarded, relay, reports, top};
 use crate::node::{PeerRejection, decode_message};
 use crate::pki::IdentityKind;
 use crate::proto::closing::Closing;
@@ -249,6 +249,7 @@ impl PeerListener {
         };
         let kind = match first.kind {
             FrameKind::ForwardRequest
+            | FrameKind::Relay
             | FrameKind::Forward
             | FrameKind::ForwardLease
             | FrameKind::ForwardManage => PeerMessage::Forward,
@@ -265,6 +266,9 @@ impl PeerListener {
             return tracing::debug!("{from} is not allowed to send {kind:?} messages");
         }
         match (kind, &self.receiver) {
+            _ if first.kind == FrameKind::Relay => {
+                relay::receive(&first, send, &self.service).await
+            }
             (PeerMessage::Forward, _) => {
                 let is_allowed = || self.is_allowed(kind, peer);
                 let follower = (peer.hello.from, &**from);

@@ -21,7 +21,6 @@ use tokio::time::timeout;
 use super::streams::Frames;
 use crate::auth::{Access, Verb};
 use crate::node::{Mailbox, Origin, Request, RequestBody, Response};
-use crate::pki::Identity;
 use crate::proto::client::{Manage, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::lease::LeaseRequest;
@@ -198,8 +197,8 @@ impl Inbound<'_> {
         };
         let client = &body[..body.len() - rest.len()];
         if !self.callers.contains_key(client) {
-            let identity: Identity = uri.parse().map_err(|_| "invalid identity".to_owned())?;
-            if identity.is_node() {
+            let caller = self.service.remote_caller(uri, how).ok_or("invalid identity")?;
+            if caller.identity.is_node() {
                 return Err("a node may forward client requests only, not its own".to_owned());
             }
             if client.len() > CLIENT_BYTES_MAX {
@@ -208,7 +207,6 @@ impl Inbound<'_> {
             if self.callers.len() >= CALLERS_MAX {
                 self.callers.clear();
             }
-            let caller = self.service.new_caller(identity, how);
             self.callers.insert(client.to_owned(), caller);
         }
         Ok((client, request))

@@ -20,6 +20,7 @@ pub(super) mod forward;
 mod forwarded;
 pub(super) mod intake;
 pub(super) mod links;
+mod relay;
 mod reports;
 pub(super) mod snapshots;
 pub(super) mod start;

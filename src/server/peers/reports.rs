@@ -17,6 +17,7 @@ use super::streams;
 use crate::health::{ClusterState, MemberView, Unreachable};
 use crate::proto::frame::{Frame, FrameKind, encode_frame};
 use crate::proto::report::{Behind, Event, Failure, Peer, Question, REPORT_BYTES_MAX, Report};
+use crate::proto::users::AlarmKind;
 use crate::raft::NodeId;
 use crate::server::activity::{clock_ms, wall_clock_ms};
 use crate::server::{Service, TransferState};
@@ -125,6 +126,8 @@ impl Service {
             store_bytes_needed: numbers.store_bytes_needed,
             waits_for_room: Some(numbers.waits_for_space),
             is_corrupt: self.alarms().corrupt,
+            has_space_alarm: self.users().is_some_and(|it| it.has_alarm(AlarmKind::NoSpace)),
+            backup_target_error: self.monitoring.backup_target_error.lock().clone(),
             accepts_tokens: self.keyring.current().signer().is_some(),
             snapshot_failure,
             certificate_renewal_ms: self.certificate_renewal_ms(),

@@ -12,15 +12,14 @@ use super::Service;
 use super::caller::{Caller, Encoder, RequestBatch};
 use crate::auth::{Access, Verb};
 use crate::enrollment::Request;
-use crate::node::{RequestBody, Responder, Response};
+use crate::node::{Responder, Response};
 use crate::pki::{Identity, Role, token_digest};
 use crate::proto::audit::{AuditPage, AuditQuery, AuditQuota, AuditRecord, AuditResult};
 use crate::proto::certificates::token_id;
-use crate::proto::client::{Consistency, Manage, Refusal};
+use crate::proto::client::{Consistency, Refusal};
 use crate::proto::command::{Command, Op, Outcome};
 use crate::proto::users::MetadataOp;
 use crate::proto::{self, level};
-use crate::raft::NodeId;
 use crate::server::audit::actions::grantee;
 use crate::server::{Action, Attempt, Remote};
 use crate::store::Recovery;
@@ -45,7 +44,8 @@ impl Caller {
         let author = client.author();
         let mut attempt = auditor.attempt(*remote, action);
         let name = self.common_name.as_deref().or(author.client());
-        attempt.identify(name, author.user(), self.allows(&[Access::all(Verb::Join)]));
+        let is_privileged = self.identity.is_node() || self.allows(&[Access::all(Verb::Manage)]);
+        attempt.identify(name, author.user(), is_privileged);
         attempt
     }
 
@@ -101,42 +101,6 @@ impl Service {
         }
     }
 
-    /// Handles and audits a native client's membership change or leadership transfer.
-    ///
-    /// # Errors
-    /// The refusal, if the request is rejected or this node is not the leader.
-    pub async fn manage_audited(
-        &self,
-        caller: &Caller,
-        manage: Manage,
-        verb: Verb,
-    ) -> Result<NodeId, Refusal> {
-        let mut attempt = caller.attempt(Action::of_manage(&manage, &self.members()));
-        if self.position().leader == Some(self.node_id()) {
-            self.audit_own_removal(caller, &manage).await;
-        }
-        let body = RequestBody::Manage { manage, client: Some(caller.client()) };
-        let managed = match self.request(caller, &[Access::all(verb)], body).await {
-            Response::Managed(id) => Ok(id),
-            Response::Refused(refusal) => Err(refusal),
-            _ => Err(Refusal::Unknown),
-        };
-        attempt.finish_unless_retried(managed.as_ref().err());
-        managed
-    }
-
-    /// If `manage` removes this node, replicates a record of the request while that is possible.
-    pub async fn audit_own_removal(&self, caller: &Caller, manage: &Manage) {
-        if *manage == (Manage::Remove { id: self.node_id() })
-            && caller.allows(&[Access::all(Verb::Manage)])
-            && self.auditor.is_new_removal()
-        {
-            let action = Action::of_manage(manage, &self.members());
-            caller.attempt(action).finish(AuditResult::Started, "");
-            self.flush_audit().await;
-        }
-    }
-
     /// Starts to audit the use of a join token.
     pub fn enrollment_attempt(&self, remote: Remote, request: &Request) -> Attempt {
         let digest = token_digest(request.secret);
@@ -153,7 +117,7 @@ impl Service {
     }
 
     /// Waits briefly until this node's records are replicated, if they can be.
-    async fn flush_audit(&self) {
+    pub(in crate::server) async fn flush_audit(&self) {
         if self.can_replicate_audit() {
             self.auditor.flush().await;
         }

@@ -8,16 +8,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::confinement::{AccessRules, Confinement, Ranges};
+use super::login_state::ConnectionLogin;
 use crate::auth::{self, Access, Permissions, Verb, accesses, authorize};
 use crate::node::{ClientIdentity, Origin, ReadView, Request, RequestBody, Responder};
 use crate::pki::{Certificate, Identity, IdentityKind, Role};
+use crate::proto::author::ANONYMOUS;
 use crate::proto::client::{Denial, Refusal};
 use crate::proto::command::{Command, Op, Principal};
 use crate::proto::lease::LeaseRequest;
+use crate::proto::peer::USER_SESSIONS;
 use crate::proto::users::Login;
 use crate::server::{Account, Accounts, Auditor, ClientLoad, Remote};
 
 /// An authenticated client or node.
+#[derive(Clone)]
 pub struct Caller {
     pub identity: Identity,
     /// The presented certificate, if the connection supports certificate renewal.
@@ -34,7 +38,9 @@ pub struct Caller {
     pub(super) source: Option<(Arc<Auditor>, Remote)>,
     /// What the leader needs to authorize the caller's requests.
     client: Arc<ClientIdentity>,
-    privileges: auth::Privileges,
+    pub(super) privileges: auth::Privileges,
+    /// Set for a native connection through the etcd port.
+    pub(super) login: Option<Arc<ConnectionLogin>>,
     confinement: Arc<Confinement>,
 }
 
@@ -95,6 +101,7 @@ impl Caller {
             certificate_user: None,
             common_name: None,
             source: None,
+            login: None,
             account,
             load,
             client,
@@ -105,6 +112,37 @@ impl Caller {
     /// Limits the caller to the accesses of the `readonly` role.
     pub(crate) fn read_only(self) -> Caller {
         Caller { privileges: auth::Privileges::READ_ONLY, ..self }
+    }
+
+    /// Separates the sessions of the caller's etcd user from those of other users.
+    pub(super) fn with_user_sessions(self) -> Caller {
+        let Login::User { name, .. } = &self.client.login else { return self };
+        let principal = self.identity.principal_of_user(name);
+        let uri = format!("{}{USER_SESSIONS}", self.identity).into();
+        let client = Arc::new(ClientIdentity { principal, uri, ..(*self.client).clone() });
+        Caller { client, ..self }
+    }
+
+    /// The caller's etcd user, or else the name in its certificate.
+    pub fn display_name(&self) -> &str {
+        let user =
+            if let Login::User { name, .. } = &self.client.login { Some(&**name) } else { None };
+        user.or(self.common_name.as_deref()).unwrap_or(self.identity.name())
+    }
+
+    /// Whether the caller's connection has presented a verified certificate.
+    pub fn has_certificate(&self) -> bool {
+        self.client.issued_ms.is_some() || self.identity.name() != ANONYMOUS
+    }
+
+    /// Whether this is a native client that has connected through the etcd port.
+    pub fn uses_etcd_port(&self) -> bool {
+        self.login.is_some()
+    }
+
+    /// Whether this is a native client with neither a certificate nor an etcd user.
+    pub fn is_anonymous(&self) -> bool {
+        self.privileges.role == auth::Privileges::ANONYMOUS.role
     }
 
     /// The principal that owns the caller's sessions.
@@ -137,6 +175,9 @@ impl Caller {
     /// Like [`Caller::authorize`], for a request that records its own result in the audit log.
     #[inline]
     pub(crate) fn check(&self, accesses: &[Access<'_>]) -> Result<(), Refusal> {
+        if self.login.as_ref().is_some_and(|it| !it.covers(&self.confinement.rules, accesses)) {
+            return Err(Refusal::NotLeader { leader: None });
+        }
         match self.confinement.ranges() {
             Ranges::All => authorize(&self.privileges, accesses).map_err(Refusal::from),
             Ranges::Only(ranges) => {
@@ -163,11 +204,11 @@ impl Caller {
         matches!(self.confinement.ranges(), Ranges::Unknown)
     }
 
-    /// Whether the caller is confined, as of `view` or later. If so, a read from that view must be
-    /// authorized again, because the ranges may have changed since the request arrived.
-    pub fn is_confined_at(&self, view: &ReadView) -> bool {
+    /// Whether a read from `view` must be authorized again, because the caller's permissions may
+    /// have changed since the request arrived.
+    pub fn is_restricted_at(&self, view: &ReadView) -> bool {
         self.confinement.rules.update(&view.users);
-        self.is_confined()
+        self.is_confined() || self.login.is_some()
     }
 
     /// Authorizes accesses again, before they are served from `view`.
@@ -175,7 +216,7 @@ impl Caller {
     /// # Errors
     /// As [`Caller::authorize`].
     pub fn authorize_at(&self, view: &ReadView, accesses: &[Access<'_>]) -> Result<(), Refusal> {
-        if self.is_confined_at(view) { self.authorize(accesses) } else { Ok(()) }
+        if self.is_restricted_at(view) { self.authorize(accesses) } else { Ok(()) }
     }
 
     /// Returns this caller as an etcd client. With `user`, it is restricted to the permissions that
@@ -191,6 +232,7 @@ impl Caller {
             account: Arc::clone(&self.account),
             load: Arc::clone(&self.load),
             source: self.source.clone(),
+            login: self.login.clone(),
             client,
             privileges: auth::Privileges { user, ..self.privileges.clone() },
         }

@@ -40,6 +40,11 @@ impl AccessRules {
         true
     }
 
+    /// The users, if they have changed since `version`.
+    pub(super) fn newer_than(&self, version: u64) -> Option<Arc<ClusterMetadata>> {
+        (self.version.load(Ordering::Acquire) > version).then(|| Arc::clone(&self.users.lock()))
+    }
+
     pub(crate) fn set_leader(&self, is_leader: bool) {
         self.is_leader.store(is_leader, Ordering::Relaxed);
     }

@@ -19,6 +19,8 @@ pub(super) mod caller;
 pub(super) mod confinement;
 pub(super) mod etcd_ids;
 pub(super) mod inbox;
+pub(super) mod login;
+mod login_state;
 pub(super) mod pulse;
 pub(super) mod retry;
 pub(super) mod seen;
@@ -29,7 +31,7 @@ pub(super) mod urls;
 pub(super) mod watches;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use bytes::Bytes;
 use tokio::task::yield_now;
@@ -53,12 +55,13 @@ use crate::node::{Opening, ReadView, Request, RequestBody, Responder, Response, 
 use crate::pki::{Certificate, Credentials, Identity, Problem};
 use crate::proto;
 use crate::proto::client::{
-    Consistency, FrontendStats, Manage, MemberInfo, Refusal, Status, Watch,
+    Consistency, FrontendStats, HelloReply, MemberInfo, Refusal, Status, Watch,
 };
 use crate::proto::command::{Command, Op, Outcome, Revision, SessionId};
+use crate::proto::handshake::TailWith;
 use crate::proto::lease::{LeaseId, LeaseInfo, LeaseReply, LeaseRequest};
 use crate::proto::limits::KEY_BYTES_MAX;
-use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries};
+use crate::proto::peer::{FETCH_BYTES_MAX, FetchEntries, USER_SESSIONS};
 use crate::proto::range::End;
 use crate::proto::txn::range_is_valid;
 use crate::quic::Keyring;
@@ -103,6 +106,8 @@ pub struct Service {
     pub activity: Arc<Activity>,
     pub auditor: Arc<Auditor>,
     pub metrics: Arc<Metrics>,
+    /// Renders the metrics for a diagnostics bundle. The frontends own their format.
+    pub render_metrics: OnceLock<fn(&Arc<Service>) -> String>,
     pub monitoring: Monitoring,
     pub limits: Limits,
     pub enrollment: EnrollmentServices,
@@ -152,6 +157,14 @@ impl Service {
 
     pub(crate) fn new_caller(&self, identity: Identity, how: Authentication) -> Caller {
         Caller::new(identity, how, &self.limits.accounts, &self.access_rules)
+    }
+
+    /// Creates the [`Caller`] on whose behalf another member acts; `None` if `uri` is invalid.
+    pub(crate) fn remote_caller(&self, uri: &str, how: Authentication) -> Option<Caller> {
+        Some(match uri.strip_suffix(USER_SESSIONS) {
+            Some(uri) => self.new_caller(uri.parse().ok()?, how).with_user_sessions(),
+            None => self.new_caller(uri.parse().ok()?, how),
+        })
     }
 
     /// Creates the [`Caller`] for a connection with this verified certificate.
@@ -348,6 +361,23 @@ impl Service {
         let published = self.published();
         let Status { leader, applied_index, .. } = published.status;
         ClusterView { members: published.members.clone(), leader, applied_index }
+    }
+
+    /// The members and the leader, for a client that speaks this protocol version.
+    pub fn hello(&self, version: u16) -> HelloReply {
+        let ClusterView { mut members, leader, applied_index } = self.cluster_view();
+        for member in members.iter_mut().filter(|member| member.client_address.is_empty()) {
+            member.client_address = self.etcd_urls(member.id).join(",");
+        }
+        HelloReply {
+            version,
+            node_id: self.node_id(),
+            leader,
+            members,
+            value_bytes_max: self.limits.value_bytes_max as u64,
+            applied_index,
+            tail: TailWith(self.membership.fingerprint()),
+        }
     }
 
     pub fn node_id(&self) -> u64 {
@@ -589,20 +619,6 @@ impl Service {
         match self.request_with(caller, add).await {
             Response::Refused(refusal) => Err(refusal),
             response => Ok(response),
-        }
-    }
-
-    /// Changes the membership or transfers leadership. A follower forwards the request.
-    ///
-    /// # Errors
-    /// The refusal, if the request is rejected.
-    pub async fn manage(&self, caller: &Caller, manage: Manage) -> Result<NodeId, Refusal> {
-        let accesses = [Access::all(Verb::Manage)];
-        let body = RequestBody::ManageAnywhere { manage, client: caller.client() };
-        match self.request(caller, &accesses, body).await {
-            Response::Managed(id) => Ok(id),
-            Response::Refused(refusal) => Err(refusal),
-            _ => Err(Refusal::Unknown),
         }
     }
 }

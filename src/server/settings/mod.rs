@@ -110,7 +110,7 @@ pub struct HttpPort {
 
 /// The additional settings of a node that `quicraft etcd` started. Such a node has no `certs`
 /// directory and no native port, and the peer address of each member is a list of URLs.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EtcdMemberSettings {
     /// The directory that contains the [`MemberFile`](crate::datadir::MemberFile). It differs from
     /// `data` while new data is staged in a subdirectory.
@@ -166,6 +166,8 @@ pub struct Settings {
     pub history_interval: Duration,
     /// Rate limit for sending a snapshot to a peer or client, in bytes per second; 0 for no limit.
     pub transfer_rate: u64,
+    /// The target to which the node enables the cluster's backups when it starts.
+    pub backup_target: Option<String>,
     /// The memory that the process may use.
     pub memory: MemoryBudget,
     /// Store size above which writes that add data are rejected.

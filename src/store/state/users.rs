@@ -34,7 +34,7 @@ use crate::proto::level;
 use crate::proto::limits::{
     ALARMS_MAX, PERMISSIONS_MAX, ROLES_MAX, TOKENS_MAX, URL_BYTES_MAX, URLS_MAX, USERS_MAX,
 };
-use crate::proto::users::{Alarm, MetadataOp, Permission, ROOT, Secret, UsersRefusal};
+use crate::proto::users::{Alarm, AlarmKind, MetadataOp, Permission, ROOT, Secret, UsersRefusal};
 
 /// The users, roles and auth tokens, and other small cluster-wide tables.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -180,6 +180,11 @@ impl ClusterMetadata {
             self.end_grants(&owner.name);
         }
         outcome
+    }
+
+    /// Whether a client has raised this kind of alarm for any member.
+    pub fn has_alarm(&self, kind: AlarmKind) -> bool {
+        self.alarms.iter().any(|alarm| alarm.kind == kind)
     }
 
     /// Applies an operation, and increments the auth revision if permissions changed.

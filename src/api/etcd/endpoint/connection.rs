@@ -29,6 +29,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::grpc::CallRequest;
+use super::upgrade::Upgrade;
 use super::{http as plain, json, routes};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors;
@@ -42,6 +43,7 @@ use crate::api::http::BusyBody;
 use crate::api::http2::{self, LongLived, Quota};
 use crate::api::port::client_address;
 use crate::api::tls::reject_plaintext;
+use crate::lock::Mutex;
 use crate::pki::{Identity, Role};
 use crate::proto::audit::AuditPort;
 use crate::proto::author::ANONYMOUS;
@@ -157,7 +159,13 @@ async fn serve_http(
         }
         if !is_http2 {
             let served = serve_http1(counted, quota, &budget, handler, in_use, &shared.service);
-            return Box::pin(served).await;
+            let Some(upgrade) = Box::pin(served).await? else { return Ok(()) };
+            let _busy = permit.start_request();
+            return tokio::select! {
+                ended = Box::pin(upgrade.serve(shared)) => ended,
+                () = after_idle_grace(&shared.service) => Ok(()),
+                () = in_use.superseded() => Ok(()),
+            };
         }
         let handler = |request: Request<http2::Incoming>| {
             handler(request.map(|body| Body::new(PartialBody::new(body, &budget))))
@@ -183,6 +191,7 @@ async fn serve_http(
 
 /// Serves an HTTP/1 connection. HTTP/1 has no GOAWAY, so after a shutdown has started or the
 /// client's certificate was superseded, the next response announces the end of the connection.
+/// Returns the upgrade to the native protocol, if the client has requested one.
 async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
     stream: CountedStream,
     quota: Quota,
@@ -190,7 +199,8 @@ async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
     handler: impl Fn(Request<Body>) -> F,
     in_use: &CertificateUse,
     service: &Service,
-) -> io::Result<()> {
+) -> io::Result<Option<Upgrade>> {
+    let upgrade = &Mutex::new(None);
     let is_long_lived = &AtomicBool::new(false);
     let is_superseded = &AtomicBool::new(false);
     let quota = &quota;
@@ -207,6 +217,7 @@ async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
                     .map(|body| Either::Right(ResponseBody::new(body, None))),
             };
             drop(charge);
+            *upgrade.lock() = response.extensions_mut().remove::<Upgrade>();
             is_long_lived
                 .store(response.extensions().get::<LongLived>().is_some(), Ordering::Relaxed);
             let is_last = quota.is_for_probes || is_superseded.load(Ordering::Relaxed);
@@ -223,18 +234,20 @@ async fn serve_http1<F: Future<Output = Response<BusyBody<ResponseBody>>>>(
             pending::<()>().await;
         }
     };
-    let mut serving = pin!(http().serve_connection(TokioIo::new(stream), respond));
+    let mut serving = pin!(http().serve_connection(TokioIo::new(stream), respond).with_upgrades());
     tokio::select! {
         biased;
-        ended = serving.as_mut() => return ended.map_err(io::Error::other),
-        () = ends_stream => return Ok(()),
+        ended = serving.as_mut() => {
+            return ended.map(|()| upgrade.lock().take()).map_err(io::Error::other);
+        }
+        () = ends_stream => return Ok(None),
         () = after_idle_grace(service) => serving.as_mut().graceful_shutdown(),
     }
     let drained = poll_fn(|context| match serving.as_mut().poll(context) {
         Poll::Pending if is_long_lived.load(Ordering::Relaxed) => Poll::Ready(Ok(())),
         polled => polled,
     });
-    drained.await.map_err(io::Error::other)
+    drained.await.map(|()| None).map_err(io::Error::other)
 }
 
 /// Completes when a node that is shutting down stops waiting for requests that may be in flight on

@@ -1,11 +1,11 @@
-//! Plain HTTP on the etcd port. Serves the paths of [`crate::api::http`], except for these,
-//! which have etcd-specific responses:
+//! Plain HTTP on the etcd port. Serves the paths of [`crate::api::http`], except for these:
 //!
 //! | path | response |
 //! |---|---|
 //! | `/debug/vars` | the Raft status, in etcd's format |
 //! | `/version` | the etcd version that this API implements |
 //! | `/metrics` | Prometheus metrics under etcd's names |
+//! | `/quicraft/native` | an upgrade to the native protocol |
 //!
 //! `/version` and `/health` accept any `Host` header, because clients and load balancers use them.
 //! All other paths accept only the node's own host names, as on the HTTP port.
@@ -17,6 +17,7 @@ use crate::api::etcd::call::Call;
 use crate::api::etcd_ids::{CLUSTER_VERSION, VERSION};
 use crate::api::http::{self as plain, Requester, full};
 use crate::api::metrics;
+use crate::proto::UPGRADE_PATH;
 use crate::proto::client::RoleName;
 use crate::server::Action;
 
@@ -29,6 +30,7 @@ pub(crate) async fn respond(call: Call, request: Request<Body>) -> Response<Body
     }
     let is_read = [Method::GET, Method::HEAD].contains(request.method());
     match request.uri().path() {
+        UPGRADE_PATH => super::upgrade::respond(&call, request).await,
         // The metrics count all keys.
         path if path.starts_with("/metrics") && call.caller.is_confined() => {
             call.caller.record_denial(Action::denial("request", "/metrics"), "");

@@ -11,3 +11,4 @@ mod grpc;
 mod http;
 mod json;
 pub(super) mod routes;
+mod upgrade;

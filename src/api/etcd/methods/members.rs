@@ -6,7 +6,7 @@ use tonic::Status;
 
 use super::{Call, Result, errors, pb};
 use crate::auth::{Access, Verb};
-use crate::proto::address::{check_address, url_address};
+use crate::proto::address::{are_peer_urls, url_address};
 use crate::proto::client::{Manage, MemberInfo, MemberKind, Refusal};
 use crate::raft::NodeId;
 use crate::server::retry_until;
@@ -34,14 +34,7 @@ pub(crate) async fn add(
     require_urls(&call, advice).await?;
     let urls = free_urls(&call, &request.peer_ur_ls, None)?;
     check_stable_quorum(&call, None)?;
-    let add = Manage::Add {
-        name: urls.clone(),
-        peer_address: urls,
-        client_address: String::new(),
-        data: 0,
-        stays: request.is_learner,
-        rejoins: false,
-    };
+    let add = Manage::reserve(&urls, request.is_learner);
     let id = call.shared.member_id(manage(&call, add).await?);
     let (header, members) = current_members(&call);
     let member = members.iter().find(|member| member.id == id).cloned();
@@ -69,7 +62,7 @@ pub(crate) async fn update(
 /// nodes join with their own certificates and advertise their own addresses.
 async fn require_urls(call: &Call, advice: &str) -> Result<()> {
     call.authorize(Verb::Manage)?;
-    if !call.service().members().iter().all(has_urls) {
+    if !call.service().has_peer_urls() {
         return Err(Status::unimplemented(format!("etcdserver: {advice}")));
     }
     call.catch_up_all().await
@@ -82,8 +75,7 @@ fn has_urls(member: &MemberInfo) -> bool {
 /// Joins valid peer URLs with commas, if no member other than `owner` has one of them. The
 /// leader cannot reject a repeated addition, because it may be a retry.
 fn free_urls(call: &Call, urls: &[String], owner: Option<u64>) -> Result<String> {
-    let is_valid = |url: &String| url_address(url).is_some_and(|it| check_address(it).is_ok());
-    if !(1..=PEER_URLS_MAX).contains(&urls.len()) || !urls.iter().all(is_valid) {
+    if urls.iter().any(|url| url.contains(',')) || !are_peer_urls(&urls.join(",")) {
         return Err(errors::PEER_URLS_INVALID.into());
     }
     let members = call.service().members();
@@ -173,7 +165,6 @@ async fn find(call: &Call, id: u64) -> Result<MemberInfo> {
 async fn manage(call: &Call, manage: Manage) -> Result<u64> {
     call.confirm_auth().await?;
     let service = call.service();
-    service.audit_own_removal(&call.caller, &manage).await;
     let managed = retry_until(call.deadline, || service.manage(&call.caller, manage.clone())).await;
     let managed = managed.map_err(|refusal| match refusal {
         // Below `level::CHANGE_CAUSES`, another node reports no cause.
@@ -217,7 +208,5 @@ pub(super) fn is_learner(call: &Call, member: &MemberInfo) -> bool {
     member.kind == MemberKind::Learner && !is_voter
 }
 
-/// Maximum number of peer URLs of one member.
-const PEER_URLS_MAX: usize = 16;
 /// etcd's 5 s, for which scripts wait, less the interval at which connections are sampled.
 const STABLE_AFTER: Duration = Duration::from_secs(4);

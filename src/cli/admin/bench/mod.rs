@@ -207,7 +207,7 @@ impl BenchArgs {
 pub(crate) fn run(args: &BenchArgs, flags: &ClientFlags) -> Result {
     args.check()?;
     let keys = BenchKeys::new(args.keys, args.key_size).map_err(Failure::usage)?;
-    let builder = Builder::from(flags.options()?);
+    let builder = flags.builder()?;
     let builder = if args.pinned { builder.pinned() } else { builder };
     stderr::show_warnings();
     let mut fixture = Fixture::connect(builder.clone(), keys)?;

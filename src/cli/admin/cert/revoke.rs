@@ -49,6 +49,7 @@ struct Evidence {
 pub(super) fn run(args: &RevokeArgs) -> Result {
     let name = &args.name;
     let owner = CertificateOwner { is_node: args.node, name: name.clone() };
+    args.cluster.require_ca()?;
     args.cluster.with_client(false, async |client, output| {
         let evidence = Evidence::collect(client, &args.cluster).await?;
         let is_known = evidence.owners.contains(&owner);

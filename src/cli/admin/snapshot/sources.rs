@@ -122,7 +122,7 @@ impl Backup {
 
     /// Returns a directory in which `path` is the backup as a snapshot file. The conversion is
     /// deterministic, so nodes that each convert the same backup start from identical snapshots.
-    pub(super) fn into_file(self, path: &Path) -> Result<Dir> {
+    pub(crate) fn into_file(self, path: &Path) -> Result<Dir> {
         match self.state {
             State::File { dir, .. } => Ok(dir),
             State::Store { store, cluster } => Ok(dir_of(path, snapshot_of(*store, cluster)?)),

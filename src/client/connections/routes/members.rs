@@ -46,7 +46,7 @@ impl Routes {
         is_enough: &'a (dyn Fn() -> bool + Sync),
     ) -> Boxed<'a, ()> {
         let refresh = async move {
-            let links: Vec<_> = self.state.lock().open_links().cloned().collect();
+            let links = self.links();
             if links.is_empty() {
                 // The handshake of a new connection includes the member list.
                 return drop(self.link(Target::Any).await);

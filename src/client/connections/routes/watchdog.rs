@@ -92,7 +92,7 @@ fn silence_after(before: Duration, since_frame: Duration, since_check: Duration)
 
 async fn check(routes: &Arc<Routes>, link: &Arc<Link>) {
     let (refused, own, other) = tokio::join!(
-        is_refused(link.remote_address()),
+        async { !routes.uses_etcd_port() && is_refused(link.remote_address()).await },
         timeout(PROBE_TIMEOUT, link.ping()),
         other_leader(routes, link.node_id()),
     );

@@ -1,0 +1,61 @@
+//! Membership changes and leadership transfers, for the clients of every port.
+
+use crate::auth::{Access, Verb};
+use crate::node::{RequestBody, Response};
+use crate::proto::address::{are_peer_urls, url_address};
+use crate::proto::audit::AuditResult;
+use crate::proto::client::{Manage, Refusal};
+use crate::raft::NodeId;
+use crate::server::service::caller::invalid;
+use crate::server::{Action, Caller, Service, check_joining};
+
+impl Service {
+    /// Authorizes and performs a change. A follower forwards a client's request to the leader, and
+    /// redirects a joining node.
+    ///
+    /// # Errors
+    /// The refusal, if the request is rejected.
+    pub async fn manage(&self, caller: &Caller, manage: Manage) -> Result<NodeId, Refusal> {
+        let is_join = matches!(manage, Manage::Add { .. }) && !self.has_peer_urls();
+        caller.authorize(&[Access::all(if is_join { Verb::Join } else { Verb::Manage })])?;
+        self.check_change(caller, &manage).map_err(invalid)?;
+        if manage == (Manage::Remove { id: self.node_id() }) && self.auditor.is_new_removal() {
+            // This node cannot replicate the result of its own removal.
+            let action = Action::of_manage(&manage, &self.members());
+            caller.attempt(action).finish(AuditResult::Started, "");
+            self.flush_audit().await;
+        }
+        let client = caller.client();
+        let body = if caller.identity.is_node() {
+            RequestBody::Manage { manage, client: Some(client) }
+        } else {
+            RequestBody::ManageAnywhere { manage, client }
+        };
+        match self.request(caller, &[], body).await {
+            Response::Managed(id) => Ok(id),
+            Response::Refused(refusal) => Err(refusal),
+            _ => Err(Refusal::Unknown),
+        }
+    }
+
+    /// Whether the members were started with etcd's flags, and so are identified by peer URLs.
+    pub fn has_peer_urls(&self) -> bool {
+        self.members().iter().any(|member| url_address(&member.peer_address).is_some())
+    }
+
+    /// Checks that the names and addresses in a change have the form that this cluster uses.
+    fn check_change(&self, caller: &Caller, manage: &Manage) -> Result<(), String> {
+        let is_valid = match manage {
+            Manage::Add { name, peer_address, client_address, .. } if !self.has_peer_urls() => {
+                return check_joining(name, [peer_address, client_address], &caller.identity.who);
+            }
+            Manage::Add { peer_address: urls, stays, .. } => {
+                *manage == Manage::reserve(urls, *stays) && are_peer_urls(urls)
+            }
+            Manage::SetPeerUrls { urls, .. } => are_peer_urls(urls),
+            Manage::Promote { .. } | Manage::Remove { .. } | Manage::Transfer { .. } => true,
+        };
+        let expected = "the members of this cluster have peer URLs, such as https://10.0.0.4:2380";
+        is_valid.then_some(()).ok_or_else(|| expected.to_owned())
+    }
+}

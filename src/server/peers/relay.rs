@@ -1,0 +1,118 @@
+//! Relays administrative requests between members, so that a client needs to reach only one.
+//!
+//! The member that the client is connected to authorizes the request. The member that performs it
+//! confirms the client's access with the leader as usual, and writes the audit record.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quinn::SendStream;
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use super::streams;
+use crate::health::Unreachable;
+use crate::node::Origin;
+use crate::proto::client::{Refusal, Reply};
+use crate::proto::frame::{Frame, FrameKind};
+use crate::proto::inspect::{AdminRequest, RelayFailure};
+use crate::proto::limits::{FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES_MAX};
+use crate::proto::peer::{ForwardedClient, RelayedRequest};
+use crate::raft::NodeId;
+use crate::server::service::caller::{Authentication, invalid};
+use crate::server::{AdminResponse, Caller, Remote, Service};
+use crate::{proto, quic};
+
+impl Service {
+    /// Passes an encoded request on to member `to`, and returns the encoded reply.
+    pub(in crate::server) async fn relay(
+        &self,
+        caller: &Caller,
+        to: u64,
+        request: &[u8],
+    ) -> Result<Bytes, RelayFailure> {
+        let failure = |reason: &str| RelayFailure { is_closed: false, reason: reason.to_owned() };
+        let request = proto::decode(request, "request").ok().filter(AdminRequest::is_relayable);
+        let request = request.ok_or_else(|| failure("this request needs a direct connection"))?;
+        match self.authorize_admin(caller, &request) {
+            Ok(mut attempt) => attempt.discard(),
+            Err(refusal) => return Ok(encoded(refusal)),
+        }
+        let traffic = &self.monitoring.traffic;
+        let unreachable = |otherwise: &str| match traffic.unreachable_reason(NodeId(to)) {
+            Some(Unreachable { is_closed, why }) => RelayFailure { is_closed, reason: why },
+            None => failure(otherwise),
+        };
+        let link = traffic.link(NodeId(to)).ok_or_else(|| unreachable("not connected"))?;
+        let _permit = RELAYS.acquire().await;
+        let frame = self.relay_frame(caller, request);
+        let response = tokio::select! {
+            response = streams::request(&link, &frame, REPLY_BYTES_MAX) => response,
+            () = until(|| traffic.unreachable_reason(NodeId(to)).is_some()) => {
+                return Err(unreachable("timed out"));
+            }
+        };
+        response.map(|frame| frame.body).map_err(|error| match error {
+            quic::Error::Lost(_) => unreachable(&error.to_string()),
+            _ => failure("it accepts no relayed requests: is it running an older version?"),
+        })
+    }
+
+    fn relay_frame(&self, caller: &Caller, request: AdminRequest) -> Vec<u8> {
+        let client = caller.client();
+        let (issued_ms, login) = (client.issued_ms, client.login.clone());
+        let revision = || self.users().map_or(u64::MAX, |users| users.revision);
+        let relayed = RelayedRequest {
+            client: ForwardedClient { uri: &client.uri, issued_ms, login },
+            confined_at: caller.is_confined().then(revision),
+            common_name: caller.common_name.as_deref(),
+            remote: caller.remote().map(|Remote { port, address }| (port, address)),
+            request,
+        };
+        streams::framed(FrameKind::Relay, &relayed)
+    }
+}
+
+/// Responds to a request that a peer relays.
+pub(super) async fn receive(frame: &Frame, send: SendStream, service: &Arc<Service>) {
+    let result = perform(frame, service).await;
+    let reply = streams::framed(FrameKind::Reply, &AdminResponse::reply(&result));
+    streams::respond(send, &reply).await;
+}
+
+async fn perform(frame: &Frame, service: &Arc<Service>) -> Result<AdminResponse, Refusal> {
+    let malformed = || invalid("malformed relayed request");
+    let relayed = proto::decode::<RelayedRequest<'_>>(&frame.body, "relayed request").ok();
+    let relayed = relayed.filter(|it| it.request.is_relayable()).ok_or_else(malformed)?;
+    let RelayedRequest { client, confined_at, common_name, remote, request } = relayed;
+    let ForwardedClient { uri, issued_ms, login } = client;
+    let how = Authentication { issued_ms, login, origin: Origin::Direct, confined_at };
+    let mut caller = service.remote_caller(uri, how).ok_or_else(malformed)?;
+    caller.common_name = common_name.map(Arc::from);
+    if let Some((port, address)) = remote {
+        caller = caller.audited(service, Remote { port, address });
+    }
+    service.admin(&caller, request).await
+}
+
+fn encoded(refusal: Refusal) -> Bytes {
+    let mut reply = Vec::new();
+    proto::encode(&Reply::Refused(refusal), &mut reply);
+    reply.into()
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    loop {
+        sleep(POLL_INTERVAL).await;
+        if condition() {
+            return;
+        }
+    }
+}
+
+/// Leaves half of a peer connection's streams to replication and forwarding.
+static RELAYS: Semaphore = Semaphore::const_new(16);
+const REPLY_BYTES_MAX: usize = FRAME_BYTES_MAX - FRAME_OVERHEAD_BYTES_MAX;
+/// How often a pending request checks whether its member has become unreachable.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);

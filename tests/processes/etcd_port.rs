@@ -1,0 +1,231 @@
+//! The command line and the Rust client through the etcd port of `quicraft etcd`.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::Duration;
+
+use quicraft::client::{Client, Error, EtcdCredentials, LogLevel, Manage};
+use rustix::process::Signal;
+use serde_json::{Value as Json, json};
+
+use crate::harness::drop_in::DropIn;
+use crate::harness::programs::{ChildGuard, example_command, first_line};
+use crate::harness::{QUICRAFT, WAIT_TIMEOUT, clear_env, until, web};
+
+async fn start<const N: usize>() -> [DropIn; N] {
+    let mut members = DropIn::cluster();
+    members.iter_mut().for_each(|member| member.start(QUICRAFT));
+    for member in &members {
+        member.put("1/ready", "yes").await;
+    }
+    members
+}
+
+/// A command that has only the variables of `etcdctl`. An empty `user` is anonymous.
+fn command(member: &DropIn, user: &str, line: &str) -> Command {
+    let mut command = Command::new(QUICRAFT);
+    clear_env(&mut command);
+    command.current_dir(member.data().parent().unwrap()).args(line.split(' '));
+    command.env("ETCDCTL_ENDPOINTS", member.client.to_string());
+    command.env("ETCDCTL_USER", user).env("ETCDCTL_PASSWORD", format!("of {user}"));
+    command
+}
+
+/// Returns the standard output of a successful command, or else its standard error.
+fn try_run(member: &DropIn, user: &str, line: &str) -> Result<String, String> {
+    let output = command(member, user, line).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+fn run(member: &DropIn, user: &str, line: &str) -> String {
+    let result = try_run(member, user, &format!("--timeout 30s {line}"));
+    result.unwrap_or_else(|error| panic!("{line}: {error}"))
+}
+
+#[track_caller]
+fn assert_fails(member: &DropIn, user: &str, line: &str, expected: &str) {
+    let error = try_run(member, user, line).expect_err(line);
+    assert!(error.contains(expected), "{user}: {line}: {error}");
+}
+
+async fn until_output(member: &DropIn, user: &str, line: &str, expected: &str) {
+    let found = || try_run(member, user, line).ok().filter(|text| text.contains(expected));
+    until(expected, async || found()).await;
+}
+
+async fn connect(member: &DropIn, user: &str) -> Client {
+    let credentials = EtcdCredentials::default().user(user, format!("of {user}"));
+    let builder = Client::builder().endpoints([member.client.to_string()]).etcd_port(credentials);
+    builder.timeout(WAIT_TIMEOUT).connect().await.unwrap()
+}
+
+/// Starts `quicraft ui`, and returns its address and its token.
+fn serve_page(member: &DropIn, user: &str) -> (ChildGuard, SocketAddr, String) {
+    let mut child = ChildGuard::start(&mut command(member, user, "ui --timeout 30s"));
+    let link = first_line(&mut child);
+    let (url, token) = link.trim().split_once("/#token=").unwrap();
+    (child, url.strip_prefix("http://").unwrap().parse().unwrap(), token.to_owned())
+}
+
+fn fetch(address: SocketAddr, token: &str, path: &str) -> u16 {
+    let head = format!("GET {path} HTTP/1.0\r\nauthorization: Bearer {token}\r\n");
+    web::send_head(address, &head).unwrap().code
+}
+
+#[tokio::test]
+async fn one_follower_is_enough_to_administer_all_members() {
+    let [mut n1, mut n2, mut n3] = start().await;
+    n1.enable_auth().await;
+    let root = |line: &str| run(&n1, "root", line);
+    root("transfer n2");
+    root("transfer n3");
+    root("log-level n2 info");
+    root("debug n3 --wait 0s");
+    fs::create_dir(n1.data().with_file_name("backups")).unwrap();
+    root("backup enable backups");
+    root("snapshot save copy.snap");
+    until_output(&n1, "root", "status -o json", "3 of 3 nodes up").await;
+    until_output(&n1, "root", "audit --client root", "log-level.set").await;
+
+    let url = format!("http://{}", web::free_address());
+    assert_fails(&n1, "root", "member add n4 --peer 127.0.0.1:1", "peer URLs");
+    let line = format!("member add n4 --learner --peer {url}");
+    until_output(&n1, "root", &line, &format!("{},n4={url}", n1.initial_cluster)).await;
+    root(&format!("member remove {url}"));
+
+    n2.stop(Signal::KILL).await;
+    n3.stop(Signal::KILL).await;
+    until_output(&n1, "root", "status", "no quorum: 2 of 3 voters are down (n2, n3)").await;
+    // The password may have been changed in the meantime.
+    assert_fails(&n1, "root", "get --local 1/ready --timeout 3s", "no quorum");
+}
+
+#[tokio::test]
+async fn a_caller_gets_nothing_beyond_its_etcd_permissions() {
+    let [mut n1, _n2] = start().await;
+    let target = n1.data().with_file_name("backups");
+    fs::create_dir(&target).unwrap();
+    let enable = format!("backup enable {}", target.display());
+    let of_operators = [
+        &enable,
+        "backup disable",
+        "backup now",
+        "debug n1",
+        "debug n2",
+        "log-level n1 trace",
+        "log-level n2 trace",
+        "client grant app --prefix a/",
+    ];
+    for line in of_operators {
+        assert_fails(&n1, "", line, "permission denied for an anonymous client");
+    }
+    for line in ["token client app", "token node", "ca status", "cert revoke app"] {
+        assert_fails(&n1, "", line, "needs Quicraft's CA");
+    }
+    let (_ui, page, token) = serve_page(&n1, "");
+    let paths = ["/", "/api/v1/status", "/api/v1/settings", "/metrics"];
+    assert_eq!(paths.map(|path| fetch(page, &token, path)), [200, 200, 403, 404]);
+    assert_eq!(fetch(page, "qct_other", "/api/v1/status"), 401);
+
+    run(&n1, "", "put 2/secret x");
+    n1.enable_auth().await;
+    assert_ne!(fetch(page, &token, "/api/v1/keys"), 200);
+    assert_fails(&n1, "", "get 1/ready", "specify a user");
+    assert_fails(&n1, "ann", "get 1/ready --password wrong", "authentication failed");
+    assert_eq!(run(&n1, "ann", "get 1/ready"), "yes");
+    let others = "put 1/a x,get 2/secret,scan,history 2/secret,watch 2/secret,du,top,compact 2,\
+                  audit,client list,transfer n2,member remove n2,snapshot save copy,backup status,\
+                  member add n3 --peer http://127.0.0.1:1";
+    for line in of_operators.into_iter().chain(others.split(',')) {
+        assert_fails(&n1, "ann", line, "permission denied");
+    }
+    let ann = connect(&n1, "ann").await;
+    for id in [1, 2] {
+        let logged = ann.set_log_level(id, None, LogLevel::Trace, Duration::MAX).await;
+        let update = Manage::SetPeerUrls { id, urls: "http://127.0.0.1:1".into() };
+        for error in [logged.err(), ann.report(id).await.err(), ann.manage(&update).await.err()] {
+            assert_eq!(error, Some(Error::Denied { role: "user".into() }));
+        }
+    }
+    assert!(ann.ui_token().await.is_err(), "a UI token would outlive the login");
+    let (_ui, page, token) = serve_page(&n1, "ann");
+    let paths = ["/api/v1/keys?prefix=MQ", "/api/v1/keys?prefix=Mg", "/api/v1/settings"];
+    assert_eq!(paths.map(|path| fetch(page, &token, path)), [200, 403, 403]);
+    assert_eq!(fs::read_dir(&target).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn an_open_connection_follows_each_change_to_its_user() {
+    let [mut n1] = start().await;
+    let mut example = example_command("etcd_port", &n1.data());
+    assert!(example.arg(n1.client.to_string()).status().unwrap().success());
+    let (ann, root) = (connect(&n1, "ann").await, connect(&n1, "root").await);
+    ann.put("1/a", "anonymous").await.unwrap();
+    n1.enable_auth().await;
+    let denied = Some(Error::Denied { role: "user".into() });
+    assert_eq!(ann.put("1/a", "x").await.err(), denied);
+    assert!(ann.get("1/a").await.unwrap().is_some());
+    root.append("log", "a").await.unwrap();
+    root.append("log", "b").await.unwrap();
+
+    n1.call("auth/user/revoke", json!({"name": "ann", "role": "reader"})).await;
+    assert_eq!(ann.get("1/a").await.err(), denied);
+    root.append("log", "c").await.unwrap();
+    assert_eq!(root.get("log").await.unwrap().unwrap().bytes, "abc");
+    n1.call("auth/user/changepw", json!({"name": "root", "password": "new"})).await;
+    assert!(matches!(root.get("log").await, Err(Error::Rejected { .. })));
+}
+
+#[tokio::test]
+async fn an_alarm_rejects_the_writes_of_both_protocols() {
+    let [n1] = start().await;
+    for (alarm, native, etcd) in
+        [("CORRUPT", "CORRUPT alarm", "corrupt cluster"), ("NOSPACE", "NOSPACE alarm", "space")]
+    {
+        let request = |action| json!({"action": action, "memberID": 7, "alarm": alarm});
+        n1.call("maintenance/alarm", request("ACTIVATE")).await;
+        assert_fails(&n1, "", "put k v", native);
+        let put = "POST /v3/kv/put HTTP/1.0\r\ncontent-length: 14\r\n\r\n{\"key\":\"aw==\"}";
+        assert!(web::send(n1.client, put).unwrap().body.contains(etcd));
+        until_output(&n1, "", "status -o json", "\"writes\":\"refused\"").await;
+        n1.call("maintenance/alarm", request("DEACTIVATE")).await;
+        run(&n1, "", "put k v");
+    }
+}
+
+#[tokio::test]
+async fn a_configured_backup_target_restores_all_members_to_a_point_in_time() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().display().to_string();
+    let mut members: [DropIn; 3] = DropIn::cluster();
+    for member in &mut members {
+        member.env.push(("QUICRAFT_BACKUP_TARGET", target.clone()));
+        member.start(QUICRAFT);
+    }
+    until_output(&members[0], "", "backup status", " ago").await;
+    members[0].put("kept", "1").await;
+    let change: Json = run(&members[0], "", "history kept -o json").parse().unwrap();
+    let lost = members[0].put("lost", "2").await;
+    let at = change["time"].as_str().unwrap();
+    let restore = |member: &DropIn, name: &str, at: &str| {
+        let flags = format!("--name {name} --initial-cluster {}", member.initial_cluster);
+        try_run(member, "", &format!("snapshot restore {target} --at {at} --data-dir data {flags}"))
+    };
+    for member in &mut members {
+        member.stop(Signal::TERM).await;
+    }
+    for (member, name) in members.iter().zip(["n1", "n2", "n3"]) {
+        assert!(restore(member, name, at).unwrap_err().contains("already holds"));
+        fs::remove_dir_all(member.data()).unwrap();
+        assert!(restore(member, name, "1s").unwrap_err().contains("instead of an age"));
+        restore(member, name, at).unwrap();
+    }
+    members.iter_mut().for_each(|member| member.start(QUICRAFT));
+    for member in &members {
+        assert!(member.has("kept").await && !member.has("lost").await);
+    }
+    assert!(members[2].put("new", "3").await > lost);
+    until_output(&members[1], "", "backup status", " ago").await;
+}
