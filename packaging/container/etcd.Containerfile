@@ -13,4 +13,4 @@ LABEL org.opencontainers.image.title="Quicraft as etcd" \
 # Two copies, because the base image has no shell that could create a link.
 COPY quicraft /usr/local/bin/etcd
 COPY quicraft /usr/local/bin/quicraft
-EXPOSE 2379/tcp 2380/udp
+EXPOSE 2379/tcp 2380/tcp 2380/udp

@@ -1,53 +1,66 @@
-//! The enrollment frontend: serves machines that present a join token, over TCP on the same port
-//! number as the native (UDP) port. [`crate::enrollment`] handles tokens and certificates.
+//! The enrollment frontend: serves machines that present a join token, with TLS on the TCP
+//! listener of the native port. [`crate::enrollment`] handles tokens and certificates.
 //!
-//! The listener is open only on nodes that can issue certificates. Each connection has a timeout.
-//! At the connection limit, the connection that has been idle longest is evicted.
+//! It runs only on nodes that can issue certificates. Each connection has a timeout. At the
+//! connection limit, the connection that has been idle longest is evicted.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quinn::Endpoint;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio::runtime::Builder;
 use tokio::time::timeout;
 
-use super::port::{self, Port};
+use super::port::PortGuard;
 use super::tls::Acceptors;
 use crate::enrollment::{
     ALPN, EnrollResponse, NODE_ALPN, NodeRequest, NodeResponse, Request, Response, Step,
     channel_binding, receive, send,
 };
-use crate::pki::{has_signer, verify_signature};
+use crate::pki::verify_signature;
 use crate::proto::audit::{AuditPort, AuditResult};
-use crate::server::{Attempt, Remote, Service, Settings, TcpLimiter};
+use crate::quic::fallback;
+use crate::server::{Attempt, Remote, Service, TcpLimiter};
+use crate::task;
 use crate::tls::{ClientAuth, RejectionLog};
 
-/// Binds the listener if this node can issue certificates. A failure is logged but not fatal.
-pub(super) fn bind(settings: &Settings) -> Option<Port> {
-    if !has_signer(&settings.certs) {
-        return None;
-    }
-    let port = Port::bind(settings.client_listen?, true, "enrollment requests");
-    port.inspect_err(|error| tracing::warn!("this node cannot accept join tokens: {error}")).ok()
-}
-
-/// Starts accepting enrollment requests.
-pub(super) fn open(port: &Port, service: Arc<Service>) -> io::Result<port::PortGuard> {
+/// Starts accepting enrollment requests on a dedicated thread.
+pub(super) fn open(native: &Endpoint, service: Arc<Service>) -> io::Result<PortGuard> {
+    let port = fallback::listen_tcp(native).ok_or(io::ErrorKind::NotConnected)?;
+    let mut streams = port.tls_connections();
     let acceptors = Arc::new(Acceptors::new(&[NODE_ALPN, ALPN], ClientAuth::Off));
     let limiter = TcpLimiter::for_http();
     let refusals = Arc::new(RejectionLog::default());
-    service.enrollment.issuer.open();
-    let acquire = move || limiter.acquire();
-    port.serve("join", 1, acquire, move |stream, _, _| {
-        let acceptors = Arc::clone(&acceptors);
-        let service = Arc::clone(&service);
-        let refusals = Arc::clone(&refusals);
-        async move {
-            let served = serve(stream, &acceptors, &service, &refusals);
-            timeout(CONNECTION_TIMEOUT, served).await?
+    let runtime =
+        Builder::new_multi_thread().worker_threads(1).thread_name("join").enable_all().build()?;
+    let issuing = Arc::downgrade(&service);
+    task::spawn(async move {
+        port.wait_until_listening().await;
+        issuing.upgrade().inspect(|service| service.enrollment.issuer.open());
+    });
+    runtime.spawn(async move {
+        while let Some(stream) = streams.recv().await {
+            let Ok(stream) = TcpStream::from_std(stream) else { continue };
+            let Some(permit) = limiter.acquire() else { continue };
+            let acceptors = Arc::clone(&acceptors);
+            let service = Arc::clone(&service);
+            let refusals = Arc::clone(&refusals);
+            task::spawn(async move {
+                tokio::select! {
+                    served = serve(stream, &acceptors, &service, &refusals) => {
+                        if let Err(error) = served {
+                            tracing::debug!("an enrollment connection was closed: {error}");
+                        }
+                    }
+                    _ = timeout(CONNECTION_TIMEOUT, permit.evicted()) => {}
+                }
+            });
         }
-    })
+    });
+    Ok(PortGuard(Some(runtime)))
 }
 
 /// Reads one enrollment request and sends its response.

@@ -34,7 +34,8 @@ pub struct Frontends {
     site: Arc<http::Site>,
     _http: Option<port::PortGuard>,
     _etcd_metrics: Option<port::PortGuard>,
-    join: Option<port::Port>,
+    /// Whether this node can issue certificates for join tokens.
+    has_signer: bool,
     #[cfg(feature = "etcd")]
     etcd: Option<etcd::Port>,
 }
@@ -65,7 +66,7 @@ impl Frontends {
             etcd: etcd::Port::bind(settings, Arc::clone(&external))?,
             _http: http::open(settings, &site)?,
             _etcd_metrics: http::open_etcd_metrics(&settings.etcd, &site, external)?,
-            join: join::bind(settings),
+            has_signer: crate::pki::has_signer(&settings.certs),
             site,
         })
     }
@@ -86,7 +87,7 @@ impl Frontends {
         });
         #[cfg(not(feature = "etcd"))]
         let etcd = None;
-        let join = self.join.as_ref().and_then(|port| {
+        let join = endpoint.as_ref().filter(|_| self.has_signer).and_then(|port| {
             let opened = join::open(port, Arc::clone(&service));
             opened
                 .inspect_err(|error| {

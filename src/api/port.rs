@@ -39,7 +39,7 @@ enum Schemes {
 }
 
 /// A handle that keeps a port served until it is dropped.
-pub(super) struct PortGuard(Option<Runtime>);
+pub(super) struct PortGuard(pub(super) Option<Runtime>);
 
 impl Port {
     /// Binds one address.

@@ -61,6 +61,8 @@ pub enum Name {
     LinkDown,
     /// A node's machine does not have the node's configured address.
     AddressLost,
+    /// Links between members use TCP, because UDP is blocked.
+    TcpFallback,
     /// Backups are scheduled. States the age of the last one and the archive's lag.
     Backups,
     /// The backup archive lacks recent writes.
@@ -118,6 +120,7 @@ impl Name {
             Name::Rejected => ("turned_away", "tune.md"),
             Name::LinkDown => ("link_down", "recover.md#nodes-cannot-reach-each-other"),
             Name::AddressLost => ("address_lost", "membership.md#change-a-nodes-address"),
+            Name::TcpFallback => ("tcp_fallback", "tune.md#network"),
             Name::Backups => ("backups", "backup.md"),
             Name::ArchiveBehind => ("archive_behind", "alerts/BackupFailing.md"),
             Name::BackupOverdue => ("backup_overdue", "alerts/BackupFailing.md"),

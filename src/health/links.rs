@@ -1,5 +1,5 @@
-//! Findings about the network between members: pairs of voters that cannot reach each other, and
-//! nodes that have lost their address.
+//! Findings about the network between members: pairs of voters that cannot reach each other, links
+//! that use TCP, and nodes that have lost their address.
 
 use super::cluster::{names, severity, write_effect};
 use super::facts::ClusterState;
@@ -15,6 +15,7 @@ pub(super) fn findings(
     earlier: &[Finding],
 ) -> Vec<Finding> {
     let mut found = lost_addresses(facts);
+    found.extend(tcp_links(facts));
     let partitioned = earlier.iter().filter(|it| it.name == Name::Partitioned.as_str());
     let partitioned: Vec<&String> = partitioned.flat_map(|it| &it.members).collect();
     for (position, &one) in quorum.voters.iter().enumerate() {
@@ -44,6 +45,19 @@ pub(super) fn findings(
         }
     }
     found
+}
+
+fn tcp_links(facts: &ClusterState) -> Option<Finding> {
+    let links = facts.members.iter().filter_map(|from| {
+        let others = facts.members.iter();
+        let to = names(others.filter(|to| from.peer(to.member.id).is_some_and(|it| it.uses_tcp)));
+        let from = text::sanitize_fragment(&from.member.name);
+        (!to.is_empty()).then(|| format!("{from} to {}", to.join(", ")))
+    });
+    let reasons: Vec<String> = links.collect();
+    let text = "links between members use TCP, because UDP is blocked".to_owned();
+    let found = finding(Name::TcpFallback, Severity::Notice, Vec::new(), text);
+    (!reasons.is_empty()).then_some(Finding { reasons, ..found })
 }
 
 fn lost_addresses(facts: &ClusterState) -> Vec<Finding> {

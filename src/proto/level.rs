@@ -56,6 +56,8 @@ pub const ETCD_IDS: Level = Level(11);
 pub const AUDIT: Level = Level(9);
 /// The first level at which log entries and snapshots record the author and time of each revision.
 pub const AUTHORS: Level = Level(9);
+/// The first level at which a node also receives messages on the connections that it has dialed.
+pub const REVERSE_LINKS: Level = Level(11);
 /// The first level at which a follower tells the leader whether it wants commit notices.
 pub const COMMIT_NOTICES: Level = Level(9);
 /// The first level at which the rejection of a forwarded membership change carries its cause.

@@ -133,6 +133,8 @@ pub struct Peer {
     pub id: u64,
     /// Whether the member is reachable.
     pub is_reached: bool,
+    /// Whether the link to the member has fallen back to TCP.
+    pub uses_tcp: bool,
     /// Whether the member's host reports that nothing is listening on its port.
     pub is_closed: bool,
     /// How long the member has been unreachable.

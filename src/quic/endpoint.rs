@@ -2,7 +2,8 @@
 //!
 //! QUIC ignores ICMP, which anyone can forge, so it cannot distinguish a closed port from an
 //! unresponsive host. Each dial therefore also sends a one-byte datagram from a connected socket,
-//! for which the kernel reports "connection refused". A forged ICMP error fails only that one dial.
+//! for which the kernel reports "connection refused". A forged ICMP error fails only that one dial,
+//! and only if TCP is unavailable too (`fallback`).
 
 use std::future::pending;
 use std::io;
@@ -14,10 +15,12 @@ use std::time::Duration;
 #[cfg(not(feature = "server"))]
 use quinn::TokioRuntime as EndpointRuntime;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{Connection, ConnectionError, Endpoint, Incoming, Runtime};
+use quinn::{AsyncUdpSocket, Connection, ConnectionError, Endpoint, Incoming, Runtime};
 use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
+use super::fallback::wire::canonical;
+use super::fallback::{self, FallbackSocket};
 use super::rate_limit::RateLimit;
 #[cfg(feature = "server")]
 use super::runtime::EndpointRuntime;
@@ -86,13 +89,17 @@ pub async fn accept(incoming: Incoming) -> Result<(Connection, Identity), Error>
 
 /// Completes the handshake of an incoming connection within a timeout.
 pub(crate) async fn handshake(incoming: Incoming) -> Result<Connection, Error> {
-    let addr = incoming.remote_address();
+    let addr = canonical(incoming.remote_address());
     let lost = |error: ConnectionError| disconnected(addr, &error);
     let connecting = incoming.accept().map_err(lost)?;
-    timeout(HANDSHAKE_TIMEOUT, connecting)
-        .await
-        .map_err(|_| Error::TimedOut { addr })?
-        .map_err(lost)
+    let connected = timeout(HANDSHAKE_TIMEOUT, connecting).await;
+    let connection = connected.map_err(|_| Error::TimedOut { addr })?.map_err(lost)?;
+    // Callers audit and authorize the address that the handshake has validated. quinn reports the
+    // target of a migration before it is validated.
+    if connection.remote_address().ip().to_canonical() != addr.ip() {
+        return Err(lost(ConnectionError::LocallyClosed));
+    }
+    Ok(connection)
 }
 
 /// Dials `addr`, and accepts only the node `node_name` of this cluster.
@@ -176,7 +183,8 @@ pub(super) fn open(
     let config = transport::endpoint(secret.as_ref())?;
     let runtime = Arc::new(EndpointRuntime);
     let failed = |source| Error::Bind { addr, source };
-    let mut socket = runtime.wrap_udp_socket(socket).map_err(failed)?;
+    let mut socket: Arc<dyn AsyncUdpSocket> =
+        runtime.wrap_udp_socket(socket).and_then(FallbackSocket::new).map_err(failed)?;
     if let Some(secret) = &secret {
         socket = Arc::new(RateLimit::new(socket, transport::id_key(secret), Arc::clone(ignored)));
     }
@@ -208,28 +216,36 @@ pub(super) async fn connect(
     let crypto = QuicClientConfig::try_from(tls).map_err(refused)?;
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(transport::transport(kind, true));
-    let connecting = endpoint
-        .connect_with(config, addr, server_name)
-        .map_err(|error| Error::Dial { addr, reason: error.to_string() })?;
+    let start = || {
+        let connecting = endpoint.connect_with(config.clone(), addr, server_name);
+        connecting.map_err(|error| Error::Dial { addr, reason: error.to_string() })
+    };
+    let on_any_path = async {
+        let Some(routes) = fallback::routes(endpoint) else { return Ok(start()?.await) };
+        loop {
+            routes.wait_for_switch(addr).await;
+            tokio::select! {
+                biased;
+                outcome = start()? => return Ok::<_, Error>(outcome),
+                changed = routes.wait_for_new_path(addr, unreachable(addr)) => changed?,
+            }
+        }
+    };
     let limit = match kind {
         PortKind::Peer => PEER_DIAL_TIMEOUT,
         PortKind::Client => CLIENT_DIAL_TIMEOUT,
     };
-    let outcome = tokio::select! {
-        outcome = timeout(limit, connecting) => outcome,
-        error = unreachable(addr) => return Err(error),
-    };
-    match outcome {
-        Ok(Ok(connection)) => Ok(connection),
-        Err(_) | Ok(Err(ConnectionError::TimedOut)) => Err(Error::TimedOut { addr }),
-        Ok(Err(error)) => Err(match rejection() {
+    match timeout(limit, on_any_path).await.map_err(|_| Error::TimedOut { addr })?? {
+        Ok(connection) => Ok(connection),
+        Err(ConnectionError::TimedOut) => Err(Error::TimedOut { addr }),
+        Err(error) => Err(match rejection() {
             Some(rejection) => Error::Rejected { addr, rejection },
             None => disconnected(addr, &error),
         }),
     }
 }
 
-/// Probes `addr`, and completes only if it is definitely unreachable: the host reports that the
+/// Probes `addr`, and completes only if it is unreachable over UDP: the host reports that the
 /// port is closed, or there is no route. QUIC ignores such ICMP errors because they can be forged,
 /// but here a forged one fails only a single dial.
 pub async fn unreachable(addr: SocketAddr) -> Error {

@@ -3,7 +3,7 @@
 //! Their certificates name no cluster, so the dialer states its cluster as the TLS server name. A
 //! node that does not know its cluster yet uses a fixed server name instead.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use quinn::{Connection, Endpoint};
 use tokio::time::sleep;
 
 use super::endpoint::{chain_of, connect, open, refused, serving};
-use super::{Error, PortKind, race, resolve};
+use super::{Error, PortKind, fallback, race, resolve};
 use crate::pki::node_dns_name;
 use crate::proto::PEER_ALPN;
 use crate::proto::address::{host_of, url_address};
@@ -42,7 +42,17 @@ impl EtcdPeers {
         EtcdPeers { tls, server_name: node_dns_name(cluster, "member") }
     }
 
-    /// Opens the peer port, like [`super::server_endpoint`].
+    /// Whether this member verifies the certificates of other members.
+    pub(crate) fn verifies_peers(&self) -> bool {
+        self.tls.has_certificates()
+    }
+
+    /// Whether the current files accept the certificate of a dialed member, for any host.
+    pub(crate) fn has_trusted_server(&self, connection: &Connection) -> bool {
+        self.tls.verify(&chain_of(connection), true).is_ok()
+    }
+
+    /// Opens the peer port for UDP and TCP, like [`super::server_endpoint`].
     pub(crate) fn listen(
         &self,
         addr: SocketAddr,
@@ -50,10 +60,13 @@ impl EtcdPeers {
         ignored: &Arc<AtomicU64>,
     ) -> Result<Endpoint, Error> {
         let server = serving(PortKind::Peer, self.tls.server(PEER_ALPN).map_err(refused)?)?;
-        open(addr, Some(server), Some(secret), ignored)
+        let endpoint = open(addr, Some(server), Some(secret), ignored)?;
+        fallback::listen_tcp(&endpoint);
+        Ok(endpoint)
     }
 
-    /// Dials all URLs in these comma-separated lists, and returns the first connection.
+    /// Dials all URLs in these comma-separated lists, and returns the first connection. The member
+    /// at an `http://` URL is not verified.
     pub(crate) async fn dial(
         &self,
         endpoint: &Endpoint,
@@ -64,11 +77,12 @@ impl EtcdPeers {
             Purpose::Member => self.server_name.as_str(),
             Purpose::Start => START_SERVER_NAME,
         };
-        let addresses: Vec<String> =
-            lists.iter().flat_map(|urls| addresses(urls)).map(str::to_owned).collect();
-        let dialled = race(&addresses, |address| async move {
+        let urls = lists.iter().flat_map(|urls| urls.split(','));
+        let target = |url: &str| Some((url_address(url)?.to_owned(), !url.starts_with("http://")));
+        let targets: Vec<(String, bool)> = urls.filter_map(target).collect();
+        let dialled = race(&targets, |(address, is_verified)| async move {
             let found = resolve(endpoint, address).await.map_err(|error| vec![error])?;
-            let host = host_of(address);
+            let host = is_verified.then(|| host_of(address));
             race(&found, |&addr| self.dial_one(endpoint, addr, host, server_name)).await
         });
         dialled.await.map_err(|errors| Error::combine(errors.into_iter().flatten().collect()))
@@ -78,7 +92,7 @@ impl EtcdPeers {
         &self,
         endpoint: &Endpoint,
         addr: SocketAddr,
-        host: &str,
+        host: Option<&str>,
         server_name: &str,
     ) -> Result<Connection, Error> {
         let (tls, verifier) = self.tls.client(PEER_ALPN, host).map_err(refused)?;
@@ -95,9 +109,9 @@ impl EtcdPeers {
     }
 
     /// Whether the certificate of an incoming connection is valid for a host in these
-    /// comma-separated URLs or, as etcd allows, for the IP address that the connection comes from.
-    pub(crate) fn proves(&self, connection: &Connection, urls: &str) -> bool {
-        let source = connection.remote_address().ip().to_canonical().to_string();
+    /// comma-separated URLs or, as etcd allows, for `source`, the IP address of its handshake.
+    pub(crate) fn proves(&self, connection: &Connection, source: IpAddr, urls: &str) -> bool {
+        let source = source.to_canonical().to_string();
         let hosts: Vec<&str> = addresses(urls).map(host_of).chain([source.as_str()]).collect();
         self.tls.proves_host(&chain_of(connection), &hosts)
     }
@@ -124,21 +138,6 @@ impl EtcdPeers {
 /// The `HOST:PORT` addresses in a comma-separated list of URLs.
 fn addresses(urls: &str) -> impl Iterator<Item = &str> {
     urls.split(',').filter_map(url_address)
-}
-
-/// Says which port to open if a firewall may have caused the error, as a message suffix. Firewalls
-/// that were configured for etcd admit only TCP.
-pub(crate) fn udp_hint(error: &Error) -> Option<String> {
-    match error {
-        Error::TimedOut { addr }
-        | Error::NothingListening { addr }
-        | Error::NoRoute { addr, .. } => {
-            let port = addr.port();
-            Some(format!(" (members use UDP, not TCP: open UDP port {port} between them)"))
-        }
-        Error::Nowhere(errors) => errors.iter().find_map(udp_hint),
-        _ => None,
-    }
 }
 
 const START_SERVER_NAME: &str = "start.quicraft";

@@ -8,7 +8,7 @@ use quinn::{ConnectionError, StoppedError, VarInt, WriteError};
 use super::Error;
 use crate::proto::closing::Closing;
 use crate::proto::handshake::Versions;
-use crate::text;
+use crate::{text, tls};
 
 /// Why a connection was closed or was never established.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -104,7 +104,9 @@ pub fn explain(error: &ConnectionError) -> Disconnect {
             }),
         ConnectionError::TransportError(failed) => match alert(u64::from(failed.code)) {
             Some(alert) => {
-                Disconnect::RefusedHere { alert, reason: text::sanitize_fragment(&failed.reason) }
+                let reported = || text::sanitize_fragment(&failed.reason);
+                let reason = tls::describe_sent_alert(alert).unwrap_or_else(reported);
+                Disconnect::RefusedHere { alert, reason }
             }
             None => Disconnect::Protocol(text::sanitize_fragment(&error.to_string())),
         },

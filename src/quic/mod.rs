@@ -5,7 +5,8 @@
 //!
 //! [`server_endpoint`] opens a port, and [`accept`] returns a connection with the caller's
 //! identity. [`client_endpoint`], [`dial`] and [`dial_any`] open connections. [`explain()`] reports
-//! why a connection was closed. Reconnecting is left to the caller.
+//! why a connection was closed. Reconnecting is left to the caller. A dial to a node falls back to
+//! TCP if UDP is blocked; a port from [`server_endpoint`] serves only UDP.
 //!
 //! Both ends present a certificate of the same cluster in the TLS 1.3 handshake, and on the peer
 //! port both must be nodes ([`PortKind`]). Session resumption and 0-RTT are disabled, so every
@@ -21,6 +22,7 @@ mod endpoint;
 #[cfg(feature = "server")]
 mod etcd_peers;
 mod explain;
+pub(crate) mod fallback;
 mod ids;
 mod meter;
 mod partial_frames;
@@ -68,7 +70,7 @@ pub use self::{
 #[cfg(feature = "server")]
 pub(crate) use self::{
     endpoint::handshake,
-    etcd_peers::{EtcdPeers, Purpose, udp_hint},
+    etcd_peers::{EtcdPeers, Purpose},
 };
 use crate::pki::Problem;
 use crate::proto::address::explain_bind;
@@ -172,7 +174,9 @@ pub enum Error {
         addr: SocketAddr,
     },
     /// The handshake timed out.
-    #[error("timed out connecting to {addr}: the machine is down, or a firewall is blocking UDP")]
+    #[error(
+        "timed out connecting to {addr}: the machine is down, or a firewall is blocking the port"
+    )]
     TimedOut {
         /// The address.
         addr: SocketAddr,

@@ -78,11 +78,29 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let sent = self.state.send(self.socket.get_ref().into(), transmit);
-        if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-            self.is_full.store(true, Ordering::Relaxed);
+        match self.state.try_send(self.socket.get_ref().into(), transmit) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                self.is_full.store(true, Ordering::Relaxed);
+                Err(error)
+            }
+            // QUIC lowers its MTU only if smaller datagrams still arrive, so a short last segment
+            // must not be lost with the others. A connection exceeds the MTU after its return from
+            // TCP.
+            Err(error) if error.raw_os_error() == Some(libc::EMSGSIZE) => {
+                let segments =
+                    transmit.segment_size.map(|size| transmit.contents.chunks_exact(size));
+                match segments.map_or(&[][..], |segments| segments.remainder()) {
+                    [] => Ok(()),
+                    contents => self.try_send(&Transmit {
+                        contents,
+                        segment_size: None,
+                        ..transmit.clone()
+                    }),
+                }
+            }
+            // Other errors, such as that of a local firewall, amount to a lost datagram.
+            Ok(()) | Err(_) => Ok(()),
         }
-        sent
     }
 
     fn poll_recv(

@@ -109,11 +109,7 @@ pub fn widen(connection: &Connection) {
 }
 
 pub(super) fn limit_handshakes(config: &mut quinn::ServerConfig) {
-    config
-        .max_incoming(256)
-        .incoming_buffer_size(64 << 10)
-        .incoming_buffer_size_total(4 << 20)
-        .migration(false);
+    config.max_incoming(256).incoming_buffer_size(64 << 10).incoming_buffer_size_total(4 << 20);
 }
 
 /// The endpoint configuration. With a `secret` that is stable across restarts, connections to the

@@ -10,12 +10,13 @@
 //! slows down. A full receive queue pauses reading.
 
 use std::io::{self, IoSliceMut};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -35,97 +36,70 @@ pub fn socket_over<S: AsyncRead + AsyncWrite + Send + 'static>(
     remote: SocketAddr,
 ) -> (Arc<dyn AsyncUdpSocket>, impl Future<Output = io::Result<()>> + Send + 'static) {
     let (sender, received) = ReceiveQueue::new(2);
-    let queue = Arc::new(SendQueue::default());
-    let socket = StreamSocket { local, queue: Arc::clone(&queue), received: Mutex::new(received) };
-    (Arc::new(socket), async move { pump(stream, remote, &queue, &sender).await })
+    let tunnel = Tunnel::trusted(remote);
+    let socket =
+        StreamSocket { local, tunnel: Arc::clone(&tunnel), received: Mutex::new(received) };
+    (Arc::new(socket), tunnel.pump(stream, sender))
 }
 
-/// Moves datagrams in both directions, until the stream ends or `queue` is closed and empty.
-pub(super) async fn pump(
-    stream: impl AsyncRead + AsyncWrite,
+/// One end of a stream that carries datagrams.
+#[derive(Debug)]
+pub(super) struct Tunnel {
+    /// The source and destination that are reported for received datagrams.
     remote: SocketAddr,
-    queue: &SendQueue,
-    received: &mpsc::Sender<Batch>,
-) -> io::Result<()> {
-    let (reader, writer) = tokio::io::split(stream);
-    tokio::select! {
-        result = write_frames(writer, queue) => result,
-        result = read_frames(reader, remote, received) => result,
-    }
-}
-
-async fn write_frames(mut writer: impl AsyncWrite + Unpin, queue: &SendQueue) -> io::Result<()> {
-    let mut frames = Vec::new();
-    loop {
-        queue.changed.notified().await;
-        let is_closed = {
-            let mut state = queue.state.lock();
-            std::mem::swap(&mut state.frames, &mut frames);
-            state.is_closed
-        };
-        writer.write_all(&frames).await?;
-        writer.flush().await?;
-        if is_closed {
-            return writer.shutdown().await;
-        }
-        frames.shrink_to(BUFFER_BYTES_MIN.max(4 * frames.len()));
-        frames.clear();
-    }
-}
-
-async fn read_frames(
-    mut reader: impl AsyncRead + Unpin,
-    remote: SocketAddr,
-    received: &mpsc::Sender<Batch>,
-) -> io::Result<()> {
-    let mut buffer = BytesMut::with_capacity(BUFFER_BYTES_MIN);
-    while reader.read_buf(&mut buffer).await? > 0 {
-        // The buffer grows only while reads fill it.
-        let wanted = (2 * buffer.len()).clamp(BUFFER_BYTES_MIN, READ_BYTES_MAX);
-        let complete = complete_bytes(&buffer)?;
-        if complete > 0 {
-            // If the socket was dropped, the pump still has to write its last datagrams.
-            if let Ok(permit) = received.reserve().await {
-                permit.send(Batch { remote, frames: Bytes::copy_from_slice(&buffer[..complete]) });
-            }
-            buffer.advance(complete);
-        }
-        buffer.reserve(wanted - buffer.len());
-    }
-    Ok(())
-}
-
-/// The total length of the complete frames at the start of `bytes`.
-fn complete_bytes(bytes: &[u8]) -> io::Result<usize> {
-    let mut rest = bytes;
-    while let Some((length, after)) = rest.split_first_chunk() {
-        let length = u16::from_be_bytes(*length);
-        if !(1..=MTU_BYTES_MAX).contains(&length) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid datagram length"));
-        }
-        let Some(next) = after.get(length.into()..) else { break };
-        rest = next;
-    }
-    Ok(bytes.len() - rest.len())
-}
-
-/// The datagrams that wait to be written to one stream.
-#[derive(Debug, Default)]
-pub(super) struct SendQueue {
-    state: Mutex<SendState>,
+    local_ip: Option<IpAddr>,
+    state: Mutex<State>,
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct SendState {
+struct State {
+    /// The send queue.
     frames: Vec<u8>,
     is_closed: bool,
+    /// An untrusted tunnel has small buffers, and is read slowly.
+    is_trusted: bool,
+    was_used: bool,
+    activity: Activity,
 }
 
-impl SendQueue {
-    /// Queues the datagrams, or drops them if the queue would exceed `bytes_max`.
-    pub(super) fn push(&self, transmit: &Transmit<'_>, bytes_max: usize) {
+/// Whether there were datagrams in each direction.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    pub(super) has_sent: bool,
+    pub(super) has_received: bool,
+}
+
+impl Tunnel {
+    pub(super) fn untrusted(remote: SocketAddr, local_ip: Option<IpAddr>) -> Arc<Tunnel> {
+        Arc::new(Tunnel { remote, local_ip, state: Mutex::default(), changed: Notify::new() })
+    }
+
+    pub(super) fn trusted(remote: SocketAddr) -> Arc<Tunnel> {
+        let tunnel = Tunnel::untrusted(remote, None);
+        tunnel.set_trusted(true);
+        tunnel
+    }
+
+    pub(super) fn set_trusted(&self, is_trusted: bool) {
+        self.state.lock().is_trusted = is_trusted;
+    }
+
+    /// Whether any datagram was sent.
+    pub(super) fn was_used(&self) -> bool {
+        self.state.lock().was_used
+    }
+
+    /// The activity since the previous call.
+    pub(super) fn take_activity(&self) -> Activity {
+        std::mem::take(&mut self.state.lock().activity)
+    }
+
+    /// Queues the datagrams, or drops them if the queue is full.
+    pub(super) fn send(&self, transmit: &Transmit<'_>) {
         let mut state = self.state.lock();
+        (state.was_used, state.activity.has_sent) = (true, true);
+        let bytes_max = if state.is_trusted { QUEUE_BYTES_MAX } else { UNTRUSTED_BYTES_MAX };
         let was_empty = state.frames.is_empty();
         let stride = transmit.segment_size.unwrap_or(transmit.contents.len());
         for datagram in transmit.contents.chunks(stride.max(1)) {
@@ -142,16 +116,96 @@ impl SendQueue {
     }
 
     /// Makes the pump complete once it has written the queued datagrams.
-    pub(super) fn close(&self) {
+    fn close(&self) {
         self.state.lock().is_closed = true;
         self.changed.notify_one();
     }
+
+    /// Moves datagrams in both directions, until the stream ends or the tunnel is closed.
+    pub(super) async fn pump(
+        self: Arc<Self>,
+        stream: impl AsyncRead + AsyncWrite,
+        received: mpsc::Sender<Batch>,
+    ) -> io::Result<()> {
+        let (reader, writer) = tokio::io::split(stream);
+        tokio::select! {
+            result = self.write_frames(writer) => result,
+            result = self.read_frames(reader, received) => result,
+        }
+    }
+
+    async fn write_frames(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {
+        let mut frames = Vec::new();
+        loop {
+            self.changed.notified().await;
+            let is_closed = {
+                let mut state = self.state.lock();
+                std::mem::swap(&mut state.frames, &mut frames);
+                state.is_closed
+            };
+            writer.write_all(&frames).await?;
+            writer.flush().await?;
+            if is_closed {
+                return writer.shutdown().await;
+            }
+            frames.shrink_to(BUFFER_BYTES_MIN.max(4 * frames.len()));
+            frames.clear();
+        }
+    }
+
+    async fn read_frames(
+        &self,
+        mut reader: impl AsyncRead + Unpin,
+        received: mpsc::Sender<Batch>,
+    ) -> io::Result<()> {
+        let mut buffer = Vec::with_capacity(BUFFER_BYTES_MIN);
+        while reader.read_buf(&mut buffer).await? > 0 {
+            let is_trusted = {
+                let mut state = self.state.lock();
+                state.activity.has_received = true;
+                state.is_trusted
+            };
+            let is_full = buffer.len() == buffer.capacity();
+            let complete = complete_bytes(&buffer)?;
+            // If the socket was dropped, the pump still has to write its last datagrams.
+            if complete > 0
+                && let Ok(permit) = received.reserve().await
+            {
+                let frames = Bytes::copy_from_slice(&buffer[..complete]);
+                permit.send(Batch { remote: self.remote, local_ip: self.local_ip, frames });
+            }
+            buffer.drain(..complete);
+            if is_full {
+                let bytes_max = if is_trusted { READ_BYTES_MAX } else { UNTRUSTED_BYTES_MAX };
+                buffer.reserve_exact(bytes_max.min(2 * buffer.capacity()) - buffer.len());
+                if !is_trusted {
+                    tokio::time::sleep(UNTRUSTED_READ_DELAY).await;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The total length of the complete frames at the start of `bytes`.
+fn complete_bytes(bytes: &[u8]) -> io::Result<usize> {
+    let mut rest = bytes;
+    while let Some((length, after)) = rest.split_first_chunk() {
+        let length = u16::from_be_bytes(*length);
+        if !(1..=MTU_BYTES_MAX).contains(&length) {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "invalid datagram length"));
+        }
+        let Some(next) = after.get(length.into()..) else { break };
+        rest = next;
+    }
+    Ok(bytes.len() - rest.len())
 }
 
 /// The complete frames of one read.
 #[derive(Debug)]
 pub(super) struct Batch {
     remote: SocketAddr,
+    local_ip: Option<IpAddr>,
     frames: Bytes,
 }
 
@@ -185,8 +239,13 @@ impl ReceiveQueue {
             let len = usize::from(batch.frames.get_u16());
             if let Some(buffer) = buffers[count].get_mut(..len) {
                 buffer.copy_from_slice(&batch.frames[..len]);
-                metas[count] =
-                    RecvMeta { addr: batch.remote, len, stride: len, ecn: None, dst_ip: None };
+                metas[count] = RecvMeta {
+                    addr: batch.remote,
+                    len,
+                    stride: len,
+                    ecn: None,
+                    dst_ip: batch.local_ip,
+                };
                 count += 1;
             }
             batch.frames.advance(len);
@@ -200,7 +259,7 @@ impl ReceiveQueue {
 #[derive(Debug)]
 struct StreamSocket {
     local: SocketAddr,
-    queue: Arc<SendQueue>,
+    tunnel: Arc<Tunnel>,
     received: Mutex<ReceiveQueue>,
 }
 
@@ -210,7 +269,7 @@ impl AsyncUdpSocket for StreamSocket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.queue.push(transmit, QUEUE_BYTES_MAX);
+        self.tunnel.send(transmit);
         Ok(())
     }
 
@@ -241,7 +300,7 @@ impl AsyncUdpSocket for StreamSocket {
 
 impl Drop for StreamSocket {
     fn drop(&mut self) {
-        self.queue.close();
+        self.tunnel.close();
     }
 }
 
@@ -255,8 +314,11 @@ impl UdpPoller for AlwaysWritable {
 }
 
 /// The limit of a send queue. The pump holds at most as many bytes again while it writes.
-pub(super) const QUEUE_BYTES_MAX: usize = 512 << 10;
+const QUEUE_BYTES_MAX: usize = 512 << 10;
 const BUFFER_BYTES_MIN: usize = 4 << 10;
 const READ_BYTES_MAX: usize = 64 << 10;
+/// The send queue and the read buffer of an untrusted tunnel: enough for a handshake.
+const UNTRUSTED_BYTES_MAX: usize = 16 << 10;
+const UNTRUSTED_READ_DELAY: Duration = Duration::from_millis(10);
 /// The datagrams that quinn may pass in one call.
 const SEGMENTS_MAX: usize = 10;

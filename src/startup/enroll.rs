@@ -203,9 +203,9 @@ impl Enrollment<'_> {
         if plan.send_error.is_some() || !probe.receives_nonce().await {
             let why = format!(
                 "the node at {via} cannot reach this node at {}: {}. Specify a reachable address \
-                 with --host, or allow UDP traffic to that address",
+                 with --host, or allow traffic to that address",
                 request.peer_address,
-                plan.send_error.as_deref().unwrap_or("no datagram arrived")
+                plan.send_error.as_deref().unwrap_or("nothing arrived over UDP or TCP")
             );
             return Ok(Err(PathError { why, is_permanent: false }));
         }

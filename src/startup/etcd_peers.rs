@@ -50,7 +50,7 @@ pub(super) async fn request_join(
                 return Err(JoinError::Rejected(text::sanitize_line(&why)));
             }
             Ok(Ok(StartResponse::Unavailable(why))) => text::sanitize_line(&why),
-            Ok(Err(error)) => format!("{error}{}", quic::udp_hint(&error).unwrap_or_default()),
+            Ok(Err(error)) => error.to_string(),
             Err(_) => "timed out".to_owned(),
         };
         Err(JoinError::Unavailable { urls: urls.clone(), why })

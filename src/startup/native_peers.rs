@@ -142,7 +142,7 @@ async fn check_addresses(settings: &Settings, own: &Member, endpoints: &[String]
         if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + DIAL_BACK_TIMEOUT) {
             let text = format!(
                 "cannot join: the leader cannot reach this node at {unreached}. Nothing was \
-                 changed. Correct `peer` in this node's [[members]] entry, or allow UDP traffic \
+                 changed. Correct `peer` in this node's [[members]] entry, or allow traffic \
                  to that address"
             );
             break Err(Error::Failed(text));

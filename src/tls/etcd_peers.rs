@@ -4,23 +4,26 @@
 //! CA and be valid for a host in the member's peer URLs. Without such certificates, members present
 //! self-signed ones, so connections are encrypted but not authenticated.
 //!
+//! A member with certificates requires one from every member that dials it, but does not verify a
+//! member that it dials at an `http://` URL. Members can therefore enable TLS one at a time.
+//!
 //! The files are checked for changes at every handshake.
 
 use std::sync::Arc;
 
+use rustls::client::Resumption;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::server::{ClientHello, NoServerSessionStorage, ParsedCertificate, ResolvesServerCert};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+use super::hosts::verify_host;
 use super::{
-    ALGORITHMS, ExternalError, ExternalFiles, ExternalKeyring, Rejection, RejectionLog,
-    chain_rejection, provider,
+    External, ExternalError, ExternalFiles, ExternalKeyring, Rejection, chain_rejection, provider,
 };
 use crate::lock::Mutex;
 use crate::pki::Credentials;
@@ -34,6 +37,9 @@ pub struct PeerFiles {
     pub client: Option<ExternalFiles>,
     /// Whether an incoming connection may present a certificate for any host.
     pub skips_client_hosts: bool,
+    /// Whether other members are verified. A member that listens on `http://` URLs only presents
+    /// its certificate.
+    pub verifies_peers: bool,
 }
 
 /// How a member authenticates itself and the other members.
@@ -42,7 +48,7 @@ pub struct PeerTls {
     server: Option<ExternalKeyring>,
     client: Option<ExternalKeyring>,
     skips_client_hosts: bool,
-    rejections: RejectionLog,
+    verifies_peers: bool,
 }
 
 impl PeerTls {
@@ -60,7 +66,7 @@ impl PeerTls {
             server: load(files.map(|files| files.server.clone()))?,
             client: load(files.and_then(|files| files.client.clone()))?,
             skips_client_hosts: files.is_some_and(|files| files.skips_client_hosts),
-            rejections: RejectionLog::default(),
+            verifies_peers: files.is_some_and(|files| files.verifies_peers),
         }))
     }
 
@@ -80,15 +86,16 @@ impl PeerTls {
     }
 
     /// The TLS configuration for one dial to `host`, and the verifier that records a rejection.
+    /// Without a host, the dialed member is not verified.
     ///
     /// # Errors
     /// If the crypto provider lacks the required cipher suites.
     pub fn client(
         self: &Arc<Self>,
         protocol: &[u8],
-        host: &str,
+        host: Option<&str>,
     ) -> Result<(rustls::ClientConfig, Arc<HostVerifier>), Error> {
-        let host = host.to_owned();
+        let host = host.filter(|_| self.verifies_peers).map(str::to_owned);
         let verifier =
             Arc::new(HostVerifier { tls: self.clone(), host, rejection: Mutex::new(None) });
         let key = self.key_in(self.client.as_ref().or(self.server.as_ref()));
@@ -104,7 +111,7 @@ impl PeerTls {
 
     /// Whether members are authenticated.
     pub fn has_certificates(&self) -> bool {
-        self.server.is_some()
+        self.verifies_peers
     }
 
     /// Whether the verified chain of an incoming connection proves one of these hosts. A separate
@@ -118,7 +125,7 @@ impl PeerTls {
             X509Certificate::from_der(leaf)
                 .is_ok_and(|(_, x509)| matches!(x509.subject_alternative_name(), Ok(None)))
         };
-        hosts.iter().any(|host| check_host(leaf, host).is_ok())
+        hosts.iter().any(|host| verify_host(leaf, host).is_ok())
             || self.client.is_some() && has_no_hosts()
     }
 
@@ -128,23 +135,21 @@ impl PeerTls {
     /// # Errors
     /// Why the chain is rejected.
     pub fn verify(&self, chain: &[CertificateDer<'_>], is_server: bool) -> Result<(), Rejection> {
-        self.verify_chain(chain, is_server).map_err(rejection)
+        self.verify_chain(chain, is_server).map_err(chain_rejection)
     }
 
     fn verify_chain(&self, chain: &[CertificateDer<'_>], is_server: bool) -> Result<(), Error> {
-        let Some(current) = self.server.as_ref().map(ExternalKeyring::current) else {
+        let Some(current) =
+            self.server.as_ref().filter(|_| self.verifies_peers).map(ExternalKeyring::current)
+        else {
             return Ok(());
         };
         let [leaf, rest @ ..] = chain else { return Err(Error::NoCertificatesPresented) };
-        let no_ca = || Error::General("no trusted CA is configured".to_owned());
-        let roots = current.roots.as_ref().ok_or_else(no_ca)?;
-        let now = UnixTime::now();
-        if !is_server {
-            return current.verify_client(leaf, rest, now);
+        if current.roots.is_none() {
+            return Err(Error::General("this member has no --peer-trusted-ca-file".to_owned()));
         }
-        let parsed = ParsedCertificate::try_from(leaf)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, roots, rest, now, ALGORITHMS.all)?;
-        current.check_allowed(leaf)
+        let verify = if is_server { External::verify_server } else { External::verify_client };
+        verify(&current, leaf, rest, UnixTime::now())
     }
 
     fn key_in(&self, keyring: Option<&ExternalKeyring>) -> Arc<CertifiedKey> {
@@ -157,22 +162,6 @@ impl PeerTls {
 impl std::fmt::Debug for PeerTls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("PeerTls").finish_non_exhaustive()
-    }
-}
-
-fn check_host(leaf: &CertificateDer<'_>, host: &str) -> Result<(), Error> {
-    // A certificate has neither an IPv6 scope ID nor the trailing dot of a DNS name.
-    let host = host.split('%').next().unwrap_or_default().trim_end_matches('.');
-    let name = ServerName::try_from(host).map_err(|error| Error::General(error.to_string()))?;
-    verify_server_name(&ParsedCertificate::try_from(leaf)?, &name)
-}
-
-fn rejection(error: Error) -> Rejection {
-    match error {
-        Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure) => {
-            Rejection::Invalid("it has none of the allowed common names or host names".to_owned())
-        }
-        error => chain_rejection(error),
     }
 }
 
@@ -201,13 +190,7 @@ impl ClientCertVerifier for PeerTls {
         intermediates: &[CertificateDer<'_>],
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.verify_chain(&chain_of(end_entity, intermediates), false).inspect_err(|error| {
-            // The peer port logs all other reasons itself.
-            if *error == Error::from(CertificateError::ApplicationVerificationFailure) {
-                let text = format!("rejected a peer: {}", rejection(error.clone()));
-                self.rejections.warn("allowed names", text);
-            }
-        })?;
+        self.verify_chain(&chain_of(end_entity, intermediates), false)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -218,7 +201,7 @@ impl ClientCertVerifier for PeerTls {
 #[derive(Debug)]
 pub struct HostVerifier {
     tls: Arc<PeerTls>,
-    host: String,
+    host: Option<String>,
     rejection: Mutex<Option<Rejection>>,
 }
 
@@ -238,11 +221,10 @@ impl ServerCertVerifier for HostVerifier {
         _ocsp_response: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let mut verified = self.tls.verify_chain(&chain_of(end_entity, intermediates), true);
-        if self.tls.has_certificates() {
-            verified = verified.and_then(|()| check_host(end_entity, &self.host));
-        }
-        *self.rejection.lock() = verified.clone().err().map(rejection);
+        let Some(host) = &self.host else { return Ok(ServerCertVerified::assertion()) };
+        let verified = self.tls.verify_chain(&chain_of(end_entity, intermediates), true);
+        let verified = verified.and_then(|()| Ok(verify_host(end_entity, host)?));
+        *self.rejection.lock() = verified.clone().err().map(chain_rejection);
         verified.map(|()| ServerCertVerified::assertion())
     }
 

@@ -257,6 +257,11 @@ impl ExternalKeyring {
 }
 
 impl ExternalFiles {
+    /// Whether the files can be loaded, and include a certificate with its key.
+    pub fn has_usable_key(&self) -> bool {
+        External::load(self).is_ok_and(|external| external.key.is_some())
+    }
+
     /// The paths of the files that are configured.
     pub fn paths(&self) -> impl Iterator<Item = &Path> {
         [&self.cert, &self.key, &self.ca, &self.crl].into_iter().filter_map(Option::as_deref)

@@ -24,6 +24,24 @@ pub fn describe_io(error: &io::Error) -> String {
     tls.map_or_else(|| error.to_string(), describe)
 }
 
+/// Like [`describe`], if only the alert that this side sent is known. Returns `None` unless the
+/// alert is about a certificate.
+pub(crate) fn describe_sent_alert(alert: u8) -> Option<String> {
+    let error = match Alert::from(alert) {
+        Alert::CertificateRequired => return Some(describe(&Error::NoCertificatesPresented)),
+        Alert::AccessDenied => {
+            return Some("the name in its certificate is not allowed".to_owned());
+        }
+        Alert::UnknownCA | Alert::DecryptError => CertificateError::UnknownIssuer,
+        Alert::CertificateExpired => CertificateError::Expired,
+        Alert::CertificateRevoked => CertificateError::Revoked,
+        Alert::UnsupportedCertificate => CertificateError::InvalidPurpose,
+        Alert::BadCertificate | Alert::CertificateUnknown => CertificateError::BadEncoding,
+        _ => return None,
+    };
+    Some(describe(&error.into()))
+}
+
 /// What is wrong with a certificate, as the predicate of a sentence.
 pub(super) fn defect(error: &CertificateError) -> String {
     use CertificateError as E;

@@ -27,7 +27,7 @@ pub(super) fn verify_host(certificate: &[u8], host: &str) -> Result<(), Certific
 }
 
 /// The DNS names and the IP addresses in a certificate.
-pub(super) fn hosts_in(certificate: &[u8]) -> (Vec<String>, Vec<IpAddr>) {
+fn hosts_in(certificate: &[u8]) -> (Vec<String>, Vec<IpAddr>) {
     let (mut names, mut ips) = (Vec::new(), Vec::new());
     let parsed = X509Certificate::from_der(certificate).ok();
     let extension = parsed.as_ref().and_then(|(_, it)| it.subject_alternative_name().ok()?);
@@ -51,5 +51,18 @@ fn matches(pattern: &str, host: &str) -> bool {
             !first.is_empty() && suffix.eq_ignore_ascii_case(rest)
         }
         _ => pattern.eq_ignore_ascii_case(host),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wildcard_matches_exactly_one_label() {
+        assert!(matches("*.etcd", "A.Etcd"));
+        for host in ["etcd", ".etcd", "a.b.etcd", "a.etcd.evil", "a.xetcd"] {
+            assert!(!matches("*.etcd", host), "{host}");
+        }
     }
 }

@@ -39,6 +39,7 @@ pub use external::ExternalKeyring;
 #[cfg(feature = "etcd")]
 pub(crate) use external::serial_and_validity;
 pub use external::{External, ExternalError, ExternalFiles, common_name};
+pub(crate) use failure::describe_sent_alert;
 pub use failure::{describe, describe_io};
 pub use keyring::{
     CertificateInvalid, Keyring, LAST_SECOND, revalidate, revalidate_since, time_left,
@@ -388,6 +389,9 @@ fn chain_rejection(error: rustls::Error) -> Rejection {
             E::Expired | E::ExpiredContext { .. } | E::NotValidYet | E::NotValidYetContext { .. },
         ) => Rejection::OutOfTime,
         rustls::Error::InvalidCertificate(E::Revoked) => Rejection::Revoked,
-        other => Rejection::Invalid(other.to_string()),
+        rustls::Error::InvalidCertificate(error) => {
+            Rejection::Invalid(format!("it {}", failure::defect(&error)))
+        }
+        other => Rejection::Invalid(describe(&other)),
     }
 }

@@ -130,3 +130,47 @@ fn is_signed(
 }
 
 const INTERMEDIATES_MAX: usize = 6;
+
+#[cfg(test)]
+#[cfg(feature = "server")]
+mod tests {
+    use rcgen::BasicConstraints::{Constrained, Unconstrained};
+    use rcgen::{CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair};
+
+    use super::*;
+
+    type Ca = CertifiedIssuer<'static, KeyPair>;
+
+    /// All certificates have the same subject, so only their signatures distinguish them.
+    fn issue(by: Option<&Ca>, change: fn(&mut CertificateParams)) -> Ca {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(Unconstrained);
+        change(&mut params);
+        let key = KeyPair::generate().unwrap();
+        match by {
+            Some(issuer) => Ca::signed_by(params, key, issuer).unwrap(),
+            None => Ca::self_signed(params, key).unwrap(),
+        }
+    }
+
+    fn accepts(root: &Ca, intermediate: &Ca) -> bool {
+        let leaf = issue(Some(intermediate), |_| {});
+        let (chain, trusted) = ([intermediate.der().clone()], [root.der().clone()]);
+        verify(leaf.der(), &chain, &trusted, Side::Server, UnixTime::now()).unwrap().is_ok()
+    }
+
+    #[test]
+    fn a_certificate_that_is_marked_as_a_ca_needs_a_valid_chain() {
+        let root = issue(None, |_| {});
+        let with_intermediate = |change| accepts(&root, &issue(Some(&root), change));
+        assert!(with_intermediate(|it| it.is_ca = IsCa::Ca(Constrained(0))));
+        assert!(!with_intermediate(|it| it.is_ca = IsCa::NoCa));
+        assert!(!with_intermediate(|it| it.not_after = rcgen::date_time_ymd(2001, 1, 1)));
+        assert!(!with_intermediate(|it| {
+            it.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        }));
+        assert!(!accepts(&root, &issue(None, |_| {})));
+        let limited = issue(None, |it| it.is_ca = IsCa::Ca(Constrained(0)));
+        assert!(!accepts(&limited, &issue(Some(&limited), |_| {})));
+    }
+}

@@ -55,7 +55,8 @@ async fn a_node_opens_only_the_listeners_that_it_was_given() {
     until_healthy(metrics).await;
     let tcp = [plain, secure, metrics].map(|address| ("tcp", address.port()));
     let peer: SocketAddr = cluster.peer_endpoint(0).parse().unwrap();
-    let expected: BTreeSet<_> = tcp.into_iter().chain([("udp", peer.port())]).collect();
+    let expected: BTreeSet<_> =
+        tcp.into_iter().chain([("udp", peer.port()), ("tcp", peer.port())]).collect();
     // A socket can be missing from one read of the kernel's table while other sockets change.
     until("the expected ports", async || (open_ports(cluster.pid(0)) == expected).then_some(()))
         .await;

@@ -23,6 +23,7 @@ pub mod relay;
 pub mod s3;
 pub mod short_lived;
 pub mod suspend;
+pub mod tcp_proxy;
 pub mod web;
 pub mod workload;
 

@@ -7,6 +7,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod backup_directory;
+mod blocked_udp;
 mod cgroup;
 mod full_disk;
 #[path = "../harness/mod.rs"]
@@ -47,6 +48,7 @@ const LOG_IO: [(&str, &str); 2] =
 
 fn main() -> ExitCode {
     let mut trials = vec![memory::trial()];
+    trials.extend(blocked_udp::trials());
     let mut add =
         |name: &str, needs: Option<&'static FileSystem>, test: fn(&'static str) -> Test| {
             for (mode, setting) in LOG_IO {

@@ -17,6 +17,7 @@ use tempfile::TempDir;
 
 use crate::harness::ports::{free_port, is_free};
 use crate::harness::programs::ChildGuard;
+use crate::harness::tcp_proxy::TcpProxy;
 use crate::harness::{QUICRAFT, clear_env, until, web};
 
 const NAMES: [&str; 3] = ["ip-10-0-1-23.eu-west-1.compute.internal", "Node_B", "c"];
@@ -215,13 +216,17 @@ impl Ca {
     /// Prepares a member that has a valid certificate and accepts only the common name `peer`.
     fn member(&self, name: &str) -> Member {
         let mut member = Member::new(name, "https");
+        self.configure(&mut member);
+        member
+    }
+
+    fn configure(&self, member: &mut Member) {
         fs::write(member.path("ca.crt"), self.0.pem()).unwrap();
-        self.issue(&member, "127.0.0.1", "peer");
-        self.revoke(&member, &[]);
+        self.issue(member, "127.0.0.1", "peer");
+        self.revoke(member, &[]);
         let flags = "--peer-cert-file=peer.crt --peer-key-file=peer.key --peer-crl-file=crl.der \
                      --peer-trusted-ca-file=ca.crt --peer-cert-allowed-cn=peer";
         member.flags = flags.split_whitespace().map(str::to_owned).collect();
-        member
     }
 }
 
@@ -279,7 +284,7 @@ async fn a_blocked_port_and_another_cluster_are_reported() {
     members[0].logs("cannot reach b").await;
     let log = members[0].log();
     let first = log.lines().find(|line| line.contains("cannot reach b")).unwrap();
-    assert!(first.contains(&format!("open UDP port {port}")), "{first}");
+    assert!(first.contains(&format!("{port}: the machine is down, or a firewall")), "{first}");
     drop(silent);
     // A child that another test is spawning holds a copy of the socket until its `exec`.
     until("the closed socket", async || is_free(port).then_some(())).await;
@@ -300,7 +305,7 @@ async fn peer_certificates_are_verified_and_reloaded() {
     a.logs("not signed by this cluster's CA").await;
     c.logs("our certificate was not signed by the peer's CA").await;
     ca.issue(c, "elsewhere.example", "peer");
-    a.logs("not valid for name").await;
+    a.logs("is not valid for 127.0.0.1 (it lists elsewhere.example)").await;
     a.logs("the peer certificate of c is not valid for https://127.0.0.1").await;
     assert!(members.iter().all(|member| !member.log().contains("leader in term")));
     ca.issue(c, "127.0.0.1", "peer");
@@ -315,7 +320,7 @@ async fn peer_certificates_are_verified_and_reloaded() {
     new.logs("the peer certificate of d is not valid").await;
     ca.issue(&new, "127.0.0.1", "not-a-peer");
     join(&mut new, a);
-    a.logs("none of the allowed common names").await;
+    a.logs("the name in its certificate is not allowed").await;
     assert!(a.entry(&new).await.unwrap()["name"].is_null());
     ca.issue(&new, "127.0.0.1", "peer");
     assert!(new.has("key1").await);
@@ -398,6 +403,102 @@ async fn a_member_is_added_started_promoted_removed_and_added_again() {
     assert_ne!(second.add(&first, false).await["ID"], new["ID"]);
     join(&mut first, &second);
     assert!(first.has("key4").await);
+}
+
+impl Member {
+    /// Keeps the listen address, but advertises another one.
+    fn advertise(&mut self, url: String) {
+        self.flags.push(format!("--listen-peer-urls={}", self.peer_urls[0]));
+        self.peer_urls = vec![url];
+    }
+}
+
+#[tokio::test]
+async fn members_join_and_restart_behind_tcp_proxies() {
+    let ca = Ca::new();
+    let [mut a, mut b] = ["a", "b"].map(|name| ca.member(name));
+    let proxies = [&mut a, &mut b].map(|member| {
+        let proxy = TcpProxy::start(format!("127.0.0.1:{}", member.peer_port));
+        member.advertise(format!("https://{}", proxy.address));
+        proxy
+    });
+    grow(&mut a, &mut b).await;
+    proxies.iter().for_each(TcpProxy::reset);
+    b.put("key1").await;
+    a.start(&[]);
+    assert!(a.has("key1").await);
+}
+
+#[tokio::test]
+async fn a_member_that_cannot_be_dialed_joins_and_leads() {
+    let [mut a, mut b] = ["a", "b"].map(|name| Member::new(name, "http"));
+    b.advertise(format!("http://127.0.0.1:{}", free_port()));
+    grow(&mut a, &mut b).await;
+    a.logs("b cannot be dialed").await;
+    // The address of `b` now leads to a node that accepts the connection, and then rejects it.
+    let mut other = Member::new("other", "http");
+    other.peer_urls.clone_from(&b.peer_urls);
+    other.start(&[]);
+    other.logs("cluster ID mismatch").await;
+    b.start(&[]);
+    let id = b.entry(&b).await.unwrap()["ID"].clone();
+    until("the leadership transfer", async || {
+        let _ = a.try_call("maintenance/transfer-leadership", json!({"targetID": id})).await;
+        (a.call("maintenance/status", json!({})).await["leader"] == id).then_some(())
+    })
+    .await;
+    a.put("key1").await;
+    a.change("remove", json!({"ID": id}), "not found").await;
+    assert!(b.exit().await.success());
+}
+
+#[tokio::test]
+async fn members_change_from_http_to_https_one_at_a_time() {
+    let ca = Ca::new();
+    let mut members = ["a", "b"].map(|name| Member::new(name, "http"));
+    start_all(&mut members);
+    for member in &mut members {
+        let id = member.entry(member).await.unwrap()["ID"].clone();
+        member.peer_urls[0] = member.peer_urls[0].replace("http", "https");
+        member.call("cluster/member/update", json!({"ID": id, "peerURLs": member.peer_urls})).await;
+        member.put("key1").await;
+        ca.configure(member);
+        member.start(&[]);
+        member.put("key2").await;
+    }
+    let [a, b] = &mut members;
+    a.logs("b is not authenticated").await;
+    let port = b.peer_port;
+    a.logs(&format!("127.0.0.1:{port}: refused by this side: its certificate was not")).await;
+
+    // The initial URL of `b` no longer exempts it.
+    b.flags.clear();
+    b.start(&[&format!("--listen-peer-urls=http://127.0.0.1:{port}")]);
+    a.start(&[]);
+    a.logs("its certificate was not signed by this cluster's CA").await;
+    assert!(!a.log().contains("connected to b"));
+}
+
+#[tokio::test]
+async fn peers_share_a_self_signed_wildcard_certificate_and_a_single_member_needs_no_ca() {
+    let mut params = CertificateParams::new(["127.0.0.1", "*.etcd"].map(str::to_owned)).unwrap();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let key = KeyPair::generate().unwrap();
+    let certificate = params.self_signed(&key).unwrap().pem();
+    let [mut a, mut b] = ["a", "b"].map(|name| Member::new(name, "https"));
+    for member in [&mut a, &mut b] {
+        fs::write(member.path("crt"), &certificate).unwrap();
+        fs::write(member.path("key"), key.serialize_pem()).unwrap();
+        member.flags = vec!["--peer-cert-file=crt".to_owned(), "--peer-key-file=key".to_owned()];
+    }
+    a.start(&[]);
+    a.put("key1").await;
+    a.add(&b, false).await;
+    b.flags.push("--peer-trusted-ca-file=crt".to_owned());
+    join(&mut b, &a);
+    a.logs("this member has no --peer-trusted-ca-file").await;
+    a.start(&["--peer-trusted-ca-file=crt", "--peer-cert-allowed-hostname=b.etcd"]);
+    assert!(b.has("key1").await);
 }
 
 /// Bootstraps `first` alone, and adds `second`.

@@ -71,6 +71,7 @@ mod startup;
 mod status;
 mod status_page;
 mod systemd;
+mod tcp_fallback;
 mod terminal;
 mod text_inputs;
 mod token_checks;

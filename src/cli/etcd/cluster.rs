@@ -31,7 +31,7 @@ pub(super) fn config(
 ) -> Result<Config> {
     let mut config = Config::load(None, |_| None, &keys, None).map_err(in_terms_of_flags)?;
     let peer_files = peer_files(options)?;
-    if peer_files.is_none() {
+    if !peer_files.as_ref().is_some_and(|files| files.verifies_peers) {
         config.warnings.push(
             "peers are not authenticated: anyone who can reach the peer port can read and change \
              all data. Use https:// peer URLs with --peer-cert-file, --peer-key-file and \
@@ -218,8 +218,19 @@ fn joined(urls: &[EtcdUrl]) -> String {
 /// The certificates with which members authenticate each other, if they do.
 fn peer_files(options: &Options) -> Result<Option<PeerFiles>> {
     let tls = &options.peer_tls;
+    let client = tls.client_cert_file.is_some().then(|| ExternalFiles {
+        cert: tls.client_cert_file.clone(),
+        key: tls.client_key_file.clone(),
+        ..ExternalFiles::default()
+    });
+    let skips_client_hosts = tls.skip_san_verification;
     let Some(url) = options.listen_peer_urls.iter().find(|url| url.is_https()) else {
-        return Ok(None);
+        // Members that have already changed to https:// require this member's certificate.
+        let (cert, key) = (tls.cert_file.clone(), tls.key_file.clone());
+        let server = ExternalFiles { cert, key, ..ExternalFiles::default() };
+        let is_usable = server.has_usable_key() && client.iter().all(ExternalFiles::has_usable_key);
+        let files = PeerFiles { server, client, skips_client_hosts, verifies_peers: false };
+        return Ok(is_usable.then_some(files));
     };
     let TlsOptions { trusted_ca_file: ca, crl_file: crl, allowed_names, allowed_hosts, .. } =
         tls.clone();
@@ -230,20 +241,17 @@ fn peer_files(options: &Options) -> Result<Option<PeerFiles>> {
     if tls.auto_tls && tls.cert_file.is_none() && !is_restricted {
         return Ok(None);
     }
-    if tls.cert_file.is_none() || ca.is_none() {
+    // Without a CA, a member rejects every peer.
+    let is_single = options.initial_cluster.len() <= 1;
+    if tls.cert_file.is_none() || ca.is_none() && !is_single {
         return Err(Failure::usage(format!(
             "{url} needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or \
              --peer-auto-tls without any flag that restricts peer certificates"
         )));
     }
     let (cert, key) = (tls.cert_file.clone(), tls.key_file.clone());
-    let client = tls.client_cert_file.is_some().then(|| ExternalFiles {
-        cert: tls.client_cert_file.clone(),
-        key: tls.client_key_file.clone(),
-        ..ExternalFiles::default()
-    });
     let server = ExternalFiles { cert, key, ca, crl, allowed_names, allowed_hosts };
-    Ok(Some(PeerFiles { server, client, skips_client_hosts: tls.skip_san_verification }))
+    Ok(Some(PeerFiles { server, client, skips_client_hosts, verifies_peers: true }))
 }
 
 /// The address of a URL whose host is an IP address or `localhost`.
@@ -254,7 +262,7 @@ fn literal_address(url: &EtcdUrl) -> Option<SocketAddr> {
     }
 }
 
-/// Chooses the one UDP address of the peer port: a wildcard address, an advertised address, or
+/// Chooses the one address of the peer port: a wildcard address, an advertised address, or
 /// another address that is not a loopback address, in this order.
 fn peer_listen(options: &Options, warnings: &mut Vec<String>) -> Result<SocketAddr> {
     let mut found = Vec::new();
@@ -350,7 +358,7 @@ mod tests {
         assert_eq!(files("--peer-auto-tls").unwrap(), None);
         for rest in [
             "",
-            "--peer-cert-file c --peer-key-file k",
+            "--peer-cert-file c --peer-key-file k --initial-cluster a=https://a:1,b=https://b:1",
             "--peer-auto-tls --peer-client-cert-auth",
             "--peer-auto-tls --peer-cert-allowed-cn etcd",
         ] {

@@ -118,7 +118,7 @@ pub(super) static TABLE: &[Row] = &[
     honored("listen-metrics-urls URLS", "Listeners for metrics and health probes"),
     honored(
         "listen-peer-urls URLS, initial-advertise-peer-urls URLS",
-        "The default is `http://localhost:2380`. Peers use UDP on the same port number",
+        "The default is `http://localhost:2380`",
     ),
     honored(
         "initial-cluster MEMBERS, initial-cluster-state STATE, initial-cluster-token TOKEN",

@@ -50,6 +50,20 @@ pub(in crate::client) enum Transport {
 }
 
 impl Transport {
+    /// Whether the host of a silent node promptly reports that nothing is listening on the port.
+    /// Also starts the fallback to TCP, in case only UDP is blocked.
+    pub(in crate::client) async fn is_refused(&self, addr: SocketAddr) -> bool {
+        let Transport::Native(port) = self else { return false };
+        if let Some(routes) = quic::fallback::routes(&port.endpoint) {
+            if routes.uses_tcp(addr) {
+                return false;
+            }
+            routes.on_silence(addr);
+        }
+        let said = timeout(REFUSED_TIMEOUT, quic::unreachable(addr)).await;
+        matches!(said, Ok(quic::Error::NothingListening { .. }))
+    }
+
     /// Connects to node `name`, or any node of the cluster. The caller must apply a timeout.
     pub(super) async fn dial(
         &self,
@@ -218,12 +232,6 @@ impl Drop for CloseOnDrop {
             connection.close(Closing::Done.into(), b"");
         }
     }
-}
-
-/// Whether the host promptly reports that nothing is listening on the port.
-pub(in crate::client) async fn is_refused(addr: SocketAddr) -> bool {
-    let said = timeout(REFUSED_TIMEOUT, quic::unreachable(addr)).await;
-    matches!(said, Ok(quic::Error::NothingListening { .. }))
 }
 
 /// Sends queued frames until the connection closes. The reader detects and reports failures.

@@ -16,6 +16,7 @@ use std::thread;
 use std::time::Duration;
 
 use quinn::{ConnectionError, Endpoint};
+use tokio::io::AsyncWriteExt;
 use tokio::runtime;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
@@ -23,6 +24,7 @@ use tokio::time::{sleep, timeout};
 use crate::pki::Credentials;
 use crate::proto::closing::Closing;
 use crate::proto::inspect::{CLIENT_ADDRESS, CheckResult, PEER_ADDRESS};
+use crate::quic::fallback::wire;
 use crate::quic::{self, PortKind};
 use crate::server::limits::ports::Ports;
 use crate::server::settings::setup::{generate_data_id, load_credentials};
@@ -185,8 +187,9 @@ impl DialBack {
         self.resolve(address).await.is_ok_and(|found| found.into_iter().all(is_missing))
     }
 
-    /// Sends a nonce to the [`PathProbe`](super::path_probe::PathProbe) at `address`. The source
-    /// port is new, so that a stateful firewall does not mistake the datagram for a response.
+    /// Sends a nonce to the [`PathProbe`](super::path_probe::PathProbe) at `address`, over UDP and
+    /// TCP. The source port is new, so that a stateful firewall does not mistake the datagram for a
+    /// response.
     ///
     /// # Errors
     /// Why the nonce cannot be sent.
@@ -195,11 +198,16 @@ impl DialBack {
         local.set_port(0);
         let socket = quic::bind(local, false).map_err(|error| error.to_string())?;
         let mut result = Err(String::new());
-        for addr in self.resolve(address).await? {
+        let found = self.resolve(address).await?;
+        for addr in &found {
             let sent = socket.send_to(&nonce.to_le_bytes(), addr);
             result = result.or(sent.map(drop).map_err(|error| error.to_string()));
         }
-        result
+        let message = &[&wire::GREETING[..], &nonce.to_le_bytes()].concat();
+        let over_tcp = quic::race(&found, |&addr| async move {
+            wire::connect(local, addr).await?.write_all(message).await
+        });
+        if let Ok(Ok(())) = timeout(NONCE_TIMEOUT, over_tcp).await { Ok(()) } else { result }
     }
 
     async fn resolve(&self, address: &str) -> Result<Vec<SocketAddr>, String> {
@@ -208,7 +216,8 @@ impl DialBack {
         found.map_err(|error| error.to_string())
     }
 
-    fn endpoint(&self) -> Result<&Endpoint, String> {
+    /// The endpoint of the peer port.
+    pub(crate) fn endpoint(&self) -> Result<&Endpoint, String> {
         self.endpoint.as_ref().ok_or_else(|| "this node has no peer endpoint".to_owned())
     }
 

@@ -1,24 +1,28 @@
-//! Tests the UDP paths between a joining node and the members. It needs no certificate, so it can
-//! run before a join token is redeemed.
+//! Tests the paths between a joining node and the members, over UDP or TCP. It needs no
+//! certificate, so it can run before a join token is redeemed.
 //!
-//! - Outbound: a QUIC endpoint responds to a packet of an unknown version with a Version
-//!   Negotiation packet that echoes the connection IDs (RFC 9000, 6.1).
+//! - Outbound: a member responds to a UDP probe, or to the greeting on a TCP connection.
 //! - Inbound: a member sends a nonce to the joining node's advertised address
 //!   ([`DialBack`](super::dial_back::DialBack)).
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use tokio::net::{UdpSocket, lookup_host};
-use tokio::time::timeout;
+use tokio::io::AsyncReadExt;
+use tokio::net::{TcpListener, UdpSocket, lookup_host};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use crate::quic;
+use crate::quic::fallback::wire;
 use crate::server::Error;
 use crate::server::settings::setup::generate_data_id;
 
-/// A UDP socket that sends and receives probes.
+/// The sockets that send and receive probes.
 pub struct PathProbe {
     socket: UdpSocket,
+    /// `None` if the TCP port is unavailable or not needed.
+    listener: Option<TcpListener>,
     local: SocketAddr,
     /// The nonce that [`PathProbe::receives_nonce`] expects.
     pub nonce: u64,
@@ -42,7 +46,8 @@ impl PathProbe {
         let socket = quic::bind(local, false)?;
         let socket = socket.set_nonblocking(true).and_then(|()| UdpSocket::from_std(socket));
         let socket = socket.map_err(|source| quic::Error::Bind { addr: local, source })?;
-        Ok(PathProbe { socket, local, nonce: generate_data_id()?.0 })
+        let listener = (local.port() != 0).then(|| wire::listen(local).ok()).flatten();
+        Ok(PathProbe { socket, listener, local, nonce: generate_data_id()?.0 })
     }
 
     /// Binds an ephemeral port, as a client does.
@@ -57,7 +62,31 @@ impl PathProbe {
     /// Whether the nonce has arrived, or arrives shortly. Call this before [`PathProbe::reach`],
     /// which discards it.
     pub async fn receives_nonce(&self) -> bool {
-        self.receives(self.nonce).await
+        tokio::select! {
+            has_arrived = self.receives(self.nonce) => has_arrived,
+            Some(()) = self.receives_nonce_over_tcp() => true,
+        }
+    }
+
+    async fn receives_nonce_over_tcp(&self) -> Option<()> {
+        let listener = self.listener.as_ref()?;
+        let mut reads = JoinSet::new();
+        loop {
+            tokio::select! {
+                accepted = listener.accept(), if reads.len() < CONNECTIONS_MAX => {
+                    let (mut stream, _) = accepted.ok()?;
+                    reads.spawn(async move {
+                        wire::read_greeting(&mut stream).await?;
+                        stream.read_u64_le().await
+                    });
+                }
+                Some(read) = reads.join_next() => {
+                    if matches!(read, Ok(Ok(nonce)) if nonce == self.nonce) {
+                        return Some(());
+                    }
+                }
+            }
+        }
     }
 
     /// Checks that a QUIC endpoint responds at one of the addresses, each a `HOST:PORT`.
@@ -83,10 +112,23 @@ impl PathProbe {
         }
         // A new ID, so that a late response from another address is not mistaken for this one's.
         let id = generate_data_id().map_err(|error| transient(error.to_string()))?.0;
-        let mut why = "no response over UDP".to_owned();
+        let over_tcp = async {
+            sleep(TCP_DELAY).await;
+            let greet =
+                async |addr| wire::greet(&mut wire::connect(self.local, addr).await?, 0).await;
+            quic::race(&usable, |&addr| greet(addr)).await
+        };
+        tokio::select! {
+            reached = self.reach_over_udp(&usable, id) => reached.map_err(transient),
+            Ok(()) = over_tcp => Ok(()),
+        }
+    }
+
+    async fn reach_over_udp(&self, addresses: &[SocketAddr], id: u64) -> Result<(), String> {
+        let mut why = "no response over UDP or TCP".to_owned();
         for _ in 0..ATTEMPTS {
-            for addr in &usable {
-                if let Err(error) = self.socket.send_to(&unknown_version(id), addr).await {
+            for addr in addresses {
+                if let Err(error) = self.socket.send_to(&wire::probe(id), addr).await {
                     why = error.to_string();
                 }
             }
@@ -94,7 +136,7 @@ impl PathProbe {
                 return Ok(());
             }
         }
-        Err(transient(why))
+        Err(why)
     }
 
     /// Whether a datagram that contains `id` arrives in time.
@@ -112,17 +154,7 @@ impl PathProbe {
     }
 }
 
-/// A long-header packet with a version that is reserved to force negotiation (RFC 9000, 15), padded
-/// to the minimum size that a server responds to.
-fn unknown_version(id: u64) -> Vec<u8> {
-    let mut packet = vec![0xc0, 0x1a, 0x2a, 0x3a, 0x4a];
-    for _destination_and_source in 0..2 {
-        packet.push(8);
-        packet.extend(id.to_le_bytes());
-    }
-    packet.resize(1200, 0);
-    packet
-}
-
+const TCP_DELAY: Duration = Duration::from_millis(100);
+const CONNECTIONS_MAX: usize = 64;
 const ATTEMPTS: usize = 3;
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);

@@ -25,7 +25,7 @@ use crate::server::limits::ports::Ports;
 use crate::server::monitoring::slow::lasting::SustainedCauses;
 use crate::server::monitoring::syncs::LogSyncs;
 use crate::server::monitoring::timing::Timing;
-use crate::server::peers::dialler::LinkContext;
+use crate::server::peers::dialler::{LinkContext, ServeDialed};
 use crate::server::peers::forward::Forwarder;
 use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
@@ -90,13 +90,14 @@ pub async fn run(
     let links = Links::new(LinkContext {
         endpoint: ports.peer.clone(),
         etcd_peers: ports.etcd_peers.clone(),
+        schemes: Default::default(),
         own,
         data,
         advertised: own_member(settings)?.clone(),
         promise_ms,
         service: Arc::clone(&service),
+        serve_dialed: accept_peers(&ports, receiver, Arc::clone(&service)),
     });
-    accept_peers(&ports, receiver, Arc::clone(&service));
     start_frontends(Arc::clone(&service), ports.client.clone(), keyring);
     let mut background = spawn_background(&service, overview, watch, own_member(settings)?);
     let target = settings.backup_target.clone();
@@ -126,10 +127,18 @@ pub async fn run(
     result
 }
 
-/// Starts accepting connections on the peer port.
-fn accept_peers(ports: &Ports, receiver: Option<Receiver>, service: Arc<Service>) {
+/// Starts accepting connections on the peer port. Returns the handler for dialed connections.
+fn accept_peers(
+    ports: &Ports,
+    receiver: Option<Receiver>,
+    service: Arc<Service>,
+) -> Box<ServeDialed> {
     let peers = accept::PeerListener { receiver, service, etcd_peers: ports.etcd_peers.clone() };
-    task::spawn(Arc::new(peers).accept(ports.peer.clone()));
+    let peers = Arc::new(peers);
+    task::spawn(Arc::clone(&peers).accept(ports.peer.clone()));
+    Box::new(move |connection, id, name| {
+        task::spawn(Arc::clone(&peers).serve_dialed(connection, id, name));
+    })
 }
 
 /// Delays the first start of a single member with peer certificates, so that a cluster whose data

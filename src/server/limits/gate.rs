@@ -8,17 +8,18 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use quinn::{Connection, Incoming};
+use quinn::{Connection, Endpoint, Incoming};
 
 use super::handshakes::Handshakes;
 use crate::lock::Mutex;
 use crate::pki::Identity;
 use crate::proto::client::PortStats;
 use crate::proto::closing::Closing;
+use crate::quic::fallback::{self, Authenticated, TcpPort};
 use crate::quic::{self, Disconnect, PortKind, RejectionLog};
 
 /// Limits the handshakes and connections on one QUIC port.
@@ -33,6 +34,7 @@ pub struct Gate {
     state: Mutex<State>,
     /// Number of handshakes dropped at the socket, before admission control.
     dropped: Arc<AtomicU64>,
+    tcp: OnceLock<Arc<TcpPort>>,
 }
 
 #[derive(Default)]
@@ -82,6 +84,7 @@ struct HalfOpen {
 pub struct ConnectionPermit {
     gate: Arc<Gate>,
     principal: String,
+    authenticated: Option<Authenticated>,
 }
 
 impl Gate {
@@ -95,13 +98,23 @@ impl Gate {
             per_principal_max,
             state: Mutex::default(),
             dropped: Arc::default(),
+            tcp: OnceLock::new(),
+        }
+    }
+
+    /// Opens the TCP port of the gate's endpoint.
+    pub(crate) fn listen_tcp(&self, endpoint: &Endpoint) {
+        if let Some(port) = fallback::listen_tcp(endpoint) {
+            self.tcp.get_or_init(|| port);
         }
     }
 
     /// Admits a handshake if the limits allow it. Otherwise sends a Retry or ignores it.
     pub fn admit(self: &Arc<Gate>, incoming: Incoming) -> Option<Admitted> {
         let address = address_group(incoming.remote_address().ip());
-        let is_validated = incoming.remote_address_validated();
+        // The TCP handshake has validated the address of a TCP connection.
+        let is_validated =
+            incoming.remote_address_validated() || fallback::is_tcp(incoming.remote_address());
         match self.state.lock().decide(address, is_validated, Instant::now()) {
             Verdict::Admit => {
                 let gate = Arc::clone(self);
@@ -133,7 +146,7 @@ impl Gate {
         PortStats { half_open: half_open as u64, ignored, ..state.stats.clone() }
     }
 
-    /// Counts a failed handshake, and logs a warning if this node rejected it.
+    /// Counts a failed handshake, and logs a warning if this node or another node rejected it.
     fn on_failed(&self, error: &quic::Error) {
         self.handshakes.failed(error);
         match error {
@@ -142,6 +155,20 @@ impl Gate {
         }
         let text = format!("handshake failed on the {}: {error}", self.port);
         match error {
+            quic::Error::Disconnected { addr, disconnect } if self.port == PortKind::Peer => {
+                match disconnect {
+                    Disconnect::RefusedHere { alert, .. }
+                    | Disconnect::CertificateBad { alert } => {
+                        self.refusals.warn(&format!("{} {alert}", address_group(addr.ip())), text);
+                    }
+                    Disconnect::CertificateForeign
+                    | Disconnect::CertificateExpired
+                    | Disconnect::CertificateRevoked => {
+                        self.refusals.warn(&address_group(addr.ip()).to_string(), text);
+                    }
+                    _ => tracing::debug!("{text}"),
+                }
+            }
             quic::Error::Disconnected {
                 disconnect: Disconnect::RefusedHere { alert, .. }, ..
             } if *alert != ACCESS_DENIED => {
@@ -158,8 +185,10 @@ impl Gate {
         connection: &Connection,
         principal: String,
     ) -> Option<ConnectionPermit> {
-        let permit = self.acquire(principal.clone());
-        if permit.is_none() {
+        let mut permit = self.acquire(principal.clone());
+        if let Some(permit) = &mut permit {
+            permit.authenticated = self.tcp.get().map(|port| port.on_authenticated(connection));
+        } else {
             let reason = format!("too many connections from {principal} or in total");
             connection.close(Closing::TooManyConnections.into(), reason.as_bytes());
             self.refusals
@@ -179,7 +208,7 @@ impl Gate {
         }
         state.stats.connections += 1;
         state.by_principal.insert(principal.clone(), count + 1);
-        Some(ConnectionPermit { gate: Arc::clone(self), principal })
+        Some(ConnectionPermit { gate: Arc::clone(self), principal, authenticated: None })
     }
 }
 

@@ -45,6 +45,8 @@ impl Ports {
             Some(peers) => peers.listen(settings.peer_listen, secret, gates.peer.dropped())?,
             None => bind(PortKind::Peer, settings.peer_listen, &gates.peer)?,
         };
+        gates.peer.listen_tcp(&peer);
+        client.iter().for_each(|client| gates.client.listen_tcp(client));
         Ok(Ports { client, peer, etcd_peers })
     }
 

@@ -28,6 +28,10 @@ struct PeerConnections {
     open: Vec<Connection>,
     /// The outgoing connection, on which this node sends.
     link: Option<Connection>,
+    /// The incoming connections on which the peer would accept messages, oldest first.
+    reversible: Vec<Connection>,
+    /// The incoming connection that replaces `link` while the peer cannot be dialed.
+    reverse: Option<Connection>,
     /// Why the peer has been unreachable since it last responded.
     unreachable_reason: Option<Unreachable>,
     /// The first of the consecutive samples at which the peer was unreachable.
@@ -56,9 +60,9 @@ pub(crate) enum TransferState {
 /// Cumulative traffic between this node and one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrafficTotals {
-    /// UDP payload bytes sent, including QUIC overhead.
+    /// Datagram bytes sent, including QUIC overhead.
     pub sent_bytes: u64,
-    /// UDP payload bytes received.
+    /// Datagram bytes received.
     pub received_bytes: u64,
     /// Packets that QUIC declared lost.
     pub lost_packets: u64,
@@ -101,6 +105,27 @@ impl Traffic {
         }
     }
 
+    /// Records that the peer accepts messages on a connection that it has dialed.
+    pub(crate) fn add_reversible(&self, peer: NodeId, connection: &Connection) {
+        self.0.lock().entry(peer).or_default().reversible.push(connection.clone());
+    }
+
+    /// The newest open connection from [`Traffic::add_reversible`].
+    pub(crate) fn reversible(&self, peer: NodeId) -> Option<Connection> {
+        let mut states = self.0.lock();
+        let peer_state = states.get_mut(&peer)?;
+        peer_state.reap_closed();
+        peer_state.reversible.last().cloned()
+    }
+
+    /// Records on which incoming connection this node sends to a peer, if any.
+    pub(crate) fn set_reverse(&self, peer: NodeId, connection: Option<Connection>) {
+        if let Some(peer_state) = self.0.lock().get_mut(&peer) {
+            peer_state.unreachable_since.take_if(|_| connection.is_some());
+            peer_state.reverse = connection;
+        }
+    }
+
     /// Records why a peer is unreachable, or `None` if it is reachable again.
     pub(crate) fn set_unreachable(&self, peer: NodeId, unreachable_reason: Option<Unreachable>) {
         if let Some(peer_state) = self.0.lock().get_mut(&peer) {
@@ -135,14 +160,7 @@ impl Traffic {
         let mut states = self.0.lock();
         let each = states.iter_mut().map(|(&id, peer_state)| {
             peer_state.reap_closed();
-            let fresh = || Unreachable { is_closed: false, why: "not connected".to_owned() };
-            (
-                id,
-                peer_state
-                    .unreachable_reason
-                    .clone()
-                    .or_else(|| peer_state.link.is_none().then(fresh)),
-            )
+            (id, peer_state.unreachable())
         });
         each.collect()
     }
@@ -190,24 +208,24 @@ impl Traffic {
     pub(crate) fn sample(&self) {
         for peer_state in self.0.lock().values_mut() {
             peer_state.reap_closed();
-            let is_down = peer_state.link.is_none() || peer_state.unreachable_reason.is_some();
+            let is_down = peer_state.unreachable().is_some();
             let since = peer_state.connected_since;
             peer_state.connected_since = (!is_down).then(|| since.unwrap_or_else(Instant::now));
             let since = peer_state.unreachable_since;
             peer_state.unreachable_since = is_down.then(|| since.unwrap_or_else(Instant::now));
-            if let Some(link) = &peer_state.link {
+            if let Some(link) = peer_state.sending() {
                 let rtt = u64::try_from(link.rtt().as_nanos()).unwrap_or(u64::MAX);
                 peer_state.rtt.observe(rtt, 1);
             }
         }
     }
 
-    /// The outgoing connection to a peer, if it is up.
+    /// The connection on which this node sends to a peer, if it is up.
     pub(crate) fn link(&self, to: NodeId) -> Option<Connection> {
         let mut states = self.0.lock();
         let peer_state = states.get_mut(&to)?;
         peer_state.reap_closed();
-        peer_state.link.clone()
+        peer_state.sending().cloned()
     }
 
     /// The traffic statistics of each peer.
@@ -219,10 +237,10 @@ impl Traffic {
             peer_state.open.iter().for_each(|connection| totals.add(connection));
             PeerTraffic {
                 id,
-                is_connected: peer_state.link.is_some(),
+                is_connected: peer_state.sending().is_some(),
                 totals,
                 failures: peer_state.failures.get(),
-                window_bytes: peer_state.link.as_ref().map_or(0, |link| link.stats().path.cwnd),
+                window_bytes: peer_state.sending().map_or(0, |link| link.stats().path.cwnd),
                 rtt: peer_state.rtt.counts(),
                 rtt_sum: peer_state.rtt.sum(),
             }
@@ -232,6 +250,16 @@ impl Traffic {
 }
 
 impl PeerConnections {
+    fn sending(&self) -> Option<&Connection> {
+        self.reverse.as_ref().or(self.link.as_ref())
+    }
+
+    fn unreachable(&self) -> Option<Unreachable> {
+        let fresh = || Unreachable { is_closed: false, why: "not connected".to_owned() };
+        let reason = self.unreachable_reason.clone().or_else(|| self.link.is_none().then(fresh));
+        reason.filter(|_| self.reverse.is_none())
+    }
+
     /// Adds closed connections to the totals, and drops them.
     fn reap_closed(&mut self) {
         let open = &mut self.open;
@@ -243,6 +271,8 @@ impl PeerConnections {
             }
             !has_ended
         });
+        self.reversible.retain(|connection| connection.close_reason().is_none());
+        self.reverse.take_if(|link| link.close_reason().is_some());
         self.link.take_if(|link| link.close_reason().is_some());
     }
 }

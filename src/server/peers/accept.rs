@@ -3,6 +3,7 @@
 //! The table in [`crate::raft::PeerMessage`] defines which messages are accepted from which sender.
 //! The Raft core applies it to Raft messages, and this module applies it to all others.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,8 +21,9 @@ use crate::proto::handshake::{VERSIONS, Versions};
 use crate::proto::limits::{CONTACT_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::proto::peer::PeerHello;
 use crate::proto::{self, Malformed};
+use crate::quic::fallback::wire::canonical;
 use crate::quic::{self, EtcdPeers, FrameReader, Purpose};
-use crate::raft::{Contact, Message, PeerMessage, PeerState};
+use crate::raft::{Contact, Message, NodeId, PeerMessage, PeerState};
 use crate::server::admission::{RemotePeer, check_contact};
 use crate::server::{Error, Service};
 use crate::wal::Batch;
@@ -77,7 +79,7 @@ impl PeerListener {
                         timeout(HELLO_TIMEOUT, read_hello(&connection)).await
                     && admission().is_wiped_after_takeover(&hello)
                 {
-                    self.on_outgrown(connection.remote_address().to_string(), &hello);
+                    self.on_outgrown(canonical(connection.remote_address()).to_string(), &hello);
                 }
                 etcd_members::refuse_other_cluster(&connection, &self.service);
             }
@@ -94,9 +96,10 @@ impl PeerListener {
     /// `certified` is the name in the peer's certificate, if it has one.
     async fn serve_connection(self: &Arc<Self>, connection: Connection, certified: Option<String>) {
         let is_name_certified = certified.is_some();
-        let name = certified.unwrap_or_else(|| connection.remote_address().to_string());
+        let source = canonical(connection.remote_address());
+        let name = certified.unwrap_or_else(|| source.to_string());
         let received = timeout(HELLO_TIMEOUT, read_hello(&connection)).await;
-        let (hello, mut reader, frames) = match received {
+        let (hello, reader, frames) = match received {
             Ok(Ok(received)) => received,
             // The connection was lost or timed out. The peer retries with a new one.
             Ok(Err(quic::Error::Lost(_))) | Err(_) => {
@@ -115,19 +118,52 @@ impl PeerListener {
                 return;
             }
         };
-        let mut admission = self.service.membership.admission.subscribe();
-        let known = Arc::clone(&admission.borrow_and_update());
+        let known = self.service.membership.admission.borrow().clone();
         let claimed = known.name_of(hello.from).filter(|_| !is_name_certified);
         let name = claimed.map_or(name, str::to_owned);
         let peer = Arc::new(RemotePeer { hello, name, is_name_certified });
-        let verdict = peer.authorize(&known);
+        self.serve_peer(connection, peer, Some(source.ip()), reader, frames).await;
+    }
+
+    /// Serves a connection that this node has dialed to the member `id`, which sends a hello on it
+    /// if it cannot dial this node.
+    pub(crate) async fn serve_dialed(
+        self: Arc<Self>,
+        connection: Connection,
+        id: NodeId,
+        name: String,
+    ) {
+        match read_hello(&connection).await {
+            Ok((hello, reader, frames)) if hello.from == id => {
+                let is_name_certified = self.etcd_peers.is_none();
+                let peer = Arc::new(RemotePeer { hello, name, is_name_certified });
+                self.serve_peer(connection, peer, None, reader, frames).await;
+            }
+            Err(quic::Error::Lost(_)) => {}
+            Ok(_) | Err(_) => connection.close(Closing::Malformed.into(), b"malformed hello"),
+        }
+    }
+
+    /// Authorizes a peer that has sent its hello, and serves it. `source` is the address of an
+    /// incoming connection; the dial has verified the host of any other.
+    async fn serve_peer(
+        self: &Arc<Self>,
+        connection: Connection,
+        peer: Arc<RemotePeer>,
+        source: Option<IpAddr>,
+        mut reader: FrameReader,
+        frames: Vec<Frame>,
+    ) {
+        let mut admission = self.service.membership.admission.subscribe();
+        let verdict = peer.authorize(&admission.borrow_and_update());
         match verdict {
             Err(rejection) => return self.refuse(&connection, &peer, &rejection),
             Ok(PeerState::Unknown) => return self.serve_unknown_peer(&connection).await,
             Ok(_) => {}
         }
         if let Some(peers) = &self.etcd_peers
-            && !etcd_members::check_host(&connection, &peer, peers, &self.service)
+            && let Some(source) = source
+            && !etcd_members::check_host(&connection, source, &peer, peers, &self.service)
         {
             return;
         }
@@ -160,8 +196,13 @@ impl PeerListener {
     /// Registers a member's connection, feature level and advertised addresses.
     fn register(&self, connection: &Connection, peer: &RemotePeer) {
         let PeerHello { from, peer_address, client_address, level, .. } = peer.hello.clone();
-        quic::widen(connection);
-        self.service.monitoring.traffic.opened(from, connection);
+        if connection.side().is_server() {
+            quic::widen(connection);
+            self.service.monitoring.traffic.opened(from, connection);
+            if level >= proto::level::REVERSE_LINKS {
+                self.service.monitoring.traffic.add_reversible(from, connection);
+            }
+        }
         self.service.inbox.update(|input| input.levels.push((from, level)));
         if self.etcd_peers.is_some() {
             // Only `MemberUpdate` changes the URLs of these members.
@@ -310,7 +351,7 @@ impl PeerListener {
         let peer = Arc::clone(peer);
         task::spawn(async move {
             // Other stream errors mean that the connection was lost, which the dialler reports.
-            let read = listener.read(reader, frames, &peer).await;
+            let read = listener.read(reader, frames, &peer, connection.side().is_client()).await;
             if let Err(error @ quic::Error::Malformed(_)) = read {
                 listener.on_malformed(&peer.name, &error);
                 connection.close(Closing::Malformed.into(), b"malformed message");
@@ -323,12 +364,17 @@ impl PeerListener {
         mut reader: FrameReader,
         mut frames: Vec<Frame>,
         peer: &RemotePeer,
+        is_reverse: bool,
     ) -> Result<(), quic::Error> {
         let from = peer.hello.from;
         let data = peer.hello.data;
         let mut messages: Vec<(Message, Option<Batch>)> = Vec::new();
         loop {
             for frame in frames.drain(..) {
+                // A reverse link repeats its hello when it returns to a connection.
+                if frame.kind == FrameKind::PeerHello && is_reverse {
+                    continue;
+                }
                 if frame.kind == FrameKind::StateHash {
                     let value = proto::decode(&frame.body, "state hash")?;
                     if self.is_allowed(PeerMessage::StateHash, peer) {

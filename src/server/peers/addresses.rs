@@ -70,7 +70,7 @@ fn logged_address(service: &Service, member: NodeId) -> Option<String> {
 /// Whether the outgoing link to a member is connected to `address`, if that is an IP address.
 fn is_linked_at(service: &Service, member: NodeId, address: &str) -> bool {
     let canonical = |addr: SocketAddr| (addr.ip().to_canonical(), addr.port());
-    let link = service.monitoring.traffic.link(member);
+    let link = service.monitoring.traffic.link(member).filter(|link| link.side().is_client());
     let linked = link.map(|link| canonical(link.remote_address()));
     address.parse::<SocketAddr>().is_ok_and(|address| Some(canonical(address)) == linked)
 }

@@ -3,19 +3,24 @@
 //! Failed dials are retried with exponential backoff. A connection that is unresponsive, or whose
 //! certificates have expired, is closed only after a replacement has been dialed.
 //!
-//! The dialler detects a dead connection before QUIC does, by noticing that no packets arrive.
+//! The dialler detects a dead connection before QUIC does, by noticing that nothing is
+//! acknowledged.
 //!
 //! A connection with a full congestion window sends only probes, with exponential backoff. After a
 //! partition heals, it can stay silent for as long as the partition lasted, and its idle timeout is
 //! longer still. The dialler therefore races a new connection against the silent one.
+
+mod reverse;
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quinn::{ApplicationClose, Connection, ConnectionError, Endpoint};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::schemes::Schemes;
 use crate::health::Unreachable;
 use crate::lock::Mutex;
 use crate::proto::closing::Closing;
@@ -24,7 +29,7 @@ use crate::proto::handshake::{TailWith, VERSIONS};
 use crate::proto::level::Levels;
 use crate::proto::limits::FRAME_BYTES_MAX;
 use crate::proto::peer::{LeasePromise, PeerHello};
-use crate::quic::{self, EtcdPeers, FrameWriter, PortKind, Purpose};
+use crate::quic::{self, EtcdPeers, FrameWriter, PortKind};
 use crate::raft::{DataId, NodeId};
 use crate::server::service::pulse::Pulse;
 use crate::server::{Member, Phase, Service};
@@ -36,6 +41,7 @@ pub(crate) struct LinkContext {
     pub(crate) endpoint: Endpoint,
     /// Set if the node was started by `quicraft etcd`.
     pub(crate) etcd_peers: Option<EtcdPeers>,
+    pub(crate) schemes: Schemes,
     pub(crate) own: NodeId,
     pub(crate) data: DataId,
     /// The addresses that this node advertises to its peers.
@@ -43,7 +49,11 @@ pub(crate) struct LinkContext {
     /// How long this node refuses to vote after hearing from a leader, to uphold its leader lease.
     pub(crate) promise_ms: u64,
     pub(crate) service: Arc<Service>,
+    pub(crate) serve_dialed: Box<ServeDialed>,
 }
+
+/// Starts receiving on a connection that this node has dialed to the member with this ID and name.
+pub(crate) type ServeDialed = dyn Fn(Connection, NodeId, String) + Send + Sync;
 
 impl LinkContext {
     /// Dials the peer port of the member `name` at all of its addresses.
@@ -53,9 +63,7 @@ impl LinkContext {
         addresses: &[String],
     ) -> Result<Connection, quic::Error> {
         if let Some(peers) = &self.etcd_peers {
-            let connection = peers.dial(&self.endpoint, addresses, Purpose::Member).await?;
-            task::spawn(peers.clone().close_when_invalid(connection.clone()));
-            return Ok(connection);
+            return self.schemes.dial(peers, &self.endpoint, &self.service, name, addresses).await;
         }
         let credentials = self.service.credentials();
         let kind = PortKind::Peer;
@@ -79,6 +87,13 @@ impl LinkContext {
             tail: TailWith(LeasePromise::of(self.promise_ms)),
         }
     }
+}
+
+/// The connections on which a link can send. `reverse` takes precedence.
+#[derive(Default)]
+pub(crate) struct LinkState {
+    pub(crate) dialed: Option<Established>,
+    pub(crate) reverse: Option<Established>,
 }
 
 /// An established peer connection and its two outgoing streams.
@@ -119,12 +134,18 @@ pub(crate) struct Dialler {
     pub(crate) name: String,
     pub(crate) data: Option<DataId>,
     pub(crate) addresses: Arc<Mutex<Vec<String>>>,
-    pub(crate) up: Arc<Mutex<Option<Established>>>,
+    pub(crate) up: Arc<Mutex<LinkState>>,
+    /// Whether the dialed connection is open and responsive.
+    pub(crate) is_dialed: watch::Sender<bool>,
 }
 
 impl Dialler {
     /// Connects and reconnects until the task is aborted.
     pub(crate) async fn run(self) {
+        tokio::join!(self.run_dialed(), self.run_reverse());
+    }
+
+    async fn run_dialed(&self) {
         let name = &self.name;
         let service = &self.context.service;
         let mut wait = BACKOFF_MIN;
@@ -149,7 +170,7 @@ impl Dialler {
                         (up, why) = self.dial_replacement(&connection) => {
                             self.report(&mut reported, format!("reconnecting to {name}: {why}"));
                             connection.close(Closing::Done.into(), b"replaced by another one");
-                            service.inbox.update(|input| input.unreachable.push(self.to));
+                            self.on_messages_lost();
                             next = Some(up);
                             continue;
                         }
@@ -170,7 +191,7 @@ impl Dialler {
                         format!("lost connection to {name}: {}", quic::explain(&reason))
                     };
                     self.report(&mut reported, lost);
-                    service.inbox.update(|input| input.unreachable.push(self.to));
+                    self.on_messages_lost();
                 }
                 // Failures are expected after the peer has shut down.
                 Err(error) => {
@@ -178,7 +199,7 @@ impl Dialler {
                     if has_stopped {
                         tracing::debug!("cannot reach {name}: {error}");
                     } else {
-                        self.report(&mut reported, self.describe(&error));
+                        self.report(&mut reported, format!("cannot reach {name}: {error}"));
                     }
                 }
             }
@@ -212,11 +233,11 @@ impl Dialler {
         let pulse = &self.context.service.pulse;
         let mut silence = SilenceDetector::default();
         let with = keyring.current();
-        // The keyring cannot verify etcd's peer certificates; see `LinkContext::dial`.
+        // The keyring cannot verify etcd's peer certificates; see `Schemes::dial`.
         let uses_keyring = self.context.etcd_peers.is_none();
         loop {
             let (why, pause) = tokio::select! {
-                () = silence.wait_silent(connection, pulse) => (SILENT, BACKOFF_MAX),
+                () = silence.wait_silent(connection, &self.context) => (SILENT, BACKOFF_MAX),
                 () = keyring.changed(&with) => ("certificates were reloaded", STABLE_AFTER),
                 _ = quic::invalidated(connection, keyring), if uses_keyring => {
                     ("certificate is invalid", STABLE_AFTER)
@@ -246,15 +267,15 @@ impl Dialler {
         }
     }
 
-    fn describe(&self, error: &Error) -> String {
-        let hint = match error {
-            Error::Transport(error) if self.context.etcd_peers.is_some() => quic::udp_hint(error),
-            Error::Transport(_) | Error::NoAddress => None,
-        };
-        format!("cannot reach {}: {error}{}", self.name, hint.unwrap_or_default())
+    /// Notifies Raft of the end of the dialed connection, if the link was sending on it.
+    fn on_messages_lost(&self) {
+        if self.up.lock().reverse.is_none() {
+            self.context.service.inbox.update(|input| input.unreachable.push(self.to));
+        }
     }
 
     fn set_unreachable(&self, silence: Option<Unreachable>) {
+        self.is_dialed.send_replace(silence.is_none());
         self.context.service.monitoring.traffic.set_unreachable(self.to, silence);
     }
 
@@ -272,7 +293,8 @@ impl Dialler {
     }
 
     fn set(&self, up: Option<Established>) {
-        *self.up.lock() = up;
+        self.is_dialed.send_replace(up.is_some());
+        self.up.lock().dialed = up;
     }
 
     /// Dials all known addresses, then opens the streams and sends the hello.
@@ -282,6 +304,13 @@ impl Dialler {
             return Err(Error::NoAddress);
         }
         let connection = self.context.dial(&self.name, &addresses).await?;
+        let up = self.open_streams(connection.clone()).await?;
+        self.context.service.monitoring.traffic.opened(self.to, &connection);
+        (self.context.serve_dialed)(connection, self.to, self.name.clone());
+        Ok(up)
+    }
+
+    async fn open_streams(&self, connection: Connection) -> Result<Established, quic::Error> {
         let control = open(&connection, CONTROL_PRIORITY, CONTROL_BYTES_MAX).await?;
         // The peer may have been bound to its data directory since the link was created.
         let bound = || self.context.service.membership.admission.borrow().data_of(self.to);
@@ -291,7 +320,6 @@ impl Dialler {
         });
         sent.map_err(|_| quic::Error::Truncated)?;
         let append = open(&connection, APPEND_PRIORITY, APPEND_BYTES_MAX).await?;
-        self.context.service.monitoring.traffic.opened(self.to, &connection);
         Ok(Established { connection, control, append, is_bound: hello.to_data.is_some() })
     }
 }
@@ -324,21 +352,33 @@ fn jittered(wait: Duration) -> Duration {
 struct SilenceDetector {
     /// Number of ack-eliciting frames sent.
     sent: u64,
-    /// Number of datagrams received.
+    /// Number of ACK frames received. Other frames also arrive if only one direction works.
     received: u64,
-    /// When a poll first observed a frame sent after the last received datagram.
+    /// When a poll first observed a frame sent after the last received ACK.
     unacked_since: Option<Instant>,
 }
 
 impl SilenceDetector {
-    /// Completes once sent frames have gone unacknowledged for [`SILENCE`].
-    async fn wait_silent(&mut self, connection: &Connection, pulse: &Pulse) {
-        while self.poll(connection).is_none_or(|for_how_long| for_how_long < SILENCE) {
-            pulse.next().await;
+    /// Completes once sent frames have gone unacknowledged for [`SILENCE`]. Starts the fallback to
+    /// TCP earlier, so that it can save the connection and prevent an election.
+    async fn wait_silent(&mut self, connection: &Connection, context: &LinkContext) {
+        loop {
+            let silence = self.poll(connection).unwrap_or_default();
+            if silence >= SILENCE {
+                return;
+            }
+            if !silence.is_zero()
+                && silence > 2 * connection.rtt()
+                && connection.side().is_client()
+                && let Some(routes) = quic::fallback::routes(&context.endpoint)
+            {
+                routes.on_silence(connection.remote_address());
+            }
+            context.service.pulse.next().await;
         }
     }
 
-    /// Completes once a datagram has arrived.
+    /// Completes once an ACK has arrived.
     async fn wait_responsive(&mut self, connection: &Connection, pulse: &Pulse) {
         while self.poll(connection).is_some() {
             pulse.next().await;
@@ -351,7 +391,7 @@ impl SilenceDetector {
         // Count only frames that elicit an ACK: not ACK frames, nor MTU probes, which may be lost.
         let sent = stats.frame_tx.stream + stats.frame_tx.ping;
         let sent = sent.saturating_sub(stats.path.sent_plpmtud_probes);
-        self.on_counts(sent, stats.udp_rx.datagrams, Instant::now())
+        self.on_counts(sent, stats.frame_rx.acks, Instant::now())
     }
 
     fn on_counts(&mut self, sent: u64, received: u64, now: Instant) -> Option<Duration> {
@@ -423,7 +463,7 @@ mod tests {
         assert_eq!(silence.on_counts(5, 5, at(5000)), None, "nothing was sent");
         assert_eq!(silence.on_counts(6, 5, at(5100)), Some(ms(0)));
         assert_eq!(silence.on_counts(7, 5, at(5300)), Some(ms(200)));
-        assert_eq!(silence.on_counts(8, 6, at(5400)), None, "a datagram arrived");
+        assert_eq!(silence.on_counts(8, 6, at(5400)), None, "an ACK arrived");
         assert_eq!(silence.on_counts(8, 6, at(9000)), None);
     }
 

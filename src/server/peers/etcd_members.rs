@@ -1,6 +1,7 @@
 //! Admits connections to the peer port of a node that `quicraft etcd` started, and responds to the
 //! requests of starting nodes (`start`).
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use quinn::Connection;
@@ -13,6 +14,7 @@ use crate::proto::closing::Closing;
 use crate::proto::frame::FrameKind;
 use crate::proto::peer::{StartRequest, StartResponse};
 use crate::quic::EtcdPeers;
+use crate::quic::fallback::wire::canonical;
 use crate::raft::Contact;
 use crate::server::admission::RemotePeer;
 use crate::server::{Service, check_member_name, retry_until};
@@ -35,6 +37,7 @@ pub(super) fn refuse_other_cluster(connection: &Connection, service: &Service) {
 /// Closes the connection and returns `false`, unless its certificate is valid for the member.
 pub(super) fn check_host(
     connection: &Connection,
+    source: IpAddr,
     peer: &RemotePeer,
     peers: &EtcdPeers,
     service: &Service,
@@ -45,7 +48,7 @@ pub(super) fn check_host(
     let listed = service.members().into_iter().find(|member| member.id == id.0);
     let listed = listed.map(|member| member.peer_address).unwrap_or_default();
     let urls: Vec<&str> = admission.addresses_of(id).chain([listed.as_str()]).collect();
-    let is_proven = peers.proves(connection, &urls.join(","));
+    let is_proven = peers.proves(connection, source, &urls.join(","));
     if !is_proven {
         let why = format!("the peer certificate of {} is not valid for {listed}", peer.name);
         refuse(connection, Closing::CertificateInvalid, &why, service);
@@ -54,12 +57,14 @@ pub(super) fn check_host(
 }
 
 fn refuse(connection: &Connection, code: Closing, why: &str, service: &Service) {
-    let text = format!("rejected a connection from {}: {why}", connection.remote_address());
+    let text =
+        format!("rejected a connection from {}: {why}", canonical(connection.remote_address()));
     service.limits.gates.peer.refusals.warn(why, text);
     connection.close(code.into(), why.as_bytes());
 }
 
 async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) -> Option<()> {
+    let source = connection.remote_address().ip();
     let (send, receive) = connection.accept_bi().await.ok()?;
     let frame = Frames::of(receive, REQUEST_BYTES_MAX).next().await.ok();
     let frame = frame.filter(|frame| frame.kind == FrameKind::StartRequest)?;
@@ -75,7 +80,7 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
             // A member that is being replaced may not know its current URLs.
             let replaced = service.members().into_iter().find(|it| rejoins && it.name == name);
             let urls = replaced.map_or(urls, |member| member.peer_address);
-            match check_join(&name, &urls, data, peers.proves(connection, &urls)) {
+            match check_join(&name, &urls, data, peers.proves(connection, source, &urls)) {
                 Ok(()) => {
                     let (peer_address, client_address, stays) = (urls, String::new(), false);
                     let add =

@@ -1,8 +1,8 @@
 //! Outgoing connections (links) to other nodes.
 //!
-//! Each node dials every peer and sends only on the connection that it dialed, so simultaneous
-//! dials need no tie-break. Accepted connections (`accept`) are used only for receiving. A link has
-//! two streams: `control` has priority and carries the hello, votes, heartbeats and read
+//! Each node dials every peer and sends on the connection that it dialed, so simultaneous dials
+//! need no tie-break. It sends on an accepted connection only if it cannot dial the peer. A link
+//! has two streams: `control` has priority and carries the hello, votes, heartbeats and read
 //! confirmations, while `append` carries entries, their acknowledgements and commit notices.
 //!
 //! A message to a disconnected peer is dropped, as a network would drop it. Raft retransmits.
@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Connection;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::dialler::{Dialler, Established, LinkContext};
+use super::dialler::{Dialler, Established, LinkContext, LinkState};
 use crate::lock::Mutex;
 use crate::node::Peer;
 use crate::proto;
@@ -38,7 +39,7 @@ struct Link {
     data: Option<DataId>,
     /// The peer's addresses, most likely first.
     addresses: Arc<Mutex<Vec<String>>>,
-    up: Arc<Mutex<Option<Established>>>,
+    up: Arc<Mutex<LinkState>>,
     task: JoinHandle<()>,
 }
 
@@ -61,7 +62,7 @@ impl Links {
                 link.data = data;
                 continue;
             }
-            let up = Arc::new(Mutex::new(None));
+            let up = Arc::default();
             let addresses = Arc::new(Mutex::new(addresses));
             let dialler = Dialler {
                 context: Arc::clone(&self.context),
@@ -70,6 +71,7 @@ impl Links {
                 data,
                 addresses: Arc::clone(&addresses),
                 up: Arc::clone(&up),
+                is_dialed: watch::Sender::new(false),
             };
             let task = task::spawn(dialler.run());
             self.links.insert(id, Link { name, data, addresses, up, task });
@@ -163,7 +165,7 @@ impl Links {
 impl Drop for Link {
     fn drop(&mut self) {
         self.task.abort();
-        if let Some(up) = self.up() {
+        if let Some(up) = &self.up.lock().dialed {
             up.connection.close(Closing::Done.into(), b"not needed any more");
         }
     }
@@ -176,7 +178,8 @@ impl Link {
     }
 
     fn up(&self) -> Option<Established> {
-        self.up.lock().clone()
+        let up = self.up.lock();
+        up.reverse.as_ref().or(up.dialed.as_ref()).cloned()
     }
 }
 

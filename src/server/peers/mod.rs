@@ -7,7 +7,8 @@
 //! (`reports`). `addresses` verifies advertised addresses, and `streams` has the stream helpers.
 //! Under `quicraft etcd`, `etcd_members` admits connections, and `start` sends the requests of a
 //! node that is not running as a member yet. `top` measures the load on all members.
-//! `first_member` keeps a removed first member from serving a second cluster.
+//! `first_member` keeps a removed first member from serving a second cluster. `schemes` decides
+//! which peer URLs require a certificate.
 
 pub(super) mod accept;
 pub(super) mod addresses;
@@ -22,6 +23,7 @@ pub(super) mod intake;
 pub(super) mod links;
 mod relay;
 mod reports;
+mod schemes;
 pub(super) mod snapshots;
 pub(super) mod start;
 mod streams;

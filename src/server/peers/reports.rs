@@ -141,6 +141,12 @@ impl Service {
         }
     }
 
+    fn uses_tcp(&self, peer: NodeId) -> bool {
+        let link =
+            self.enrollment.dial_back.endpoint().ok().zip(self.monitoring.traffic.link(peer));
+        link.is_some_and(|(endpoint, link)| quic::fallback::uses_tcp(endpoint, &link))
+    }
+
     /// This node's view of the other members.
     fn peers(&self, now_ms: u64) -> Vec<Peer> {
         let lost = self.published().lost_followers.clone();
@@ -157,6 +163,7 @@ impl Service {
                 Peer {
                     id: id.0,
                     is_reached: silence.is_none(),
+                    uses_tcp: silence.is_none() && self.uses_tcp(id),
                     is_closed: silence.as_ref().is_some_and(|silence| silence.is_closed),
                     unreachable_ms: unreachable_for.map(|time| time.as_millis() as u64),
                     why: silence.map(|silence| silence.why),

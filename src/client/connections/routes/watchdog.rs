@@ -18,7 +18,6 @@ use tokio::time::{sleep, timeout};
 use super::Routes;
 use crate::client::connections::connection::Link;
 use crate::client::connections::response::Response;
-use crate::client::connections::transport::is_refused;
 use crate::proto::client::{RoleName, Status};
 use crate::task::Boxed;
 
@@ -92,7 +91,7 @@ fn silence_after(before: Duration, since_frame: Duration, since_check: Duration)
 
 async fn check(routes: &Arc<Routes>, link: &Arc<Link>) {
     let (refused, own, other) = tokio::join!(
-        async { !routes.uses_etcd_port() && is_refused(link.remote_address()).await },
+        routes.transport.is_refused(link.remote_address()),
         timeout(PROBE_TIMEOUT, link.ping()),
         other_leader(routes, link.node_id()),
     );

@@ -1,0 +1,275 @@
+//! Accepts the TCP connections of a listening endpoint.
+//!
+//! A TCP connection is *trusted* while it carries an authenticated QUIC connection, so the port's
+//! connection limit bounds the trusted ones. The untrusted ones are limited in number and in time
+//! here, and in memory by [`Tunnel`]. Closing one is harmless, because its dialer connects again.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr, SocketAddrV6};
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use quinn::Connection;
+use quinn::udp::Transmit;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::wire;
+use crate::lock::Mutex;
+use crate::quic::tunnel::{Batch, Tunnel};
+use crate::task;
+
+/// The TCP port of an endpoint.
+pub(crate) struct TcpPort {
+    local: SocketAddr,
+    received: mpsc::Sender<Batch>,
+    opened: Once,
+    is_listening: watch::Sender<bool>,
+    /// The TCP connections by their tags.
+    streams: Mutex<BTreeMap<u32, Stream>>,
+    /// The authenticated QUIC connections, on either path, by their stable IDs.
+    authenticated: Mutex<BTreeMap<usize, Connection>>,
+    tls_handler: Mutex<Option<mpsc::Sender<std::net::TcpStream>>>,
+}
+
+struct Stream {
+    ip: IpAddr,
+    /// `None` until the greeting has arrived.
+    tunnel: Option<Arc<Tunnel>>,
+    untrusted_since: Option<Instant>,
+    /// Dropping this sender closes the connection.
+    _close: oneshot::Sender<()>,
+}
+
+/// Keeps the TCP connection of a QUIC connection trusted, until it is dropped.
+pub(crate) struct Authenticated {
+    port: Arc<TcpPort>,
+    id: usize,
+}
+
+/// Whether the remote address of an accepted connection is a TCP connection.
+pub(crate) fn is_tcp(addr: SocketAddr) -> bool {
+    tag_of(addr) != 0
+}
+
+/// The address of a TCP connection has a unique tag as its IPv6 flow information, which is 0 for
+/// UDP senders.
+fn tag_of(addr: SocketAddr) -> u32 {
+    match addr {
+        SocketAddr::V4(_) => 0,
+        SocketAddr::V6(addr) => addr.flowinfo(),
+    }
+}
+
+impl TcpPort {
+    pub(super) fn new(local: SocketAddr, received: mpsc::Sender<Batch>) -> TcpPort {
+        TcpPort {
+            local,
+            received,
+            opened: Once::new(),
+            is_listening: watch::Sender::new(false),
+            streams: Mutex::default(),
+            authenticated: Mutex::default(),
+            tls_handler: Mutex::default(),
+        }
+    }
+
+    /// Listens until the socket is dropped. If the port is unavailable, only UDP is served.
+    pub(super) fn open(self: &Arc<Self>) {
+        self.opened.call_once(|| {
+            let (port, bound) = (Arc::clone(self), wire::listen(self.local));
+            task::spawn(async move {
+                tokio::select! {
+                    () = port.listen(bound) => {}
+                    () = port.received.closed() => {}
+                }
+                port.streams.lock().clear();
+            });
+        });
+    }
+
+    /// Completes once the port is bound, which may be never.
+    pub(crate) async fn wait_until_listening(&self) {
+        // Cannot fail, because `self` owns the channel's sender.
+        let _ = self.is_listening.subscribe().wait_for(|it| *it).await;
+    }
+
+    pub(crate) fn on_authenticated(self: &Arc<Self>, connection: &Connection) -> Authenticated {
+        let (id, tag) = (connection.stable_id(), tag_of(connection.remote_address()));
+        self.authenticated.lock().insert(id, connection.clone());
+        if let Some(stream) = self.streams.lock().get_mut(&tag) {
+            stream.set_trusted(true);
+        }
+        Authenticated { port: Arc::clone(self), id }
+    }
+
+    /// Returns the connections that start with a TLS handshake, which are otherwise closed.
+    pub(crate) fn tls_connections(&self) -> mpsc::Receiver<std::net::TcpStream> {
+        let (sender, receiver) = mpsc::channel(UNTRUSTED_MAX);
+        *self.tls_handler.lock() = Some(sender);
+        receiver
+    }
+
+    /// Queues the datagrams, or drops them if their TCP connection is closed.
+    pub(super) fn send(&self, transmit: &Transmit<'_>) {
+        let tag = tag_of(transmit.destination);
+        if let Some(Stream { tunnel: Some(tunnel), .. }) = self.streams.lock().get(&tag) {
+            tunnel.send(transmit);
+        }
+    }
+
+    async fn listen(self: &Arc<Self>, mut bound: io::Result<TcpListener>) {
+        // The previous endpoint at this address may still be closing.
+        let deadline = Instant::now() + BIND_TIMEOUT;
+        while bound.is_err() && Instant::now() < deadline {
+            sleep(RETRY_DELAY).await;
+            bound = wire::listen(self.local);
+        }
+        match bound {
+            Ok(listener) => self.accept(listener).await,
+            Err(error) => tracing::warn!(
+                "cannot listen on TCP address {}: {error}. This port serves only UDP, and accepts \
+                 no join tokens",
+                self.local
+            ),
+        }
+    }
+
+    async fn accept(self: &Arc<Self>, listener: TcpListener) {
+        self.is_listening.send_replace(true);
+        let mut next_review = Instant::now();
+        for tag in (1..=u32::MAX).cycle() {
+            let has_streams = !self.streams.lock().is_empty();
+            tokio::select! {
+                accepted = listener.accept() => match accepted {
+                    Ok((stream, from)) => {
+                        self.make_space().await;
+                        self.admit(stream, from.ip(), tag);
+                        next_review = next_review.min(Instant::now() + AGE_BEFORE_EVICTION);
+                    }
+                    // The process may have run out of file descriptors.
+                    Err(_) => sleep(RETRY_DELAY).await,
+                },
+                () = sleep_until(next_review), if has_streams => {
+                    next_review = Instant::now() + self.review();
+                }
+            }
+        }
+    }
+
+    /// Follows migrations, and closes the connections that have been untrusted for too long.
+    /// Returns the time until the next review.
+    fn review(&self) -> Duration {
+        // quinn locks a connection while it sends, so `streams` must not be locked yet.
+        let used: BTreeSet<u32> =
+            self.authenticated.lock().values().map(|it| tag_of(it.remote_address())).collect();
+        let mut streams = self.streams.lock();
+        streams.retain(|tag, stream| {
+            stream.set_trusted(used.contains(tag));
+            stream.untrusted_since.is_none_or(|since| since.elapsed() < UNTRUSTED_TIMEOUT)
+        });
+        let are_trusted = streams.values().all(|stream| stream.untrusted_since.is_none());
+        if are_trusted { REVIEW_INTERVAL } else { AGE_BEFORE_EVICTION }
+    }
+
+    /// Waits until there are fewer untrusted connections than the limit.
+    async fn make_space(&self) {
+        while let Some((tag, since)) = self.next_to_evict() {
+            if since.elapsed() >= AGE_BEFORE_EVICTION {
+                self.streams.lock().remove(&tag);
+            } else {
+                sleep_until(since + AGE_BEFORE_EVICTION).await;
+            }
+        }
+    }
+
+    /// At the limit, the oldest untrusted connection of the address that has the most.
+    fn next_to_evict(&self) -> Option<(u32, Instant)> {
+        let streams = self.streams.lock();
+        let untrusted =
+            streams.iter().filter_map(|(&tag, it)| Some((it.ip, tag, it.untrusted_since?)));
+        let untrusted: Vec<_> = untrusted.collect();
+        if untrusted.len() < UNTRUSTED_MAX {
+            return None;
+        }
+        let mut counts = BTreeMap::<IpAddr, usize>::new();
+        untrusted.iter().for_each(|(ip, ..)| *counts.entry(*ip).or_default() += 1);
+        let chosen =
+            untrusted.into_iter().min_by_key(|(ip, _, since)| (Reverse(counts[ip]), *since));
+        chosen.map(|(_, tag, since)| (tag, since))
+    }
+
+    fn admit(self: &Arc<Self>, stream: TcpStream, ip: IpAddr, tag: u32) {
+        let (close, closed) = oneshot::channel();
+        let state =
+            Stream { ip, tunnel: None, untrusted_since: Some(Instant::now()), _close: close };
+        self.streams.lock().insert(tag, state);
+        let port = Arc::clone(self);
+        task::spawn(async move {
+            tokio::select! {
+                served = port.serve(stream, ip, tag) => if let Err(error) = served {
+                    // Port scanners, TCP health checks and etcd members are expected.
+                    tracing::debug!("closed a TCP connection from {ip}: {error}");
+                },
+                _ = closed => {}
+            }
+            port.streams.lock().remove(&tag);
+        });
+    }
+
+    async fn serve(&self, mut stream: TcpStream, ip: IpAddr, tag: u32) -> io::Result<()> {
+        let mut first = [0];
+        stream.peek(&mut first).await?;
+        if first == [TLS_HANDSHAKE] {
+            if let Some(handler) = &*self.tls_handler.lock() {
+                // A full queue closes the connection.
+                let _ = handler.try_send(stream.into_std()?);
+            }
+            return Ok(());
+        }
+        wire::read_greeting(&mut stream).await?;
+        // With the dialer's UDP port, its address looks the same on both paths.
+        let udp_port = stream.read_u16().await?;
+        let ip = match ip {
+            IpAddr::V4(ip) => ip.to_ipv6_mapped(),
+            IpAddr::V6(ip) => ip,
+        };
+        let remote = SocketAddrV6::new(ip, udp_port, tag, 0).into();
+        let tunnel = Tunnel::untrusted(remote, Some(stream.local_addr()?.ip()));
+        if let Some(state) = self.streams.lock().get_mut(&tag) {
+            state.tunnel = Some(Arc::clone(&tunnel));
+        }
+        wire::configure(&stream)?;
+        stream.write_all(wire::GREETING).await?;
+        tunnel.pump(stream, self.received.clone()).await
+    }
+}
+
+impl Stream {
+    fn set_trusted(&mut self, is_trusted: bool) {
+        let since = self.untrusted_since;
+        self.untrusted_since = (!is_trusted).then(|| since.unwrap_or_else(Instant::now));
+        self.tunnel.iter().for_each(|tunnel| tunnel.set_trusted(is_trusted));
+    }
+}
+
+impl Drop for Authenticated {
+    fn drop(&mut self) {
+        self.port.authenticated.lock().remove(&self.id);
+    }
+}
+
+const UNTRUSTED_MAX: usize = 128;
+/// Twice the time that a QUIC handshake may take.
+const UNTRUSTED_TIMEOUT: Duration = Duration::from_secs(10);
+/// Lets a burst of clients complete their handshakes, instead of evicting each other.
+const AGE_BEFORE_EVICTION: Duration = Duration::from_millis(100);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+const BIND_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The content type of the first TLS record (RFC 8446, 5.1).
+const TLS_HANDSHAKE: u8 = 22;

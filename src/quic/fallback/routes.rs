@@ -1,0 +1,303 @@
+//! Chooses between UDP and TCP for each address that an endpoint dials.
+//!
+//! An address has a route, and a task, only from the time that a dial or a request is slow until
+//! UDP has proved to work or the address is no longer used. Probes are sent from the endpoint's own
+//! socket, because a firewall may treat other ports differently.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quinn::AsyncUdpSocket;
+use quinn::udp::Transmit;
+use tokio::net::TcpStream;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::wire;
+use crate::lock::Mutex;
+use crate::quic::Error;
+use crate::quic::tunnel::{Batch, Tunnel};
+use crate::task;
+
+/// The routes of one endpoint.
+pub(crate) struct Routes {
+    local: SocketAddr,
+    udp: Weak<dyn AsyncUdpSocket>,
+    received: mpsc::Sender<Batch>,
+    runtime: Handle,
+    routes: Mutex<BTreeMap<SocketAddr, Arc<Route>>>,
+}
+
+struct Route {
+    addr: SocketAddr,
+    state: watch::Sender<State>,
+    probe_id: u64,
+    probe_response: Notify,
+}
+
+/// Datagrams use UDP in every state but `Tcp`.
+#[derive(Clone)]
+enum State {
+    /// Both paths are being tested.
+    Testing,
+    /// TCP has failed, is slow to connect, or is not needed.
+    NoTcp,
+    /// Handshakes in progress are being abandoned, because they cannot change their path.
+    Switching,
+    Tcp(Arc<Tunnel>),
+    /// The route has been removed.
+    Removed,
+}
+
+impl Routes {
+    pub(super) fn new(
+        local: SocketAddr,
+        udp: Weak<dyn AsyncUdpSocket>,
+        received: mpsc::Sender<Batch>,
+    ) -> Routes {
+        Routes { local, udp, received, runtime: Handle::current(), routes: Mutex::default() }
+    }
+
+    pub(crate) fn uses_tcp(&self, addr: SocketAddr) -> bool {
+        self.get(addr).is_some_and(|route| matches!(*route.state.borrow(), State::Tcp(_)))
+    }
+
+    /// Moves the connections to `addr` to TCP, unless it responds over UDP.
+    pub(crate) fn on_silence(self: &Arc<Self>, addr: SocketAddr) {
+        self.get_or_start(addr, UDP_HEAD_START);
+    }
+
+    /// Waits until a handshake with `addr` can start.
+    pub(in crate::quic) async fn wait_for_switch(&self, addr: SocketAddr) {
+        if let Some(route) = self.get(addr) {
+            route.wait_for(|state| !matches!(state, State::Switching)).await;
+        }
+    }
+
+    /// Runs alongside a handshake, and completes when the path changes, so that the handshake must
+    /// be repeated. `udp_error` completes if the network rejects UDP.
+    ///
+    /// # Errors
+    /// That error, if TCP is unavailable too.
+    pub(in crate::quic) async fn wait_for_new_path(
+        self: &Arc<Self>,
+        addr: SocketAddr,
+        udp_error: impl Future<Output = Error>,
+    ) -> Result<(), Error> {
+        if let Some(route) = self.get(addr).filter(|_| self.uses_tcp(addr)) {
+            route.wait_for(|state| !matches!(state, State::Tcp(_))).await;
+            return Ok(());
+        }
+        let mut udp_error = pin!(udp_error);
+        let mut error = timeout(UDP_HEAD_START, &mut udp_error).await.ok();
+        loop {
+            let is_rejected = error.is_some();
+            let head_start = if is_rejected { Duration::ZERO } else { UDP_HEAD_START };
+            let route = self.get_or_start(addr, head_start);
+            let is_decided = |state: &State| match state {
+                State::Testing => false,
+                State::NoTcp => is_rejected,
+                State::Switching | State::Tcp(_) | State::Removed => true,
+            };
+            tokio::select! {
+                rejected = &mut udp_error, if !is_rejected => error = Some(rejected),
+                state = route.wait_for(is_decided) => match (state, error.take()) {
+                    (State::Switching | State::Tcp(_), _) => return Ok(()),
+                    (_, Some(error)) => return Err(error),
+                    (_, None) => sleep(RETRY_DELAY).await,
+                },
+            }
+        }
+    }
+
+    /// Queues the datagrams and returns `true` if their destination uses TCP.
+    pub(super) fn send(&self, transmit: &Transmit<'_>) -> bool {
+        let Some(route) = self.get(transmit.destination) else { return false };
+        let State::Tcp(tunnel) = &*route.state.borrow() else { return false };
+        tunnel.send(transmit);
+        true
+    }
+
+    pub(super) fn on_probe_response(&self, from: SocketAddr, id: u64) {
+        if let Some(route) = self.get(from).filter(|route| route.probe_id == id) {
+            route.probe_response.notify_waiters();
+        }
+    }
+
+    fn get(&self, addr: SocketAddr) -> Option<Arc<Route>> {
+        self.routes.lock().get(&self.as_sent(addr)).cloned()
+    }
+
+    /// The form in which quinn passes an address to this socket.
+    fn as_sent(&self, addr: SocketAddr) -> SocketAddr {
+        match addr {
+            SocketAddr::V4(v4) if self.local.is_ipv6() => {
+                (v4.ip().to_ipv6_mapped(), v4.port()).into()
+            }
+            _ => addr,
+        }
+    }
+
+    fn get_or_start(self: &Arc<Self>, addr: SocketAddr, head_start: Duration) -> Arc<Route> {
+        let addr = self.as_sent(addr);
+        let start = || {
+            let mut id = [0; 8];
+            // A predictable ID only lets a forged response delay the fallback.
+            let _ = aws_lc_rs::rand::fill(&mut id);
+            let route = Arc::new(Route {
+                addr,
+                state: watch::Sender::new(State::Testing),
+                probe_id: u64::from_le_bytes(id),
+                probe_response: Notify::new(),
+            });
+            let _context = self.runtime.enter();
+            task::spawn(Arc::clone(self).run(Arc::clone(&route), head_start));
+            route
+        };
+        Arc::clone(self.routes.lock().entry(addr).or_insert_with(start))
+    }
+
+    /// The task of a route. It also exits when the socket is dropped.
+    async fn run(self: Arc<Self>, route: Arc<Route>, head_start: Duration) {
+        let work = async {
+            while let Some(stream) = self.choose(&route, head_start).await
+                && self.carry(&route, stream).await
+            {
+                route.state.send_replace(State::Testing);
+                sleep(UDP_HEAD_START).await;
+            }
+        };
+        tokio::select! {
+            () = work => {}
+            () = self.received.closed() => {}
+        }
+        self.routes.lock().remove(&route.addr);
+        route.state.send_replace(State::Removed);
+    }
+
+    /// Returns a TCP connection if it is established before UDP responds.
+    async fn choose(&self, route: &Route, head_start: Duration) -> Option<TcpStream> {
+        let over_tcp = async {
+            sleep(head_start).await;
+            let started = Instant::now();
+            let stream = self.connect(route).await?;
+            // The first probe may have been lost, or the node may have been paused or starting.
+            self.send_probe(route);
+            sleep(started.elapsed().clamp(LAST_PROBE_TIMEOUT_MIN, RETRY_DELAY)).await;
+            Ok(stream)
+        };
+        let pause = tokio::select! {
+            biased;
+            () = self.probe(route) => RETRY_DELAY,
+            connected = over_tcp => match connected {
+                Ok(stream) => return Some(stream),
+                Err(pause) => pause,
+            },
+        };
+        route.state.send_replace(State::NoTcp);
+        sleep(pause).await;
+        None
+    }
+
+    /// Connects and exchanges greetings. The error is the time to wait before another attempt.
+    async fn connect(&self, route: &Route) -> Result<TcpStream, Duration> {
+        let mut connecting = pin!(wire::connect(self.local, route.addr));
+        let mut connected = timeout(RETRY_DELAY, &mut connecting).await;
+        if connected.is_err() {
+            // A firewall that drops TCP must not delay the report that a node is down.
+            route.state.send_replace(State::NoTcp);
+            connected = timeout(CONNECT_TIMEOUT, connecting).await;
+        }
+        let Ok(Ok(mut stream)) = connected else { return Err(Duration::ZERO) };
+        match timeout(GREETING_TIMEOUT, wire::greet(&mut stream, self.local.port())).await {
+            Ok(Ok(())) => Ok(stream),
+            Ok(Err(_)) => Err(OTHER_PROTOCOL_DELAY),
+            Err(_) => Err(Duration::ZERO),
+        }
+    }
+
+    /// Sends the route's datagrams over `stream`. Returns whether another connection is needed.
+    async fn carry(&self, route: &Route, stream: TcpStream) -> bool {
+        route.state.send_replace(State::Switching);
+        sleep(SWITCH_DELAY).await;
+        tracing::debug!("using TCP to {}, which does not respond over UDP", route.addr);
+        let tunnel = Tunnel::trusted(route.addr);
+        let mut pump = Box::pin(Arc::clone(&tunnel).pump(stream, self.received.clone()));
+        route.state.send_replace(State::Tcp(Arc::clone(&tunnel)));
+        let went_silent = async {
+            loop {
+                sleep(SILENCE_TIMEOUT).await;
+                let activity = tunnel.take_activity();
+                if !activity.has_received {
+                    return activity.has_sent;
+                }
+            }
+        };
+        tokio::select! {
+            _ = &mut pump => tunnel.was_used(),
+            is_used = went_silent => is_used,
+            () = self.wait_for_udp(route) => {
+                tracing::debug!("using UDP to {} again", route.addr);
+                // The other side uses TCP until it has received a packet over UDP.
+                task::spawn(timeout(SILENCE_TIMEOUT, pump));
+                false
+            }
+        }
+    }
+
+    async fn wait_for_udp(&self, route: &Route) {
+        let mut responses = 0;
+        while responses < RESPONSES_BEFORE_RETURN {
+            let probe = timeout(PROBE_INTERVAL, self.probe(route));
+            let (response, ()) = tokio::join!(probe, sleep(PROBE_INTERVAL));
+            responses = if response.is_ok() { responses + 1 } else { 0 };
+        }
+    }
+
+    /// Sends a probe, and completes when a response arrives.
+    async fn probe(&self, route: &Route) {
+        let response = route.probe_response.notified();
+        self.send_probe(route);
+        response.await;
+    }
+
+    fn send_probe(&self, route: &Route) {
+        let Some(udp) = self.udp.upgrade() else { return };
+        // A probe that cannot be sent is treated as lost.
+        let _ = udp.try_send(&Transmit {
+            destination: route.addr,
+            ecn: None,
+            contents: &wire::probe(route.probe_id),
+            segment_size: None,
+            src_ip: None,
+        });
+    }
+}
+
+impl Route {
+    async fn wait_for(&self, condition: impl Fn(&State) -> bool) -> State {
+        let mut states = self.state.subscribe();
+        states.wait_for(condition).await.map_or(State::Removed, |state| state.clone())
+    }
+}
+
+/// The time from the start of a dial to its first probe, and from a probe to the TCP connection.
+const UDP_HEAD_START: Duration = Duration::from_millis(50);
+const LAST_PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay after a rejected greeting. The server may be etcd, which logs each attempt.
+const OTHER_PROTOCOL_DELAY: Duration = Duration::from_secs(1);
+/// Lets an abandoned handshake send its last packet over UDP. Over TCP, the server would count that
+/// packet as a failed handshake.
+const SWITCH_DELAY: Duration = Duration::from_millis(2);
+/// Exceeds the longest QUIC keep-alive interval, so a silent TCP connection is unused or dead.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The consecutive probes that must succeed, so that a lossy path does not alternate.
+const RESPONSES_BEFORE_RETURN: usize = 3;

@@ -1,0 +1,104 @@
+//! The greeting on a TCP connection, and the probe that tests a UDP path.
+//!
+//! The dialer sends [`GREETING`] and its UDP port (2 bytes, big-endian), and the listener responds
+//! with [`GREETING`]. HTTP and TLS servers reject the greeting immediately.
+//!
+//! A probe is a packet of an unknown version, to which every QUIC server responds with a Version
+//! Negotiation packet that echoes the connection IDs (RFC 9000, 6.1). Both have the size that QUIC
+//! requires of a path.
+
+use std::io;
+use std::net::SocketAddr;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+
+pub(crate) const GREETING: &[u8; 14] = b"QUICRAFT/1\r\n\r\n";
+
+/// Connects from the IP address of `local`, which a peer may compare with the certificate.
+pub(crate) async fn connect(local: SocketAddr, addr: SocketAddr) -> io::Result<TcpStream> {
+    let (mut local, addr) = (canonical(local), canonical(addr));
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // Otherwise the ephemeral port could not become a listener's port during TIME_WAIT.
+    socket.set_reuseaddr(true)?;
+    if !local.ip().is_unspecified() {
+        local.set_port(0);
+        socket.bind(local)?;
+    }
+    let stream = socket.connect(addr).await?;
+    // A socket that dials a closed local port from that same port connects to itself.
+    if stream.local_addr()? == addr {
+        return Err(io::ErrorKind::ConnectionRefused.into());
+    }
+    configure(&stream)?;
+    Ok(stream)
+}
+
+/// Binds a listener. One on `[::]` also accepts IPv4, like the UDP socket.
+#[cfg(feature = "server")]
+pub(crate) fn listen(addr: SocketAddr) -> io::Result<tokio::net::TcpListener> {
+    const BACKLOG: u32 = 512;
+    let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    if addr.is_ipv6() {
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(addr)?;
+    socket.listen(BACKLOG)
+}
+
+/// Sends the dialer's greeting, and reads the response.
+pub(crate) async fn greet(stream: &mut TcpStream, udp_port: u16) -> io::Result<()> {
+    stream.write_all(&[&GREETING[..], &udp_port.to_be_bytes()].concat()).await?;
+    read_greeting(stream).await
+}
+
+pub(crate) async fn read_greeting(stream: &mut TcpStream) -> io::Result<()> {
+    let mut greeting = [0; GREETING.len()];
+    stream.read_exact(&mut greeting).await?;
+    if greeting == *GREETING { Ok(()) } else { Err(io::Error::other("it uses another protocol")) }
+}
+
+pub(super) fn configure(stream: &TcpStream) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    {
+        // Both are optimizations, which some sandboxes do not support. Heartbeats should not wait
+        // behind megabytes in the kernel, nor for TCP's backoff after a partition.
+        let socket = socket2::SockRef::from(stream);
+        let _ = socket.set_tcp_notsent_lowat(64 << 10);
+        let _ = socket.set_tcp_user_timeout(Some(std::time::Duration::from_secs(2)));
+    }
+    stream.set_nodelay(true)
+}
+
+/// Converts an IPv4-mapped address to IPv4.
+pub(crate) fn canonical(mut addr: SocketAddr) -> SocketAddr {
+    addr.set_ip(addr.ip().to_canonical());
+    addr
+}
+
+/// A long-header packet with a version that is reserved to force negotiation (RFC 9000, 15).
+pub(crate) fn probe(id: u64) -> Vec<u8> {
+    let mut packet = [&[0xc0], &RESERVED_VERSION[..], &[8], &id.to_le_bytes(), PROBE_MARK].concat();
+    packet.resize(PROBE_BYTES, 0);
+    packet
+}
+
+/// The ID of the probe to which this datagram responds, if it is such a response.
+pub(super) fn probe_id(datagram: &[u8]) -> Option<u64> {
+    let [0x80..=0xff, 0, 0, 0, 0, ids @ ..] = datagram else { return None };
+    let id = ids.strip_prefix(PROBE_MARK)?.strip_prefix(&[8])?;
+    Some(u64::from_le_bytes(*id.first_chunk()?))
+}
+
+/// Extends the response to a probe to the size of the probe, so that it tests the return path's
+/// MTU.
+pub(super) fn pad_probe_response(datagram: &[u8]) -> Option<Vec<u8>> {
+    probe_id(datagram)?;
+    Some(datagram.iter().chain([0x0a].iter().cycle()).take(PROBE_BYTES).copied().collect())
+}
+
+const RESERVED_VERSION: [u8; 4] = [0x1a, 0x2a, 0x3a, 0x4a];
+/// The source connection ID of a probe, preceded by its length.
+const PROBE_MARK: &[u8] = b"\x09quicraft?";
+const PROBE_BYTES: usize = 1200;

@@ -1,0 +1,67 @@
+//! A proxy that forwards only TCP, like an SSH tunnel or a load balancer.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread;
+
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use super::ports::free_port;
+
+/// A running proxy. It has its own thread, because tests block while they run a command.
+pub struct TcpProxy {
+    pub address: String,
+    accepted: Arc<AtomicUsize>,
+    resets: mpsc::UnboundedSender<()>,
+}
+
+impl TcpProxy {
+    pub fn start(target: String) -> TcpProxy {
+        let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, free_port())).unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (resets, mut requested) = mpsc::unbounded_channel();
+        let accepted = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&accepted);
+        let serve = async move {
+            let listener = TcpListener::from_std(listener).unwrap();
+            let mut connections = JoinSet::new();
+            loop {
+                tokio::select! {
+                    Ok((stream, _)) = listener.accept() => {
+                        count.fetch_add(1, Ordering::Relaxed);
+                        connections.spawn(forward(stream, target.clone()));
+                    }
+                    request = requested.recv() => match request {
+                        Some(()) => connections.abort_all(),
+                        None => return,
+                    },
+                }
+            }
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        thread::spawn(move || runtime.block_on(serve));
+        TcpProxy { address, accepted, resets }
+    }
+
+    /// The number of connections so far.
+    pub fn accepted(&self) -> usize {
+        self.accepted.load(Ordering::Relaxed)
+    }
+
+    /// Closes the open connections.
+    pub fn reset(&self) {
+        self.resets.send(()).unwrap();
+    }
+}
+
+async fn forward(mut front: TcpStream, target: String) -> std::io::Result<()> {
+    let mut back = TcpStream::connect(target).await?;
+    front.set_nodelay(true)?;
+    back.set_nodelay(true)?;
+    copy_bidirectional(&mut front, &mut back).await.map(drop)
+}
