@@ -329,14 +329,15 @@ impl Link {
         PendingGuard(self)
     }
 
-    /// If no other request is pending, wakes the watchdog (the failure detector) and resets the
+    /// Wakes the watchdog (the failure detector). If no other request is pending, also resets the
     /// idle timers, because the node was not expected to send anything until now.
     fn on_request(&self, pending: &mut PendingRequests) {
         if pending.replies.is_empty() && pending.dedicated == 0 {
             pending.received_at = Instant::now();
             pending.progress_at = pending.received_at;
-            self.request_added.notify_one();
         }
+        // The other pending requests may be pings, which have not woken the watchdog.
+        self.request_added.notify_one();
     }
 
     fn dispatch(&self, frames: Vec<Frame>) {
