@@ -10,6 +10,7 @@ use crate::text;
 pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding> {
     let mut found: Vec<Finding> = missing(facts, quorum).into_iter().collect();
     found.extend(learners_down(facts, quorum));
+    found.extend(not_started(facts, quorum));
     found.extend(unreachable(facts, quorum));
     found.extend(partitioned(facts, quorum));
     found
@@ -130,6 +131,18 @@ fn learners_down(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
     let text = format!("non-voting members down: {}; {}", list.join(", "), write_effect(quorum));
     let found = finding(Name::LearnerDown, Severity::Warning, list, text);
     Some(start(facts, first, reasons(found, &out)))
+}
+
+fn not_started(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
+    let leader = quorum.leader?;
+    let is_unstarted =
+        |seen: &&MemberView| leader.peer(seen.member.id).is_some_and(|peer| peer.is_unstarted);
+    let list = names(facts.members.iter().filter(is_unstarted));
+    let text = format!(
+        "initial members that have not started with Quicraft: {}. Start or remove them",
+        list.join(", ")
+    );
+    (!list.is_empty()).then(|| finding(Name::NotStarted, Severity::Warning, list, text))
 }
 
 /// Findings for members that are reachable from other members but not from the observer.

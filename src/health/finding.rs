@@ -16,6 +16,8 @@ pub enum Name {
     VoterDown,
     /// A non-voting member is unavailable.
     LearnerDown,
+    /// An initial member has never started, or still runs etcd.
+    NotStarted,
     /// A member is partitioned from the other members.
     Partitioned,
     /// A member is reachable from other members, but not from the observer.
@@ -90,6 +92,7 @@ impl Name {
             Name::MajorityDown => ("majority_down", "recover.md#a-majority-is-down"),
             Name::VoterDown => ("voter_down", "recover.md#a-node-is-down"),
             Name::LearnerDown => ("learner_down", "recover.md#a-node-is-down"),
+            Name::NotStarted => ("not_started", "drop-in.md#static-bootstrap"),
             Name::Partitioned => ("cut_off", "recover.md#nodes-cannot-reach-each-other"),
             Name::Unreachable => ("unreachable", "recover.md#nodes-cannot-reach-each-other"),
             Name::NoLeader => ("no_leader", "alerts/NoLeader.md"),

@@ -128,6 +128,12 @@ impl Admission {
         self.latest.is_bootstrapping()
     }
 
+    /// Whether the cluster runs without this initial member having started.
+    pub fn is_unstarted(&self, id: NodeId) -> bool {
+        let known = self.roster().membership_of(id);
+        known.is_some_and(|known| !known.is_bootstrapping() && known.is_unstarted(id))
+    }
+
     /// Whether the name belongs to a removed member. All known memberships must agree, because a
     /// starting node's commit index may precede the entry that added the name again.
     pub fn is_fenced(&self, name: &str) -> bool {
@@ -182,7 +188,10 @@ impl Admission {
     pub fn is_wiped_after_takeover(&self, hello: &PeerHello) -> bool {
         let is_own = |name: &String| self.name_of(self.own) == Some(name);
         let lists_this_node = |it: &Bootstrap| it.has_origin() && it.members.values().any(is_own);
-        hello.bootstrap.as_ref().is_some_and(lists_this_node) && self.is_wiped(hello)
+        // Several wiped members could otherwise bootstrap an empty cluster with each other.
+        let starts_empty = self.is_bootstrapping() && !self.latest.bootstrap.has_origin();
+        hello.bootstrap.as_ref().is_some_and(lists_this_node)
+            && (self.is_wiped(hello) || starts_empty && hello.to_data.is_some())
     }
 
     /// Whether a member is a learner that is promoted as soon as it has caught up.

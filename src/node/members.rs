@@ -326,7 +326,11 @@ impl Node {
             return None;
         }
         let followers = self.raft.followers().into_iter();
+        // An initial member that may never start must not keep the cluster at the first level.
+        let is_absent =
+            |id| self.raft.membership().is_unstarted(id) && !self.levels.contains_key(&id);
         let announced = followers
+            .filter(|it| !is_absent(it.id))
             .map(|it| self.levels.get(&it.id).copied().filter(|_| it.is_alive).unwrap_or(level));
         let to = announced.fold(own, Level::min);
         let is_proposed = self.raised == (self.raft.hard_state().term, to);

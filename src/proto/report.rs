@@ -143,6 +143,8 @@ pub struct Peer {
     pub why: Option<String>,
     /// How the member was started, as it last reported.
     pub start: Option<Start>,
+    /// Whether the member is an initial member that has never started.
+    pub is_unstarted: bool,
     /// The member's replication lag. Set only by the leader, and only for a lagging member.
     pub behind: Option<Behind>,
     /// Whether the member has lost entries that it acknowledged. Set only by the leader.

@@ -16,7 +16,8 @@ use super::effects::Write;
 use super::progress::{LivenessProbe, Progress};
 use super::role::{Initiator, Role};
 use super::{
-    Body, Change, ChangeRefused, Contact, EntryMeta, Index, Membership, NodeId, Payload, Raft,
+    Body, Change, ChangeRefused, Contact, DataId, EntryMeta, Index, Membership, NodeId, Payload,
+    Raft,
 };
 
 impl Raft {
@@ -41,6 +42,16 @@ impl Raft {
         let mut next = current.clone();
         next.contacts.extend(contacts);
         if next != *current {
+            self.append_membership(next);
+        }
+    }
+
+    /// Binds an initial member that had no part in the first election to the data directory from
+    /// which it has sent a message. If another change is in progress, a later message binds it.
+    pub(super) fn maybe_bind(&mut self, id: NodeId, data: DataId) {
+        if self.log.membership().is_unstarted(id) && self.check_may_change().is_ok() {
+            let mut next = self.log.membership().clone();
+            next.data.insert(id, data);
             self.append_membership(next);
         }
     }

@@ -8,7 +8,7 @@ use super::effects::Write;
 use super::latency::ElectionBackoff;
 use super::progress::Progress;
 use super::role::{Candidate, Leader, LeaderLease, ReadIndexState, Role, Transfer};
-use super::{Body, DataId, EntryMeta, Index, Message, NodeId, Payload, Raft, Term};
+use super::{Body, DataId, EntryMeta, Index, MemberKey, Message, NodeId, Payload, Raft, Term};
 
 impl Raft {
     /// Whether a leader was heard from too recently for an election to start (thesis 4.2.3, 6.2).
@@ -118,9 +118,9 @@ impl Raft {
             self.send_with_term(message.from, term, Body::VoteReply { pre, granted });
             return;
         }
-        // During bootstrap a vote is granted only once, even to the same candidate: the candidate
+        // A candidate without a recorded data directory gets a vote only once, because it
         // may have lost its data in between, which cannot be detected yet.
-        let may_repeat = !self.log.membership().is_bootstrapping();
+        let may_repeat = !self.log.membership().is_unstarted(message.from);
         let free = self.hard.voted_for.is_none_or(|voted| may_repeat && voted == message.from);
         let granted = message.term == self.hard.term && free && up_to_date;
         if granted && self.hard.voted_for.is_none() {
@@ -154,18 +154,30 @@ impl Raft {
     /// Counts a vote that arrives after the election has timed out. It is still valid, because a
     /// pre-vote changes neither the term nor the log.
     fn on_late_vote(&mut self, from: NodeId, data: DataId) {
+        let required = self.required_voters();
         let Role::Candidate(candidate) = &mut self.role else { return };
         if !candidate.votes.contains_key(&self.config.id) {
             return;
         }
         candidate.votes.insert(from, data);
-        if self.log.membership().has_quorum(&candidate.votes.keys().copied().collect()) {
+        let votes = candidate.votes.keys().copied().collect();
+        if self.log.membership().has_quorum(&votes) && required.is_subset(&votes) {
             candidate.granted = std::mem::take(&mut candidate.votes);
             self.become_leader();
         }
     }
 
+    /// The voters whose votes a candidate needs in addition to a quorum. The first election is
+    /// unanimous, because an initial member could lose its data and bootstrap again with the
+    /// members that have not started. A cluster with etcd's flags accepts that risk, as etcd does.
+    fn required_voters(&self) -> BTreeSet<NodeId> {
+        let membership = self.log.membership();
+        let needs_all = membership.is_bootstrapping() && self.config.member_key == MemberKey::Name;
+        if needs_all { membership.voters.clone() } else { BTreeSet::new() }
+    }
+
     fn on_vote(&mut self, from: NodeId, data: DataId, granted: bool) {
+        let required = self.required_voters();
         let Role::Candidate(candidate) = &mut self.role else { return };
         let pre = candidate.pre;
         if granted {
@@ -174,9 +186,12 @@ impl Raft {
             candidate.refused.insert(from);
         }
         let membership = self.log.membership();
-        if membership.has_quorum(&candidate.granted.keys().copied().collect()) {
+        let votes = candidate.granted.keys().copied().collect();
+        if membership.has_quorum(&votes) && required.is_subset(&votes) {
             if pre { self.campaign(false, false) } else { self.become_leader() }
-        } else if membership.is_lost(&candidate.refused) {
+        } else if membership.is_lost(&candidate.refused)
+            || !required.is_disjoint(&candidate.refused)
+        {
             self.become_follower(self.hard.term, None);
         }
     }
@@ -209,9 +224,9 @@ impl Raft {
     }
 
     /// Appends the first entry of a term, normally a no-op (thesis 6.4). During bootstrap it is a
-    /// membership entry that records each initial member's data directory ID, as sent with its
-    /// vote. Bootstrap elections must be unanimous, so a node that lacks this entry cannot become
-    /// leader and overwrite it: the members that have the entry would deny their votes.
+    /// membership entry that records the data directory ID that each member sent with its vote.
+    /// If the election must be unanimous, a node that lacks this entry cannot become leader and
+    /// overwrite it: the members that have the entry would deny their votes.
     fn append_first_entry(&mut self) -> Index {
         let membership = self.log.membership();
         if let Role::Candidate(candidate) = &self.role

@@ -25,8 +25,8 @@ pub struct Membership {
     /// The members' addresses. Those of the initial members exist only in the configuration until a
     /// leader records them here.
     pub contacts: BTreeMap<NodeId, Contact>,
-    /// The ID of each member's data directory. The first leader records those of the initial
-    /// members. A learner added by an operator has none until it joins.
+    /// The ID of each member's data directory. A leader records that of an initial member when it
+    /// first hears from it. A learner added by an operator has none until it joins.
     pub data: BTreeMap<NodeId, DataId>,
     /// The configuration with which the cluster was bootstrapped.
     pub bootstrap: Bootstrap,
@@ -38,7 +38,7 @@ pub struct Membership {
 /// different clusters, even if they share a CA.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bootstrap {
-    /// The names of the initial voters.
+    /// The names of the initial members. Only a takeover from etcd has initial learners.
     pub members: BTreeMap<NodeId, String>,
     /// Identifies the restore or forced recovery that created the cluster. All zeros for a cluster
     /// that started empty.
@@ -168,9 +168,15 @@ impl Membership {
         Membership { last_id: skipped.next_multiple_of(100), ..initial }
     }
 
-    /// Whether the cluster is still bootstrapping: some voter is not bound to a data directory.
+    /// Whether the cluster is still bootstrapping: no voter is bound to a data directory.
     pub fn is_bootstrapping(&self) -> bool {
-        self.voters.iter().any(|id| !self.data.contains_key(id))
+        !self.voters.is_empty() && self.data.is_empty()
+    }
+
+    /// Whether this is an initial member that no leader has bound to a data directory yet.
+    pub fn is_unstarted(&self, id: NodeId) -> bool {
+        !self.data.contains_key(&id)
+            && (self.is_voter(id) || self.is_member(id) && self.bootstrap.members.contains_key(&id))
     }
 
     /// A copy of this membership that records `data` as the members' data directory IDs.

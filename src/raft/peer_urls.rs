@@ -45,7 +45,8 @@ impl Membership {
         self.with_learner(contact, Some(data), false, Namesake::Replace, MemberKey::PeerUrls)
     }
 
-    /// Binds the reserved learner to a node. Repeating the request changes nothing.
+    /// Binds the reserved learner, or an initial member that has not started, to a node. Repeating
+    /// the request changes nothing.
     pub(super) fn with_binding(
         &self,
         contact: &Contact,
@@ -54,14 +55,15 @@ impl Membership {
         if let Some((&id, _)) = self.data.iter().find(|(_, bound)| **bound == data) {
             return Ok((id, self.clone()));
         }
-        let Some(id) = self.reservation_for(contact) else {
-            let started = self.contacts.iter().find(|(_, known)| known.urls() == contact.urls());
-            return Err(match started {
+        let owner = self.contacts.iter().find(|(_, known)| known.urls() == contact.urls());
+        let unstarted = owner.map(|(&id, _)| id).filter(|&id| self.is_unstarted(id));
+        let Some(id) = self.reservation_for(contact).or(unstarted) else {
+            return Err(match owner {
                 Some((_, known)) => ChangeRefused::AlreadyStarted { name: known.name.clone() },
                 None => ChangeRefused::NotAdded { urls: contact.peer_address.clone() },
             });
         };
-        if self.contacts.values().any(|known| known.name == contact.name) {
+        if self.contacts.iter().any(|(&other, known)| other != id && known.name == contact.name) {
             return Err(ChangeRefused::NameInUse { name: contact.name.clone() });
         }
         let mut next = self.clone();
@@ -77,7 +79,8 @@ impl Membership {
         urls: &str,
     ) -> Result<(NodeId, Membership), ChangeRefused> {
         let known = self.contacts.get(&id).ok_or(ChangeRefused::Unknown(id))?;
-        let name = if self.data.contains_key(&id) { known.name.clone() } else { urls.to_owned() };
+        let has_name = self.data.contains_key(&id) || self.is_unstarted(id);
+        let name = if has_name { known.name.clone() } else { urls.to_owned() };
         let moved = Contact { name, peer_address: urls.to_owned(), ..known.clone() };
         self.check_urls_free(&moved, Some(id))?;
         let mut next = self.clone();

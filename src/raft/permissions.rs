@@ -19,7 +19,7 @@ pub enum PeerState {
     Learner,
     /// A voter whose removal is not committed yet (thesis 4.2.2).
     Leaving,
-    /// A voter of a bootstrapping cluster, not yet bound to a data directory.
+    /// An initial member that is not yet bound to a data directory.
     InitialMember,
     /// A former member. Its ID is never used again.
     Removed,
@@ -51,7 +51,7 @@ impl<'a> Roster<'a> {
         };
         match membership.data.get(&id) {
             Some(bound) if *bound != data => PeerState::DataDirMismatch,
-            None if membership.is_bootstrapping() => PeerState::InitialMember,
+            None if membership.is_unstarted(id) => PeerState::InitialMember,
             // An operator added the member, but no node has joined under its ID yet.
             None => PeerState::Unknown,
             Some(_) if membership.voters.contains(&id) => PeerState::Voter,
@@ -64,8 +64,8 @@ impl<'a> Roster<'a> {
     pub fn membership_of(&self, id: NodeId) -> Option<&'a Membership> {
         let all = [Some(self.latest), Some(self.committed), self.reported];
         let known = || all.into_iter().flatten().filter(|known| known.is_member(id));
-        // Skip the bootstrap membership if possible: it has no data directories.
-        known().find(|known| !known.is_bootstrapping()).or_else(|| known().next())
+        // Prefer a membership that has the member's data directory.
+        known().find(|known| !known.is_unstarted(id)).or_else(|| known().next())
     }
 }
 
@@ -119,8 +119,8 @@ impl PeerMessage {
         use PeerMessage::*;
         let is_permitted = match state {
             PeerState::Voter | PeerState::Learner | PeerState::Leaving => true,
-            // Accept a leader whose data directory this node has not recorded yet. This node voted
-            // for it at bootstrap, and may need a snapshot after being offline since then.
+            // Accept a leader whose data directory this node has not recorded yet. This node may
+            // have been offline since the bootstrap, and may need a snapshot.
             PeerState::InitialMember if is_leader => true,
             PeerState::InitialMember => matches!(
                 self,

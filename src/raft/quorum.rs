@@ -10,23 +10,17 @@ impl Membership {
         std::iter::once(&self.voters).chain(self.is_joint().then_some(&self.outgoing))
     }
 
-    /// The quorum size of a voter set: a majority, or all voters during bootstrap.
-    fn quorum(&self, voters: &BTreeSet<NodeId>) -> usize {
-        if self.is_bootstrapping() { voters.len() } else { voters.len() / 2 + 1 }
-    }
-
-    /// Whether these nodes form a quorum of both the old and the new voters. During bootstrap a
-    /// quorum requires all voters.
+    /// Whether these nodes form a quorum of both the old and the new voters.
     pub fn has_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let agreeing = |voters: &BTreeSet<NodeId>| voters.intersection(nodes).count();
         !self.voters.is_empty()
-            && self.voter_sets().all(|voters| agreeing(voters) >= self.quorum(voters))
+            && self.voter_sets().all(|voters| agreeing(voters) >= majority(voters))
     }
 
     /// Whether so many voters rejected a candidate that it can no longer reach a quorum.
     pub fn is_lost(&self, against: &BTreeSet<NodeId>) -> bool {
         let left = |voters: &BTreeSet<NodeId>| voters.difference(against).count();
-        self.voters.is_empty() || self.voter_sets().any(|voters| left(voters) < self.quorum(voters))
+        self.voters.is_empty() || self.voter_sets().any(|voters| left(voters) < majority(voters))
     }
 
     /// The highest index that a quorum has reached, given the index of each voter.
@@ -37,9 +31,13 @@ impl Membership {
     /// The highest value that a quorum has reached, given the value of each voter.
     pub fn quorum_value<T: Ord + Copy + Default>(&self, value_of: impl Fn(NodeId) -> T) -> T {
         let reached =
-            self.voter_sets().map(|voters| quorum_value(voters, self.quorum(voters), &value_of));
+            self.voter_sets().map(|voters| quorum_value(voters, majority(voters), &value_of));
         reached.min().expect("there is always one set of voters")
     }
+}
+
+fn majority(voters: &BTreeSet<NodeId>) -> usize {
+    voters.len() / 2 + 1
 }
 
 /// The highest value that at least `quorum` of the voters have reached.

@@ -29,7 +29,9 @@ impl Raft {
             }
             peer.on_heard(self.config.election_ticks);
         }
+        let (from, data) = (message.from, message.data);
         self.dispatch_message(message);
+        self.maybe_bind(from, data);
     }
 
     fn dispatch_message(&mut self, message: Message) {

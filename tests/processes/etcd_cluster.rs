@@ -275,6 +275,26 @@ async fn three_members_bootstrap_from_a_static_list_and_restart_with_the_same_fl
 }
 
 #[tokio::test]
+async fn a_majority_bootstraps_and_the_other_initial_members_start_only_once() {
+    let mut members = ["a", "b", "c", "d", "e"].map(|name| Member::new(name, "http"));
+    let list = initial_cluster(&members);
+    members[..3].iter_mut().for_each(|member| member.start(&[&list]));
+    members[0].call("lease/grant", json!({"TTL": 600})).await;
+    members[0].put("key1").await;
+    let is_reported = || members.iter().any(|it| it.log().contains("with Quicraft: d, e."));
+    until("the finding", async || is_reported().then_some(())).await;
+    // The late member is needed for the quorum.
+    members[0].child = None;
+    members[3].start(&[&list]);
+    assert!(members[3].has("key1").await);
+    members[4].start(&[&list, "--initial-cluster-state=existing"]);
+    members[4].put("key2").await;
+    members[3].wipe();
+    members[3].start(&[&list]);
+    members[3].is_rejected().await;
+}
+
+#[tokio::test]
 async fn a_blocked_port_and_another_cluster_are_reported() {
     let mut members = ["a", "b"].map(|name| Member::new(name, "http"));
     let list = initial_cluster(&members);
@@ -307,7 +327,7 @@ async fn peer_certificates_are_verified_and_reloaded() {
     ca.issue(c, "elsewhere.example", "peer");
     a.logs("is not valid for 127.0.0.1 (it lists elsewhere.example)").await;
     a.logs("the peer certificate of c is not valid for https://127.0.0.1").await;
-    assert!(members.iter().all(|member| !member.log().contains("leader in term")));
+    assert!(!c.log().contains("leader in term"));
     ca.issue(c, "127.0.0.1", "peer");
     c.put("key1").await;
     assert!(members.iter().all(|member| !member.log().contains("not authenticated")));

@@ -7,7 +7,7 @@ use crate::sources::Finding;
 
 /// The findings that never suggest a command, and so need no test of one.
 pub(crate) const WITHOUT_COMMAND: &[&str] =
-    &["no_reserve", "split_brain", "address_lost", "tcp_fallback", "backups"];
+    &["no_reserve", "not_started", "split_brain", "address_lost", "tcp_fallback", "backups"];
 /// The findings for which a test calls [`Deployment::start_as_suggested`].
 const STARTING_A_NODE: &[&str] = &["healthy", "voter_down", "majority_down", "learner_down"];
 

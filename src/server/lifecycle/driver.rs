@@ -376,8 +376,12 @@ impl Driver {
             leaderless.next_log = now + LOG_INTERVAL;
             let missing = self.links.missing().join(", ");
             if !missing.is_empty() {
+                let needed = match self.node.core().member_key() {
+                    crate::raft::MemberKey::Name => "all",
+                    crate::raft::MemberKey::PeerUrls => "a majority of the",
+                };
                 tracing::warn!(
-                    "waiting for all initial members to bootstrap the cluster: cannot reach \
+                    "waiting for {needed} initial members to bootstrap the cluster: cannot reach \
                      {missing} yet"
                 );
             }

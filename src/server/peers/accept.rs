@@ -74,7 +74,7 @@ impl PeerListener {
             }
             None => {
                 let admission = || self.service.membership.admission.borrow().clone();
-                if admission().is_solo_bootstrap()
+                if (admission().is_solo_bootstrap() || admission().is_bootstrapping())
                     && let Ok(Ok((hello, ..))) =
                         timeout(HELLO_TIMEOUT, read_hello(&connection)).await
                     && admission().is_wiped_after_takeover(&hello)

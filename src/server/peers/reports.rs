@@ -168,6 +168,7 @@ impl Service {
                     unreachable_ms: unreachable_for.map(|time| time.as_millis() as u64),
                     why: silence.map(|silence| silence.why),
                     start: self.monitoring.findings.start(id.0),
+                    is_unstarted: self.membership.admission.borrow().is_unstarted(id),
                     behind,
                     has_lost_entries: lost.contains(&id),
                 }
