@@ -13,6 +13,8 @@ mod join;
 pub mod metrics;
 mod port;
 pub mod quic;
+#[cfg(feature = "etcd")]
+pub(crate) mod standby;
 mod subscription;
 mod tls;
 

@@ -164,6 +164,17 @@ async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
     }
 }
 
+#[cfg(feature = "etcd")]
+impl PortGuard {
+    /// Stops serving, and waits until the threads have closed their sockets.
+    pub(super) async fn close(mut self) {
+        let runtime = self.0.take();
+        let stop = |runtime: Runtime| runtime.shutdown_timeout(Duration::from_secs(10));
+        // The task fails only while the process exits.
+        let _ = task::spawn_blocking(move || runtime.map(stop)).await;
+    }
+}
+
 impl Drop for PortGuard {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {

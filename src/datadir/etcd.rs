@@ -9,6 +9,7 @@
 //!   directory in a takeover, and restores it in a conversion to etcd.
 //! - A joining node creates `member` only after the cluster has admitted it.
 
+mod fence;
 mod owner;
 mod released;
 pub(super) mod separate_wal;
@@ -131,8 +132,11 @@ impl EtcdDir {
 
     /// Returns the path at which to build the node directory from etcd's data.
     pub fn stage_takeover(&self) -> disk::Result<PathBuf> {
-        for unused in [self.staged_node(), self.staged_etcd(), self.outdated_etcd()] {
-            remove(&unused)?;
+        remove(&self.staged_node())?;
+        if !self.is_fenced()? {
+            for unused in [self.standby_file(), self.staged_etcd(), self.outdated_etcd()] {
+                remove(&unused)?;
+            }
         }
         self.discard_unused_node()?;
         Ok(self.staged_node())
@@ -141,6 +145,9 @@ impl EtcdDir {
     /// Replaces etcd's data with the complete data from [`EtcdDir::stage_takeover`].
     pub fn install_takeover(&self) -> disk::Result<()> {
         self.install_placeholders()?;
+        // In a fenced directory, this step marks the staged data as complete.
+        OsDisk.sync_dir(&self.member())?;
+        remove(&self.standby_file())?;
         rename(&self.staged_node(), &self.node_dir())
     }
 

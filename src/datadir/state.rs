@@ -19,6 +19,8 @@ pub enum DirState {
     ReleasedLayout,
     /// The files of etcd itself.
     Etcd,
+    /// The files of etcd, which a standby has fenced in order to take over its cluster.
+    Fenced,
     /// The data of both etcd and Quicraft. Each may have writes that the other lacks.
     Conflict,
     /// A conversion from or to etcd's format was interrupted after the new data was complete.
@@ -54,6 +56,7 @@ pub fn inspect(data: &Path) -> Result<DirState, Error> {
         return Ok(if nested.has_had_data() { DirState::Conflict } else { DirState::Etcd });
     }
     Ok(match nested {
+        NodeState::Empty if dir.is_fenced()? => DirState::Fenced,
         NodeState::Empty if dir.is_converting() => DirState::Converting,
         NodeState::Empty if dir.has_placeholder()? => DirState::EtcdMember(NodeState::LostWal),
         NodeState::Empty if dir.has_other_entries()? => DirState::Etcd,

@@ -46,6 +46,7 @@ pub mod queue;
 pub mod range;
 pub mod report;
 pub mod select;
+pub mod standby;
 pub mod status;
 #[cfg(test)]
 mod tests;

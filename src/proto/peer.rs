@@ -299,6 +299,8 @@ pub enum StartRequest {
         /// The sender's cluster, if it replaces the member with its name, whose data is corrupt.
         rejoins: Option<String>,
     },
+    /// Asks for the state of a takeover from etcd. Older versions close the connection.
+    Standby(super::standby::StandbyQuery),
 }
 
 /// The response to a [`StartRequest`].
@@ -317,6 +319,10 @@ pub enum StartResponse {
     Unavailable(String),
     /// The request failed permanently for this reason.
     Rejected(String),
+    /// The receiver is a standby too.
+    Standby(super::standby::StandbyReport),
+    /// The receiver's cluster has taken over the sender's etcd cluster.
+    Successor(super::standby::Successor),
 }
 
 /// Maximum size of a `Members` frame, far more than the largest cluster needs.

@@ -37,6 +37,9 @@ impl Raft {
         let committed = &self.log.membership_at(self.hard.commit_index).membership;
         let own = self.config.id;
         let may_campaign = self.log.membership().is_voter(own) || committed.is_voter(own);
+        if self.is_only_candidate() {
+            self.election_timeout = self.election_timeout.min(self.config.heartbeat_ticks);
+        }
         if self.election_elapsed < self.election_timeout || self.has_promised() {
             return;
         }
@@ -54,6 +57,15 @@ impl Raft {
         if self.durability.is_hard_state_durable() && !self.backoff.is_waiting() {
             self.campaign(true, false);
         }
+    }
+
+    /// Whether this node has taken over etcd's data for members whose logs are still empty. They
+    /// cannot campaign, so the first election need not wait for a timeout.
+    fn is_only_candidate(&self) -> bool {
+        let membership = self.log.membership();
+        membership.voters.len() > 1
+            && membership.data.keys().eq([&self.config.id])
+            && self.hard.voted_for.is_none()
     }
 
     /// Starts an election, or a pre-vote if `pre`. `transfer` means that the leader requested it.

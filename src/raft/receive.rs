@@ -172,7 +172,8 @@ impl Raft {
     ) -> bool {
         let is_leader = term == self.hard.term && self.leader() == Some(from);
         let state = self.roster().peer_state(from, data);
-        let is_credible = term.0 <= self.hard.term.0.saturating_add(TERM_JUMP_MAX);
+        let jump_max = if self.log.last_index().0 == 0 { FIRST_TERM_MAX } else { TERM_JUMP_MAX };
+        let is_credible = term.0 <= self.hard.term.0.saturating_add(jump_max);
         from != self.config.id && kind.is_allowed(state, is_leader) && is_credible
     }
 }
@@ -204,3 +205,5 @@ impl Body {
 /// How far a peer's term may be ahead of the local term. Without this limit, one faulty message
 /// could exhaust all terms.
 const TERM_JUMP_MAX: u64 = 1 << 20;
+/// The same limit for a node with an empty log, whose cluster may have continued etcd's terms.
+const FIRST_TERM_MAX: u64 = 1 << 32;

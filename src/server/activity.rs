@@ -22,6 +22,8 @@ use crate::unix_time::unix_ms;
 pub enum Phase {
     /// Requesting to join a cluster.
     Joining,
+    /// Standing in for an etcd member until a majority has been replaced.
+    Standby,
     /// Loading the snapshot and the WAL.
     Reading,
     /// Applying the Raft log entries that were committed before the node started.
@@ -39,7 +41,7 @@ impl Phase {
     pub fn is_started(self) -> bool {
         match self {
             Phase::Joining | Phase::Reading | Phase::Replaying => false,
-            Phase::Repairing | Phase::Running | Phase::Stopping => true,
+            Phase::Standby | Phase::Repairing | Phase::Running | Phase::Stopping => true,
         }
     }
 
@@ -47,7 +49,7 @@ impl Phase {
     pub fn is_alive(self, stall_time: Duration) -> bool {
         match self {
             // The event loop is not running, and these phases may wait on other nodes.
-            Phase::Joining | Phase::Stopping => true,
+            Phase::Joining | Phase::Standby | Phase::Stopping => true,
             Phase::Reading | Phase::Repairing => stall_time < READING_TIMEOUT,
             Phase::Replaying | Phase::Running => stall_time < TURN_TIMEOUT,
         }
@@ -111,6 +113,7 @@ impl fmt::Display for Activity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.phase() {
             Phase::Joining => "is joining the cluster",
+            Phase::Standby => "is in standby for etcd",
             Phase::Reading => "is loading its data",
             Phase::Replaying => "is replaying its WAL",
             Phase::Repairing => "is repairing its WAL",
@@ -161,7 +164,11 @@ impl Activity {
                 let done = self.replayed.load(Ordering::Relaxed).saturating_sub(before);
                 Some(RecoveryProgress::new(done, last - before, took))
             }
-            Phase::Joining | Phase::Repairing | Phase::Running | Phase::Stopping => None,
+            Phase::Joining
+            | Phase::Standby
+            | Phase::Repairing
+            | Phase::Running
+            | Phase::Stopping => None,
         }
     }
 
@@ -179,7 +186,7 @@ impl Activity {
                 }
                 last_turn.max(state.seen.1)
             }
-            Phase::Joining | Phase::Replaying | Phase::Running => last_turn,
+            Phase::Joining | Phase::Standby | Phase::Replaying | Phase::Running => last_turn,
         };
         Duration::from_millis(now.saturating_sub(last))
     }

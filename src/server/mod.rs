@@ -95,7 +95,7 @@ pub(crate) use self::{
         trends::Trends,
         undelivered::{Direction, TransferFailures},
     },
-    peers::start::StartClient,
+    peers::{standby::StandbyPort, start::StartClient},
     service::{
         Published, inbox::Inbox, session_pool::SessionPool, snapshot_source::SnapshotSource,
         watches::Watches,

@@ -102,6 +102,17 @@ impl EtcdStart {
         self.forces && self.action == Action::Open
     }
 
+    /// The standby that must precede [`EtcdStart::prepare`] if etcd has other members.
+    #[cfg(feature = "etcd")]
+    pub fn take_standby(&mut self) -> Option<super::run::RunStandby> {
+        let takeover = self.takeover.take_if(|takeover| takeover.needs_agreement)?.into();
+        let file = self.new_member.take().expect("the member has been defined");
+        let standby = super::standby::Standby { takeover, file };
+        Some(Box::new(|settings, overview| {
+            Box::pin(async move { standby.run(&settings, &overview).await })
+        }))
+    }
+
     /// Makes the directory hold a member that may run, and returns the result of a forced recovery.
     /// Each of `others` lists the peer URLs of one member of the cluster to join.
     pub async fn prepare(
@@ -112,6 +123,8 @@ impl EtcdStart {
     ) -> Result<Option<Forced>> {
         match self.new_member.take() {
             Some(file) => self.create(&file, settings, others, overview).await?,
+            // The standby has just created the member.
+            None if self.action == Action::TakeOver => {}
             None => join::check_not_running(settings).await?,
         }
         self.dir.claim()?;

@@ -46,6 +46,9 @@ pub(super) async fn request_join(
             Ok(Ok(StartResponse::Member { cluster, id, members })) => {
                 return Ok((cluster, JoinResponse { id, members }));
             }
+            Ok(Ok(StartResponse::Standby(_) | StartResponse::Successor(_))) => {
+                "unexpected response".to_owned()
+            }
             Ok(Ok(StartResponse::Rejected(why))) => {
                 return Err(JoinError::Rejected(text::sanitize_line(&why)));
             }

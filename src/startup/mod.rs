@@ -1,9 +1,9 @@
 //! Starts a node: decides what to do with its data directory, does it, and runs the server.
 //!
 //! A command states its [`Intent`], and [`plan()`] combines that with the state of the directory.
-//! `bootstrap`, `join`, `restore`, `force` and `takeover` perform the actions, which `native` and
-//! `etcd` dispatch for the two kinds of credentials. `first_start` and `enroll` create certificates
-//! and `node.toml`. Nothing here parses flags, prints, or chooses an exit code.
+//! `bootstrap`, `join`, `restore`, `force`, `takeover` and `standby` perform the actions, which
+//! `native` and `etcd` dispatch for the two kinds of credentials. `first_start` and `enroll` create
+//! certificates and `node.toml`. Nothing here parses flags, prints, or chooses an exit code.
 //!
 //! # Invariants
 //!
@@ -30,6 +30,8 @@ mod plan;
 mod restore;
 mod retry;
 mod run;
+#[cfg(feature = "etcd")]
+mod standby;
 mod successor;
 mod takeover;
 
@@ -47,4 +49,6 @@ pub use self::plan::{Action, Completion, Intent, Obstacle, plan};
 #[cfg(feature = "etcd")]
 pub use self::restore::etcd_member::init_etcd_from_backup;
 pub use self::restore::{Backup, NodeRestore, Restored, init_from_backup, restore_local_cluster};
-pub use self::run::{Launch, Prepare, run};
+pub use self::run::{Launch, Prepare, RunStandby, run};
+#[cfg(feature = "etcd")]
+pub use self::standby::{Step, next_step};

@@ -58,7 +58,7 @@ pub enum Action {
     Verify,
     Restore,
     Force,
-    /// Import etcd's data.
+    /// Import etcd's data. If etcd has other members, first wait for a majority in standby.
     TakeOver,
     /// Complete an operation that needs no further input, and then plan again.
     Finish(Completion),
@@ -99,6 +99,8 @@ pub enum Obstacle {
     Restoring,
     #[error("contains etcd's data")]
     EtcdData,
+    #[error("belongs to an etcd cluster whose takeover has started")]
+    Fenced,
     #[error("belongs to a member that was created with etcd's flags")]
     EtcdMember,
     #[error("belongs to a node that was not created with etcd's flags")]
@@ -114,7 +116,9 @@ pub enum Obstacle {
 /// # Errors
 /// If the command could lose data, or serve without data that the directory has held.
 pub fn plan(state: &DirState, intent: &Intent) -> Result<Action, Obstacle> {
-    use DirState::{Conflict, Converting, Etcd, EtcdMember, Inside, Node, Parent, ReleasedLayout};
+    use DirState::{
+        Conflict, Converting, Etcd, EtcdMember, Fenced, Inside, Node, Parent, ReleasedLayout,
+    };
     match (state, intent) {
         (Inside(outer), _) => Err(Obstacle::Inside(outer.clone())),
         (Conflict, _) => Err(Obstacle::Conflict),
@@ -128,7 +132,9 @@ pub fn plan(state: &DirState, intent: &Intent) -> Result<Action, Obstacle> {
         (Parent, _) => plan_node(&NodeState::Empty, intent),
         (Node(node), _) => plan_node(node, intent),
 
-        (Etcd, Intent::Etcd { .. }) => Ok(Action::TakeOver),
+        (Etcd | Fenced, Intent::Etcd { .. }) => Ok(Action::TakeOver),
+        // Other members may rely on the fence and on the vote.
+        (Fenced, _) => Err(Obstacle::Fenced),
         // The backup may be etcd's own database, which stays in place.
         (Etcd, Intent::InitFromBackup) => Ok(Action::Restore),
         (Etcd, _) => Err(Obstacle::EtcdData),

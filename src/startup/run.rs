@@ -24,7 +24,12 @@ pub struct Launch {
     pub is_supervised: bool,
     /// Whether the node joins its cluster if the other nodes bootstrap without it.
     pub joins_late: bool,
+    pub standby: Option<RunStandby>,
 }
+
+/// Stands in for an etcd member on the node's ports, and then returns the node's final settings.
+pub type RunStandby =
+    Box<dyn FnOnce(Settings, Arc<Overview>) -> LocalBoxed<'static, Result<Settings>>>;
 
 /// Creates a node's data if it has none. It runs while the node responds to health probes.
 pub type Prepare<'a> = Box<dyn FnOnce(Arc<Overview>) -> LocalBoxed<'a, Result> + 'a>;
@@ -32,17 +37,24 @@ pub type Prepare<'a> = Box<dyn FnOnce(Arc<Overview>) -> LocalBoxed<'a, Result> +
 /// Binds the ports, prepares the data directory, and runs the server until `shutdown` completes.
 pub async fn run(
     settings: &Settings,
-    Launch { start, is_supervised, joins_late }: Launch,
+    Launch { start, is_supervised, joins_late, standby }: Launch,
     prepare: Prepare<'_>,
     shutdown: impl Future<Output = ()>,
 ) -> Result {
     let mut shutdown = std::pin::pin!(shutdown);
-    // Bind the ports before joining, so that health probes get a response meanwhile.
     let overview = Arc::new(Overview::new(start));
     let _notifier = SystemdNotifier::start(&overview).unwrap_or_else(|error| {
         warn!("cannot send status notifications to systemd: {error}");
         None
     });
+    let settings = &match standby {
+        Some(standby) => tokio::select! {
+            settings = standby(settings.clone(), Arc::clone(&overview)) => settings?,
+            () = &mut shutdown => return Ok(()),
+        },
+        None => settings.clone(),
+    };
+    // Bind the ports before joining, so that health probes get a response meanwhile.
     let frontends = api::Frontends::bind(settings, Arc::clone(&overview)).map_err(bind_failure)?;
     tokio::select! {
         prepared = prepare(Arc::clone(&overview)) => prepared?,

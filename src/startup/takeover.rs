@@ -3,7 +3,7 @@
 //! # Invariants
 //!
 //! - A directory is taken over only if its log has every write that etcd has acknowledged.
-//! - etcd's files are in {} until the imported data is durable.
+//! - etcd's files are kept until the imported data is durable.
 
 use std::fs::{File, TryLockError};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -17,61 +17,97 @@ use super::error::{Error, Result};
 use super::etcd_check;
 use crate::datadir::EtcdDir;
 use crate::disk::ReadDisk;
-use crate::migration::{self, EtcdFiles, Imported, MemberState};
+use crate::migration::{self, EtcdFiles, EtcdMember, Imported, MemberState};
 use crate::node;
 use crate::proto::address::url_address;
+use crate::proto::etcd_ids::EtcdIds;
+use crate::raft::{Bootstrap, Membership, Term};
 use crate::server::{self, Settings};
 use crate::store::Rebase;
 use crate::text::counted;
 
 /// The import of etcd's data.
 pub(super) struct Takeover {
-    dir: EtcdDir,
+    pub(super) dir: EtcdDir,
+    /// Whether other members may have later writes, so that the node must start as a standby.
+    pub(super) needs_agreement: bool,
     pub(super) files: EtcdFiles,
     /// Keeps etcd from opening the database during the import.
     _lock: File,
 }
 
 impl Takeover {
-    /// Checks that etcd's data can be taken over, and changes nothing.
+    /// Checks that etcd's data can be taken over, and changes nothing unless it is fenced.
     pub(super) fn open(dir: &EtcdDir, is_forced: bool) -> Result<Takeover> {
-        let (root, path) = (dir.root(), dir.database());
+        let (root, [path, wal]) = (dir.root(), dir.etcd_files()?);
         if !path.exists() {
             let why = "it has a directory named member, but no member/snap/db. Move member away, \
                        and restore a backup or add the member to its cluster again";
             return Err(refusal(root, why));
         }
         let lock = lock(root, &path)?;
+        if dir.is_fenced()? {
+            dir.fence()?;
+        }
         let disk = ReadDisk::default();
-        let files = EtcdFiles::open(&disk, &path, &dir.etcd_wal()).map_err(unreadable(root))?;
-        check_complete(root, &files.state, is_forced)?;
-        Ok(Takeover { dir: dir.clone(), files, _lock: lock })
+        let files = EtcdFiles::open(&disk, &path, &wal).map_err(unreadable(root))?;
+        let needs_agreement = needs_agreement(root, &files.state, is_forced)?;
+        Ok(Takeover { dir: dir.clone(), needs_agreement, files, _lock: lock })
     }
 
-    /// Imports the database into the staging directory of `settings`, and installs the result.
+    pub(super) fn state(&self) -> &MemberState {
+        &self.files.state
+    }
+
+    /// Loads etcd's whole log, and checks that a node with these settings can serve the result.
+    pub(super) fn check(&self, settings: &Settings) -> Result<Imported> {
+        let imported = etcd_check::check(&self.files, settings)
+            .map_err(|why| refusal(self.dir.root(), &why))?;
+        imported.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(imported)
+    }
+
+    /// Performs a takeover that needs no agreement, in the staging directory of `settings`.
     pub(super) fn run(self, settings: &Settings) -> Result {
-        let (dir, files) = (self.dir.root(), &self.files);
+        assert!(!self.needs_agreement, "only a standby takes over a member with peers");
         info!("taking over etcd's data in {}", self.dir.member().display());
-        let Imported { store, warnings, .. } =
-            etcd_check::check(files, settings).map_err(|why| refusal(dir, &why))?;
-        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        let origin = files.content_digest().map_err(unreadable(dir))?;
-        let (leases, users) = (store.leases() as u64, store.users().users.len() as u64);
-        let etcd_ids = settings.etcd_member.as_ref().and_then(|it| it.etcd_ids.clone());
-        let (revision, keys) = (store.revision(), store.keys());
+        let imported = self.check(settings)?;
+        let origin = self.files.content_digest().map_err(unreadable(self.dir.root()))?;
         let members = initial_members(settings);
+        // etcd's data does not record the IDs that an earlier Quicraft cluster assigned, so new IDs
+        // start at a random number. Several initial members must agree on it, and on the term.
+        let (seed, term) = match members.len() {
+            1 => (server::generate_data_id()?.0, self.state().term.max(1)),
+            _ => (u128::from_le_bytes(origin) as u64, 1),
+        };
+        let membership = Membership::succeeding(Bootstrap { members, origin }, seed % FIRST_ID_MAX);
+        let etcd_ids = settings.etcd_member.as_ref().and_then(|it| it.etcd_ids.clone());
+        self.install(settings, imported, &membership, Term(term), etcd_ids)
+    }
+
+    /// Writes the first state of the new cluster to the staging directory of `settings`, and
+    /// installs it. The term continues etcd's, because clients take a lower term for a stale
+    /// member.
+    pub(super) fn install(
+        &self,
+        settings: &Settings,
+        Imported { store, .. }: Imported,
+        membership: &Membership,
+        term: Term,
+        etcd_ids: Option<EtcdIds>,
+    ) -> Result {
+        let (leases, users) = (store.leases() as u64, store.users().users.len() as u64);
+        let (revision, keys) = (store.revision(), store.keys());
         let recovery = Some(crate::store::Recovery::new("migration.takeover", revision.0));
         let rebase = Rebase { recovery, etcd_ids, ..Rebase::to(revision) };
-        // etcd's data does not record the IDs that an earlier Quicraft cluster assigned, so new IDs
-        // start at a random number. Several initial members must agree on it.
-        let seed = match members.len() {
-            1 => server::generate_data_id()?.0,
-            _ => u128::from_le_bytes(origin) as u64,
-        };
-        let last_member_id = seed % FIRST_ID_MAX;
-        let new = node::NewCluster { members, origin, last_member_id, rebase };
         let mut state = node::State::Store { store: Box::new(store), cluster: [0; 16] };
-        node::restore_state(&server::load_options(settings)?, &mut state, &new)?;
+        node::restore_in_term(
+            &server::load_options(settings)?,
+            &mut state,
+            &rebase,
+            membership,
+            term,
+        )?;
         self.dir.install_takeover()?;
         info!(
             "took over etcd's data at revision {revision}: {}, {}, {}; etcd's files are in {}",
@@ -97,29 +133,37 @@ fn lock(dir: &Path, path: &Path) -> Result<File> {
     }
 }
 
-/// Checks that no acknowledged write can be missing from the database. With `is_forced`, the
-/// operator accepts the loss of what only other members have.
-fn check_complete(dir: &Path, state: &MemberState, is_forced: bool) -> Result {
-    let is_alone = !state.has_peers() && !state.members_at(state.last_index).is_empty();
-    if state.has_run && !is_alone && !is_forced {
+/// The members at the commit index, and after each later change in the log.
+pub(super) fn memberships(state: &MemberState) -> impl Iterator<Item = &[EtcdMember]> {
+    let pending = state.changes.iter().filter(|change| change.index > state.commit_index);
+    [state.members_at(state.commit_index)].into_iter().chain(pending.map(|it| &it.members[..]))
+}
+
+/// Whether acknowledged writes may be missing from the log. With `is_forced`, the operator accepts
+/// the loss of what only other members have.
+fn needs_agreement(dir: &Path, state: &MemberState, is_forced: bool) -> Result<bool> {
+    if !state.has_run {
+        return Ok(false);
+    }
+    if !is_forced {
+        if memberships(state).flatten().any(|member| member.id == state.member_id) {
+            return Ok(state.has_peers());
+        }
         return Err(refusal(
             dir,
-            "it belongs to a cluster with other members, which may have later writes. With etcd \
-             running and its clients stopped, run `etcdctl snapshot save etcd.db`, and restore \
-             that file for each member with `etcdutl snapshot restore`. To migrate without \
-             downtime, or to undo a conversion to etcd, see `quicraft manual migrate.md`",
+            "it was removed from a cluster with other members, or has not caught up since it was \
+             added. Start etcd until the member is healthy, or add the member again after the \
+             takeover, with an empty data directory",
         ));
     }
-    if state.has_run
-        && let Some(url) = reachable_peer(state)
-    {
+    if let Some(url) = reachable_peer(state) {
         let why = format!(
             "another member is reachable at {url}, so --force-new-cluster would split the \
              cluster. Stop all members, and force only the one with the latest data"
         );
         return Err(refusal(dir, &why));
     }
-    Ok(())
+    Ok(false)
 }
 
 /// A peer URL of another etcd member that accepts connections, if there is one.
@@ -133,7 +177,7 @@ fn reachable_peer(state: &MemberState) -> Option<&String> {
     })
 }
 
-fn refusal(dir: &Path, why: &str) -> Error {
+pub(super) fn refusal(dir: &Path, why: &str) -> Error {
     Error::Refused(format!("cannot take over etcd's data in {}: {why}", dir.display()))
 }
 
@@ -145,5 +189,5 @@ fn unreadable(dir: &Path) -> impl Fn(migration::Error) -> Error {
     }
 }
 
-const FIRST_ID_MAX: u64 = 1_000_000_000;
+pub(super) const FIRST_ID_MAX: u64 = 1_000_000_000;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -172,9 +172,6 @@ async fn the_last_survivor_of_a_cluster_is_taken_over_by_force() {
 #[test]
 fn a_directory_that_may_lack_acknowledged_writes_is_refused() {
     let stopped = EtcdDir::stopped();
-    let mut clustered = stopped.clone();
-    clustered.members.push(("other".to_owned(), "http://127.0.0.1:1".to_owned()));
-    assert!(Member::with(&clustered).refusal().contains("a cluster with other members"));
     let removed = EtcdDir { own: 1, ..stopped.clone() };
     assert!(Member::with(&removed).refusal().contains("a cluster with other members"));
 

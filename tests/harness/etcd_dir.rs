@@ -17,6 +17,8 @@ pub struct EtcdDir {
     pub members: Vec<(String, String)>,
     /// The position of this member in `members`.
     pub own: usize,
+    /// The client URL of each member, if they have been published.
+    pub client_urls: Vec<String>,
     /// The requests in the WAL after the initial members.
     pub requests: Vec<Vec<u8>>,
     /// How many of the requests the database includes.
@@ -30,6 +32,7 @@ impl EtcdDir {
         EtcdDir {
             members: members.to_vec(),
             own,
+            client_urls: Vec::new(),
             requests: Vec::new(),
             applied: 0,
             has_corrupt_alarm: false,
@@ -95,7 +98,8 @@ impl EtcdDir {
 
     fn member_json(&self) -> impl Iterator<Item = String> {
         let json = |(id, (name, url)): (u64, &(String, String))| {
-            format!(r#"{{"id":{id},"peerURLs":["{url}"],"name":"{name}"}}"#)
+            let urls = Vec::from_iter(self.client_urls.get(id as usize - 1));
+            format!(r#"{{"id":{id},"clientURLs":{urls:?},"peerURLs":["{url}"],"name":"{name}"}}"#)
         };
         (1..).zip(&self.members).map(json)
     }

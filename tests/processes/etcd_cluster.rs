@@ -1,6 +1,8 @@
 //! Clusters of `quicraft etcd` processes: a static `--initial-cluster`, peer certificates from
 //! another CA, and membership changes through the etcd API.
 
+mod standby;
+
 use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpStream, UdpSocket};

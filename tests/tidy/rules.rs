@@ -171,6 +171,7 @@ pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
             "http",
             "quic",
             "etcd",
+            "standby",
         ],
     ),
     (

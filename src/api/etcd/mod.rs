@@ -46,6 +46,9 @@ use endpoint::routes;
 use jwt::Jwt;
 use shared::Shared;
 
+/// Marks the requests that a standby forwards. Their certificate is not the client's.
+pub(super) static FORWARDED: http::HeaderName = http::HeaderName::from_static("quicraft-standby");
+
 /// The etcd port, bound but not yet served.
 pub struct Port {
     port: port::Port,

@@ -38,7 +38,7 @@ fn add_node(families: &mut Families, service: &Service, status: &Status) {
 /// Adds the metrics for the node's lifecycle state, which are available even during recovery.
 fn add_state(families: &mut Families, activity: &Activity, service: Option<&Service>) {
     let current = match activity.phase() {
-        Phase::Joining => "joining",
+        Phase::Joining | Phase::Standby => "joining",
         Phase::Reading | Phase::Replaying => "recovering",
         Phase::Repairing => "repairing",
         Phase::Stopping => "stopping",

@@ -93,6 +93,10 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
              etcd and {}. To start empty, use another directory",
             run_etcd(dir)
         ),
+        (Obstacle::Fenced, _) => &format!(
+            "to complete it, {} (see `quicraft manual migrate.md#interrupted-takeover`)",
+            run_etcd(dir)
+        ),
         (Obstacle::EtcdMember, _) => &run_etcd(dir),
         (Obstacle::Inside(outer), Intent::ToEtcd) => &format!("specify {}", quoted(outer)),
         (Obstacle::Inside(outer), _) => &run_etcd(outer),

@@ -113,6 +113,7 @@ fn serve(flags: Values) -> Result {
     config.notes.extend(notes.into_iter().chain(planned.note()));
     config.warnings.extend(values.warnings.into_iter().chain(translation.warnings));
     let (others, settings) = (cluster::other_members(&options), &config.settings);
+    let standby = planned.take_standby();
     let prepare = move |overview: Arc<Overview>| -> task::LocalBoxed<'_, startup::Result> {
         Box::pin(async move {
             if let Some(forced) = planned.prepare(settings, &others, &overview).await? {
@@ -124,7 +125,7 @@ fn serve(flags: Values) -> Result {
     };
     let start =
         node::systemd_start().unwrap_or_else(|| Start { by: "etcd".into(), ..Start::default() });
-    let launch = Launch { start, is_supervised: false, joins_late: false };
+    let launch = Launch { start, is_supervised: false, joins_late: false, standby };
     match node::launch(runtime, &config, launch, Box::new(prepare)) {
         Err(startup::Error::Server(error)) => exit::on_stopped(error),
         ended => Ok(ended?),

@@ -181,7 +181,7 @@ fn serve(args: NodeArgs) -> Result {
     }
     let is_supervised = args.stop_on_stdin_eof;
     let start = current_start(is_supervised);
-    let how = Launch { start, is_supervised, joins_late: args.init_or_join };
+    let how = Launch { start, is_supervised, joins_late: args.init_or_join, standby: None };
     let prepare = |overview| prepare_data(&config.settings, &args, is_first, overview);
     Ok(launch(runtime, &config, how, Box::new(prepare))?)
 }

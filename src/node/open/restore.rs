@@ -53,20 +53,21 @@ impl State {
         &mut self,
         to: &snapshot::Dir,
         id: [u8; 16],
-        new: &NewCluster,
+        rebase: &Rebase,
+        membership: &Membership,
+        term: Term,
     ) -> Result<SnapshotInfo, store::Error> {
-        let bootstrap = Bootstrap { members: new.members.clone(), origin: new.origin };
-        let membership = Membership::succeeding(bootstrap, new.last_member_id).encode();
-        let meta = |index| SnapshotMeta { cluster: id, index, term: Term(1), membership };
+        let membership = membership.encode();
+        let meta = |index| SnapshotMeta { cluster: id, index, term, membership };
         // An interrupted attempt may have left a snapshot with a higher index.
         to.remove_unfinished()?;
         to.retain(0)?;
         match self {
             State::File { dir, path } => {
-                to.restore_from(dir, path, Some(&new.rebase), |old| meta(old.index))
+                to.restore_from(dir, path, Some(rebase), |old| meta(old.index))
             }
             State::Store { store, .. } => {
-                store.rebase(&new.rebase);
+                store.rebase(rebase);
                 let meta = meta(store.applied_index());
                 store.checkpoint().write(to, &meta, &Pace::default(), &mut || ())
             }
@@ -84,11 +85,27 @@ pub fn restore_state(
     state: &mut State,
     new: &NewCluster,
 ) -> Result<Revision, Error> {
+    let bootstrap = Bootstrap { members: new.members.clone(), origin: new.origin };
+    let membership = Membership::succeeding(bootstrap, new.last_member_id);
+    restore_in_term(options, state, &new.rebase, &membership, Term(1))
+}
+
+/// Like [`restore_state`], for a cluster that starts with this membership and term.
+///
+/// # Errors
+/// As [`restore_state`].
+pub fn restore_in_term(
+    options: &OpenOptions,
+    state: &mut State,
+    rebase: &Rebase,
+    membership: &Membership,
+    term: Term,
+) -> Result<Revision, Error> {
     let Preview { level, index, revision, .. } = state.preview()?;
     if let State::File { path, .. } = state {
         check_level(options, level, path, "snapshot")?;
     }
-    let skipped = new.rebase.revision.0.saturating_sub(revision.0);
+    let skipped = rebase.revision.0.saturating_sub(revision.0);
     if skipped >= INDEX_MAX - index.0.max(revision.0) {
         return Err(Error::TooManySkipped { index, skipped });
     }
@@ -99,7 +116,8 @@ pub fn restore_state(
         return Err(Error::NotEmpty(options.dir.clone()));
     }
     let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
-    let written = state.write(&snapshots, options.identity.cluster, new).inspect_err(|_| {
+    let written = state.write(&snapshots, options.identity.cluster, rebase, membership, term);
+    let written = written.inspect_err(|_| {
         // Ignore errors: a blank WAL counts as empty too.
         if options.disk.remove_dir(&datadir::snapshots_dir(&options.dir)).is_ok() {
             let _ = options.disk.remove_dir(&datadir::wal_dir(&options.dir));

@@ -70,6 +70,7 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
     let frame = frame.filter(|frame| frame.kind == FrameKind::StartRequest)?;
     let response = match proto::decode(&frame.body, "start request").ok()? {
         StartRequest::Identify => member(service, service.node_id()),
+        StartRequest::Standby(query) => super::standby::successor(service, query),
         StartRequest::Join { rejoins: Some(cluster), .. }
             if cluster != service.status().cluster =>
         {

@@ -25,6 +25,7 @@ mod relay;
 mod reports;
 mod schemes;
 pub(super) mod snapshots;
+pub(super) mod standby;
 pub(super) mod start;
 mod streams;
 mod top;

@@ -9,6 +9,7 @@ use quinn::Endpoint;
 
 use super::etcd_members::JOIN_TIMEOUT;
 use super::streams::{self, framed};
+use crate::pki::Credentials;
 use crate::proto;
 use crate::proto::closing::Closing;
 use crate::proto::frame::FrameKind;
@@ -30,8 +31,14 @@ impl StartClient {
     pub(crate) const TIMEOUT: Duration = JOIN_TIMEOUT.saturating_mul(3);
 
     pub(crate) fn new(settings: &Settings) -> Result<StartClient, Error> {
-        let credentials = load_credentials(settings)?;
-        let peers = etcd_peers(settings, &credentials)?.expect("the node has peer URLs");
+        StartClient::with_credentials(settings, &load_credentials(settings)?)
+    }
+
+    pub(crate) fn with_credentials(
+        settings: &Settings,
+        credentials: &Credentials,
+    ) -> Result<StartClient, Error> {
+        let peers = etcd_peers(settings, credentials)?.expect("the node has peer URLs");
         let cluster = credentials.identity().cluster.clone();
         Ok(StartClient { cluster, peers, endpoint: quic::client_endpoint()? })
     }

@@ -35,7 +35,7 @@ impl Service {
         self.replicated_ids().or(initial.as_ref()).unwrap_or_else(|| derived.get_or_init(derive))
     }
 
-    fn replicated_ids(&self) -> Option<&EtcdIds> {
+    pub(in crate::server) fn replicated_ids(&self) -> Option<&EtcdIds> {
         let IdSources { replicated, has_etcd_flags, .. } = &self.id_sources;
         if *has_etcd_flags && replicated.get().is_none() {
             let ids = self.published().users.as_ref()?.etcd_ids.clone()?;

@@ -21,6 +21,9 @@ impl Operation<'_> {
     /// Restores the files of the machine and of the seed node.
     async fn load(&self, machine: &Machine, name: &str) -> Option<Process> {
         machine.load(name);
+        if self.seed == Some(SEED_STANDBY) {
+            return Some(machine.spawn(SEED_STANDBY, "../seed.log"));
+        }
         Some(machine.start_seed(self.seed?).await)
     }
 
@@ -43,8 +46,11 @@ impl Operation<'_> {
             let state = state(machine);
             let has_started = state != initial || initial != "Node(Empty)";
             let is_new_layout = layouts.insert((layout(&files), state.clone()));
-            if seen.insert((files, state)) {
-                let others = if has_started && is_new_layout { &COMMANDS[..] } else { &[] };
+            // A standby discards its staged files, and `states` runs the other commands on it.
+            let is_standby = self.seed == Some(SEED_STANDBY);
+            if seen.insert((files, state)) && (is_new_layout || !is_standby) {
+                let runs_all = has_started && is_new_layout && !is_standby;
+                let others = if runs_all { &COMMANDS[..] } else { &[] };
                 self.check(machine, step, others).await;
             }
         }
@@ -128,6 +134,15 @@ async fn an_interrupted_forced_recovery_keeps_all_writes() {
 #[tokio::test]
 async fn an_interrupted_takeover_keeps_all_writes() {
     interrupt(&machine_with(ETCD_DATA), ETCD, Backup).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_standby_completes_the_takeover() {
+    let line = &format!("{ETCD} --heartbeat-interval 20");
+    let operation = Operation { line, result: Backup, seed: Some(SEED_STANDBY) };
+    let [source, voter] =
+        ["source", "voter"].map(|role| machine_with(&format!("cp -r ../{role}/. .")));
+    tokio::join!(operation.interrupt(&source), operation.interrupt(&voter));
 }
 
 #[tokio::test]

@@ -78,6 +78,17 @@ impl Machine {
         fs::write(root.path().join("killer.c"), KILLER).unwrap();
         EtcdDir::stopped().write(&root.path().join("etcd"));
         let machine = Machine { root, base: base_port() };
+        // Two clusters of this machine and the seed node. The last member becomes the source.
+        let member =
+            |name: &str, offset| (name.to_owned(), format!("http://{}", machine.address(offset)));
+        for (role, own) in [("voter", 0), ("source", 1)] {
+            let mut members = vec![member("n1", 100), member("seed", 100 + SEED)];
+            members.rotate_left(own);
+            for (data, own) in [("data/n1", own), ("seed", 1 - own)] {
+                let dir = EtcdDir { members: members.clone(), own, ..EtcdDir::stopped() };
+                dir.write(&machine.root.path().join(role).join(data));
+            }
+        }
         machine.shell("cc -shared -fPIC -o ../killer.so ../killer.c");
         machine
     }
@@ -147,7 +158,7 @@ impl Machine {
         fs::read_to_string(self.path("../log")).unwrap()
     }
 
-    fn spawn(&self, line: &str, log: &str) -> Process {
+    pub(super) fn spawn(&self, line: &str, log: &str) -> Process {
         let log = File::create(self.path(log)).unwrap();
         let mut command = self.command(&format!("exec env LD_PRELOAD=../killer.so {line}"));
         command.stdout(log.try_clone().unwrap()).stderr(log).process_group(0);
@@ -202,6 +213,7 @@ impl Machine {
                 Some(Outcome::Refused)
             }
             None if is_alone && self.log().contains("not yet joined") => Some(Outcome::Joining),
+            None if is_alone && self.log().contains("in standby") => Some(Outcome::Joining),
             // The port is bound earlier, and a request would wait.
             None if self.log().contains(READY) => self.read(),
             None => None,

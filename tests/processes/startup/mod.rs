@@ -1,5 +1,6 @@
 //! Every start command on every state of a data directory, and after a crash at every step.
 
+mod agreement;
 mod crashes;
 mod machine;
 mod states;
@@ -34,6 +35,7 @@ const COMMANDS: [&str; 13] = [
     ETCD_FORCE,
 ];
 
+const SEED_STANDBY: &str = "quicraft etcd $SEED_ETCD --heartbeat-interval 20";
 const CERTIFICATES: &str = "quicraft cert init && quicraft cert node n1";
 const ETCD_DATA: &str = "mkdir -p data/n1 && cp -r ../etcd/member data/n1";
 /// Moves the files of `quicraft etcd` to where its first release kept them.

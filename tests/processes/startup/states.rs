@@ -4,7 +4,7 @@ use quicraft::datadir;
 use quicraft::disk::OsDisk;
 use quicraft::wal;
 
-use self::Step::{Kill, MarkOutdated, Shell, Write};
+use self::Step::{Fence, Kill, MarkOutdated, Shell, Write};
 use super::machine::{Machine, Outcome};
 use super::*;
 
@@ -15,6 +15,7 @@ enum Step {
     /// Kills a command once this file exists in the data directory.
     Kill(&'static str, &'static str),
     MarkOutdated,
+    Fence,
 }
 
 /// The outcome of each of the [`COMMANDS`], the state, and the steps that create the state. The
@@ -42,6 +43,8 @@ const TABLE: &[(&str, &str, &[Step])] = &[
     ("--------B- ---", "Etcd", &[Shell(ETCD_DATA), Shell("rm data/n1/member/snap/db")]),
     ("-EEEJJ-BBE ---", "Parent", &[Write(INIT), Shell("mv data n1 && mkdir data && mv n1 data")]),
     ("---------- ---", "Inside", &[Shell("mkdir data && cp -r ../etcd/member data/n1")]),
+    ("--------B- JJB", "Etcd", &[Shell("cp -r ../voter/data .")]),
+    ("---------- JJB", "Fenced", &[Shell("cp -r ../voter/data ."), Fence]),
     ("---------- BBB", "Converting", &[Shell(ETCD_DATA), Kill(ETCD, "member/etcd.outdated/wal")]),
     ("---------- CCC", "EtcdMember(Member", &[Write(ETCD)]),
     ("---------- CCC", "EtcdMember(Member", &[Write(ETCD), Shell("rm -r data/n1/member/snap")]),
@@ -72,6 +75,10 @@ async fn perform(machine: &Machine, step: &Step) {
         Kill(line, file) => {
             let outcome = machine.start(&format!("KILL_WHEN=data/n1/{file} {line}")).await;
             assert_eq!(outcome, Outcome::Killed, "{line}: {}", machine.log());
+        }
+        Fence => {
+            datadir::EtcdDir::new(&machine.path("data/n1")).fence().unwrap();
+            machine.shell("quicraft migrate to-etcd data/n1 2>&1 | grep 'takeover has started'");
         }
         MarkOutdated => {
             let dir = datadir::node_dir(&machine.path("data/n1"));

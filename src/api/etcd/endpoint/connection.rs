@@ -277,6 +277,8 @@ async fn respond(inbound: Box<CallRequest>) -> Response<ResponseBody> {
     let has_many_headers = request.headers().len() > HEADERS_MAX;
     let started = if has_many_headers {
         Err(Status::resource_exhausted("the request has too many headers"))
+    } else if request.headers().contains_key(&crate::api::etcd::FORWARDED) {
+        Err(Status::unavailable("this member no longer runs etcd"))
     } else {
         OpenRequest::start(&call.budget, || is_probe(request))
     };

@@ -1,0 +1,153 @@
+//! The frontend of a standby, which forwards etcd clients to the members that still run etcd.
+//!
+//! `upstream` tracks which members serve requests, and `routes` forwards a request or responds to
+//! it locally.
+//!
+//! # Invariants
+//!
+//! - A client passes the same TLS checks as at etcd, and its requests have only the permissions of
+//!   its own auth token. etcd never takes the standby's certificate for a user.
+//! - A request that arrived over TLS is forwarded only over TLS.
+//! - A request is forwarded at most once, and only to etcd: both a standby and a running node
+//!   reject a request with the header `quicraft-standby`.
+
+mod routes;
+mod upstream;
+
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use self::routes::{Client, Router};
+use self::upstream::{Dialer, Upstream};
+use super::http::BusyBody;
+use super::port::{Port, PortGuard};
+use super::tls::Acceptors;
+use crate::pki::Credentials;
+use crate::server::{EtcdUrl, Settings, TcpLimiter, TcpPermit};
+use crate::tls::ExternalKeyring;
+
+/// The client and metrics listeners of a standby.
+pub(crate) struct Proxy {
+    router: Arc<Router>,
+    dialer: Arc<Dialer>,
+    ports: Vec<(Port, PortGuard)>,
+    monitors: JoinSet<()>,
+}
+
+struct Listener {
+    router: Arc<Router>,
+    acceptors: Acceptors,
+    credentials: Arc<Credentials>,
+    has_certificate_users: bool,
+    is_metrics: bool,
+}
+
+impl Proxy {
+    /// Binds and serves the listeners, which report that the standby is alive but not ready.
+    pub(crate) fn open(settings: &Settings, credentials: Arc<Credentials>) -> io::Result<Proxy> {
+        let etcd = &settings.etcd;
+        let external = ExternalKeyring::load(etcd.external.clone()).map_err(io::Error::other)?;
+        let (external, router) = (Arc::new(external), Arc::new(Router::default()));
+        *router.status.lock() = "the standby is checking etcd's data".to_owned();
+        let mut ports = Vec::new();
+        for (urls, is_metrics) in [(&etcd.listen, false), (&etcd.metrics_listen, true)] {
+            let Some(port) = Port::bind_urls(urls, etcd, "etcd clients")? else { continue };
+            let listener = Arc::new(Listener {
+                router: Arc::clone(&router),
+                acceptors: Acceptors::for_etcd(PROTOCOLS, etcd, Arc::clone(&external)),
+                credentials: Arc::clone(&credentials),
+                has_certificate_users: etcd.has_certificate_users,
+                is_metrics,
+            });
+            let limiter = TcpLimiter::for_etcd(settings.memory);
+            let acquire = move || Some(limiter.acquire_or_restrict());
+            let serve =
+                move |stream, permit, is_tls| Arc::clone(&listener).serve(stream, permit, is_tls);
+            let guard =
+                port.serve("standby", if is_metrics { 1 } else { etcd.threads }, acquire, serve)?;
+            ports.push((port, guard));
+        }
+        let dialer = Arc::new(Dialer::new(settings));
+        Ok(Proxy { router, dialer, ports, monitors: JoinSet::new() })
+    }
+
+    /// Starts forwarding to the client URLs of the other members of an etcd cluster.
+    pub(crate) fn forward_to<'a>(&mut self, cluster: u64, urls: impl Iterator<Item = &'a String>) {
+        let urls = urls.filter(|url| url.starts_with("http"));
+        for url in urls.filter_map(|url| EtcdUrl::parse_flag(url).ok()) {
+            let upstream = Arc::new(Upstream::new(url, cluster, Arc::clone(&self.dialer)));
+            self.monitors.spawn(Arc::clone(&upstream).monitor());
+            self.router.upstreams.lock().push(upstream);
+        }
+    }
+
+    /// Sets the line that `quicraft status` prints.
+    pub(crate) fn set_status(&self, status: String) {
+        *self.router.status.lock() = status;
+    }
+
+    /// Closes all connections, and returns once the ports are free.
+    pub(crate) async fn close(self) {
+        for (_port, guard) in self.ports {
+            guard.close().await;
+        }
+    }
+}
+
+impl Listener {
+    async fn serve(
+        self: Arc<Self>,
+        stream: tokio::net::TcpStream,
+        permit: Arc<TcpPermit>,
+        is_tls: bool,
+    ) -> io::Result<()> {
+        let is_for_probes = self.is_metrics || permit.is_for_probes();
+        let client =
+            Client { is_tls, is_for_probes, may_be_user: is_tls && self.has_certificate_users };
+        if !is_tls {
+            return self.serve_http(stream, &permit, client).await;
+        }
+        let stream = self.acceptors.accept(stream, Arc::clone(&self.credentials)).await?;
+        self.serve_http(stream, &permit, client).await
+    }
+
+    async fn serve_http(
+        &self,
+        mut stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        permit: &TcpPermit,
+        client: Client,
+    ) -> io::Result<()> {
+        let mut start = [0; 4];
+        timeout(PREFACE_TIMEOUT, stream.read_exact(&mut start)).await??;
+        let (reader, writer) = tokio::io::split(stream);
+        let stream = TokioIo::new(tokio::io::join(io::Cursor::new(start).chain(reader), writer));
+        let service = service_fn(|request| {
+            let (router, busy) = (Arc::clone(&self.router), permit.start_request());
+            async move {
+                let response = router.respond(client, request).await;
+                Ok::<_, Infallible>(response.map(|body| BusyBody { body, _busy: busy }))
+            }
+        });
+        let served = if super::http2::PREFACE.starts_with(&start) {
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            builder.max_concurrent_streams(STREAMS_MAX).serve_connection(stream, service).await
+        } else {
+            http1::Builder::new().timer(TokioTimer::new()).serve_connection(stream, service).await
+        };
+        served.map_err(io::Error::other)
+    }
+}
+
+const PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The maximum number of calls on one connection.
+const STREAMS_MAX: u32 = 16 << 10;

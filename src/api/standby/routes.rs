@@ -1,0 +1,153 @@
+//! Responds to one request at a standby.
+//!
+//! | request | response |
+//! |---|---|
+//! | `/livez`, `/startupz`, `/health?serializable=true` | success |
+//! | `/readyz`, `/health`, `/metrics` | whether an etcd member serves linearizable reads |
+//! | gRPC, `/v3*`, `/version` | forwarded; `Unavailable` if that is impossible, so that the client tries another member |
+//! | any other path, such as `/quicraft/native` | status 503 with a description of the standby |
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
+use http::{HeaderMap, Request, Response, StatusCode, Version};
+use hyper::body::{Frame, Incoming};
+use tonic::Status;
+use tonic::body::Body;
+
+use super::upstream::{Link, Upstream};
+use crate::api::etcd::FORWARDED;
+use crate::api::http::full;
+use crate::lock::Mutex;
+
+#[derive(Default)]
+pub(super) struct Router {
+    pub(super) upstreams: Mutex<Vec<Arc<Upstream>>>,
+    pub(super) status: Mutex<String>,
+}
+
+/// The properties of a client connection.
+#[derive(Clone, Copy)]
+pub(super) struct Client {
+    pub(super) is_tls: bool,
+    pub(super) is_for_probes: bool,
+    /// Whether etcd would identify the client by its certificate.
+    pub(super) may_be_user: bool,
+}
+
+impl Router {
+    pub(super) async fn respond(
+        &self,
+        client: Client,
+        request: Request<Incoming>,
+    ) -> Response<Body> {
+        let kind = request.headers().get(CONTENT_TYPE);
+        let is_grpc = request.version() == Version::HTTP_2
+            && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        let path = request.uri().path();
+        if !(is_grpc || path.starts_with("/v3") || path == "/version") {
+            return self.respond_locally(&request);
+        }
+        self.forward(client, request, is_grpc).await.unwrap_or_else(|why| {
+            let why = format!("this member is in standby, and {why}: use another member");
+            if is_grpc {
+                return Status::unavailable(why).into_http();
+            }
+            let json = serde_json::json!({"error": why, "message": why, "code": 14});
+            response(false, JSON, json.to_string())
+        })
+    }
+
+    async fn forward(
+        &self,
+        client: Client,
+        request: Request<Incoming>,
+        is_grpc: bool,
+    ) -> Result<Response<Body>, &'static str> {
+        let (path, headers) = (request.uri().path(), request.headers());
+        // A defragmentation would block another member, which etcd needs for its quorum.
+        let is_local = path.ends_with("/Defragment") || path.ends_with("/defragment");
+        if client.is_for_probes || is_local || headers.contains_key(&FORWARDED) {
+            return Err("does not forward this request");
+        }
+        let link = self.link(client.is_tls).ok_or("reaches no etcd member that has a quorum")?;
+        let has_token = headers.contains_key("token") || headers.contains_key(AUTHORIZATION);
+        let is_public = path == "/version"
+            || path.starts_with("/grpc.health.")
+            || path.ends_with("/Authenticate")
+            || path.ends_with("/authenticate");
+        if link.requires_user && client.may_be_user && !has_token && !is_public {
+            return Err("cannot forward the user of a client certificate");
+        }
+        let response = if is_grpc {
+            let response = link.call(request.map(Body::new)).await;
+            response.map(|response| response.map(|body| Body::new(GrpcBody(body))))
+        } else {
+            link.send(request.map(Body::new)).await.map(|response| response.map(Body::new))
+        };
+        response.map_err(|_| "has lost its connection to etcd")
+    }
+
+    /// The first member that serves requests. Always preferring it keeps a client's serializable
+    /// reads monotonic.
+    fn link(&self, needs_tls: bool) -> Option<Link> {
+        let upstreams = self.upstreams.lock();
+        upstreams.iter().filter(|it| it.is_tls() || !needs_tls).find_map(|it| it.link())
+    }
+
+    fn respond_locally(&self, request: &Request<Incoming>) -> Response<Body> {
+        let is_ready = self.link(false).is_some();
+        let mut options = request.uri().query().unwrap_or_default().split('&');
+        match request.uri().path().split('/').nth(1).unwrap_or_default() {
+            "livez" | "startupz" => response(true, TEXT, "ok\n"),
+            "readyz" if is_ready => response(true, TEXT, "ok\n"),
+            "health" if is_ready || options.any(|it| it == "serializable=true") => {
+                response(true, JSON, r#"{"health":"true","reason":""}"#)
+            }
+            "health" => response(false, JSON, r#"{"health":"false","reason":"RAFT NO LEADER"}"#),
+            "metrics" => {
+                response(true, TEXT, format!("etcd_server_has_leader {}\n", u8::from(is_ready)))
+            }
+            _ => response(false, TEXT, format!("{}\n", self.status.lock())),
+        }
+    }
+}
+
+fn response(is_ok: bool, kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
+    let status = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    full(status, kind, body).map(Body::new)
+}
+
+/// A response that ends with `Unavailable` if etcd disconnects, so that clients resume their
+/// watches.
+struct GrpcBody(Incoming);
+
+impl hyper::body::Body for GrpcBody {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let lost = |_| {
+            let mut trailers = HeaderMap::new();
+            let status = Status::unavailable("the standby has lost its connection to etcd");
+            status.add_header(&mut trailers).expect("the message is ASCII");
+            Frame::trailers(trailers)
+        };
+        let frame = ready!(Pin::new(&mut self.0).poll_frame(context));
+        Poll::Ready(frame.map(|frame| Ok(frame.unwrap_or_else(lost))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+}
+
+const JSON: &str = "application/json";
+const TEXT: &str = "text/plain; charset=utf-8";

@@ -1,0 +1,91 @@
+//! The messages of a node that stands in for a member of an etcd cluster. Member IDs, terms and
+//! indexes are etcd's, unless stated otherwise.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::raft::Contact;
+
+/// Asks another standby for its [`StandbyReport`], or a running node for the [`Successor`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyQuery {
+    /// The sender's cluster ID.
+    pub cluster: u64,
+    /// The sender's member ID.
+    pub member: u64,
+    /// The last entry that the sender knows to be committed.
+    pub commit_index: u64,
+}
+
+/// The state of a standby.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StandbyReport {
+    /// The standby's member ID.
+    pub member: u64,
+    /// The highest term that the member has seen.
+    pub term: u64,
+    /// The term of its last log entry.
+    pub last_term: u64,
+    /// The index of its last log entry.
+    pub last_index: u64,
+    /// The voters at its commit index, and after each later membership change in its log.
+    pub voter_sets: Vec<BTreeSet<u64>>,
+    /// The comma-separated peer URLs of those members, which a lagging standby may not know.
+    pub peer_urls: BTreeMap<u64, String>,
+    /// What the standby has recorded on its disk.
+    pub stage: StandbyStage,
+}
+
+/// The durable progress of a standby, which only ever advances.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum StandbyStage {
+    /// etcd can be started on the data directory again.
+    #[default]
+    Unfenced,
+    /// etcd can never run on the data directory again.
+    Fenced,
+    /// The fenced member has given its only vote to this member.
+    Voted(u64),
+}
+
+/// The cluster that has taken over from etcd, and a standby's identity in it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Successor {
+    /// The cluster's full name.
+    pub cluster: String,
+    /// The standby's node ID.
+    pub id: u64,
+    /// The standby's name and peer URLs.
+    pub own: Contact,
+    /// All members.
+    pub members: Vec<Contact>,
+}
+
+/// The origin of a cluster that has taken over from etcd; see [`crate::raft::Bootstrap::origin`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TakeoverOrigin {
+    /// The last entry that was taken over.
+    pub last_index: u64,
+    /// A random number that distinguishes takeovers of the same data.
+    pub nonce: u64,
+}
+
+impl TakeoverOrigin {
+    /// Decodes an origin. The result is valid only if the cluster has the derived name.
+    pub fn from_bytes(origin: [u8; 16]) -> TakeoverOrigin {
+        let origin = u128::from_le_bytes(origin);
+        TakeoverOrigin { last_index: (origin >> 64) as u64, nonce: origin as u64 }
+    }
+
+    /// Encodes the origin.
+    pub fn to_bytes(self) -> [u8; 16] {
+        (u128::from(self.last_index) << 64 | u128::from(self.nonce)).to_le_bytes()
+    }
+
+    /// The full name of the cluster with this origin that succeeds the given etcd cluster.
+    pub fn cluster_name(self, etcd_cluster: u64) -> String {
+        let id = etcd_cluster ^ self.nonce;
+        format!("etcd-{:08x}-{:08x}", id >> 32, id as u32)
+    }
+}

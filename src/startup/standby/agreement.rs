@@ -1,0 +1,115 @@
+//! Chooses the *source*: the one standby whose etcd log becomes the state of the new cluster.
+//!
+//! # Protocol
+//!
+//! Standbys only read each other's reports. They are ranked by Raft's up-to-date rule (5.4.1), with
+//! the member ID as the tiebreaker. A *quorum* of a standby is a majority of each of its voter
+//! sets: the one at its commit index, and the one after each later change in its log.
+//!
+//! 1. The highest standby that outranks or equals a quorum **fences** its directory against etcd.
+//! 2. The lower standbys fence theirs, and **vote** for it. A standby votes once, and only for a
+//!    fenced standby of a higher rank. A vote also passes on all votes that the voter receives, so
+//!    split votes cannot block the agreement, and no second round is needed.
+//! 3. A fenced standby that has not voted, and whose direct and indirect voters form a quorum with
+//!    it, is the source. It **takes over** its whole log, and never votes.
+//!
+//! Each step is durable before another member can see it, and is never undone.
+//!
+//! # Safety
+//!
+//! *Rollbacks and stale reports are harmless.* Step 3 uses only the reports of fenced members,
+//! whose logs and votes never change. The report of an unfenced member, which may have returned to
+//! etcd since, can only cause a premature fence or vote. For etcd, that is the failure of a member.
+//!
+//! *The source has every entry that etcd has committed or will commit.* Suppose that `e` is the
+//! first committed entry that it lacks. The leader that commits `e` uses a voter set from the
+//! entries before `e`, which the source has. etcd changes one voter at a time, and a leader has
+//! applied all changes in its log except possibly the last. The leader's set is therefore one of
+//! the source's, or the one before the source's first, and each of its majorities intersects the
+//! source's quorum. A member of that quorum thus stored `e` before it was fenced. The source's log
+//! is at least as up to date as that member's, so it contains `e` (Raft 5.4.3), a contradiction. In
+//! particular, the remaining etcd members can never commit a new write.
+//!
+//! *There is only one source.* The votes form a forest in which each source is a root, so the
+//! quorums of two sources would be disjoint. But both logs contain the last voter set that etcd
+//! commits, and no commit index is past a later set, so both quorums are majorities of that set.
+//!
+//! Only the source imports data, so no two members can keep different uncommitted entries. The
+//! source's own uncommitted entries take effect, as they would if etcd had elected it.
+//!
+//! # Liveness
+//!
+//! Standbys that reach each other choose a source if one of them outranks the rest of its quorum.
+//! A pending change can require more members than etcd does; nothing is fenced without them, so
+//! etcd can be started again. A member that has received votes is needed until the new cluster has
+//! replicated its state, and resumes after a restart.
+
+use std::collections::BTreeSet;
+
+use crate::proto::standby::{StandbyReport as Report, StandbyStage as Stage};
+
+/// What a standby does next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    Wait,
+    /// Record this stage durably, and then report it.
+    Enter(Stage),
+    /// Become the source.
+    TakeOver,
+}
+
+/// Decides from at most one report of each other member. The reports may be arbitrarily old.
+pub fn next_step(own: &Report, others: &[&Report]) -> Step {
+    if has_voted(own) {
+        return Step::Wait;
+    }
+    let is_fenced = own.stage == Stage::Fenced;
+    if is_fenced && is_quorum(own, &supporters(own, others)) {
+        return Step::TakeOver;
+    }
+    let all = || others.iter().copied().chain([own]);
+    let can_win = |candidate: &&Report| {
+        let lower = all().filter(|it| rank(it) <= rank(candidate));
+        !has_voted(candidate) && is_quorum(candidate, &lower.map(|it| it.member).collect())
+    };
+    let candidates = all().filter(|it| rank(it) >= rank(own)).filter(can_win);
+    let Some(best) = candidates.max_by_key(|it| rank(it)) else { return Step::Wait };
+    let is_best = best.member == own.member;
+    let can_vote = !is_best && best.stage == Stage::Fenced;
+    if !is_fenced && (is_best || can_vote) {
+        Step::Enter(Stage::Fenced)
+    } else if can_vote {
+        Step::Enter(Stage::Voted(best.member))
+    } else {
+        Step::Wait
+    }
+}
+
+fn rank(report: &Report) -> (u64, u64, u64) {
+    (report.last_term, report.last_index, report.member)
+}
+
+fn has_voted(report: &Report) -> bool {
+    matches!(report.stage, Stage::Voted(_))
+}
+
+/// The candidate, and the members that have voted for it directly or indirectly.
+fn supporters(candidate: &Report, others: &[&Report]) -> BTreeSet<u64> {
+    // The ranks are compared again, because the candidate's disk may have been restored since.
+    let mut lower: Vec<_> = others.iter().filter(|it| rank(it) < rank(candidate)).collect();
+    lower.sort_by_key(|it| rank(it));
+    let mut found = BTreeSet::from([candidate.member]);
+    for report in lower.into_iter().rev() {
+        if matches!(report.stage, Stage::Voted(member) if found.contains(&member)) {
+            found.insert(report.member);
+        }
+    }
+    found
+}
+
+/// A learner has no quorum, because the source must become the first leader.
+fn is_quorum(candidate: &Report, members: &BTreeSet<u64>) -> bool {
+    let sets = &candidate.voter_sets;
+    sets.iter().any(|voters| voters.contains(&candidate.member))
+        && sets.iter().all(|voters| 2 * voters.intersection(members).count() > voters.len())
+}

@@ -1,0 +1,157 @@
+//! Publishes a standby's report, and polls the other members for theirs.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpListener, UdpSocket};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::lock::Mutex;
+use crate::pki::Credentials;
+use crate::proto::limits::MEMBERS_MAX;
+use crate::proto::peer::{StartRequest, StartResponse};
+use crate::proto::standby::{StandbyQuery, StandbyReport, StandbyStage};
+use crate::server::{Settings, StandbyPort, StartClient};
+use crate::startup::error::Result;
+
+/// The result of the latest query to each member ID and its peer URLs.
+pub(super) type Responses = BTreeMap<(u64, String), StartResponse>;
+
+/// The tasks that talk to the other members.
+pub(super) struct Peers {
+    shared: Arc<Shared>,
+    responses: watch::Receiver<Responses>,
+    address: SocketAddr,
+    tasks: JoinSet<()>,
+}
+
+struct Shared {
+    client: StartClient,
+    query: StandbyQuery,
+    /// `None` until the data has been checked.
+    report: Mutex<Option<StandbyReport>>,
+    responses: watch::Sender<Responses>,
+    /// Wakes the task that polls a member when that member sends a query.
+    pollers: Mutex<BTreeMap<(u64, String), Arc<Notify>>>,
+}
+
+impl Peers {
+    pub(super) fn start(
+        settings: &Settings,
+        credentials: &Credentials,
+        query: StandbyQuery,
+    ) -> Result<Peers> {
+        let port = StandbyPort::bind(settings, credentials)?;
+        let shared = Arc::new(Shared {
+            client: StartClient::with_credentials(settings, credentials)?,
+            query,
+            report: Mutex::default(),
+            responses: watch::Sender::default(),
+            pollers: Mutex::default(),
+        });
+        let (mut tasks, server) = (JoinSet::new(), Arc::clone(&shared));
+        tasks.spawn(port.serve(move |query| server.respond(query)));
+        let responses = shared.responses.subscribe();
+        Ok(Peers { shared, responses, address: settings.peer_listen, tasks })
+    }
+
+    /// Starts polling the members that a report lists.
+    pub(super) fn discover(&mut self, report: &StandbyReport) {
+        let mut pollers = self.shared.pollers.lock();
+        for target in report.peer_urls.clone() {
+            let is_new = target.0 != self.shared.query.member && !pollers.contains_key(&target);
+            if is_new && pollers.len() < 2 * MEMBERS_MAX {
+                let wake = Arc::clone(pollers.entry(target.clone()).or_default());
+                self.tasks.spawn(Arc::clone(&self.shared).poll(target, wake));
+            }
+        }
+    }
+
+    /// Makes a report visible. Its stage must be durable.
+    pub(super) fn publish(&self, report: &StandbyReport) {
+        *self.shared.report.lock() = Some(report.clone());
+    }
+
+    pub(super) fn responses(&mut self) -> Responses {
+        self.responses.borrow_and_update().clone()
+    }
+
+    /// Completes when the responses differ from those that were last returned.
+    pub(super) async fn changed(&mut self) {
+        // Cannot fail, because `self` owns the sender.
+        let _ = self.responses.changed().await;
+    }
+
+    /// Returns the responses once each member has been queried.
+    pub(super) async fn first_round(&mut self) -> Responses {
+        let count = self.shared.pollers.lock().len();
+        while self.responses().len() < count {
+            self.changed().await;
+        }
+        self.responses()
+    }
+
+    /// Stops all tasks, and waits until the node can bind the peer port.
+    pub(super) async fn close(mut self) {
+        self.tasks.shutdown().await;
+        let deadline = Instant::now() + CLOSE_TIMEOUT;
+        let is_free = || UdpSocket::bind(self.address).and(TcpListener::bind(self.address)).is_ok();
+        while !is_free() && Instant::now() < deadline {
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+}
+
+impl Shared {
+    fn respond(&self, query: StandbyQuery) -> StartResponse {
+        if query.cluster != self.query.cluster {
+            return StartResponse::Unavailable("cluster ID mismatch".to_owned());
+        }
+        for (_, wake) in self.pollers.lock().iter().filter(|((id, _), _)| *id == query.member) {
+            wake.notify_one();
+        }
+        let checking = || StartResponse::Unavailable("it is checking its data".to_owned());
+        self.report.lock().clone().map_or_else(checking, StartResponse::Standby)
+    }
+
+    async fn poll(self: Arc<Self>, target: (u64, String), wake: Arc<Notify>) {
+        let request = StartRequest::Standby(self.query);
+        let mut responded: Option<Instant> = None;
+        loop {
+            let response = match timeout(QUERY_TIMEOUT, self.client.send(&request, &target.1)).await
+            {
+                Ok(Ok(StartResponse::Standby(report))) if report.member != target.0 => {
+                    StartResponse::Unavailable("another member responds at its URLs".to_owned())
+                }
+                Ok(Ok(response)) => {
+                    responded = Some(Instant::now());
+                    response
+                }
+                Ok(Err(error)) => StartResponse::Unavailable(error.to_string()),
+                Err(_) => StartResponse::Unavailable("timed out".to_owned()),
+            };
+            self.responses.send_if_modified(|all| {
+                all.insert(target.clone(), response.clone()) != Some(response)
+            });
+            let stage = self.report.lock().as_ref().map(|report| report.stage);
+            let is_fenced = stage > Some(StandbyStage::Unfenced);
+            if responded.is_some_and(|at| at.elapsed() < RECENT) {
+                sleep(if is_fenced { FENCED_INTERVAL } else { STANDBY_INTERVAL }).await;
+            } else {
+                // The member probably runs etcd, which may log each attempt.
+                let _ = timeout(ETCD_INTERVAL, wake.notified()).await;
+            }
+        }
+    }
+}
+
+const FENCED_INTERVAL: Duration = Duration::from_millis(25);
+const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
+const ETCD_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a member is polled frequently after its last response, while it starts its node.
+const RECENT: Duration = Duration::from_secs(60);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,0 +1,162 @@
+//! The replacement of an etcd cluster one member at a time. `migrate to-etcd` creates the members'
+//! directories, and a mock stands in for the members that still run etcd.
+
+use std::convert::Infallible;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use super::*;
+use crate::harness::etcd_dir::EtcdDir;
+
+impl Member {
+    fn shell(&self, line: &str) -> String {
+        let mut command = Command::new("sh");
+        let output =
+            command.args(["-c", line, QUICRAFT]).current_dir(self.path("")).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    async fn identities(&self) -> Vec<String> {
+        let identity = |it: &Value| format!("{} {} {}", it["ID"], it["name"], it["isLearner"]);
+        let mut all: Vec<_> = self.members().await.iter().map(identity).collect();
+        all.sort();
+        all
+    }
+
+    async fn term(&self) -> u64 {
+        let response = self.call("kv/range", json!({"key": "term"})).await;
+        response["header"]["raft_term"].as_str().unwrap().parse().unwrap()
+    }
+}
+
+/// Waits until a path has this status, and returns the body.
+async fn responds(port: u16, path: &str, code: u16) -> String {
+    let get = || web::get((Ipv4Addr::LOCALHOST, port).into(), path);
+    until(path, async || get().filter(|it| it.code == code)).await.body
+}
+
+#[tokio::test]
+async fn a_majority_continues_the_longest_log_and_the_other_members_join_later() {
+    let ca = Ca::new();
+    let mut members = ["a", "b", "c", "d"].map(|name| ca.member(name));
+    start_all(&mut members[..3]);
+    let [a, b, lagging, learner] = &mut members;
+    a.add(learner, true).await;
+    join(learner, a);
+    learner.has("key1").await;
+    lagging.call("lease/grant", json!({"ID": 7, "TTL": 600})).await;
+    let stop = async |member: &mut Member| {
+        kill_process(member.pid(), Signal::TERM).unwrap();
+        member.exit().await;
+        member.shell("$0 migrate to-etcd data && cp -a data etcd");
+    };
+    stop(learner).await;
+    stop(lagging).await;
+    a.call("kv/put", json!({"key": "late", "lease": 7})).await;
+    let stored =
+        async |at: &Member| at.call("kv/range", json!({"key": "late"})).await["kvs"].take();
+    let (before, term) = ((stored(a).await, a.identities().await), a.term().await);
+    stop(a).await;
+    stop(b).await;
+
+    // A learner does not count towards the majority, and a standby changes nothing.
+    learner.start(&[]);
+    lagging.start(&[]);
+    lagging.logs("members in standby: d, c.").await;
+    let status = responds(lagging.client_port, "/quicraft/native", 503).await;
+    assert!(status.contains("one failure fewer") && status.lines().count() == 1, "{status}");
+    lagging.shell("diff -r data etcd");
+
+    a.start(&[]);
+    assert_eq!((stored(lagging).await, lagging.identities().await), before);
+    assert!(lagging.term().await > term);
+    lagging.put("next").await;
+    assert!(learner.has("next").await);
+    // The last member joins through a follower, and restores the quorum.
+    a.child = None;
+    b.start(&[]);
+    assert!(b.has("next").await);
+    b.put("last").await;
+    lagging.put("done").await;
+
+    b.child = None;
+    b.shell("rm -r data && mv etcd data");
+    b.start(&[]);
+    b.is_rejected().await;
+    b.wipe();
+    let list = initial_cluster([&*a, b, lagging]);
+    b.start(&[&list]);
+    b.is_rejected().await;
+}
+
+/// Accepts each gRPC call, and responds to other requests with their headers.
+async fn mock_etcd(listener: TcpListener) {
+    let service = service_fn(async |request: Request<Incoming>| {
+        assert!(request.headers().contains_key("grpcgateway-accept"));
+        let is_grpc = request.version() == http::Version::HTTP_2;
+        let body = if is_grpc { String::new() } else { format!("{:?}", request.headers()) };
+        let response = Response::builder().header("grpc-status", "0");
+        Ok::<_, Infallible>(response.body(Full::new(Bytes::from(body))).unwrap())
+    });
+    let mut connections = JoinSet::new();
+    while let Ok((stream, _)) = listener.accept().await {
+        let mut start = [0; 3];
+        stream.peek(&mut start).await.unwrap();
+        let stream = TokioIo::new(stream);
+        if &start == b"PRI" {
+            connections
+                .spawn(http2::Builder::new(TokioExecutor::new()).serve_connection(stream, service));
+        } else {
+            connections.spawn(http1::Builder::new().serve_connection(stream, service));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
+    let mut members = ["a", "b", "c", "d", "e"].map(|name| Member::new(name, "http"));
+    let peers: Vec<_> = members.iter().map(|it| (it.name.clone(), it.peer_urls.concat())).collect();
+    let clients: Vec<_> =
+        members.iter().map(|it| format!("http://127.0.0.1:{}", it.client_port)).collect();
+    for (own, member) in members.iter().enumerate().take(3) {
+        let (members, client_urls) = (peers.clone(), clients.clone());
+        EtcdDir { members, client_urls, own, has_corrupt_alarm: own == 2, ..EtcdDir::stopped() }
+            .write(&member.path("data"));
+    }
+    let [a, b, unfit, node, etcd] = &mut members;
+    let metrics = free_port();
+    a.start(&[&format!("--listen-metrics-urls=http://127.0.0.1:{metrics}")]);
+    b.start(&[]);
+    node.start(&[]);
+    a.logs("does not forward this request").await;
+    a.logs("no longer runs etcd").await;
+    // A member that fails its check does not complete the majority.
+    unfit.start(&[]);
+    assert!(!unfit.exit().await.success());
+    for port in [a.client_port, metrics] {
+        for (path, code) in [("/livez", 200), ("/health?serializable=true", 200), ("/health", 503)]
+        {
+            responds(port, path, code).await;
+        }
+    }
+
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, etcd.client_port)).await.unwrap();
+    let mock = tokio::spawn(mock_etcd(listener));
+    responds(metrics, "/readyz", 200).await;
+    responds(b.client_port, "/health", 200).await;
+    assert!(responds(a.client_port, "/v3/kv/range", 200).await.contains("quicraft-standby"));
+    responds(metrics, "/v3/kv/range", 503).await;
+    responds(a.client_port, "/v2/keys", 503).await;
+    mock.abort();
+    responds(metrics, "/readyz", 503).await;
+    assert!(!a.log().contains("fencing") && !b.log().contains("fencing"));
+}
