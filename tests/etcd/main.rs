@@ -17,6 +17,8 @@ mod external;
 mod generator;
 #[path = "../harness/mod.rs"]
 mod harness;
+#[allow(dead_code, reason = "shared with long.rs")]
+mod ids;
 mod json;
 mod listeners;
 mod memory;
@@ -24,12 +26,12 @@ mod metrics;
 mod migrate;
 mod permissions;
 mod random;
+mod replay;
 #[allow(dead_code, reason = "only the simulator uses every method")]
 #[path = "../sim/rng.rs"]
 mod rng;
 #[allow(dead_code, reason = "shared with long.rs")]
 mod rpc;
-#[allow(dead_code, reason = "shared with long.rs")]
 mod server;
 mod takeover;
 mod tls;

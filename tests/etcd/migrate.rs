@@ -344,3 +344,13 @@ async fn only_the_fence_of_an_unfinished_cutover_is_lifted() {
     call_when_available(source.etcd, "Maintenance/Alarm", &disarm).await;
     assert!(target.cut_over(&url, 4).await.contains("etcd has been writable since"));
 }
+
+#[tokio::test]
+async fn a_value_that_could_not_be_rewritten_prevents_the_cutover() {
+    let source = Side::single().await;
+    let target = Side::start(1, &format!("{PLAIN}\nvalue_max = \"64KiB\"")).await;
+    source.client.put("large", vec![7; 100_000]).await.unwrap();
+    let mut command = target.follow(&format!("{} --cutover", source.url()));
+    assert!(!until("the refusal", async || command.0.try_wait().unwrap()).await.success());
+    assert!(target.log().contains("raise value_max") && source.accepts_etcd_writes().await);
+}

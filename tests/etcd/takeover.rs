@@ -119,6 +119,26 @@ async fn a_stopped_etcd_is_taken_over_with_its_history_leases_and_users() {
     member.expect("KV/Range", r#"key: "d""#, "mod_revision:6").await;
 }
 
+#[test]
+fn a_running_etcd_is_checked_with_its_flags() {
+    for (has_corrupt_alarm, flag, expected) in [
+        (false, "--name=default", "can be taken over: about 2 keys"),
+        (true, "--name=default", "CORRUPT alarm"),
+        (false, "--max-request-bytes=4", "too low to rewrite 1 key"),
+        (false, "--election-timeout=1", "election-timeout"),
+    ] {
+        let member = Member::with(&EtcdDir { has_corrupt_alarm, ..EtcdDir::stopped() });
+        let database = File::open(member.path("member/snap/db")).unwrap();
+        database.lock().unwrap();
+        let mut command = Command::new(QUICRAFT);
+        clear_env(&mut command);
+        command.args(["migrate", "check", "--", flag, "--data-dir"]).arg(member.path(""));
+        let output = command.output().unwrap();
+        assert!(crate::harness::backups::printed(&output).contains(expected), "{output:?}");
+        assert_eq!(output.status.success(), expected.contains(" key"));
+    }
+}
+
 #[tokio::test]
 async fn a_killed_etcd_is_taken_over_with_the_writes_in_its_wal() {
     let mut data = EtcdDir::stopped();

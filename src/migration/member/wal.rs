@@ -129,7 +129,7 @@ impl Records<'_> {
 
     fn frame(&mut self, offset: u64) -> Result<Frame, Error> {
         let header = self.read(offset, 8)?.first_chunk().map_or(0, |it| u64::from_le_bytes(*it));
-        let (length, padding) = (header << 8 >> 8, header >> 56 & 7);
+        let (length, padding) = (header << 8 >> 8, (header >> 63) * (header >> 56 & 7));
         let record = self.read(offset + 8, length)?;
         Ok(Frame { record, length, end: offset + 8 + length + padding })
     }
@@ -161,7 +161,9 @@ impl Frame {
             || is_zero(first)
             || rest.chunks(SECTOR_BYTES).any(is_zero);
         // A corrupt length can also reach unwritten sectors, and hide the records before them.
-        is_partial && self.encoded_length().is_none_or(|length| length == self.length)
+        is_partial
+            && self.length <= RECORD_BYTES_MAX
+            && self.encoded_length().is_none_or(|length| length == self.length)
     }
 
     /// The length according to the record's own fields, if they were written up to its data.
@@ -189,5 +191,7 @@ fn parse_name(name: String) -> Option<(u64, u64, String)> {
     Some((sequence?, index?, name))
 }
 
+/// Larger than any request whose values could be imported.
+const RECORD_BYTES_MAX: u64 = 256 << 20;
 const BUFFER_BYTES: u64 = 256 << 10;
 const SECTOR_BYTES: usize = 512;
