@@ -3,8 +3,10 @@
 #[path = "../fuzz/etcd_files.rs"]
 mod etcd_files;
 
+use std::cell::Cell;
 use std::fs::File;
 
+use quicraft::bolt;
 use quicraft::disk::OsDisk;
 use quicraft::migration::{self, Batch, EtcdFiles, LoadOptions};
 use quicraft::proto::etcd_ids::EtcdIds;
@@ -157,4 +159,33 @@ fn random_damage_causes_no_panic() {
         input[offset] = random[1];
         etcd_files::fuzz_wal(&input);
     }
+}
+
+#[test]
+fn a_database_that_is_rewritten_while_it_is_read_yields_each_row_once() {
+    let versions = [100, 300].map(|value_bytes| {
+        let write = |out: &mut Vec<u8>, layout| {
+            let mut file = bolt::Writer::new(out, layout).unwrap();
+            file.bucket(b"key").unwrap();
+            (0..2000_u16).for_each(|n| file.put(&n.to_be_bytes(), &vec![0; value_bytes]).unwrap());
+            file.finish().unwrap()
+        };
+        let mut file = Vec::new();
+        write(&mut file, write(&mut Vec::new(), bolt::Layout::default()));
+        file.resize(1 << 20, 0);
+        file
+    });
+    let reads = Cell::new(0);
+    let read = |offset, buffer: &mut [u8]| {
+        let file = &versions[reads.replace(reads.get() + 1) / 41 % 2];
+        buffer.copy_from_slice(&file[offset as usize..][..buffer.len()]);
+        Ok(())
+    };
+    let mut found = Vec::new();
+    let visit = |row: bolt::Row<'_>| {
+        found.extend_from_slice(row.key);
+        Ok::<_, bolt::Error>(())
+    };
+    bolt::Database::open_live(read).unwrap().rows(b"key", visit).unwrap();
+    assert!(found.into_iter().eq((0..2000).flat_map(u16::to_be_bytes)));
 }

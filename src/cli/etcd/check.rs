@@ -44,17 +44,14 @@ pub(in crate::cli) fn run(arguments: &[OsString], output: &Output) -> Result {
     for warning in [values.warnings, translation.warnings, config.warnings, warnings].concat() {
         eprint_line(format_args!("warning: {warning}"));
     }
-    let (revision, keys) = (store.revision().0, store.keys());
+    let keys = store.keys();
     let text = || {
         format!(
-            "{root} can be taken over: about {} at revision {revision}, using {} of the store's {}",
+            "{root} can be taken over: about {}, using {} of the store's {}",
             counted(keys, "key"),
             human_bytes(bytes),
             human_bytes(config.settings.store_bytes_max)
         )
     };
-    output.line(
-        text,
-        || json!({ "phase": "checked", "revision": revision, "keys": keys, "bytes": bytes }),
-    )
+    output.line(text, || json!({ "phase": "checked", "keys": keys, "bytes": bytes }))
 }
