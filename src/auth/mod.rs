@@ -15,7 +15,7 @@ mod permissions;
 
 use std::sync::Arc;
 
-pub use self::permissions::Permissions;
+pub use self::permissions::{Permissions, Span};
 use crate::proto::client::Denial;
 use crate::proto::range::KeyRange;
 

@@ -34,6 +34,16 @@ impl Permissions {
         self.is_root
     }
 
+    /// The key ranges that all of these permissions allow reading; `None` if none limits them.
+    pub fn readable_by_all<'a>(all: impl Iterator<Item = &'a Permissions>) -> Option<Vec<Span>> {
+        all.filter(|it| !it.is_root).map(|it| it.reads.0.clone()).reduce(|left, right| {
+            let pairs = left.iter().flat_map(|a| right.iter().map(move |b| (a, b)));
+            let common = pairs.map(|(a, b)| ((&a.0).max(&b.0), a.1.iter().chain(&b.1).min()));
+            let common = common.filter(|(from, to)| to.is_none_or(|to| *from < to));
+            common.map(|(from, to)| (from.clone(), to.cloned())).collect()
+        })
+    }
+
     pub(super) fn allow(&self, access: &Access<'_>) -> bool {
         match access.verb {
             _ if self.is_root => true,
@@ -51,7 +61,7 @@ impl Permissions {
 }
 
 /// A half-open key range: its first key, and its exclusive end (`None` if unbounded).
-type Span = (Vec<u8>, Option<Vec<u8>>);
+pub type Span = (Vec<u8>, Option<Vec<u8>>);
 
 /// Sorted key ranges that neither overlap nor adjoin each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -38,7 +38,7 @@ pub struct Report {
     pub disk_free_bytes: Option<u64>,
     /// Total size of the disk that holds the data directory.
     pub disk_bytes: Option<u64>,
-    /// Recent per-second samples, oldest first.
+    /// Recent samples, oldest first: one per second, or fewer for more than 10 minutes.
     pub samples: Vec<Sample>,
     /// Recent state changes and logged warnings.
     pub events: Vec<Event>,

@@ -235,7 +235,7 @@ impl Service {
         }
         // The token has just been checked against the revocations.
         let how = Authentication { issued_ms: Some(u64::MAX), ..Authentication::NONE };
-        Some((self.new_caller(identity, how).read_only(), until))
+        Some((self.new_caller(identity, how), until))
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub(super) mod backups;
 pub(super) mod checks;
+mod day;
 pub(super) mod expiry;
 pub(super) mod findings;
 pub(super) mod recorder;

@@ -1,4 +1,4 @@
-//! Records the last 10 minutes of per-second samples and state changes.
+//! Records the last 10 minutes of per-second samples, a summary of 24 hours, and state changes.
 //!
 //! [`Recorder::record`] takes the node's status and metrics once per second. [`Recorder::since`]
 //! returns samples and events, with monotonic timestamps, for a
@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::day::DaySamples;
 use crate::disk::ProcessLoad;
 use crate::lock::Mutex;
 use crate::metrics::{BUCKETS, Histogram, Metrics, bound};
@@ -24,6 +25,7 @@ pub(crate) struct Recorder(Mutex<Records>);
 #[derive(Default)]
 struct Records {
     samples: VecDeque<Sample>,
+    day: DaySamples,
     events: VecDeque<Event>,
     before: Option<RecordedStatus>,
     /// The commit index at the previous sample.
@@ -75,13 +77,23 @@ impl Recorder {
         // A new leader does not know its followers' match indexes yet.
         let is_known = |peer: &&PeerStatus| peer.match_index > 0;
         let lags = status.peers.iter().filter(is_known).map(lag).collect();
-        records.samples.push_back(Sample { leads, led_by, entries, lags, ..sample });
+        let sample = Sample { leads, led_by, entries, lags, ..sample };
+        records.day.add(&sample);
+        records.samples.push_back(sample);
         while records.samples.len() > SAMPLES_MAX {
             records.samples.pop_front();
         }
         while records.events.len() > EVENTS_MAX {
             records.events.pop_front();
         }
+    }
+
+    /// Returns the samples and events of a period. A long period has condensed samples.
+    pub(crate) fn last(&self, period_ms: u64, now_ms: u64) -> (Vec<Sample>, Vec<Event>) {
+        let from_ms = now_ms.saturating_sub(period_ms);
+        let (samples, events) = self.since(from_ms);
+        let is_long = period_ms > SAMPLES_MAX as u64 * 1000;
+        (if is_long { self.0.lock().day.since(from_ms) } else { samples }, events)
     }
 
     /// Returns the samples and events recorded at or after `from_ms`.

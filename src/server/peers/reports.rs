@@ -82,8 +82,7 @@ impl Service {
     pub fn report(&self, query: Question) -> Report {
         let now_ms = wall_clock_ms();
         let steady_ms = clock_ms();
-        let (mut samples, mut events) =
-            self.monitoring.recorder.since(steady_ms.saturating_sub(query.last_ms));
+        let (mut samples, mut events) = self.monitoring.recorder.last(query.last_ms, steady_ms);
         // Convert monotonic times only now, because the wall clock may have been adjusted.
         let on_wall = |at_ms: u64| now_ms.saturating_sub(steady_ms.saturating_sub(at_ms));
         samples.iter_mut().for_each(|sample| sample.at_ms = on_wall(sample.at_ms));

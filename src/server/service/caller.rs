@@ -109,11 +109,6 @@ impl Caller {
         }
     }
 
-    /// Limits the caller to the accesses of the `readonly` role.
-    pub(crate) fn read_only(self) -> Caller {
-        Caller { privileges: auth::Privileges::READ_ONLY, ..self }
-    }
-
     /// Separates the sessions of the caller's etcd user from those of other users.
     pub(super) fn with_user_sessions(self) -> Caller {
         let Login::User { name, .. } = &self.client.login else { return self };
@@ -197,6 +192,18 @@ impl Caller {
     /// Whether the caller's certificate is confined to key ranges.
     pub fn is_confined(&self) -> bool {
         !matches!(self.confinement.ranges(), Ranges::All)
+    }
+
+    /// The key ranges that the caller may read; `None` if it may read all keys.
+    pub(crate) fn readable_spans(&self) -> Option<Vec<auth::Span>> {
+        let confinement = match self.confinement.ranges() {
+            _ if self.allows(&[Access::all(Verb::Read)]) => return None,
+            Ranges::All => None,
+            Ranges::Only(ranges) => Some(ranges),
+            Ranges::Unknown => return Some(Vec::new()),
+        };
+        let limits = confinement.as_deref().into_iter().chain(self.user());
+        Some(Permissions::readable_by_all(limits).unwrap_or_default())
     }
 
     /// Whether the certificate was issued to a confined client whose ranges this node lacks.

@@ -23,6 +23,11 @@ impl HistoryCursor {
         HistoryCursor { revision: newest.0, consumed: 0 }
     }
 
+    /// The newest revision that has not been listed completely.
+    pub fn revision(&self) -> Revision {
+        Revision(self.revision)
+    }
+
     /// Whether no retained revision is left.
     pub fn is_finished(&self, reader: &Reader) -> bool {
         self.revision < reader.oldest().0

@@ -401,7 +401,13 @@ fn check_page(fixture: &Fixture) {
     let routes = source.lines().filter_map(|line| line.split_once("\" => Endpoint::"));
     let endpoints: Vec<&str> = routes.map(|(name, _)| name.trim().trim_matches('"')).collect();
     assert!(endpoints.len() >= 7, "{endpoints:?}");
-    for endpoint in endpoints {
+    let filtered = ["access", "leases"];
+    for (endpoint, own) in filtered.into_iter().zip(["shared/", "in/leased"]) {
+        let body = get(endpoint, "").body;
+        let has = |key| body.contains(&BASE64_URL_SAFE_NO_PAD.encode(key));
+        assert!(has(own) && !has("out/secret1"), "{body}");
+    }
+    for endpoint in endpoints.into_iter().filter(|it| !filtered.contains(it)) {
         for key in ["out/secret", "in", ""] {
             let response = get(endpoint, key);
             assert!(response.code == 403 && response.body.contains(DENIED), "{response:?}");

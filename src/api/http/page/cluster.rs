@@ -98,6 +98,7 @@ pub(super) struct Node {
     pub(super) name: String,
     /// The member's client address, as `host:port`.
     pub(super) address: String,
+    pub(super) peer_address: String,
     #[serde(serialize_with = "kind")]
     pub(super) kind: MemberKind,
     pub(super) role: Option<&'static str>,
@@ -143,6 +144,7 @@ pub(super) fn node(
         id: member.id,
         name: text::sanitize_fragment(&member.name),
         address: text::sanitize_fragment(&member.client_address),
+        peer_address: text::sanitize_fragment(&member.peer_address),
         kind: member.kind,
         is_reachable: seen.report.is_ok(),
         error: seen.report.as_ref().err().map(|silence| silence.why.clone()),

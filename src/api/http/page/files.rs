@@ -32,15 +32,32 @@ const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-const FILES: [File; 8] = [
-    File { path: "/", content_type: HTML, bytes: include_bytes!("assets/page.html") },
-    File { path: "/page/style.css", content_type: CSS, bytes: include_bytes!("assets/style.css") },
-    File { path: "/page/main.js", content_type: SCRIPT, bytes: include_bytes!("assets/main.js") },
-    File { path: "/page/keys.js", content_type: SCRIPT, bytes: include_bytes!("assets/keys.js") },
-    File { path: "/page/plots.js", content_type: SCRIPT, bytes: include_bytes!("assets/plots.js") },
-    File { path: "/page/text.js", content_type: SCRIPT, bytes: include_bytes!("assets/text.js") },
-    File { path: "/page/usage.js", content_type: SCRIPT, bytes: include_bytes!("assets/usage.js") },
-    File { path: "/page/wire.js", content_type: SCRIPT, bytes: include_bytes!("assets/wire.js") },
+macro_rules! asset {
+    ($name:literal, $content_type:expr) => {
+        File {
+            path: concat!("/page/", $name),
+            content_type: $content_type,
+            bytes: include_bytes!(concat!("assets/", $name)),
+        }
+    };
+}
+
+const FILES: [File; 15] = [
+    File { path: "/", ..asset!("page.html", HTML) },
+    asset!("style.css", CSS),
+    asset!("admin.js", SCRIPT),
+    asset!("deleted.js", SCRIPT),
+    asset!("diff.js", SCRIPT),
+    asset!("events.js", SCRIPT),
+    asset!("keys.js", SCRIPT),
+    asset!("leases.js", SCRIPT),
+    asset!("main.js", SCRIPT),
+    asset!("plots.js", SCRIPT),
+    asset!("route.js", SCRIPT),
+    asset!("text.js", SCRIPT),
+    asset!("usage.js", SCRIPT),
+    asset!("widgets.js", SCRIPT),
+    asset!("wire.js", SCRIPT),
 ];
 
 #[cfg(test)]
@@ -49,7 +66,7 @@ mod tests {
 
     #[test]
     fn the_page_is_small_and_all_referenced_files_exist() {
-        assert!(FILES.iter().map(|file| file.bytes.len()).sum::<usize>() <= 72 << 10);
+        assert!(FILES.iter().map(|file| file.bytes.len()).sum::<usize>() <= 96 << 10);
         for file in FILES {
             let text = std::str::from_utf8(file.bytes).unwrap();
             for name in text.split(['"', '\'']) {

@@ -21,6 +21,8 @@ pub(super) struct ListOptions<'a> {
     pub(super) prefix: &'a [u8],
     /// The key to resume from: the `next` of the previous page.
     pub(super) from: Option<&'a [u8]>,
+    /// The exclusive end of the listing.
+    pub(super) to: Option<&'a [u8]>,
     pub(super) limit: usize,
     /// Keys that contain this byte after the prefix are grouped into one folder row.
     pub(super) delimiter: Option<u8>,
@@ -67,6 +69,8 @@ pub(super) struct KeyDetails {
     versions: Vec<KeyVersion>,
     /// Whether `versions` omits older versions.
     more: bool,
+    /// The oldest readable revision, if the key's value there was written before it.
+    base_revision: Option<u64>,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -88,11 +92,11 @@ impl KeyVersion {
 
 /// Returns one page of keys and folders.
 pub(super) fn list(reader: &Reader, at: Revision, options: ListOptions<'_>) -> List {
-    let ListOptions { prefix, from, limit, delimiter } = options;
+    let ListOptions { prefix, from, to, limit, delimiter } = options;
     let end = prefix_end(prefix);
     let range = Range {
         from: Bound::Included(from.map_or(prefix, |from| from.max(prefix))),
-        to: end.as_deref().map_or(Bound::Unbounded, Bound::Excluded),
+        to: end.as_deref().into_iter().chain(to).min().map_or(Bound::Unbounded, Bound::Excluded),
         reverse: false,
     };
     let mut rows = Vec::new();
@@ -163,7 +167,8 @@ pub(super) fn show(
             (version.time_ms, version.author) = (stamp.time_ms, Some(stamp.author.to_string()));
         }
     }
-    KeyDetails { revision: at.0, row, versions, more }
+    let base = reader.get(key, oldest).filter(|it| !more && it.revision < oldest);
+    KeyDetails { revision: at.0, row, versions, more, base_revision: base.map(|_| oldest.0) }
 }
 
 /// Describes a key, with its value truncated to `bytes_max`.

@@ -74,10 +74,15 @@ impl StatusCache {
         json
     }
 
-    /// Returns the members' samples and events since a time in Unix milliseconds, as JSON.
-    pub(super) async fn history(&self, service: &Arc<Service>, since_ms: u64) -> Bytes {
+    /// Returns the members' samples and events of the last `period` since `since_ms`, as JSON.
+    pub(super) async fn history(
+        &self,
+        service: &Arc<Service>,
+        period: Duration,
+        since_ms: u64,
+    ) -> Bytes {
         let _guard = self.history.lock().await;
-        let reports = service.collect_reports(HISTORY).await.members;
+        let reports = service.collect_reports(period).await.members;
         let own = service.node_id();
         let series = series::of(&reports, own, since_ms);
         let mut events = series::events(&reports, own);
@@ -127,6 +132,5 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const CACHE_TTL: Duration = Duration::from_millis(900);
 /// How much history each status update includes. Updates overlap, so that no sample is lost.
 const RECENT: Duration = Duration::from_secs(5);
-const HISTORY: Duration = Duration::from_secs(600);
 /// The maximum number of event streams: half of the HTTP port's connection limit.
 const STREAMS_MAX: usize = 32;

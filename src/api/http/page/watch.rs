@@ -13,11 +13,11 @@ use tokio::time::{Instant, timeout_at};
 use super::keys::{PREVIEW_BYTES, Value, value};
 use super::status_cache::StatusCache;
 use super::stream::{self, Disconnected, EventSender};
-use super::{ApiRequest, base64url, bytes, number, write};
+use super::{ApiRequest, base64url, bounds, number, write};
 use crate::api::http::response::Body;
 use crate::api::subscription::Subscription;
 use crate::proto::client::{ChangeKinds, Refusal, Watch};
-use crate::proto::range::{KeyRange, prefix_end};
+use crate::proto::range::KeyRange;
 use crate::server::{Caller, Service, StreamGrant};
 use crate::store;
 use crate::task;
@@ -43,7 +43,7 @@ pub(super) async fn respond(
     cache: &StatusCache,
 ) -> Result<Response<Body>, Refusal> {
     let ApiRequest { service, caller, until, query, headers } = request;
-    let prefix = bytes(query, "prefix")?.unwrap_or_default();
+    let (first, end) = bounds(query)?;
     let last = headers.get("last-event-id").and_then(|id| id.to_str().ok()?.parse::<u64>().ok());
     let from = match last {
         Some(last) => Some(last.saturating_add(1)),
@@ -54,8 +54,7 @@ pub(super) async fn respond(
     if from.is_some_and(|from| from < oldest) {
         return Err(Refusal::Compacted { oldest });
     }
-    let end = prefix_end(&prefix);
-    let keys = KeyRange::between(&prefix, end.as_deref());
+    let keys = KeyRange::between(&first, end.as_deref());
     let watch = Watch { keys, from, previous: false, kinds: ChangeKinds::All };
     let grant = service.stream_grant(&caller, until);
     let subscription = Subscription::start(&service, &caller, &watch).await?;

@@ -1,6 +1,10 @@
 // The read-only key browser: a listing with folders, a value with its versions, and live updates.
 
+import { showDeleted, undelete } from "./deleted.js";
+import { diff } from "./diff.js";
+import { go, link, parameter } from "./route.js";
 import {
+  authorOf,
   bytes,
   create,
   decode,
@@ -11,11 +15,12 @@ import {
   plain,
   setText,
   size,
+  timeOf,
   utf8,
 } from "./text.js";
-import { Denied, NoToken, Rejected, get, subscribe } from "./wire.js";
+import { button, choices, code, facts, find, note, rangeText, replace } from "./widgets.js";
+import { Denied, NoToken, Rejected, get, subscribe, withQuery } from "./wire.js";
 
-const find = (id) => document.getElementById(id);
 const [list, value, none, more, live] = ["list", "value", "none", "more", "live"].map(find);
 const table = list.querySelector("table");
 const rows = () => Array.from(table.tBodies[0].rows);
@@ -27,39 +32,82 @@ const PAGE_ROWS = 100;
 let prefix = new Uint8Array();
 /** The first key of the next page, and the revision of the first page. */
 let [next, revision] = [null, 0];
-/** The selected key in base64url, its revision (null for the latest), and the display format. */
-let [shown, shownAt, format] = [null, null, "text"];
+/** The query parameters that limit the listing to the prefix, and to what the client may read. */
+let bounds = {};
+/** The selected key in base64url, its revision (undefined for the latest), and the one compared. */
+let selection = {};
+let format = "text";
 let watch = null;
 
-export function start() {
-  const names = ["Key", "Value", "Size", "Revision"];
-  const headers = names.map((name) => create("th", { scope: "col" }, name));
-  table.tHead.append(create("tr", {}, ...headers));
-  find("search").addEventListener("submit", (event) => event.preventDefault());
-  find("prefix").addEventListener("input", (event) => navigate(bytes(event.target.value)));
-  live.addEventListener("change", () => navigate(prefix));
-  more.addEventListener("click", () => load(next));
-  navigate(prefix);
+const headers = ["Key", "Value", "Size", "Revision"].map((it) =>
+  create("th", { scope: "col" }, it),
+);
+table.tHead.append(create("tr", {}, ...headers));
+find("search").addEventListener("submit", (event) => event.preventDefault());
+find("prefix").addEventListener("input", ({ target }) =>
+  go({ prefix: target.value, before: null }, true),
+);
+live.addEventListener("change", () => listKeys());
+more.addEventListener("click", () => load(next));
+addEventListener("hashchange", () => location.hash.startsWith("#keys") || watch?.abort());
+
+const navigate = (to) => go({ prefix: parameter(to), before: null });
+const select = (key) => go({ key: key && parameter(key), revision: null, compare: null });
+
+/** Shows the listing and the key that the route describes. */
+export function openKeys(route, { ranges }, signal) {
+  prefix = bytes(route.prefix ?? "");
+  if (find("prefix").value !== (route.prefix ?? "")) find("prefix").value = route.prefix ?? "";
+  showPath();
+  replace(find("views"), choices("view", { Current: "", Deleted: "deleted" }));
+  const range = chooseRange(route, ranges);
+  const before = JSON.stringify(bounds);
+  bounds = { prefix: encode(prefix), from: range?.from, to: range?.to };
+  const isDenied = Boolean(ranges) && !range;
+  list.hidden = live.parentElement.hidden = isDenied || route.view === "deleted";
+  find("deleted").hidden = !list.hidden;
+  if (list.hidden) watch?.abort();
+  if (isDenied) replace(find("deleted"), [note("This client may not read any of these keys.")]);
+  else if (list.hidden) showDeleted(bounds, signal);
+  else if (JSON.stringify(bounds) !== before || watch?.signal.aborted !== false) listKeys();
+  const key = route.key && encode(bytes(route.key));
+  selection = { key, at: route.revision, compare: route.compare };
+  format = Object.hasOwn(FORMATS, route.format) ? route.format : "text";
+  show();
 }
 
-/** Lists the keys with this prefix, and watches them if live updates are enabled. */
-async function navigate(to) {
-  prefix = to;
-  const input = find("prefix");
-  if (line(bytes(input.value)) !== line(to)) input.value = line(to);
-  showPath();
+/** Lists a confined client's ranges, and returns one that has keys with the prefix. */
+function chooseRange(route, ranges) {
+  const overlaps = ({ from, to }) =>
+    !isBefore(prefix, decode(from).subarray(0, prefix.length)) &&
+    (!to || isBefore(prefix, decode(to)));
+  const candidates = ranges?.filter(overlaps) ?? [];
+  const chosen =
+    candidates.find((it) => parameter(decode(it.from)) === route.from) ?? candidates[0];
+  const links = (ranges ?? []).map((range) => {
+    const from = decode(range.from);
+    const folder = range.kind === "range" ? "" : parameter(from);
+    const to = { tab: "keys", view: route.view, prefix: folder, from: parameter(from) };
+    return link(code(rangeText(range)), to, { "aria-current": range === chosen });
+  });
+  replace(find("ranges"), links);
+  return chosen;
+}
+
+/** Lists the keys, and watches them if live updates are enabled. */
+async function listKeys() {
   watch?.abort();
   const own = (watch = new AbortController());
   await load(null);
   if (!live.checked || own.signal.aborted) return;
-  subscribe(`watch?prefix=${encode(prefix)}&from_revision=${revision + 1}`, {
+  subscribe(withQuery("watch", { ...bounds, from_revision: revision + 1 }), {
     signal: own.signal,
     onEvent: (name, { changes }) => name === "changes" && changes.forEach(change),
     // If the watch is rejected, for example after a compaction, reload the list.
     onError: (error) =>
       error instanceof Rejected &&
       !(error instanceof NoToken || error instanceof Denied) &&
-      setTimeout(() => watch === own && navigate(prefix), 1000),
+      setTimeout(() => own.signal.aborted || listKeys(), 1000),
   });
 }
 
@@ -68,7 +116,7 @@ function showPath() {
   const ends = Array.from(prefix.keys(), (at) => at + 1).filter((end) => prefix[end - 1] === SLASH);
   const parts = [0, ...ends].map((end, index, all) => {
     const name = index ? line(prefix.subarray(all[index - 1], end - 1)) : "All keys";
-    return create("button", { type: "button", click: () => navigate(prefix.slice(0, end)) }, name);
+    return button(name, () => navigate(prefix.slice(0, end)));
   });
   find("path").replaceChildren(...parts);
 }
@@ -79,7 +127,7 @@ let lastRequest = 0;
 async function load(from, limit = PAGE_ROWS) {
   const number = ++lastRequest;
   try {
-    const page = await get("keys", { prefix: encode(prefix), from, limit, delimiter: "/" });
+    const page = await get("keys", { ...bounds, from: from ?? bounds.from, limit, delimiter: "/" });
     if (number !== lastRequest) return;
     const fresh = page.rows.map(row);
     const focused = document.activeElement?.closest("#list tr")?.dataset.key;
@@ -107,7 +155,7 @@ async function load(from, limit = PAGE_ROWS) {
 function row(entry) {
   const name = entry.folder ?? entry.key;
   const key = decode(name);
-  const open = () => (entry.folder ? navigate(key) : show(name));
+  const open = () => (entry.folder ? navigate(key) : select(key));
   const text = line(key.subarray(prefix.lastIndexOf(SLASH) + 1));
   const cells = [
     create("td", {}, create("button", { type: "button", click: open }, text || "(empty)")),
@@ -126,23 +174,29 @@ function row(entry) {
     { "data-key": name, class: entry.folder ? "folder" : "key" },
     ...cells,
   );
-  element.setAttribute("aria-current", name === shown);
+  element.setAttribute("aria-current", name === selection.key);
   return element;
 }
 
-/** Shows a key at a given revision, or at the latest one. */
-async function show(key, at = null) {
-  [shown, shownAt] = [key, at];
-  const isWanted = () => shown === key && shownAt === at;
+/** Shows the selected key. */
+async function show() {
+  const wanted = selection;
+  const { key, at, compare } = wanted;
   rows().forEach((one) => one.setAttribute("aria-current", one.dataset.key === key));
+  if (!key) return void (value.hidden = true);
+  const read = (revision) => get("key", { key, revision });
+  let content;
   try {
-    const found = await get("key", { key, revision: at });
-    if (isWanted()) showValue(key, found);
+    const [found, other] = await Promise.all([read(at), compare && read(compare)]);
+    content = [...describe(found, other), ...(await restoration(found, read)), ...versions(found)];
   } catch (error) {
-    const text = `Cannot read the key: ${error.message}.`;
-    if (isWanted()) value.replaceChildren(create("p", {}, text));
+    content = [create("p", {}, `Cannot read the key: ${error.message}.`)];
   }
-  value.hidden = shown === null;
+  if (selection !== wanted) return;
+  const title = create("span", {}, line(decode(key)));
+  const closer = button("×", close, { "aria-label": "Close" });
+  replace(value, [create("h3", {}, title, closer), ...content]);
+  value.hidden = false;
 }
 
 /** Whether the selected key is being reloaded, and whether it has changed again since. */
@@ -156,85 +210,83 @@ async function refresh() {
   while (hasChanged) {
     hasChanged = false;
     // Do not replace an older version that the user has selected.
-    if (shown !== null && shownAt === null) await show(shown);
+    if (!selection.at) await show();
   }
   isReading = false;
 }
 
-const authorOf = ({ author }) => (author ? plain(author) : "(unknown)");
-const timeOf = ({ time_ms }) => (time_ms ? new Date(time_ms).toLocaleString("sv-SE") : "(unknown)");
+const versionAt = (found) => found.versions.find((it) => it.revision <= found.revision);
+const isTruncated = (row) => Boolean(row) && decode(row.value).length < row.bytes;
 
-function showValue(key, { revision: at, row: found, versions, more: hasMore }) {
-  const data = decode(found?.value ?? "");
-  const isTruncated = data.length < (found?.bytes ?? 0);
-  const facts = found
+/** Renders a version of a key, or its difference from another version. */
+function describe(found, other) {
+  const { row } = found;
+  const all = row
     ? {
-        Size: size(found.bytes),
-        Revision: integer(found.revision),
-        Created: integer(found.create_revision),
-        Version: integer(found.version),
+        Size: size(row.bytes),
+        Revision: integer(row.revision),
+        Created: integer(row.create_revision),
+        Version: integer(row.version),
       }
-    : { Deleted: `does not exist at revision ${integer(at)}` };
-  if (found?.lease) facts.Lease = found.lease;
-  const current = versions.find((version) => version.revision <= at);
-  if (current) [facts.Author, facts.Time] = [authorOf(current), timeOf(current)];
-  const content = create("pre", { tabindex: 0 });
-  const formats = create("div", { role: "group", "aria-label": "Format" });
-  const choose = (name) => {
-    format = name;
-    setText(content, FORMATS[name](data, isTruncated));
-    for (const one of formats.children) one.setAttribute("aria-pressed", one.textContent === name);
-  };
-  const button = (text, click, attributes = {}) =>
-    create("button", { type: "button", click, ...attributes }, text);
-  formats.append(...Object.keys(FORMATS).map((name) => button(name, () => choose(name))));
-  choose(format);
-  const old = versions.map((version) => {
+    : { Deleted: `does not exist at revision ${integer(found.revision)}` };
+  if (row?.lease) all.Lease = row.lease;
+  const current = versionAt(found);
+  if (current) [all.Author, all.Time] = [authorOf(current), timeOf(current)];
+  if (!row && !other) return [facts(all)];
+  const formats = Object.keys(FORMATS).map((name) =>
+    button(name, () => go({ format: name }, true), { "aria-pressed": name === format }),
+  );
+  const parts = [facts(all), create("div", { role: "group", "aria-label": "Format" }, ...formats)];
+  const text = ({ row }) => (row ? FORMATS[format](decode(row.value), isTruncated(row)) : "");
+  if (other) {
+    const pair = [other, found].toSorted((a, b) => a.revision - b.revision);
+    const [from, to] = pair.map((it) => integer(it.row?.revision ?? it.revision));
+    parts.push(create("h4", {}, `Changes from revision ${from} to ${to}`));
+    parts.push(create("pre", { tabindex: 0, class: "diff" }, ...diff(...pair.map(text))));
+  } else parts.push(create("pre", { tabindex: 0 }, text(found)));
+  const long = [row, other?.row].find(isTruncated);
+  const cut = long && `The first ${size(decode(long.value).length)} of ${size(long.bytes)}.`;
+  return cut ? [...parts, create("p", {}, cut)] : parts;
+}
+
+/** Renders the command that restores a key, if it is deleted and its value is not compacted. */
+async function restoration({ versions: [last] }, read) {
+  if (last?.bytes !== null) return [];
+  const { row } = await read(last.revision - 1).catch(() => ({}));
+  if (!row) return [];
+  const deletion = { first: row.key, last: row.key, revision: last.revision, had_lease: row.lease };
+  return [create("h4", {}, "To restore the deleted key"), create("div", {}, undelete(deletion))];
+}
+
+function versions(found) {
+  const items = found.versions.map((version) => {
+    const { revision: at } = version;
     const what = version.bytes === null ? "deleted" : size(version.bytes);
     const stamp = version.author ? [timeOf(version), authorOf(version)] : [];
-    const text = [integer(version.revision), what, ...stamp].join(" · ");
-    const isShown = version.revision === (found?.revision ?? at);
-    return create(
-      "li",
-      {},
-      button(text, () => show(key, version.revision), { "aria-pressed": isShown }),
-    );
+    const [isShown, isCompared] = [version === versionAt(found), `${at}` === selection.compare];
+    const text = [integer(at), what, ...stamp].join(" · ");
+    const open = button(text, () => go({ revision: at, compare: null }), {
+      "aria-pressed": isShown,
+    });
+    const compare = button(`Compare with ${at}`, () => go({ compare: isCompared ? null : at }), {
+      "aria-pressed": isCompared,
+    });
+    return create("li", {}, open, isShown ? "" : compare);
   });
-  const active = document.activeElement;
-  const focused = value.contains(active) ? active.textContent : null;
-  value.replaceChildren(
-    create(
-      "h3",
-      {},
-      create("span", {}, line(decode(key))),
-      button("×", close, { "aria-label": "Close" }),
-    ),
-    create(
-      "dl",
-      {},
-      ...Object.entries(facts).map(([name, text]) =>
-        create("div", {}, create("dt", {}, name), create("dd", {}, text)),
-      ),
-    ),
-    ...(found ? [formats, content] : []),
-    ...(isTruncated
-      ? [create("p", {}, `The first ${size(data.length)} of ${size(found.bytes)}.`)]
-      : []),
-    ...(old.length > 1 || !found
-      ? [create("h4", {}, "Versions by revision"), create("ol", {}, ...old)]
-      : []),
-    ...(hasMore ? [create("p", {}, "Older versions are not listed.")] : []),
-  );
-  // Restore the keyboard focus to the same button.
-  const buttons = Array.from(value.querySelectorAll("button"));
-  buttons.find((one) => one.textContent === focused)?.focus({ preventScroll: true });
+  if (found.base_revision && items.length) {
+    const compare = () => go({ compare: found.base_revision });
+    items.push(create("li", {}, button("Compare with the value before these versions", compare)));
+  }
+  return [
+    ...(items.length ? [create("h4", {}, "Versions by revision"), create("ol", {}, ...items)] : []),
+    ...(found.more ? [create("p", {}, "Older versions are not listed.")] : []),
+  ];
 }
 
 function close() {
-  const element = rows().find((one) => one.dataset.key === shown);
-  [shown, value.hidden] = [null, true];
-  element?.setAttribute("aria-current", false);
+  const element = rows().find((one) => one.dataset.key === selection.key);
   element?.querySelector("button").focus();
+  select(null);
 }
 
 /** A JSON reviver that preserves numbers verbatim, because JavaScript rounds large ones. */
@@ -251,7 +303,8 @@ const FORMATS = {
       const text = utf8(data).replace(/^\ufeff/, "");
       return plain(JSON.stringify(JSON.parse(text, exact), null, 2), "\n");
     } catch {
-      return isTruncated ? "The value is too large to show as JSON." : "The value is not JSON.";
+      const problem = isTruncated ? "too large to show as JSON" : "not JSON";
+      return `The value is ${problem}:\n${FORMATS.text(data, isTruncated)}`;
     }
   },
   hex: hexDump,
@@ -287,7 +340,7 @@ function showChanges() {
           .forEach((cell, at) => setText(element.cells[at + 1], cell.textContent));
     }
     flash(element);
-    if (key === shown) refresh();
+    if (key === selection.key) refresh();
   }
   if (hasDropped) {
     // Reload the list to pick up the dropped changes.
@@ -300,11 +353,11 @@ function showChanges() {
 }
 
 /** Whether the key sorts after the pages that have been loaded. */
-function isPastEnd(key) {
-  if (!next) return false;
-  const [own, end] = [decode(key), decode(next)];
-  const at = own.findIndex((byte, index) => byte !== end[index]);
-  return at < 0 ? own.length >= end.length : !(own[at] < end[at]);
+const isPastEnd = (key) => next && !isBefore(decode(key), decode(next));
+
+function isBefore(key, other) {
+  const at = key.findIndex((byte, index) => byte !== other[index]);
+  return at < 0 ? key.length < other.length : key[at] < other[at];
 }
 
 /** Returns the listed folder that contains this key, or null. */

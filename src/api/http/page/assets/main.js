@@ -1,16 +1,21 @@
-// Renders the health summary, members, events and clients. See also `plots.js`, `keys.js` and
-// `usage.js`.
+// Selects the tab, and renders the health summary and the overview.
 
-import { start as startKeys } from "./keys.js";
+import { openAudit, openBackups, openClients, showConnections, showSchedule } from "./admin.js";
+import { showEvents } from "./events.js";
+import { openKeys } from "./keys.js";
+import { openLeases } from "./leases.js";
 import { Plots } from "./plots.js";
+import { route } from "./route.js";
 import { ago, clock, create, size, time, integer, setText } from "./text.js";
 import { start as startUsage } from "./usage.js";
-import { NoToken, ApiError, Denied, get, subscribe } from "./wire.js";
+import { choices, find, pause, replace } from "./widgets.js";
+import { NoToken, ApiError, Denied, Rejected, get, subscribe } from "./wire.js";
 
-const find = (id) => document.getElementById(id);
 const plots = new Plots(find("plots"));
 /** The time of the last status on the browser's and node's clocks, and whether none was missed. */
 let [lastReceived, lastNodeTime, isComplete] = [0, 0, false];
+/** When the history was last requested. */
+let lastLoaded = 0;
 
 /** Returns the CSS class with a member's colour, which the table and all plots share. */
 const colour = (nodes, id) => `node-${nodes.findIndex((node) => node.id === id) % 8}`;
@@ -33,15 +38,8 @@ function details({ severity, command, place, page, reasons = [] }) {
     create("span", { class: "command" }, create("code", {}, command), create("small", {}, where));
   const why = reasons.map((reason) => create("small", { class: "reason" }, reason));
   if (command) return [next(), ...why];
-  return severity === "good" ? why : [...why, create("small", {}, `quicraft manual ${page}`)];
-}
-
-/** Replaces the children only if they differ, to preserve the user's selection. */
-function replace(parent, children) {
-  const same =
-    children.length === parent.children.length &&
-    children.every((child, index) => child.isEqualNode(parent.children[index]));
-  if (!same) parent.replaceChildren(...children);
+  if (severity === "good" || !page) return why;
+  return [...why, create("small", {}, `quicraft manual ${page}`)];
 }
 
 const or = (value, text) => (value == null ? "–" : text(value));
@@ -53,10 +51,14 @@ const state = (node) => {
 const certificate = ({ name, days_left: days }) =>
   days < 0 ? "expired" : `${integer(days)} d${name === "ca" ? " (ca)" : ""}`;
 
+const addresses = (node) =>
+  [...new Set([node.address, node.peer_address])].filter(Boolean).join("\n");
+
 const COLUMNS = [
   ["Node", (node) => node.name],
   ["Role", (node) => node.role ?? "–"],
   ["State", state],
+  ["Address", addresses, "For clients, and for peers"],
   ["Term", (node) => or(node.term, integer)],
   ["Lag", (node) => or(node.lag, integer), "Committed entries not applied yet"],
   ["Round trip", (node) => or(node.round_trip_us, time), "From the node serving this page"],
@@ -72,7 +74,7 @@ const COLUMNS = [
 ];
 
 const share = (bytes, max) =>
-  `${size(bytes)}${max ? ` · ${Math.floor((bytes * 100) / max)} %` : ""}`;
+  `${size(bytes)}${max ? ` · ${Math.floor((bytes * 100) / max)}%` : ""}`;
 
 function showMembers(view) {
   const table = find("members");
@@ -102,45 +104,6 @@ function showMembers(view) {
   });
 }
 
-function showEvents(events) {
-  const list = find("events");
-  for (const event of events) {
-    const key = `${event.node} ${event.text}`;
-    const isSame = ({ dataset }) =>
-      dataset.key === key && Math.abs(dataset.at - event.at_ms) < SAME_MS;
-    if (Array.from(list.children).some(isSame)) continue;
-    const at = new Date(event.at_ms);
-    // A log line may have structured fields after its message.
-    const [, message, fields] = /^(.*?)((?: \w+=.*)?)$/.exec(event.text);
-    const line = create(
-      "li",
-      event.is_warning ? { class: "warning" } : {},
-      create("time", { datetime: at.toISOString() }, clock(event.at_ms)),
-      create("span", {}, message, create("small", {}, fields)),
-    );
-    Object.assign(line.dataset, { at: event.at_ms, key });
-    const older = Array.from(list.children).find(
-      (other) => Number(other.dataset.at) <= event.at_ms,
-    );
-    list.insertBefore(line, older ?? null);
-    if (list.children.length > EVENTS_MAX) list.lastChild.remove();
-  }
-}
-
-/** Renders the connected clients, with their connections per member. */
-function showClients({ clients, nodes }) {
-  const names = new Map(nodes.map(({ id, name }) => [id, name]));
-  const row = (tag, cells, scope) =>
-    create("tr", {}, ...cells.map((cell) => create(tag, { scope }, cell)));
-  const table = find("clients");
-  replace(table.tHead, clients.length ? [row("th", ["Client", "Role", "Connections"], "col")] : []);
-  const rows = clients.map(({ name, role, connections }) => {
-    const to = connections.map(([id, count]) => `${names.get(id)} ${integer(count)}`);
-    return row("td", [name, role, to.join(" · ")]);
-  });
-  replace(table.tBodies[0], rows);
-}
-
 /** Renders the node's settings. Default values are dimmed, so that explicit ones stand out. */
 async function showSettings() {
   const text = await get("settings").catch((error) => `${error.message}`);
@@ -154,8 +117,8 @@ async function showSettings() {
 
 function show(view) {
   // Reload the history if the tab was suspended or the node's clock was stepped.
-  if (!isComplete || Math.abs(view.now_ms - lastNodeTime) > GAP_MS) loadHistory();
-  if (!lastReceived) [startKeys, startUsage].forEach((start) => start());
+  const isDue = plots.period && Date.now() - lastLoaded > DAY_REFRESH_MS;
+  if (!isComplete || isDue || Math.abs(view.now_ms - lastNodeTime) > GAP_MS) loadHistory();
   [lastReceived, lastNodeTime, isComplete] = [Date.now(), view.now_ms, true];
   document.body.className = "known";
   const own = view.nodes.find((node) => node.id === view.node);
@@ -164,11 +127,12 @@ function show(view) {
   showHealth(view.findings);
   showMembers(view);
   showEvents(view.events);
-  showClients(view);
+  showConnections(view);
+  showSchedule(view);
   setText(find("settings").querySelector("small"), `of ${own?.name ?? "this node"}`);
   plots.members(view.nodes.map(({ id, name }) => ({ id, name, colour: colour(view.nodes, id) })));
-  plots.add(view.series, view.now_ms);
-  setText(find("plots-title"), plots.minutes > 1 ? `Last ${plots.minutes} minutes` : "Last minute");
+  if (!plots.period) plots.add(view.series, view.now_ms);
+  setText(find("plots-title"), plots.title);
 }
 
 /** Shows a connection error. The last known state stays visible, marked as stale. */
@@ -189,10 +153,8 @@ function showError(error) {
       { severity: "unknown", text: why },
     ]);
   } else if (error instanceof Denied) {
-    document.body.className = "confined";
-    const text = "This client is confined to key prefixes. To browse its keys, enter a prefix";
-    showHealth([{ severity: "unknown", text, page: "security.md" }]);
-    if (!lastReceived) startKeys();
+    // The client was confined while the page was open.
+    setTimeout(start, RETRY_MS);
   } else {
     const since = lastReceived ? `since ${clock(lastReceived)}. Showing its last state` : "yet";
     const text =
@@ -206,9 +168,11 @@ function showError(error) {
 
 /** Loads the samples and events from before the stream started. */
 async function loadHistory() {
+  const { period } = plots;
+  lastLoaded = Date.now();
   try {
-    const past = await get("history");
-    plots.add(past.series, past.now_ms, true);
+    const past = await get(period ? "day" : "history");
+    if (period === plots.period) plots.add(past.series, past.now_ms, true);
     showEvents(past.events);
   } catch {
     // Retry with the next status.
@@ -216,11 +180,74 @@ async function loadHistory() {
   }
 }
 
-const EVENTS_MAX = 200;
-/** Equal events this close in time are duplicates: timestamps vary slightly between responses. */
-const SAME_MS = 1500;
+function openOverview({ hours }) {
+  replace(find("periods"), choices("hours", PERIODS));
+  const period = Object.values(PERIODS).includes(hours) ? hours * 3_600_000 : 0;
+  if (period !== plots.period) {
+    plots.period = period;
+    loadHistory();
+  }
+  startUsage();
+}
+
+/** For each tab, the function that opens it and the permission that it requires. */
+const TABS = new Map([
+  ["overview", [openOverview, "monitor"]],
+  ["keys", [openKeys]],
+  ["clients", [openClients, "monitor"]],
+  ["leases", [openLeases]],
+  ["backups", [openBackups, "monitor"]],
+  ["audit", [openAudit, "manage"]],
+]);
+const WITHHELD = {
+  monitor: "This tab is withheld from a client that is confined to some keys.",
+  manage: "This tab is shown only to administrators.",
+};
+
+/** What the client may see, and the controller that stops the current tab's requests. */
+let [access, visit] = [null, null];
+
+function showTab() {
+  if (!access) return;
+  if (!TABS.has(route().tab))
+    history.replaceState(null, "", access.monitor ? "#overview" : "#keys");
+  const now = route();
+  const [open, needed] = TABS.get(now.tab);
+  const isAllowed = !needed || access[needed];
+  for (const one of find("tabs").children) one.ariaCurrent = one.hash === `#${now.tab}`;
+  for (const one of document.querySelectorAll("[data-tab]"))
+    one.hidden = !isAllowed || one.dataset.tab !== now.tab;
+  find("withheld").hidden = isAllowed;
+  visit?.abort();
+  visit = new AbortController();
+  if (isAllowed) open(now, access, visit.signal);
+  else setText(find("withheld"), WITHHELD[needed]);
+}
+
+/** Loads the client's permissions. Without the status stream, they are polled for changes. */
+async function start() {
+  for (;;) {
+    try {
+      const known = JSON.stringify(access);
+      access = await get("access");
+      if (JSON.stringify(access) !== known) showTab();
+      if (access.monitor) return subscribe("events", { onEvent, onError: showError });
+      document.body.className = "known";
+      showHealth([{ severity: "unknown", text: "This client is confined to some keys" }]);
+    } catch (error) {
+      showError(error);
+      if (error instanceof Rejected) return;
+    }
+    await pause(RETRY_MS);
+  }
+}
+
+const PERIODS = { "10 min": "", "3 h": "3", "24 h": "24" };
+const DAY_REFRESH_MS = 60_000;
+const RETRY_MS = 3000;
 /** Each status has five seconds of samples, so a longer gap requires reloading the history. */
 const GAP_MS = 4000;
 find("settings").addEventListener("toggle", ({ target }) => target.open && showSettings());
 const onEvent = (name, view) => name === "status" && show(view);
-subscribe("events", { onEvent, onError: showError });
+addEventListener("hashchange", showTab);
+start();

@@ -1,4 +1,4 @@
-// Plots the last ten minutes for all members on a shared time axis. Hovering over a plot shows the
+// Plots up to 24 hours for all members on a shared time axis. Hovering over a plot shows the
 // values at that time in every plot.
 
 import { clock, count, create, size, time } from "./text.js";
@@ -7,12 +7,15 @@ import { clock, count, create, size, time } from "./text.js";
 const [SPAN_MIN_MS, SPAN_MAX_MS] = [60_000, 600_000];
 /** A line is interrupted where a member has no samples for this long. */
 const GAP_MS = 2600;
+/** The time that one sample covers in a fixed period. */
+const INTERVAL_MS = 180_000;
 const HEIGHT = 96;
 const STRIP_HEIGHT = 12;
 /** The space for the time axis below a plot. */
 const AXIS_HEIGHT = 18;
 /** The possible distances between ticks of the time axis, and the width that a label needs. */
-const [TICKS_MS, LABEL_WIDTH] = [[15_000, 30_000, 60_000, 120_000, 300_000], 58];
+const TICKS_MS = [0.25, 0.5, 1, 2, 5, 30, 60, 180, 360, 720].map((minutes) => minutes * 60_000);
+const LABEL_WIDTH = 58;
 /** The space for the axis label above the top grid line. */
 const TOP = 14;
 
@@ -56,6 +59,7 @@ export class Plots {
   #points = new Map();
   #leaders;
   #figures;
+  #period = 0;
   #now = 0;
   #span = SPAN_MIN_MS;
   /** The time under the pointer, or null. */
@@ -100,7 +104,7 @@ export class Plots {
         const joined = isHistory && fresh.length ? fresh : [...old, ...newer];
         // The node's clock may have been set back.
         known[name] = joined.filter(
-          (point) => point.at >= now - SPAN_MAX_MS && point.at <= now + GAP_MS,
+          (point) => point.at >= now - (this.#period || SPAN_MAX_MS) && point.at <= now + GAP_MS,
         );
       };
       add("samples", "at_ms");
@@ -109,13 +113,28 @@ export class Plots {
     const oldest = Math.min(
       ...Array.from(this.#points.values(), ({ samples }) => samples[0]?.at ?? now),
     );
-    this.#span = Math.min(Math.max(now - oldest, SPAN_MIN_MS), SPAN_MAX_MS);
+    this.#span = this.#period || Math.min(Math.max(now - oldest, SPAN_MIN_MS), SPAN_MAX_MS);
     this.#draw();
   }
 
-  /** The length of the time axis in minutes, for the section title. */
-  get minutes() {
-    return Math.round(this.#span / 60_000);
+  /** The fixed length of the time axis; 0 for the per-second samples of up to ten minutes. */
+  get period() {
+    return this.#period;
+  }
+
+  set period(ms) {
+    this.#period = ms;
+    this.#points.clear();
+  }
+
+  get title() {
+    if (this.#period) return `Last ${this.#period / 3_600_000} hours`;
+    const minutes = Math.round(this.#span / 60_000);
+    return minutes > 1 ? `Last ${minutes} minutes` : "Last minute";
+  }
+
+  get #gap() {
+    return this.#period ? 1.5 * INTERVAL_MS : GAP_MS;
   }
 
   /** Sets the members to plot, each with its ID, name and colour class. */
@@ -170,7 +189,7 @@ export class Plots {
           isStrong ? 1 : 0.45,
           isStrong ? 1.5 : 1,
         ];
-        for (const run of runs(points, column, sparse)) {
+        for (const run of runs(points, column, sparse, this.#gap)) {
           stroke(
             ctx,
             steps(run, column, mean, this.#span / STEPS).map(([at, value]) => [x(at), y(value)]),
@@ -221,8 +240,8 @@ export class Plots {
     const leads = this.#members.map(({ id }, index) => {
       const { samples = [] } = this.#points.get(id) ?? {};
       ctx.fillStyle = theme.members[index];
-      for (const run of runs(samples, "leads", true)) {
-        const from = x(run[0].at - 1000);
+      for (const run of runs(samples, "leads", true, this.#gap)) {
+        const from = x(run[0].at - (this.#period ? INTERVAL_MS : 1000));
         ctx.fillRect(from, 0, x(run.at(-1).at) - from, STRIP_HEIGHT);
       }
       return this.#at(samples)?.leads ? "" : null;
@@ -248,7 +267,7 @@ export class Plots {
   #at(points) {
     const moment = this.#moment ?? this.#now;
     const point = points.findLast(({ at }) => at <= moment + 500);
-    return point && moment - point.at < 2 * GAP_MS ? point : null;
+    return point && moment - point.at < 2 * this.#gap ? point : null;
   }
 
   /** Shows each member's value next to the plot title. Null values are omitted. */
@@ -270,13 +289,13 @@ const points = (series, at) =>
   });
 
 /** Splits the samples into runs without gaps. */
-function runs(points, column, sparse) {
+function runs(points, column, sparse, gap) {
   const all = [];
   let last = null;
   for (const point of points) {
     // For a member that is down, its peers report only leadership and the write rate.
     if (point[column] == null || (sparse && !point[column])) continue;
-    if (last && point.at - last.at < GAP_MS) all.at(-1).push(point);
+    if (last && point.at - last.at < gap) all.at(-1).push(point);
     else all.push([point]);
     last = point;
   }

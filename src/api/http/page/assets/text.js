@@ -50,6 +50,12 @@ export const ago = (ms) => {
 /** Formats a timestamp as the local time of day. */
 export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
 
+/** Formats a timestamp as the local date and time. */
+export const date = (ms) => new Date(ms).toLocaleString("sv-SE");
+
+export const authorOf = ({ author }) => (author ? plain(author) : "(unknown)");
+export const timeOf = ({ time_ms: ms }) => (ms ? date(ms) : "(unknown)");
+
 /** Decodes base64url to bytes. */
 export const decode = (text) =>
   Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (one) => one.charCodeAt(0));
@@ -95,6 +101,16 @@ export function bytes(text) {
     index % 2 ? [parseInt(part, 16)] : Array.from(new TextEncoder().encode(part)),
   );
   return Uint8Array.from(all.flat());
+}
+
+export const escapeByte = (one) => `\\x${hex(one.charCodeAt(0), 2)}`;
+
+/** Quotes any bytes for a POSIX shell. */
+export function quote(bytes) {
+  const text = utf8(bytes);
+  if (text !== null && plain(text) === text)
+    return /^[\w./:-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+  return `$'${String.fromCharCode(...bytes).replace(/[^\w./:-]/g, escapeByte)}'`;
 }
 
 /** Formats a hex dump with 16 bytes per row. */

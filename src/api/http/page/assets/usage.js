@@ -1,13 +1,11 @@
 // Renders the load by client and prefix (`quicraft top`), and the space by prefix (`quicraft du`).
 
 import { count, create, decode, integer, line, plain, setText, size } from "./text.js";
+import { button, find, pause } from "./widgets.js";
 import { Rejected, get } from "./wire.js";
 
-const find = (id) => document.getElementById(id);
-const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const prefixText = (prefix) => (prefix ? line(decode(prefix)) : "(all keys)");
 const clientText = ({ client, user }) => plain(user ? `${client} (user ${user})` : client);
-const button = (text, click) => create("button", { type: "button", click }, text);
 
 /** Fills a table with the listed rows, the sum of the other rows, and the total. */
 function fill(id, title, columns, { rows, other, total }, label) {
@@ -51,11 +49,11 @@ function showLoad({ interval_ms: ms, estimated, nodes, clients, prefixes }) {
   setText(find("load-note"), plain(`${notes.join(". ")}.`));
 }
 
-/** Measures the load continuously, but only while the page is visible. */
+/** Measures the load continuously, but only while its table is visible. */
 async function followLoad() {
   for (;;) {
     try {
-      if (document.hidden) await pause(RETRY_MS);
+      if (document.hidden || !find("load").checkVisibility()) await pause(RETRY_MS);
       else showLoad(await get("top"));
     } catch (error) {
       setText(find("load-note"), `The load cannot be measured: ${error.message}.`);
@@ -98,7 +96,11 @@ async function showSpace(wanted) {
   setText(find("space-note"), `At revision ${integer(du.revision)}${stale}.`);
 }
 
+let isStarted = false;
+
 export function start() {
+  if (isStarted) return;
+  isStarted = true;
   find("space-refresh").addEventListener("click", () => showSpace([...path]));
   followLoad();
   showSpace(path);

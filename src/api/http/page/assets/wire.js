@@ -1,16 +1,43 @@
 // The client for the node's API: the UI token, requests, and event streams.
 
 const STORED = "quicraft-token";
+const WANTED = "quicraft-location";
 
 // `quicraft ui` puts the UI token in the URL fragment, so it appears in no access log. It is
 // removed from the address bar immediately and kept for the lifetime of the tab.
-const given = new URLSearchParams(location.hash.slice(1)).get("token");
-if (given) {
-  sessionStorage.setItem(STORED, given);
-  history.replaceState(null, "", location.pathname);
+const tokenInUrl = () => /^#token=(.+)/.exec(location.hash)?.[1];
+if (tokenInUrl()) {
+  sessionStorage.setItem(STORED, tokenInUrl());
+  history.replaceState(null, "", location.pathname + (localStorage.getItem(WANTED) ?? ""));
+  localStorage.removeItem(WANTED);
 }
 // Opening a new link in the same tab changes only the fragment, which does not reload the page.
-addEventListener("hashchange", () => location.reload());
+addEventListener("hashchange", (event) => {
+  if (!tokenInUrl()) return;
+  event.stopImmediatePropagation();
+  location.reload();
+});
+
+// A link that is opened in a new browser tab gets the token from another tab of the same origin.
+const tabs = new BroadcastChannel(STORED);
+tabs.addEventListener("message", ({ data: token }) => {
+  const own = sessionStorage.getItem(STORED);
+  if (own && !token) tabs.postMessage(own);
+  if (own || !token) return;
+  sessionStorage.setItem(STORED, token);
+  localStorage.removeItem(WANTED);
+  location.reload();
+});
+
+/** Remembers the location for the next link with a token, and asks the other tabs for theirs. */
+function requestToken() {
+  sessionStorage.removeItem(STORED);
+  localStorage.setItem(WANTED, tokenInUrl() ? "" : location.hash);
+  if (!hadToken) tabs.postMessage(null);
+}
+
+/** A page that has lost its token does not ask, because the other tabs have the same one. */
+const hadToken = sessionStorage.getItem(STORED) !== null;
 
 /** An error response from the node. */
 export class ApiError extends Error {}
@@ -26,16 +53,22 @@ async function open(path, headers, signal) {
   if (token) headers.Authorization = `Bearer ${token}`;
   const response = await fetch(`/api/v1/${path}`, { headers, signal, cache: "no-store" });
   if (response.ok) return response;
-  if (response.status === 401) throw new NoToken("the token has expired");
+  if (response.status === 401) {
+    if (token === sessionStorage.getItem(STORED)) requestToken();
+    throw new NoToken("the token has expired");
+  }
   const reason = (await response.text()).trim();
   if (response.status === 403) throw new Denied(reason);
   throw response.status < 500 ? new Rejected(reason) : new ApiError(reason);
 }
 
-/** Sends a GET request and returns its JSON. Null and undefined options are omitted. */
+/** Appends a query string to a path. Null and undefined options are omitted. */
+export const withQuery = (path, options) =>
+  `${path}?${new URLSearchParams(Object.entries(options).filter(([, value]) => value != null))}`;
+
+/** Sends a GET request and returns its JSON. */
 export async function get(path, options = {}) {
-  const given = Object.entries(options).filter(([, value]) => value != null);
-  const response = await open(`${path}?${new URLSearchParams(given)}`, {});
+  const response = await open(withQuery(path, options), {});
   return response.json();
 }
 

@@ -39,7 +39,7 @@ impl World {
         let mut rows = Vec::new();
         let mut from = None;
         loop {
-            let options = ListOptions { prefix, from: from.as_deref(), limit, delimiter };
+            let options = ListOptions { prefix, from: from.as_deref(), to: None, limit, delimiter };
             let page = list(&self.store.reader(), self.store.revision(), options);
             assert!(page.rows.len() <= limit);
             rows.extend(page.rows.iter().map(|row| match row {
