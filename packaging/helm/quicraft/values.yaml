@@ -27,13 +27,16 @@ certManager:
   duration: 8760h
   renewBefore: 720h
 
-# The etcd API, on port 2379. `tls: server` does not require client certificates; see docs/etcd.md.
+# The etcd API. `tls: server` does not require client certificates; see docs/etcd.md.
 etcd:
   enabled: false
+  port: 2379
   tls: mutual
 
-# Access to the backup target. Enable backups with `quicraft backup enable`; see README.md.
+# Scheduled backups and point-in-time recovery; see README.md.
 backup:
+  # Enables backups to an s3:// URL, or to /backups.
+  target: ""
   # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and any other AWS_* variables.
   existingSecret: ""
   # A ReadWriteMany PersistentVolumeClaim, which is mounted at /backups.
@@ -46,6 +49,8 @@ restore:
   # A time such as 2026-01-31T14:05:00Z, or a revision in quotes. By default, the latest state.
   at: ""
   revision: ""
+  # Additional flags that a refused restore asks for, such as --allow-missing-withdrawals.
+  extraArgs: []
 
 # An existing ServiceAccount, for S3 credentials from EKS Pod Identity or web identity (IRSA).
 serviceAccountName: ""
@@ -72,8 +77,10 @@ persistence:
   storageClass: ""
   annotations: {}
 
-# All data is held in memory. Unless store_max is set, a node stores 56% of a memory limit of 1GiB,
-# and up to 75% of a larger one.
+# The memory request and limit of each pod; "" sets neither. All data is held in memory: unless
+# store_max is set, a node stores 56% of a limit of 1GiB, and up to 75% of a larger one.
+memory: 2Gi
+# Other requests and limits. A memory request or limit here replaces `memory`.
 resources: {}
 
 # hard: pods never share a machine. soft: they share one only if there are too few. "": no

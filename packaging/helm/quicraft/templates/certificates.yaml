@@ -51,6 +51,8 @@ spec:
     - {{ $name }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
     - {{ $name }}.{{ $.Release.Namespace }}
     - {{ $name }}
+    # For etcd clients that connect through `kubectl port-forward`.
+    - localhost
   usages: [digital signature, server auth, client auth]
   duration: {{ $.Values.certManager.duration }}
   renewBefore: {{ $.Values.certManager.renewBefore }}

@@ -11,11 +11,14 @@ data:
     client_listen = "{{ .Values.listen }}:7001"
     http_listen = "{{ .Values.listen }}:7201"
     {{- if .Values.etcd.enabled }}
-    etcd_listen = "{{ .Values.listen }}:2379"
+    etcd_listen = "{{ .Values.listen }}:{{ .Values.etcd.port }}"
     etcd_tls = {{ .Values.etcd.tls | quote }}
     {{- if eq .Values.etcd.tls "off" }}
     etcd_insecure = true
     {{- end }}
+    {{- end }}
+    {{- with .Values.backup.target }}
+    backup_target = {{ . | quote }}
     {{- end }}
     {{- with .Values.config }}
     {{- . | trim | nindent 4 }}

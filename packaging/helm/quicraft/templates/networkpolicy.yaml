@@ -15,12 +15,15 @@ spec:
             matchLabels: {{- include "quicraft.selector" . | nindent 14 }}
       ports:
         - { port: 7101, protocol: UDP }
+        - { port: 7101, protocol: TCP }
         - { port: 7001, protocol: UDP }
+        - { port: 7001, protocol: TCP }
     - ports:
         - { port: 7001, protocol: UDP }
+        - { port: 7001, protocol: TCP }
         - { port: 7201, protocol: TCP }
         {{- if .Values.etcd.enabled }}
-        - { port: 2379, protocol: TCP }
+        - { port: {{ .Values.etcd.port }}, protocol: TCP }
         {{- end }}
       {{- with .Values.networkPolicy.clients }}
       from: {{- toYaml . | nindent 8 }}

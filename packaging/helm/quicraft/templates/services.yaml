@@ -11,7 +11,9 @@ spec:
   selector: {{- include "quicraft.selector" . | nindent 4 }}
   ports:
     - { name: peers, port: 7101, protocol: UDP }
+    - { name: peers-tcp, port: 7101, protocol: TCP }
     - { name: clients, port: 7001, protocol: UDP }
+    - { name: clients-tcp, port: 7001, protocol: TCP }
 ---
 apiVersion: v1
 kind: Service
@@ -24,7 +26,8 @@ spec:
   selector: {{- include "quicraft.selector" . | nindent 4 }}
   ports:
     - { name: clients, port: 7001, protocol: UDP }
+    - { name: clients-tcp, port: 7001, protocol: TCP }
     - { name: http, port: 7201, protocol: TCP }
     {{- if .Values.etcd.enabled }}
-    - { name: etcd, port: 2379, protocol: TCP }
+    - { name: etcd, port: {{ .Values.etcd.port }}, protocol: TCP }
     {{- end }}

@@ -8,6 +8,9 @@
 {{- if and (or .Values.restore.at .Values.restore.revision) (not .Values.restore.source) }}
 {{- fail "restore.at and restore.revision require restore.source" }}
 {{- end }}
+{{- if and (or (hasPrefix "/" .Values.backup.target) (hasPrefix "/" .Values.restore.source)) (not .Values.backup.existingClaim) }}
+{{- fail "a directory in backup.target or restore.source requires backup.existingClaim" }}
+{{- end }}
 {{- $old := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if and $old (gt (int $old.spec.replicas) (int .Values.replicaCount)) (not .Values.membersAreRemoved) }}
 {{- fail (printf "%s has %d replicas: remove the members above %d with `quicraft member remove` first, then add --set membersAreRemoved=true" $name (int $old.spec.replicas) (int .Values.replicaCount)) }}
@@ -87,6 +90,9 @@ spec:
             {{- with .Values.restore.revision }}
             - {{ printf "--revision=%s" . | quote }}
             {{- end }}
+            {{- range .Values.restore.extraArgs }}
+            - {{ . | quote }}
+            {{- end }}
           {{- else }}
           args: [node, --init-or-join]
           {{- end }}
@@ -102,15 +108,17 @@ spec:
             {{- if .Values.etcd.enabled }}
             # The address advertised to etcd clients in the member list.
             - name: QUICRAFT_ETCD_ADVERTISE
-              value: "$(QUICRAFT_NAME).{{ $name }}-nodes.{{ .Release.Namespace }}.svc:2379"
+              value: "$(QUICRAFT_NAME).{{ $name }}-nodes.{{ .Release.Namespace }}.svc:{{ .Values.etcd.port }}"
             {{- end }}
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
             - { name: clients, containerPort: 7001, protocol: UDP }
+            - { name: clients-tcp, containerPort: 7001, protocol: TCP }
             - { name: peers, containerPort: 7101, protocol: UDP }
+            - { name: peers-tcp, containerPort: 7101, protocol: TCP }
             - { name: http, containerPort: 7201, protocol: TCP }
             {{- if .Values.etcd.enabled }}
-            - { name: etcd, containerPort: 2379, protocol: TCP }
+            - { name: etcd, containerPort: {{ .Values.etcd.port }}, protocol: TCP }
             {{- end }}
           # /livez still succeeds without a leader or with a full disk, because a restart fixes
           # neither.
@@ -129,9 +137,12 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 2
-          {{- with .Values.resources }}
-          resources: {{- toYaml . | nindent 12 }}
+          {{- $resources := deepCopy (.Values.resources | default dict) }}
+          {{- $memory := dig "limits" "memory" (dig "requests" "memory" .Values.memory $resources) $resources }}
+          {{- if $memory }}
+          {{- $resources = merge $resources (dict "requests" (dict "memory" $memory) "limits" (dict "memory" $memory)) }}
           {{- end }}
+          resources: {{- toYaml $resources | nindent 12 }}
           securityContext: {{- toYaml .Values.securityContext | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/quicraft }
