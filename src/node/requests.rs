@@ -218,6 +218,12 @@ impl Node {
         let Some(to) = self.remote_leader() else { return Some((responder, body)) };
         let is_legacy = !self.leader_authorizes(to);
         let (client, what) = match body {
+            RequestBody::WriteAnywhere { command, .. }
+                if let Some(alarm) = self.legacy_alarm(&command) =>
+            {
+                responder.refuse(alarm);
+                return None;
+            }
             RequestBody::WriteAnywhere { client, command } => (client, Forwarded::Write(command)),
             RequestBody::ManageAnywhere { client, manage } => (client, Forwarded::Manage(manage)),
             RequestBody::Lease { request, client: Some(client) }
@@ -424,15 +430,31 @@ impl Node {
         Ok((growth, grants))
     }
 
-    /// Rejects a write that an alarm forbids.
-    fn check_alarms(&self, op: &Op<'_>, adds: bool) -> Result<(), Refusal> {
+    /// The rejection of a write that an alarm forbids.
+    fn alarm(&self, op: &Op<'_>, adds: bool) -> Option<Refusal> {
         let users = self.store.users();
-        let refusal = match op {
-            Op::Users(_) | Op::Migrate { .. } => return Ok(()),
-            _ if users.has_alarm(AlarmKind::Corrupt) => Refusal::corrupt_alarm(),
-            _ if adds && users.has_alarm(AlarmKind::NoSpace) => Refusal::NoSpace,
-            _ => return Ok(()),
-        };
+        match op {
+            Op::Users(_) | Op::Migrate { .. } => None,
+            _ if users.has_alarm(AlarmKind::Corrupt) => Some(Refusal::corrupt_alarm()),
+            _ => (adds && users.has_alarm(AlarmKind::NoSpace)).then_some(Refusal::NoSpace),
+        }
+    }
+
+    /// Checks the alarms on behalf of a leader whose version may not.
+    fn legacy_alarm(&self, command: &[u8]) -> Option<Refusal> {
+        if self.store.level() >= proto::level::ALARMS || self.store.users().alarms.is_empty() {
+            return None;
+        }
+        match proto::decode(command, "command").ok()? {
+            Command::Write { op, .. } | Command::WriteOnce { op, .. } => {
+                self.alarm(&op, self.need_of(&op).ok()?.adds)
+            }
+            _ => None,
+        }
+    }
+
+    fn check_alarms(&self, op: &Op<'_>, adds: bool) -> Result<(), Refusal> {
+        let Some(refusal) = self.alarm(op, adds) else { return Ok(()) };
         // An entry that this node has not applied may have cleared the alarm.
         Err(match self.raft.role() {
             RoleKind::Leader if self.has_inherited_backlog() => Refusal::BUSY,

@@ -64,6 +64,8 @@ pub const COMMIT_NOTICES: Level = Level(9);
 pub const CHANGE_CAUSES: Level = Level(10);
 /// The first level at which every node serves its status page over the native protocol.
 pub const PAGES: Level = Level(11);
+/// The first level at which the leader rejects the writes that an alarm forbids.
+pub const ALARMS: Level = Level(11);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]

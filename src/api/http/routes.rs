@@ -13,7 +13,6 @@ use super::query::Query;
 use super::response::{Body, add_security_headers, json, text};
 use super::site::Site;
 use super::{hosts, metrics, probe};
-use crate::proto::client::Denial;
 use crate::server::CheckInputs;
 
 /// The endpoint that a path refers to.
@@ -164,8 +163,8 @@ async fn dispatch<B>(
         Route::File(file) => file.respond(),
         Route::Api(endpoint) => {
             let api_request = authenticate(site, requester, request)?;
-            if endpoint == Endpoint::Settings && api_request.caller.is_anonymous() {
-                return Err(page::error_response(Denial::Anonymous.into()));
+            if endpoint == Endpoint::Settings {
+                api_request.caller.check_identified().map_err(page::error_response)?;
             }
             let result = page::respond(endpoint, api_request, &site.cache, &site.overview).await;
             result.map_err(page::error_response)?

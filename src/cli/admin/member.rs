@@ -130,8 +130,10 @@ async fn reserve(
 ) -> Result {
     check_member_name(name).map_err(Failure::usage)?;
     let members = client.current_members().await?;
-    if members.iter().any(|member| member.name == name) {
-        return Err(Failure::refused(format!("a member is already named {name}")));
+    let has_url =
+        |it: &MemberInfo| it.peer_address.split(',').any(|a| urls.split(',').any(|b| a == b));
+    if members.iter().any(|member| member.name == name || has_url(member)) {
+        return Err(Failure::refused("a member already has this name or peer URL"));
     }
     let id = client.manage(&Manage::reserve(urls, is_learner)).await?;
     let started = members.iter().filter(|member| member.name != member.peer_address);

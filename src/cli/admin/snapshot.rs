@@ -176,7 +176,7 @@ fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
         flags.with_client(false, async |client, _| match download(client, &mut staged).await {
             Err(Failure::Client(Error::NoSpace)) => Err(snapshot_failed(client)),
             Err(failure) => Err(health::explain(failure, client, true).await),
-            Ok(()) => Ok(client.local_status().await?.cluster),
+            done => done,
         });
     let cluster = saved.map_err(|failure| target.staging_failure(failure))?;
     let copy = staged.try_clone()?;
@@ -207,7 +207,9 @@ fn snapshot_failed(client: &Client) -> Failure {
 }
 
 /// Downloads a snapshot into the file. Restarts with a new snapshot if the node fails mid-transfer.
-async fn download(client: &Client, staged: &mut File) -> Result {
+/// Returns the cluster's name.
+async fn download(client: &Client, staged: &mut File) -> Result<String> {
+    let cluster = client.local_status().await?.cluster;
     let bar = ProgressBar::new_spinner();
     bar.enable_steady_tick(Duration::from_millis(200));
     let mut tries = 1;
@@ -219,7 +221,7 @@ async fn download(client: &Client, staged: &mut File) -> Result {
             Err(Failure::Client(Error::ScanBroken { .. })) if tries < TRIES_MAX => tries += 1,
             result => {
                 bar.finish_and_clear();
-                return result;
+                return result.map(|()| cluster);
             }
         }
     }

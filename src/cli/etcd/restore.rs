@@ -39,7 +39,9 @@ pub(in crate::cli) fn run(args: &RestoreArgs, data_dir: &Path) -> Result {
     let restore =
         || startup::init_etcd_from_backup(&dir, member, &settings, &from, file, *skip_revisions);
     let first = with_progress(|| format!("restoring {}", data_dir.display()), restore)?;
-    note.iter().for_each(eprint_line);
+    if let Some(note) = note {
+        eprint_line(format_args!("{note} QUICRAFT_BACKUP_TARGET does the same at startup."));
+    }
     let text = format!(
         "restored revision {restored} into {}; the cluster continues at revision {first}. Start \
          the member with its usual flags",

@@ -11,7 +11,7 @@ use crate::diagnostics::{self, BundleFile, Diagnostics};
 use crate::node::ReadView;
 use crate::pki::{CA_CERT_FILE, JoinToken, token_digest};
 use crate::proto::certificates::{AuthorityStep, CertificateRequest, token_id};
-use crate::proto::client::{Consistency, Denial, Refusal, Reply};
+use crate::proto::client::{Consistency, Refusal, Reply};
 use crate::proto::handshake::VERSIONS;
 use crate::proto::inspect::{AdminRequest, CheckResult, LogLevel, RelayFailure, ReportFile};
 use crate::proto::limits::WAIT_MAX;
@@ -88,7 +88,7 @@ impl Service {
         let checked = match request {
             _ if caller.uses_etcd_port() && needs_ca(request) => Err(invalid(NEEDS_CA)),
             // The metrics may be protected by `metrics_token`.
-            AdminRequest::Metrics if caller.is_anonymous() => Err(Denial::Anonymous.into()),
+            AdminRequest::Metrics if let Err(refusal) = caller.check_identified() => Err(refusal),
             _ => caller.check(&[accesses::of_admin(request)]),
         };
         checked.inspect_err(|refusal| attempt.finish_unless_retried(Some(refusal)))?;

@@ -10,11 +10,24 @@ use crate::proto::backup::{BackupRequest, Retention, Schedule};
 use crate::proto::client::Refusal;
 use crate::server::{Action, Caller, Service};
 
-/// Retries until the cluster's schedule is enabled and has this target.
+/// Retries until the cluster's schedule has this target, or somebody else has changed it.
 pub(crate) async fn enable(service: Arc<Service>, target: Option<String>) {
     let Some(target) = target else { return };
     let caller = service.caller(Identity::client(&service.status().cluster, WRITER, Role::Admin));
-    while let Err(refusal) = attempt(&service, &caller, &target).await {
+    let initial = loop {
+        match current(&service, &caller).await {
+            Ok(schedule) => break schedule,
+            Err(_) => sleep(RETRY_INTERVAL).await,
+        }
+    };
+    let is_wanted = |it: &Schedule| it.is_enabled && it.destination.target == target;
+    if initial.as_ref().is_some_and(|it| is_wanted(it) && service.owns(it)) {
+        return;
+    }
+    // Members that start together take turns, so that they do not each start a timeline.
+    let earlier = service.members().iter().filter(|it| it.id < service.node_id()).count();
+    sleep(TURN * earlier as u32).await;
+    while let Err(refusal) = attempt(&service, &caller, &target, initial.as_ref()).await {
         if let Refusal::Invalid { reason } = refusal {
             let previous = service.monitoring.backup_target_error.lock().replace(reason.clone());
             if previous.is_none() {
@@ -27,19 +40,19 @@ pub(crate) async fn enable(service: Arc<Service>, target: Option<String>) {
     *service.monitoring.backup_target_error.lock() = None;
 }
 
-async fn attempt(service: &Arc<Service>, caller: &Caller, target: &str) -> Result<(), Refusal> {
-    let known = current(service, caller).await?;
-    let is_wanted = |it: &Schedule| it.is_enabled && it.destination.target == target;
-    if known.as_ref().is_some_and(|it| is_wanted(it) && service.owns(it)) {
+async fn attempt(
+    service: &Arc<Service>,
+    caller: &Caller,
+    target: &str,
+    known: Option<&Schedule>,
+) -> Result<(), Refusal> {
+    if current(service, caller).await?.as_ref() != known {
         return Ok(());
     }
-    // Members that start together take turns, so that they do not each start a timeline.
-    let earlier = service.members().iter().filter(|it| it.id < service.node_id()).count();
-    sleep(TURN * earlier as u32).await;
-    let check_unchanged = |now| if now == known { Ok(()) } else { Err(Refusal::BUSY) };
-    check_unchanged(current(service, caller).await?)?;
-    let destination = service.prepare(target.to_owned(), known.as_ref()).await?;
-    check_unchanged(current(service, caller).await?)?;
+    let destination = service.prepare(target.to_owned(), known).await?;
+    if current(service, caller).await?.as_ref() != known {
+        return Ok(());
+    }
     let (interval_s, retention) =
         known.map_or((INTERVAL_S, Retention::INITIAL), |it| (it.interval_s, it.retention));
     let request = BackupRequest::Enable { destination, interval_s, retention };

@@ -32,7 +32,7 @@ use crate::server::peers::links::Links;
 use crate::server::peers::{accept, addresses, intake};
 use crate::server::service::{audit, seen_writer, urls};
 use crate::server::settings::setup::{move_wal, open_options, own_member};
-use crate::server::{Error, Gates, JoinFn, Member, Overview, Phase, Published, Service, Settings};
+use crate::server::{Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings};
 use crate::store::snapshot;
 use crate::task::{self, Boxed};
 use crate::wal::{self, Writer};
@@ -58,8 +58,8 @@ pub async fn run(
     move_wal(settings)?;
     let mut options = open_options(settings, &credentials)?;
     options.disk = Arc::new(overview.activity().read());
-    let (own, cluster) = (options.raft.id, options.identity.cluster);
-    let data = node::data_id(&options)?;
+    let (own, cluster, data) =
+        (options.raft.id, options.identity.cluster, node::data_id(&options)?);
     let (has_others, store_options) = (options.has_peers, options.store);
     let snapshot_dir = node::snapshots_dir(&options.disk, &settings.data);
     // Bind the ports first, so that a port conflict is detected before a lengthy recovery.
@@ -99,9 +99,7 @@ pub async fn run(
         serve_dialed: accept_peers(&ports, receiver, Arc::clone(&service)),
     });
     start_frontends(Arc::clone(&service), ports.client.clone(), keyring);
-    let mut background = spawn_background(&service, overview, watch, own_member(settings)?);
-    let target = settings.backup_target.clone();
-    background.spawn(Box::pin(backups::configured::enable(Arc::clone(&service), target)));
+    let mut background = spawn_background(&service, overview, watch, settings)?;
     let result = match opening {
         Opening::Ready(opened) => {
             let Opened { node, writer, notes, promise } = *opened;
@@ -169,19 +167,20 @@ fn spawn_background(
     service: &Arc<Service>,
     overview: &Overview,
     certificates: Boxed<'static, ()>,
-    own: &Member,
-) -> JoinSet<()> {
+    settings: &Settings,
+) -> Result<JoinSet<()>, Error> {
     let work: [Boxed<'static, ()>; _] = [
         certificates,
         Box::pin(audit::run(Arc::clone(service))),
-        Box::pin(addresses::watch_own(Arc::clone(service), own.clone())),
+        Box::pin(addresses::watch_own(Arc::clone(service), own_member(settings)?.clone())),
         Box::pin(housekeeping(Arc::clone(service))),
         Box::pin(seen_writer::run(Arc::clone(service))),
         Box::pin(urls::run(Arc::clone(service))),
         Box::pin(backups::run(Arc::clone(service))),
+        Box::pin(backups::configured::enable(Arc::clone(service), settings.backup_target.clone())),
         Box::pin(evaluation::run(Arc::clone(service), Arc::clone(&overview.finding_log))),
     ];
-    work.into_iter().collect()
+    Ok(work.into_iter().collect())
 }
 
 /// Turns two errors into restarts: corruption found at runtime, which startup repairs, and a

@@ -1,7 +1,7 @@
 //! Relays administrative requests between members, so that a client needs to reach only one.
 //!
 //! The member that the client is connected to authorizes the request. The member that performs it
-//! confirms the client's access with the leader as usual, and writes the audit record.
+//! authorizes it again, because either may lag, and writes the audit record.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,13 @@ use tokio::time::sleep;
 
 use super::streams;
 use crate::health::Unreachable;
-use crate::node::Origin;
-use crate::proto::client::{Refusal, Reply};
+use crate::node::{Origin, permissions_of};
+use crate::proto::client::{Denial, Refusal, Reply};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::inspect::{AdminRequest, RelayFailure};
 use crate::proto::limits::{FRAME_BYTES_MAX, FRAME_OVERHEAD_BYTES_MAX};
 use crate::proto::peer::{ForwardedClient, RelayedRequest};
+use crate::proto::users::Login;
 use crate::raft::NodeId;
 use crate::server::service::caller::{Authentication, invalid};
 use crate::server::{AdminResponse, Caller, Remote, Service};
@@ -45,10 +46,18 @@ impl Service {
             None => failure(otherwise),
         };
         let link = traffic.link(NodeId(to)).ok_or_else(|| unreachable("not connected"))?;
-        let _permit = RELAYS.acquire().await;
+        let limit = match request {
+            AdminRequest::Status | AdminRequest::Hello | AdminRequest::Facts => STATUS_TIMEOUT,
+            _ => TIMEOUT,
+        };
         let frame = self.relay_frame(caller, request);
+        let request = async {
+            let _permit = PERMITS[to as usize % PERMITS.len()].acquire().await;
+            streams::request(&link, &frame, REPLY_BYTES_MAX).await
+        };
         let response = tokio::select! {
-            response = streams::request(&link, &frame, REPLY_BYTES_MAX) => response,
+            response = request => response,
+            () = sleep(limit) => return Err(unreachable("timed out")),
             () = until(|| traffic.unreachable_reason(NodeId(to)).is_some()) => {
                 return Err(unreachable("timed out"));
             }
@@ -87,8 +96,18 @@ async fn perform(frame: &Frame, service: &Arc<Service>) -> Result<AdminResponse,
     let relayed = relayed.filter(|it| it.request.is_relayable()).ok_or_else(malformed)?;
     let RelayedRequest { client, confined_at, common_name, remote, request } = relayed;
     let ForwardedClient { uri, issued_ms, login } = client;
-    let how = Authentication { issued_ms, login, origin: Origin::Direct, confined_at };
+    let how =
+        Authentication { issued_ms, login: login.clone(), origin: Origin::Direct, confined_at };
     let mut caller = service.remote_caller(uri, how).ok_or_else(malformed)?;
+    match (service.users().filter(|users| users.is_enabled), &login) {
+        (Some(_), Login::Anonymous) => return Err(Denial::Unauthenticated.into()),
+        (Some(users), Login::User { name, auth_revision, .. })
+            if users.revision > *auth_revision =>
+        {
+            caller = caller.on_behalf_of(login.clone(), Some(permissions_of(&users, name).into()));
+        }
+        _ => {}
+    }
     caller.common_name = common_name.map(Arc::from);
     if let Some((port, address)) = remote {
         caller = caller.audited(service, Remote { port, address });
@@ -112,7 +131,11 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 /// Leaves half of a peer connection's streams to replication and forwarding.
-static RELAYS: Semaphore = Semaphore::const_new(16);
+/// Members have separate permits, so that a hung member does not delay requests to the rest.
+static PERMITS: [Semaphore; 16] = [const { Semaphore::const_new(16) }; _];
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Exceeds the time that a member may take to check a backup target.
+const TIMEOUT: Duration = Duration::from_secs(120);
 const REPLY_BYTES_MAX: usize = FRAME_BYTES_MAX - FRAME_OVERHEAD_BYTES_MAX;
 /// How often a pending request checks whether its member has become unreachable.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

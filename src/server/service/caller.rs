@@ -4,6 +4,7 @@
 //! then checks that the log has not withdrawn them.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Acquire;
 
 use bytes::Bytes;
 
@@ -135,9 +136,16 @@ impl Caller {
         self.login.is_some()
     }
 
-    /// Whether this is a native client with neither a certificate nor an etcd user.
-    pub fn is_anonymous(&self) -> bool {
-        self.privileges.role == auth::Privileges::ANONYMOUS.role
+    /// Checks that a caller that may read the status may also read a node's settings and metrics.
+    ///
+    /// # Errors
+    /// If it has neither a certificate nor an etcd user, or its password may be outdated.
+    pub fn check_identified(&self) -> Result<(), Refusal> {
+        if self.privileges.role == auth::Privileges::ANONYMOUS.role {
+            return Err(Denial::Anonymous.into());
+        }
+        let is_confirmed = self.login.as_ref().is_none_or(|it| it.is_confirmed.load(Acquire));
+        is_confirmed.then_some(()).ok_or(Refusal::NotLeader { leader: None })
     }
 
     /// The principal that owns the caller's sessions.
