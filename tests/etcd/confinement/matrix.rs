@@ -16,7 +16,7 @@ use quicraft::proto::client::{
 use quicraft::proto::command::{Command, Op};
 use quicraft::proto::frame::FrameKind;
 use quicraft::proto::handshake::Hello;
-use quicraft::proto::inspect::AdminRequest;
+use quicraft::proto::inspect::{AdminRequest, PageRequest};
 use quicraft::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{
@@ -158,11 +158,26 @@ async fn check_frame(native: &Native, kind: FrameKind) {
             }
         }
         FrameKind::Inspect => {
-            let allowed =
-                ["Health", "Pass", "Certificates(Renew", "Certificates(Authority(Status))"];
+            let allowed = [
+                "Health",
+                "Status",
+                "Hello",
+                "Relay",
+                "Pass",
+                "Certificates(Renew",
+                "Certificates(Authority(Status))",
+            ];
             for request in every::<AdminRequest>() {
                 let is_denied = native.send(kind, &request).await.is_denied();
                 assert_eq!(is_denied, !is_one_of(&request, &allowed), "{request:?}");
+            }
+        }
+        FrameKind::Page => {
+            for endpoint in denied_endpoints() {
+                let target = format!("/api/v1/{endpoint}?prefix=&key=");
+                let reply = native.send(kind, &PageRequest { target, last_event_id: None }).await;
+                let Reply::PageHead(head) = reply.decoded() else { panic!("no page: {endpoint}") };
+                assert_eq!(head.status, 403, "{endpoint}");
             }
         }
         _ => assert_eq!(native.send(kind, &()).await.invalid(), "not a request", "{kind:?}"),
@@ -385,6 +400,18 @@ async fn check_etcd(fixture: &Fixture, mode: Mode) {
 }
 
 /// Requests every endpoint of the status page, for keys outside and for all keys.
+/// The endpoints of the status page that show a confined client its own part.
+const FILTERED_ENDPOINTS: [&str; 2] = ["access", "leases"];
+
+fn denied_endpoints() -> Vec<String> {
+    let source = fs::read_to_string("src/api/http/page/mod.rs").unwrap();
+    let routes = source.lines().filter_map(|line| line.split_once("\" => Endpoint::"));
+    let endpoints: Vec<String> =
+        routes.map(|(name, _)| name.trim().trim_matches('"').into()).collect();
+    assert!(endpoints.len() >= 7, "{endpoints:?}");
+    endpoints.into_iter().filter(|it| !FILTERED_ENDPOINTS.contains(&it.as_str())).collect()
+}
+
 fn check_page(fixture: &Fixture) {
     let link = succeeds(&fixture.cluster, "app", "ui");
     let token = link.trim().split_once("#token=").unwrap().1;
@@ -397,19 +424,14 @@ fn check_page(fixture: &Fixture) {
         );
         send_head(fixture.http, &lines).unwrap()
     };
-    let source = fs::read_to_string("src/api/http/page/mod.rs").unwrap();
-    let routes = source.lines().filter_map(|line| line.split_once("\" => Endpoint::"));
-    let endpoints: Vec<&str> = routes.map(|(name, _)| name.trim().trim_matches('"')).collect();
-    assert!(endpoints.len() >= 7, "{endpoints:?}");
-    let filtered = ["access", "leases"];
-    for (endpoint, own) in filtered.into_iter().zip(["shared/", "in/leased"]) {
+    for (endpoint, own) in FILTERED_ENDPOINTS.into_iter().zip(["shared/", "in/leased"]) {
         let body = get(endpoint, "").body;
         let has = |key| body.contains(&BASE64_URL_SAFE_NO_PAD.encode(key));
         assert!(has(own) && !has("out/secret1"), "{body}");
     }
-    for endpoint in endpoints.into_iter().filter(|it| !filtered.contains(it)) {
+    for endpoint in denied_endpoints() {
         for key in ["out/secret", "in", ""] {
-            let response = get(endpoint, key);
+            let response = get(&endpoint, key);
             assert!(response.code == 403 && response.body.contains(DENIED), "{response:?}");
         }
     }
