@@ -13,7 +13,10 @@ use crate::harness::{QUICRAFT, clear_env, until};
 async fn a_joining_member_gets_the_ids_of_the_bootstrap_and_keeps_them_when_it_is_forced() {
     let ([mut first], [second]) = (DropIn::cluster(), DropIn::cluster());
     let ids = EtcdIds::of_bootstrap("etcd-cluster", [vec![first.peer_url.clone()]].into_iter());
-    let expected = |node| json!({"cluster_id": ids.cluster.to_string(), "member_id": ids.member(node).to_string()});
+    let expected = |node| {
+        let member = ids.member(node).to_string();
+        json!({"cluster_id": ids.cluster.to_string(), "member_id": member})
+    };
     first.start(QUICRAFT);
     assert_eq!(first.ids().await, expected(1));
 

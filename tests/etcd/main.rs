@@ -32,6 +32,7 @@ mod replay;
 mod rng;
 #[allow(dead_code, reason = "shared with long.rs")]
 mod rpc;
+#[allow(dead_code, reason = "shared with long.rs")]
 mod server;
 mod takeover;
 mod tls;

@@ -118,11 +118,16 @@ pub async fn run(
         }
     };
     drop(background);
+    close(&service, ports, overview).await;
+    result
+}
+
+/// Releases what the next run needs: the store's memory and the ports.
+async fn close(service: &Service, ports: Ports, overview: &Overview) {
     service.inbox.close();
     service.release_store();
     ports.close().await;
     overview.set_service(None);
-    result
 }
 
 /// Starts accepting connections on the peer port. Returns the handler for dialed connections.
