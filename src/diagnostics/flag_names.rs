@@ -9,6 +9,7 @@ pub fn with_flag_names(message: &str) -> String {
             None => word.to_owned(),
         }
     };
+    let message = message.replace("history_age or history_revisions", "history_age");
     message.split(' ').map(translate).collect::<Vec<_>>().join(" ")
 }
 

@@ -290,6 +290,10 @@ pub(super) fn healthy(facts: &ClusterState, quorum: &Quorum<'_>) -> Finding {
             let found =
                 good(format!("Healthy: {all} of {all} nodes up{leads}. Tolerates no failures"));
             match leader.filter(|_| quorum.voters.len() == 2) {
+                Some(_) if facts.has_etcd_flags() => {
+                    let location = "as an admin; start a third member with the printed flags";
+                    with_command(found, "quicraft member add NAME --peer URL", location)
+                }
                 Some(_) if facts.responding().any(|(_, report)| report.accepts_tokens) => {
                     let location = "as an admin; run the command that it prints on a third machine";
                     with_command(found, "quicraft token node", location)

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use crate::proto::address::url_address;
 use crate::proto::client::{MemberInfo, MemberKind, RoleName, Status};
 use crate::proto::report::{Behind, Peer, Report};
 
@@ -135,6 +136,16 @@ impl ClusterState {
         let last = view.status().map(|status| status.last_log_index).filter(|last| *last > 0);
         let reported = last.map_or(0, |last| commit.saturating_sub(last));
         behind.entries.map(|entries| entries.max(reported))
+    }
+
+    /// Whether the members were started with etcd's flags, so that advice must use those flags.
+    pub(super) fn has_etcd_flags(&self) -> bool {
+        self.members.iter().any(|view| url_address(&view.member.peer_address).is_some())
+    }
+
+    /// The name under which the operator sets the store's size limit.
+    pub(super) fn store_setting(&self) -> &'static str {
+        if self.has_etcd_flags() { "--quota-backend-bytes" } else { "store_max" }
     }
 
     /// The members that responded, with their reports.

@@ -5,6 +5,7 @@ use super::cluster::{names, severity, write_effect};
 use super::facts::{ClusterState, MemberView};
 use super::finding::{Name, finding, with_command};
 use super::quorum::Quorum;
+use super::restart_hint::shell_quote;
 use crate::proto::client::{RoleName, Status};
 use crate::proto::report::{Finding, Severity};
 
@@ -18,6 +19,10 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
         );
         let location = format!("on the machine of {name}");
         let found = finding(Name::LostEntries, severity(quorum), vec![name], text);
+        if facts.has_etcd_flags() {
+            let command = format!("quicraft member remove {}", shell_quote(&seen.member.name));
+            return with_command(found, command, "as an admin; then add the member again");
+        }
         with_command(found, "quicraft node --rejoin", &location)
     });
     split_brain(facts).into_iter().chain(lost).collect()

@@ -63,12 +63,16 @@ fn tcp_links(facts: &ClusterState) -> Option<Finding> {
 fn lost_addresses(facts: &ClusterState) -> Vec<Finding> {
     // A single node needs no peer address, and may be behind a NAT that it cannot probe.
     let severity = if facts.members.len() > 1 { Severity::Warning } else { Severity::Notice };
+    let how = match facts.has_etcd_flags() {
+        true => "with `etcdctl member update`",
+        false => "in its [[members]] entry in node.toml",
+    };
     let lost = facts.responding().filter_map(|(seen, report)| {
         let address = text::sanitize_fragment(report.lost_address.as_ref()?);
         let name = text::sanitize_fragment(&seen.member.name);
         let text = format!(
             "the machine of {name} does not have the address {address}: restore the address, or \
-             set the current one in its [[members]] entry in node.toml and restart {name}"
+             set the current one {how} and restart {name}"
         );
         Some(finding(Name::AddressLost, severity, vec![name], text))
     });

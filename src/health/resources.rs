@@ -18,8 +18,9 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
         let name = text::sanitize_fragment(&seen.member.name);
         let of_one = [
             stalled(&name, report, quorum),
-            store(&name, report).filter(|_| limiting != Some(seen.member.id)),
-            too_small(&name, report),
+            store(&name, report, facts.store_setting())
+                .filter(|_| limiting != Some(seen.member.id)),
+            too_small(&name, report, facts.store_setting()),
             disk(&name, report),
             snapshots(&name, report),
             alarm(report),
@@ -27,7 +28,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
             rejected(&name, &report.status.doors),
         ];
         found.extend(of_one.into_iter().flatten());
-        found.extend(certificate(&name, report, quorum));
+        found.extend(certificate(&name, report, quorum).filter(|_| !facts.has_etcd_flags()));
         found.extend(external_certificate(&name, report, quorum));
     }
     found.extend(clocks(facts));
@@ -78,29 +79,30 @@ fn smallest_store(facts: &ClusterState, id: u64) -> Option<Finding> {
     let seen = facts.members.iter().find(|seen| seen.member.id == id)?;
     let name = text::sanitize_fragment(&seen.member.name);
     let text = format!(
-        "{name}'s store is full: only deletes and reads succeed. Delete keys, or raise store_max \
-         on {name}, which has the smallest"
+        "{name}'s store is full: only deletes and reads succeed. Delete keys, or raise {} \
+         on {name}, which has the smallest",
+        facts.store_setting()
     );
     let found = finding(Name::StoreFull, Severity::Bad, vec![name], text);
     Some(with_command(found, "quicraft du", "anywhere"))
 }
 
-fn too_small(name: &str, report: &Report) -> Option<Finding> {
+fn too_small(name: &str, report: &Report, setting: &str) -> Option<Finding> {
     let needed = grouped(report.store_bytes_needed?.div_ceil(1 << 20));
     let max = grouped(report.store_bytes_max >> 20);
     let text = format!(
         "{name} is too small for the data and receives none: it needs a store of {needed} MiB, and \
-         its store_max is {max} MiB. Raise its store_max or memory, or delete keys"
+         its {setting} is {max} MiB. Raise its {setting} or memory, or delete keys"
     );
     let found = finding(Name::TooSmall, Severity::Warning, vec![name.to_owned()], text);
     Some(with_command(found, "quicraft du", "anywhere"))
 }
 
-fn store(name: &str, report: &Report) -> Option<Finding> {
+fn store(name: &str, report: &Report, setting: &str) -> Option<Finding> {
     let bytes = report.status.store_bytes;
     let max = report.store_bytes_max;
     let names = vec![name.to_owned()];
-    let advice = "Delete keys, or raise store_max";
+    let advice = format!("Delete keys, or raise {setting}");
     let next = |found| with_command(found, "quicraft du", "anywhere");
     let is_full = report.is_store_full.unwrap_or(max > 0 && bytes >= max);
     if is_full && report.store_limited_by.is_none() {

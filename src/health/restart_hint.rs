@@ -43,11 +43,12 @@ pub(super) fn start(facts: &ClusterState, down: &MemberView, found: Finding) -> 
         }
         ("systemd", _) => {
             let verb = if is_closed { "start" } else { "restart" };
-            let unit = words.clone().next().unwrap_or_else(|| "quicraft".to_owned());
+            let default = if facts.has_etcd_flags() { "etcd" } else { "quicraft" };
+            let unit = words.clone().next().unwrap_or_else(|| default.to_owned());
             with_command(found, format!("sudo systemctl {verb} {unit}"), &location)
         }
-        // Such a node is managed by a program that was written for etcd, and has no native port.
-        ("etcd", _) => found,
+        // Such a node is started by a launcher, such as the kubelet, whose command is unknown.
+        _ if facts.has_etcd_flags() => found,
         (_, true) => with_command(found, line("quicraft node"), &format!("{location}{dir}")),
         // This command shows whether the node is running, and why it may be unreachable.
         (_, false) => with_command(
@@ -59,6 +60,6 @@ pub(super) fn start(facts: &ClusterState, down: &MemberView, found: Finding) -> 
 }
 
 /// Quotes a word from another node for the shell.
-fn shell_quote(word: &str) -> String {
+pub(super) fn shell_quote(word: &str) -> String {
     text::shell_quote(&text::sanitize_fragment(word))
 }

@@ -40,7 +40,7 @@ pub enum PeerRejection {
     /// The member has lost its data, or another process uses its certificate.
     #[error(
         "this member is registered with a different data directory: if the node has lost its \
-         data, start it with --rejoin; a copied or recreated directory must not replace it"
+         data, it must rejoin as a new member; a copied or recreated directory must not replace it"
     )]
     OtherData,
     /// The peer joined this node's cluster, but this node's data is older or was bootstrapped

@@ -84,7 +84,7 @@ pub enum Error {
     #[error(
         "truncating the WAL would discard the current membership ({members}), and this node could \
          then form a second cluster. Nothing was changed. If another member is running, start this \
-         node and it will repair its WAL. Otherwise, run `quicraft node --force-new-cluster` to \
+         node and it will repair its WAL. Otherwise, start it with --force-new-cluster to \
          continue without the lost entries, or export the keys with `quicraft log salvage {} \
          --keys keys.json`",
         dir.display()
@@ -100,8 +100,8 @@ pub enum Error {
     /// There is a gap between the newest readable snapshot and the start of the WAL.
     #[error(
         "the WAL in {dir} starts after index {log_base}, but the newest readable snapshot ends at \
-         {snapshot}: {detail}. Nothing was changed. Check the disk; then rejoin the node \
-         (--rejoin), or restore from a backup"
+         {snapshot}: {detail}. Nothing was changed. Check the disk; then rejoin the node (see \
+         `quicraft manual recover.md#a-node-lost-its-data`), or restore from a backup"
     )]
     Gap {
         dir: PathBuf,

@@ -82,8 +82,8 @@ pub fn explain_bind(error: &io::Error) -> String {
     if error.kind() != io::ErrorKind::AddrNotAvailable {
         return error.to_string();
     }
-    "this machine does not have that IP address: restore the address, or set the current one in \
-     node.toml, both in the listen addresses and in this node's [[members]] entry"
+    "this machine does not have that IP address: restore the address, or set the current one (see \
+     `quicraft manual membership.md#change-a-nodes-address`)"
         .to_owned()
 }
 

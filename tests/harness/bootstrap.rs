@@ -1,4 +1,4 @@
-//! The two ways to create a cluster, and a macro that runs a test with both.
+//! The ways to create a cluster, and macros that run a test with each.
 //!
 //! The difference matters after a failure: a node that was set up with a join token has a
 //! configuration that lists only itself, and a certificate directory of its own.
@@ -16,6 +16,8 @@ pub enum Bootstrap {
     Configuration,
     /// `quicraft node --new` on the first node, and a join token for each other node.
     Tokens,
+    /// `quicraft etcd` with an external CA. Clients use the etcd port.
+    EtcdFlags,
 }
 
 /// Defines the tests `NAME::configuration` and `NAME::tokens` for each
@@ -24,28 +26,43 @@ pub enum Bootstrap {
 macro_rules! test_each_bootstrap {
     ($($(#[$attribute:meta])* $name:ident),+ $(,)?) => {$(
         mod $name {
-            use $crate::harness::Bootstrap;
-
-            #[tokio::test]
-            $(#[$attribute])*
-            async fn configuration() {
-                super::$name(Bootstrap::Configuration).await;
-            }
-
-            #[tokio::test]
-            $(#[$attribute])*
-            async fn tokens() {
-                super::$name(Bootstrap::Tokens).await;
-            }
+            use $crate::harness::bootstrap::test_with;
+            test_with!($(#[$attribute])* configuration, $name, Configuration);
+            test_with!($(#[$attribute])* tokens, $name, Tokens);
         }
     )+};
 }
+
+/// Like `test_each_bootstrap`, and also defines `NAME::etcd_flags`.
+#[allow(unused_macros, reason = "each test binary uses a different subset")]
+macro_rules! test_each_mode {
+    ($($(#[$attribute:meta])* $name:ident),+ $(,)?) => {$(
+        mod $name {
+            use $crate::harness::bootstrap::test_with;
+            test_with!($(#[$attribute])* configuration, $name, Configuration);
+            test_with!($(#[$attribute])* tokens, $name, Tokens);
+            #[cfg(feature = "etcd")]
+            test_with!($(#[$attribute])* etcd_flags, $name, EtcdFlags);
+        }
+    )+};
+}
+
+#[allow(unused_macros, reason = "each test binary uses a different subset")]
+macro_rules! test_with {
+    ($(#[$attribute:meta])* $test:ident, $name:ident, $bootstrap:ident) => {
+        #[tokio::test]
+        $(#[$attribute])*
+        async fn $test() {
+            super::$name($crate::harness::Bootstrap::$bootstrap).await;
+        }
+    };
+}
 #[allow(unused_imports, reason = "each test binary uses a different subset")]
-pub(crate) use test_each_bootstrap;
+pub(crate) use {test_each_bootstrap, test_each_mode, test_with};
 
 impl Cluster {
-    /// Creates a cluster of `n` voters with `extra` settings, and waits for convergence. In both
-    /// cases, the first node has the files `n1.toml` and `data/n1`, and `certs` has the admin
+    /// Creates a cluster of `n` voters with `extra` settings, and waits for convergence. Without
+    /// etcd's flags, the first node has `n1.toml` and `data/n1`, and `certs` has the admin
     /// client's certificate and `ca.key`.
     pub async fn start_by(bootstrap: Bootstrap, n: usize, extra: &str) -> Cluster {
         if bootstrap == Bootstrap::Configuration {
@@ -64,6 +81,8 @@ impl Cluster {
             for i in 0..self.len() {
                 assert!(self.node_command(i).arg("--init").status().unwrap().success());
             }
+            (0..self.len()).for_each(|i| self.spawn(i));
+        } else if self.bootstrap == Bootstrap::EtcdFlags {
             (0..self.len()).for_each(|i| self.spawn(i));
         } else {
             for i in 0..self.len() {
@@ -133,6 +152,6 @@ impl Cluster {
 pub(super) fn certs_name(bootstrap: Bootstrap, name: &str) -> String {
     match bootstrap {
         Bootstrap::Tokens if name != "n1" => format!("certs-{name}"),
-        Bootstrap::Tokens | Bootstrap::Configuration => "certs".to_owned(),
+        _ => "certs".to_owned(),
     }
 }

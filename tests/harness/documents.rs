@@ -103,6 +103,7 @@ pub fn shell(dir: &Path, line: &str) -> Command {
     let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
     let mut command = Command::new("sh");
     clear_env(&mut command);
+    command.envs(super::etcd_flags::variables(dir));
     command.args(["-c", line]).current_dir(dir).env("PATH", path).stdin(Stdio::null());
     command
 }

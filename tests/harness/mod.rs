@@ -11,6 +11,7 @@ pub mod bootstrap;
 pub mod documents;
 pub mod drop_in;
 pub mod etcd_dir;
+pub mod etcd_flags;
 pub mod floods;
 pub mod isolated_init;
 pub mod joiner;
@@ -35,7 +36,7 @@ use std::time::{Duration, Instant};
 
 pub use bootstrap::Bootstrap;
 #[allow(unused_imports, reason = "each test binary uses a different subset")]
-pub(crate) use bootstrap::test_each_bootstrap;
+pub(crate) use bootstrap::{test_each_bootstrap, test_each_mode};
 pub use ports::free_ports;
 use quicraft::client::{Builder, Client, PeerStatus, RoleName, Status};
 use quicraft::pki::{Authority, Issue, Role};
@@ -125,7 +126,7 @@ impl Cluster {
 
     /// Allocates an empty directory, and the ports of `n` nodes.
     pub fn without_files(bootstrap: Bootstrap, n: usize, extra: &str) -> Self {
-        Self {
+        let cluster = Self {
             dir: tempfile::tempdir().unwrap(),
             extra: extra.to_owned(),
             ports: free_ports(n),
@@ -134,7 +135,11 @@ impl Cluster {
             relay: None,
             bootstrap,
             binary: QUICRAFT.into(),
+        };
+        if bootstrap == Bootstrap::EtcdFlags {
+            cluster.create_external_ca();
         }
+        cluster
     }
 
     /// Writes each node's configuration with its current ports.
@@ -208,10 +213,17 @@ impl Cluster {
         format!("127.0.0.1:{}", self.ports[i].1)
     }
 
-    /// Builds the `quicraft node` command for node `i`.
+    /// Builds the command that starts node `i`.
     pub fn node_command(&self, i: usize) -> Command {
-        let mut command = Command::new(&self.binary);
-        command.arg("node").arg("--config").arg(format!("n{}.toml", i + 1));
+        let mut command;
+        if self.bootstrap == Bootstrap::EtcdFlags {
+            let settings = format!("data = 'data/n{}'\nsegment = '4MiB'\n{}", i + 1, self.extra);
+            command = Command::new("env");
+            command.args(self.etcd_arguments(i, self.len(), &settings));
+        } else {
+            command = Command::new(&self.binary);
+            command.arg("node").arg("--config").arg(format!("n{}.toml", i + 1));
+        }
         command.current_dir(self.dir.path()).stdin(Stdio::null()).stdout(Stdio::null());
         clear_env(&mut command);
         command
@@ -326,8 +338,11 @@ impl Cluster {
     }
 
     fn builder(&self, endpoints: Vec<String>, timeout: Duration) -> Builder {
-        let certs = self.path("certs");
-        Client::builder().endpoints(endpoints).certs(certs, "client").timeout(timeout)
+        let builder = Client::builder().endpoints(endpoints).timeout(timeout);
+        match self.bootstrap {
+            Bootstrap::EtcdFlags => builder.etcd_port(self.etcd_credentials()),
+            _ => builder.certs(self.path("certs"), "client"),
+        }
     }
 
     /// Returns the status of each reachable node, sorted by member ID.
@@ -401,9 +416,15 @@ impl Cluster {
 
     /// Runs a `quicraft` command in the cluster's directory, as a user would.
     pub fn cli(&self, args: &[&str]) -> Output {
+        self.command().args(args).stdin(Stdio::null()).output().unwrap()
+    }
+
+    /// Builds the command that [`Cluster::cli`] runs, without arguments.
+    pub fn command(&self) -> Command {
         let mut command = Command::new(&self.binary);
         clear_env(&mut command);
-        command.args(args).current_dir(self.dir.path()).stdin(Stdio::null()).output().unwrap()
+        command.envs(etcd_flags::variables(self.dir.path())).current_dir(self.dir.path());
+        command
     }
 }
 
@@ -465,7 +486,7 @@ pub fn clear_env(command: &mut Command) {
     static SIGNALS: Once = Once::new();
     SIGNALS.call_once(catch_ignored_signals);
     for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("QUICRAFT_") {
+        if ["QUICRAFT_", "ETCDCTL_"].iter().any(|it| name.to_string_lossy().starts_with(it)) {
             command.env_remove(name);
         }
     }

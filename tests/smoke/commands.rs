@@ -2,9 +2,18 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::process::{Command, Output, Stdio};
+use std::process::{Output, Stdio};
 
-use crate::harness::{Cluster, QUICRAFT, clear_env};
+use crate::harness::{Bootstrap, Cluster, documents, test_each_mode};
+
+test_each_mode! {
+    multi_key_commands_print_a_row_per_key_and_report_missing_keys,
+    a_prefix_is_removed_only_with_yes,
+    a_script_continues_after_a_failed_line,
+    a_txn_block_in_a_script_runs_atomically,
+    a_script_stops_when_the_cluster_is_unreachable,
+    the_undo_command_needs_no_variables,
+}
 
 /// Returns the standard output, standard error and exit code of a command.
 fn outcome(output: &Output) -> (&str, &str, Option<i32>) {
@@ -20,18 +29,16 @@ fn run(cluster: &Cluster, line: &str) -> (String, String, i32) {
 
 /// Runs `quicraft shell` with `text` as its standard input.
 fn script(cluster: &Cluster, args: &[&str], text: &[u8]) -> Output {
-    let mut command = Command::new(QUICRAFT);
-    clear_env(&mut command);
-    command.arg("shell").args(args).current_dir(cluster.path(""));
+    let mut command = cluster.command();
+    command.arg("shell").args(args);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     child.stdin.take().unwrap().write_all(text).unwrap();
     child.wait_with_output().unwrap()
 }
 
-#[tokio::test]
-async fn multi_key_commands_print_a_row_per_key_and_report_missing_keys() {
-    let cluster = Cluster::start(1).await;
+async fn multi_key_commands_print_a_row_per_key_and_report_missing_keys(bootstrap: Bootstrap) {
+    let cluster = Cluster::start_by(bootstrap, 1, "").await;
     let client = cluster.client().await;
     for (key, value) in [("a", "1"), ("b", "2\n"), ("c", "3")] {
         client.put(key, value).await.unwrap();
@@ -59,9 +66,8 @@ async fn multi_key_commands_print_a_row_per_key_and_report_missing_keys() {
     assert_eq!(json["existed"], false);
 }
 
-#[tokio::test]
-async fn a_prefix_is_removed_only_with_yes() {
-    let cluster = Cluster::start(1).await;
+async fn a_prefix_is_removed_only_with_yes(bootstrap: Bootstrap) {
+    let cluster = Cluster::start_by(bootstrap, 1, "").await;
     let client = cluster.client().await;
     for i in 0..600 {
         client.put(format!("user/{i}"), "x").await.unwrap();
@@ -79,9 +85,17 @@ async fn a_prefix_is_removed_only_with_yes() {
     assert_eq!(json, serde_json::json!({"keys": 1, "revision": 604}));
 }
 
-#[tokio::test]
-async fn a_script_continues_after_a_failed_line() {
-    let cluster = Cluster::start(1).await;
+async fn the_undo_command_needs_no_variables(bootstrap: Bootstrap) {
+    let cluster = Cluster::start_by(bootstrap, 1, "").await;
+    run(&cluster, "put a 1");
+    let (_, note, _) = run(&cluster, "del --prefix a --yes");
+    let undo = note.trim().strip_prefix("to undo: ").unwrap();
+    let (_, output) = documents::run(&cluster.path(""), &format!("env -i PATH=\"$PATH\" {undo}"));
+    assert_eq!(run(&cluster, "get a").0, "1", "{undo}: {output}");
+}
+
+async fn a_script_continues_after_a_failed_line(bootstrap: Bootstrap) {
+    let cluster = Cluster::start_by(bootstrap, 1, "").await;
     let text =
         b"\xEF\xBB\xBFSET a 'x y'  # a comment\r\n\n# another\nput b \xff\nget a\nget missing\n\
                  pug\nget 'a\nput k\nGET b\nget a -o json\nget --help\nget a b";
@@ -110,9 +124,8 @@ async fn a_script_continues_after_a_failed_line() {
     assert_eq!(run(&cluster, "get a").0, "x y");
 }
 
-#[tokio::test]
-async fn a_txn_block_in_a_script_runs_atomically() {
-    let cluster = Cluster::start(1).await;
+async fn a_txn_block_in_a_script_runs_atomically(bootstrap: Bootstrap) {
+    let cluster = Cluster::start_by(bootstrap, 1, "").await;
     let run_script = |text: &str| {
         let output = script(&cluster, &[], text.as_bytes());
         let (out, error, code) = outcome(&output);
@@ -134,12 +147,10 @@ async fn a_txn_block_in_a_script_runs_atomically() {
     assert_eq!(run(&cluster, "get a").0, "1");
 }
 
-#[tokio::test]
-async fn a_script_stops_when_the_cluster_is_unreachable() {
-    let mut cluster = Cluster::start(1).await;
-    let mut command = Command::new(QUICRAFT);
-    clear_env(&mut command);
-    command.args(["shell", "--timeout", "8s"]).current_dir(cluster.path(""));
+async fn a_script_stops_when_the_cluster_is_unreachable(bootstrap: Bootstrap) {
+    let mut cluster = Cluster::start_by(bootstrap, 1, "").await;
+    let mut command = cluster.command();
+    command.args(["shell", "--timeout", "8s"]);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
@@ -195,9 +206,8 @@ fn a_full_output_is_an_error_but_a_closed_pipe_is_not() {
     for line in
         ["completion bash", "--help", "help", "put --help", "cert show", "--version", "version"]
     {
-        let mut command = Command::new(QUICRAFT);
-        clear_env(&mut command);
-        command.args(line.split(' ')).current_dir(cluster.path(""));
+        let mut command = cluster.command();
+        command.args(line.split(' '));
         let full = File::options().write(true).open("/dev/full").unwrap();
         let output = command.stdout(full).stderr(Stdio::piped()).output().unwrap();
         let (_, error, code) = outcome(&output);

@@ -61,6 +61,31 @@ fn transcripts_in_the_readme_and_the_manual_are_accurate() {
     assert_eq!(supervisor.stop(), Some(0));
 }
 
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn the_commands_and_runbooks_work_with_etcds_flags() {
+    use crate::harness::{Bootstrap, Cluster};
+    let cluster = Cluster::start_by(Bootstrap::EtcdFlags, 3, "").await;
+    let dir = cluster.path("");
+    run_until(&dir, "quicraft put ready yes && quicraft history ready", |it| it.contains("client"));
+    // `cert` needs Quicraft's CA. `ui` runs until Ctrl-C, and `tests/states` covers it.
+    let applies = |transcript: &&Vec<&str>| {
+        !["$ quicraft cert", "$ quicraft ui"].iter().any(|it| transcript[0].starts_with(it))
+    };
+    let shared = ["docs/alerts", "docs/commands.md", "docs/monitor.md", "docs/recover.md"];
+    for (path, page) in pages().iter().filter(|it| shared.iter().any(|at| it.0.starts_with(at))) {
+        eprintln!("{}", path.display());
+        let adapt = |line: &str| match line {
+            _ if line.starts_with("to undo: ") => format!("{line} --endpoints …\n"),
+            _ if line.ends_with(" is ready") => format!("https://{line}\n"),
+            _ => format!("{line}\n"),
+        };
+        let page: String = page.lines().map(adapt).collect();
+        blocks(&page, "console").iter().filter(applies).for_each(|it| run_transcript(&dir, it));
+        blocks(&page, "console sample").iter().filter(applies).for_each(|it| run_sample(&dir, it));
+    }
+}
+
 #[test]
 fn numbers_are_compared_loosely_and_names_are_not() {
     for (line, same) in [

@@ -1,5 +1,5 @@
 //! A cluster that is deployed as the manual describes: each node has a directory with its own
-//! `node.toml`, and runs there as `quicraft node`.
+//! `node.toml`, and runs there as `quicraft node`, or it runs there with etcd's flags.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -17,7 +17,7 @@ use serde_json::Value as Json;
 
 use crate::harness::relay::Relay;
 use crate::harness::web::free_address;
-use crate::harness::{Bootstrap, Cluster, QUICRAFT, clear_env, free_ports, until};
+use crate::harness::{Bootstrap, Cluster, QUICRAFT, clear_env, etcd_flags, free_ports, until};
 
 /// A cluster with one directory per node. Node 0 is `n1`.
 pub(crate) struct Deployment {
@@ -26,6 +26,8 @@ pub(crate) struct Deployment {
     pub(crate) http: Vec<SocketAddr>,
     /// The test's own settings, which all nodes share.
     extra: String,
+    /// The number of members in `--initial-cluster`.
+    initial: usize,
     /// Nodes that are running but cannot be queried.
     excluded: Vec<usize>,
     /// For each node, the offset in its log file at which the output of its current process starts.
@@ -64,20 +66,26 @@ impl Deployment {
         if bootstrap == Bootstrap::Configuration {
             return Deployment::prepare(members, joiners, extra);
         }
+        if bootstrap == Bootstrap::EtcdFlags {
+            return Deployment::prepare_with_etcd_flags(members, joiners, extra);
+        }
         let mut deployment = Deployment::start_with_tokens(members, joiners, extra).await;
         (0..members).for_each(|i| deployment.cluster.kill9(i));
         deployment
     }
 
-    /// Like `start`, for either way of creating the cluster.
+    /// Like `start`, for each way of creating the cluster.
     pub(crate) async fn start_by(bootstrap: Bootstrap, members: usize, extra: &str) -> Deployment {
         match bootstrap {
             Bootstrap::Configuration => Deployment::start(members, extra).await,
+            Bootstrap::EtcdFlags => {
+                Deployment::prepare_with_etcd_flags(members, 0, extra).start_all().await
+            }
             Bootstrap::Tokens => Deployment::start_with_tokens(members, 0, extra).await,
         }
     }
 
-    /// Like `start_behind_relay`, for either way of creating the cluster.
+    /// Like `start_behind_relay`, for each way of creating the cluster.
     pub(crate) async fn start_behind_relay_by(
         bootstrap: Bootstrap,
         members: usize,
@@ -85,6 +93,13 @@ impl Deployment {
     ) -> Deployment {
         if bootstrap == Bootstrap::Configuration {
             return Deployment::start_behind_relay(members, extra).await;
+        }
+        if bootstrap == Bootstrap::EtcdFlags {
+            let mut deployment = Deployment::prepare_with_etcd_flags(members, 0, extra);
+            let ports: Vec<u16> = (0..members).map(|i| peer_port(&deployment.cluster, i)).collect();
+            let fronts: Vec<u16> = free_ports(members).into_iter().map(|(_, peer)| peer).collect();
+            deployment.cluster.relay = Some(Relay::start_at(&fronts, &ports, Duration::ZERO));
+            return deployment.start_all().await;
         }
         // The relay takes over the advertised peer ports, and the nodes listen on other ports.
         let mut deployment = Deployment::prepare_by(bootstrap, members, 0, extra).await;
@@ -98,6 +113,20 @@ impl Deployment {
         }
         deployment.cluster.relay = Some(Relay::start_at(&fronts, &ports, Duration::ZERO));
         deployment.start_all().await
+    }
+
+    fn prepare_with_etcd_flags(members: usize, joiners: usize, extra: &str) -> Deployment {
+        let cluster = Cluster::without_files(Bootstrap::EtcdFlags, members + joiners, "");
+        let mut deployment = Deployment::new(cluster, extra);
+        deployment.initial = members;
+        for i in 0..members + joiners {
+            fs::create_dir_all(deployment.node_dir(i).join("data")).unwrap();
+        }
+        deployment
+    }
+
+    pub(crate) fn has_etcd_flags(&self) -> bool {
+        self.cluster.bootstrap == Bootstrap::EtcdFlags
     }
 
     async fn start_with_tokens(members: usize, joiners: usize, extra: &str) -> Deployment {
@@ -126,7 +155,8 @@ impl Deployment {
             excluded: Vec::new(),
             log_offsets: vec![0; cluster.len()],
             mounts: Vec::new(),
-            env: Vec::new(),
+            initial: cluster.len(),
+            env: etcd_flags::variables(&cluster.path("")),
             mismatches: Vec::new(),
             cluster,
         };
@@ -211,6 +241,12 @@ impl Deployment {
         self.cluster.path(&format!("n{}", i + 1))
     }
 
+    /// The path of `wal` or `snapshots` in the data directory of node `i`.
+    pub(crate) fn data_path(&self, i: usize, name: &str) -> PathBuf {
+        let data = if self.has_etcd_flags() { "data/member/quicraft" } else { "data" };
+        self.node_dir(i).join(data).join(name)
+    }
+
     /// The directory that comes first on the `PATH` of every command.
     pub(crate) fn bin_dir(&self) -> PathBuf {
         self.cluster.path("bin")
@@ -230,16 +266,23 @@ impl Deployment {
         command
     }
 
-    /// Starts node `i` with plain `quicraft node`, as an operator would.
+    /// The command line with which an operator normally starts node `i`.
+    pub(crate) fn start_line(&self, i: usize) -> String {
+        if !self.has_etcd_flags() {
+            return "quicraft node".to_owned();
+        }
+        format!("env {}", self.cluster.etcd_arguments(i, self.initial, &self.settings(i)).join(" "))
+    }
+
     pub(crate) fn start_node(&mut self, i: usize) {
-        self.start_node_with(i, "quicraft node");
+        self.start_node_with(i, &self.start_line(i));
     }
 
     /// Starts node `i` with the given command line. On a machine without a `node.toml`, adds the
     /// flags that let several nodes share one host.
     pub(crate) fn start_node_with(&mut self, i: usize, line: &str) {
         let mut line = line.to_owned();
-        if !self.node_dir(i).join("node.toml").exists() {
+        if !self.has_etcd_flags() && !self.node_dir(i).join("node.toml").exists() {
             line = [line, self.cluster.first_start_flags(i, &self.settings(i)).join(" ")].join(" ");
         }
         self.log_offsets[i] = self.cluster.log(i).len();

@@ -7,12 +7,14 @@ use tokio::time::sleep;
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, test_each_bootstrap};
+use crate::harness::{Bootstrap, test_each_bootstrap, test_each_mode};
 use crate::sources::Finding;
 
-test_each_bootstrap! {
+test_each_mode! {
     #[ignore = "privileged: needs root to mount a file system"]
     disks_fill_up,
+}
+test_each_bootstrap! {
     #[ignore = "privileged: needs root to mount a file system"]
     a_follower_has_no_space_for_the_snapshot,
 }

@@ -2,9 +2,9 @@
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, test_each_bootstrap};
+use crate::harness::{Bootstrap, test_each_mode};
 
-test_each_bootstrap! {
+test_each_mode! {
     a_node_is_frozen_or_down,
     a_majority_is_down,
 }

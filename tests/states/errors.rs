@@ -14,15 +14,18 @@ use quicraft::disk::ReadDisk;
 use quicraft::wal::{self, Item, RecordContent};
 
 use crate::deployment::Deployment;
+use crate::harness::documents::run_until;
 use crate::harness::joiner::run_until_exit;
-use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, until};
+use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, test_each_mode, until};
 use crate::sources::Finding;
 use crate::suggestions::{commands_in, form};
 
-test_each_bootstrap! {
+test_each_mode! {
     a_node_that_lost_its_data_rejoins,
-    a_removed_node_is_added_again,
     a_single_node_is_salvaged,
+}
+test_each_bootstrap! {
+    a_removed_node_is_added_again,
     a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines,
 }
 
@@ -37,7 +40,9 @@ impl Deployment {
     fn error_of(&self, i: usize, line: &str) -> String {
         let output = run_until_exit(&mut self.command(&self.node_dir(i), line));
         assert!(output.status.code().is_some_and(|code| code != 0), "{line}: {output:?}");
-        String::from_utf8(output.stderr).unwrap()
+        let error = String::from_utf8(output.stderr).unwrap();
+        self.check_advice(&error);
+        error
     }
 
     /// Runs a command that must succeed on the machine of node `i`.
@@ -65,7 +70,16 @@ async fn a_node_that_lost_its_data_rejoins(bootstrap: Bootstrap) {
     for (i, start) in [(0, "quicraft node --init"), (2, "quicraft node")] {
         deployment.cluster.kill9(i);
         fs::remove_dir_all(deployment.node_dir(i).join("data")).unwrap();
-        let rejoin = suggested(&deployment.error_of(i, start), "node --rejoin");
+        let rejoin = if deployment.has_etcd_flags() {
+            let error = deployment.error_of(i, &deployment.start_line(i));
+            assert!(error.contains("member remove"), "{error}");
+            let remove = format!("quicraft member remove n{}", i + 1);
+            run_until(&deployment.cluster.path(""), &remove, |_| true);
+            deployment.run_on(i, "rm -rf data");
+            deployment.add_member(i, "quicraft member add NAME --peer URL")
+        } else {
+            suggested(&deployment.error_of(i, start), "node --rejoin")
+        };
         deployment.start_node_with(i, &rejoin);
         deployment.until_key_on(i).await;
         deployment.until_settled(3).await;
@@ -92,8 +106,8 @@ async fn a_single_node_is_salvaged(bootstrap: Bootstrap) {
         deployment.run_on(0, &format!("quicraft put later {value} --timeout 30s"));
     }
     deployment.cluster.term(0).await;
-    corrupt(&deployment.node_dir(0).join("data/wal"), b"first-to-be-lost");
-    let salvage = suggested(&deployment.error_of(0, "quicraft node"), "log salvage");
+    corrupt(&deployment.data_path(0, "wal"), b"first-to-be-lost");
+    let salvage = suggested(&deployment.error_of(0, &deployment.start_line(0)), "log salvage");
     // The flag answers the confirmation prompt.
     deployment.run_on(0, &format!("{salvage} --yes"));
     deployment.start_node(0);
@@ -165,14 +179,15 @@ async fn a_node_that_cannot_be_truncated_exports_its_keys() {
     deployment.start_node_with(1, &join);
     deployment.cluster.until_voters(2).await;
     deployment.cluster.term(0).await;
-    corrupt(&deployment.node_dir(0).join("data/wal"), b"first-to-be-lost");
+    corrupt(&deployment.data_path(0, "wal"), b"first-to-be-lost");
     let refusal = deployment.error_of(0, "quicraft log salvage data --yes");
     // The export is a partial success, because it ends at the lost entry.
     deployment.error_of(0, &suggested(&refusal, "log salvage --keys"));
     let keys = fs::read_to_string(deployment.node_dir(0).join("keys.json")).unwrap();
     assert!(keys.contains("value") && !keys.contains("later"), "{keys}");
     deployment.cluster.kill9(1);
-    deployment.start_node_with(0, &suggested(&refusal, "node --force-new-cluster"));
+    assert!(refusal.contains("start it with --force-new-cluster"), "{refusal}");
+    deployment.start_node_with(0, "quicraft node --force-new-cluster");
     deployment.until_key_on(0).await;
     assert!(deployment.cluster.log(0).contains("are lost: "));
 }

@@ -192,6 +192,7 @@ impl Deployment {
             _ => "refused",
         };
         let error = String::from_utf8_lossy(&put.stderr).into_owned();
+        self.check_advice(&error);
         if outcome == expected {
             Ok(())
         } else {
@@ -201,6 +202,9 @@ impl Deployment {
 
     /// Fails the test if any state had a mismatch.
     pub(crate) fn finish(self) {
+        for i in 0..self.cluster.len() {
+            self.cluster.log(i).lines().for_each(|line| self.check_advice(line));
+        }
         assert!(self.mismatches.is_empty(), "{}", self.mismatches.join("\n"));
     }
 }

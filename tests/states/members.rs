@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, test_each_bootstrap};
+use crate::harness::{Bootstrap, test_each_bootstrap, test_each_mode};
 
-test_each_bootstrap! {
+test_each_mode! {
     members_are_added_and_removed,
-    a_follower_lags,
     a_wal_is_repaired,
+}
+test_each_bootstrap! {
+    a_follower_lags,
 }
 
 const TWO: &[&str] = &["healthy: Healthy: 2 of 2 nodes up, leader n1. Tolerates no failures"];
@@ -29,10 +31,13 @@ async fn members_are_added_and_removed(bootstrap: Bootstrap) {
     let add =
         format!("quicraft member add n4 --learner --peer {}", deployment.cluster.peer_endpoint(3));
     let add = format!("{add} --client {}", deployment.cluster.endpoint(3));
-    assert!(deployment.exec(&dir, &add).status.success());
+    assert!(deployment.has_etcd_flags() || deployment.exec(&dir, &add).status.success());
     let join = match bootstrap {
         Bootstrap::Configuration => {
             format!("quicraft node --join {}", deployment.cluster.endpoint(0))
+        }
+        Bootstrap::EtcdFlags => {
+            deployment.add_member(3, "quicraft member add NAME --learner --peer URL")
         }
         Bootstrap::Tokens => deployment.printed_by("quicraft token node n4"),
     };
@@ -88,7 +93,7 @@ async fn a_wal_is_repaired(bootstrap: Bootstrap) {
         client.put(format!("{key}"), vec![b'v'; 4096]).await.unwrap();
     }
     (0..2).for_each(|i| deployment.cluster.kill9(i));
-    let log = fs::read_dir(deployment.node_dir(0).join("data/wal")).unwrap();
+    let log = fs::read_dir(deployment.data_path(0, "wal")).unwrap();
     let mut segments: Vec<_> = log.map(|entry| entry.unwrap().path()).collect();
     segments.retain(|path| path.extension().is_some_and(|it| it == "wal"));
     segments.sort();

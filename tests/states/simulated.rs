@@ -8,9 +8,9 @@ use quicraft::proto::report::{Failure, Report};
 
 use crate::deployment::Deployment;
 use crate::expected::matches_pattern;
-use crate::harness::{Bootstrap, test_each_bootstrap, until};
+use crate::harness::{Bootstrap, test_each_mode, until};
 
-test_each_bootstrap! {
+test_each_mode! {
     the_commands_of_rare_findings_work,
 }
 
@@ -94,9 +94,14 @@ async fn the_commands_of_rare_findings_work(bootstrap: Bootstrap) {
     .await;
     let cases = CASES.iter().map(|case| (case, 2));
     for ((expected, change), first) in cases.chain(CLUSTER_CASES.iter().map(|case| (case, 0))) {
+        // These cases concern the certificates from Quicraft's CA.
+        if deployment.has_etcd_flags() && expected.contains("certificate") {
+            continue;
+        }
         let mut state = healthy.clone();
         state.members[first..].iter_mut().for_each(*change);
         let findings = evaluate(&state).findings;
+        deployment.check_advice(&format!("{findings:?}"));
         let found = findings.iter().find(|it| {
             it.command.is_some() && matches_pattern(&format!("{}: {}", it.name, it.text), expected)
         });

@@ -6,9 +6,9 @@ use quicraft::client::{Client, Error};
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, State};
-use crate::harness::{Bootstrap, test_each_bootstrap, until};
+use crate::harness::{Bootstrap, test_each_mode, until};
 
-test_each_bootstrap! {
+test_each_mode! {
     one_node_fills_up,
 }
 
@@ -22,7 +22,7 @@ async fn one_node_fills_up(bootstrap: Bootstrap) {
     let client = deployment.cluster.client().await;
 
     // Make snapshots fail by replacing their directory with a file.
-    let snapshots = deployment.node_dir(0).join("data/snapshots");
+    let snapshots = deployment.data_path(0, "snapshots");
     let aside = snapshots.with_extension("aside");
     trigger_snapshot(&client).await;
     until("a snapshot", async || fs::read_dir(&snapshots).ok()?.next().map(|_| ())).await;

@@ -1,6 +1,7 @@
 //! Queries each source of health information: the CLI, status page, `/readyz`, metrics and logs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
 use std::process::Output;
 
@@ -8,6 +9,7 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 
 use crate::deployment::Deployment;
+use crate::harness::programs::ChildGuard;
 use crate::harness::web::{get, send_head};
 
 /// A health finding, as it appears in JSON output.
@@ -52,8 +54,13 @@ pub(crate) fn status(deployment: &Deployment, endpoints: &str) -> (Report, Json)
 /// Fetches the report behind a node's status page, with a new UI token in case the node restarted.
 pub(crate) fn status_page(deployment: &Deployment, i: usize) -> Report {
     let line = format!("quicraft ui -o json --endpoints {}", deployment.cluster.endpoint(i));
-    let login = parse(&deployment.exec(&deployment.cluster.path(""), &line));
-    let address = deployment.http[i];
+    // Through the etcd port, the command itself serves the page.
+    let mut ui = ChildGuard::start(&mut deployment.command(&deployment.cluster.path(""), &line));
+    let printed = BufReader::new(ui.0.stdout.as_mut().unwrap()).lines().next();
+    let Some(Ok(printed)) = printed else { return Report::default() };
+    let login: Json = printed.parse().unwrap();
+    let url = login["url"].as_str().unwrap();
+    let address: SocketAddr = url.strip_prefix("http://").unwrap().parse().unwrap();
     let token = login["token"].as_str().unwrap_or_default();
     let request = format!(
         "GET /api/v1/status HTTP/1.0\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n"
@@ -88,9 +95,12 @@ pub(crate) fn metrics(address: SocketAddr) -> BTreeSet<String> {
 pub(crate) fn logs(text: &str) -> BTreeSet<String> {
     let mut open = BTreeMap::new();
     for line in text.lines() {
-        let Some((_, rest)) = line.split_once("finding=") else { continue };
+        // With etcd's flags, the lines are JSON.
+        let field = line.split_once("finding=").or(line.split_once(r#""finding":""#));
+        let is_warning = line.contains(" WARN ") || line.contains(r#""level":"warn""#);
+        let Some((_, rest)) = field else { continue };
         let name = rest.split([' ', '"']).next().unwrap_or_default();
-        *open.entry(name).or_insert(0) += if line.contains(" WARN ") { 1 } else { -1 };
+        *open.entry(name).or_insert(0) += if is_warning { 1 } else { -1 };
     }
     open.into_iter().filter(|(_, count)| *count > 0).map(|(name, _)| name.to_owned()).collect()
 }

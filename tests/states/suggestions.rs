@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::deployment::Deployment;
+use crate::harness::documents::run_until;
 use crate::sources::Finding;
 
 /// The findings that never suggest a command, and so need no test of one.
@@ -10,10 +11,13 @@ pub(crate) const WITHOUT_COMMAND: &[&str] =
     &["no_reserve", "not_started", "split_brain", "address_lost", "tcp_fallback", "backups"];
 /// The findings for which a test calls [`Deployment::start_as_suggested`].
 const STARTING_A_NODE: &[&str] = &["healthy", "voter_down", "majority_down", "learner_down"];
+const NATIVE_ADVICE: &str = "quicraft node,quicraft token,quicraft cert,--join,--rejoin,\
+    status --name,.toml,[[members]],store_max";
 
 impl Deployment {
     /// Runs the command of an expected finding, unless it starts a node and so would end the state.
     pub(crate) fn check_suggestion(&mut self, finding: &Finding) {
+        self.check_advice(&format!("{finding:?}"));
         let (Some(command), name) = (&finding.command, &*finding.name) else { return };
         if WITHOUT_COMMAND.contains(&name) {
             self.mismatches.push(format!("{name} has a command: remove it from WITHOUT_COMMAND"));
@@ -24,11 +28,36 @@ impl Deployment {
         }
     }
 
+    /// Checks that a cluster with etcd's flags gets no advice that needs `quicraft node`.
+    pub(crate) fn check_advice(&self, message: &str) {
+        let found = NATIVE_ADVICE.split(',').find(|advice| message.contains(advice));
+        assert!(!self.has_etcd_flags() || found.is_none(), "{found:?} in {message}");
+    }
+
+    /// Runs `quicraft member add NAME --peer URL` for node `i`, and returns its start command.
+    pub(crate) fn add_member(&self, i: usize, command: &str) -> String {
+        let (name, url) = (format!("n{}", i + 1), self.cluster.peer_url(i));
+        let command = command.replace("NAME", &name).replace("URL", &url);
+        let printed = run_until(&self.cluster.path(""), &command, |_| true);
+        let (_, flags) = printed.trim().split_once("Start it with: ").unwrap();
+        format!("{} {flags}", self.start_line(i))
+    }
+
     /// Starts a node with the first suggested command in the findings, on the machine that the
     /// finding specifies.
     pub(crate) fn start_as_suggested(&mut self, findings: &[Finding]) {
+        // For `on a third machine`, use the first node that is not running.
+        let stopped = (0..self.cluster.len()).find(|&i| !self.cluster.is_running(i));
         let suggestion =
             findings.iter().find_map(|it| Some((it.command.clone()?, it.place.clone()?)));
+        if self.has_etcd_flags() {
+            let i = stopped.unwrap();
+            return match suggestion {
+                Some((add, _)) => self.start_node_with(i, &self.add_member(i, &add)),
+                // Only its launcher knows how to restart such a member.
+                None => self.start_node(i),
+            };
+        }
         let Some((command, location)) = suggestion else {
             self.mismatches.push("no finding suggests a command".to_owned());
             return;
@@ -38,9 +67,7 @@ impl Deployment {
             true => self.printed_by(&command),
             false => command,
         };
-        // For `on a third machine`, use the first node that is not running.
-        let free = (0..self.cluster.len()).find(|&i| !self.cluster.is_running(i));
-        match node_index(&location).or(free) {
+        match node_index(&location).or(stopped) {
             Some(i) if !self.cluster.is_running(i) => self.start_node_with(i, &command),
             _ => self
                 .mismatches
@@ -83,7 +110,9 @@ fn node_index(location: &str) -> Option<usize> {
 
 /// Whether a command starts a node, and so keeps running until it is stopped.
 fn starts_node(command: &str) -> bool {
-    ["quicraft node", "quicraft cluster", "sudo systemctl"].iter().any(|it| command.starts_with(it))
+    ["quicraft node", "quicraft cluster", "quicraft member add", "sudo systemctl"]
+        .iter()
+        .any(|it| command.starts_with(it))
 }
 
 /// The commands that a message quotes in backticks.

@@ -44,7 +44,7 @@ pub(crate) fn run(args: &DebugArgs, flags: &ClientFlags) -> Result {
     let work = async |client: &Client, output: &Output| collect(args.clone(), client, output).await;
     flags.with_client(false, work).map_err(|failure| match failure.code() {
         // Exit code 3 means unreachable: suggest the command that needs no running node.
-        3 => Failure::unavailable(format!(
+        3 if !flags.uses_etcd_port() => Failure::unavailable(format!(
             "{failure}. If {} does not start, run `quicraft node --report FILE` on its machine",
             args.node
         )),

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use clap::Subcommand;
 use serde_json::json;
 
+use crate::cli::console::flags::has_etcd_flags;
 use crate::cli::console::{Column, Failure, Output, Result, table, terminal_text, terminal_width};
 use crate::client::{Client, Manage, MemberInfo, MemberKind};
-use crate::proto::address::{check_address, url_address};
+use crate::proto::address::check_address;
 use crate::server::check_member_name;
 use crate::text::shell_quote;
 
@@ -75,7 +76,7 @@ fn default_client_address(peer: &str) -> Result<String> {
 pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Output) -> Result {
     let (done, name, manage) = match command {
         MemberCommand::List => return list(client, output),
-        MemberCommand::Add { name, peer, learner, .. } if has_peer_urls(client) => {
+        MemberCommand::Add { name, peer, learner, .. } if has_etcd_flags(client) => {
             return reserve(name, peer, *learner, client, output).await;
         }
         MemberCommand::Add { name, peer, client, learner } => {
@@ -113,11 +114,6 @@ pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Outpu
     };
     let id = client.manage(&manage).await?;
     output.line(|| format!("{name} {done} (id {id})"), || json!({"name": name, "id": id}))
-}
-
-/// Whether the members were started with etcd's flags.
-fn has_peer_urls(client: &Client) -> bool {
-    client.members().iter().any(|member| url_address(&member.peer_address).is_some())
 }
 
 /// Adds a member that starts with etcd's flags, and prints the flags that it needs.

@@ -92,7 +92,7 @@ async fn query(client: &Client, waits: bool, before: &ClusterState) -> (ClusterS
 }
 
 const WITHHELD: &str = "statistics, and the findings about the store and the backups, are withheld \
-    from a confined client";
+    from a confined client and from an etcd user without the root role";
 const ELECTION_POLL: Duration = Duration::from_millis(50);
 
 /// Status table columns, each with a rank: a narrow terminal hides the highest first, never 0.

@@ -10,6 +10,8 @@ use std::time::{Duration, SystemTime};
 
 use super::stderr;
 use crate::client::Error;
+use crate::diagnostics::with_flag_names;
+use crate::proto::address::host_of;
 use crate::proto::client::Denial;
 use crate::{config, node, pki, server, wal};
 
@@ -181,6 +183,26 @@ impl Failure {
         }
     }
 
+    /// Adapts the advice to a cluster that was started with etcd's flags.
+    pub(crate) fn for_etcd_flags(self) -> Failure {
+        match self {
+            Failure::Client(ref error @ Error::Denied { ref role })
+                if matches!(Denial::decode(role), Denial::Role(_)) =>
+            {
+                Failure::refused(format!("{error}: the node's QUICRAFT_ETCD_ROLE sets this role"))
+            }
+            Failure::At { location, cause, rest } => {
+                Failure::At { location, cause: Box::new(cause.for_etcd_flags()), rest }
+            }
+            Failure::Rows { .. }
+            | Failure::Other { .. }
+            | Failure::Client(Error::Invalid { .. }) => {
+                Failure::new(self.code(), with_flag_names(&self.to_string()))
+            }
+            other => other,
+        }
+    }
+
     /// Whether the cluster rejected a write for lack of space.
     pub(crate) fn is_out_of_space(&self) -> bool {
         match self {
@@ -344,27 +366,7 @@ fn client_code(error: &Error) -> u8 {
 /// Returns the user-facing message for a client error.
 fn client_text(error: &Error) -> String {
     match error {
-        Error::Unreachable { tried } if !tried.is_empty() => {
-            let is_loopback = |(address, _): &(String, String)| {
-                let host = address.rsplit_once(':').map_or(&**address, |(host, _)| host);
-                let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
-                host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
-            };
-            let hint = if tried.iter().all(is_loopback) {
-                "is the cluster running? If it runs on other machines, set --endpoints or edit \
-                 client.toml"
-            } else {
-                "is the cluster running, and are these addresses correct? (--endpoints, \
-                 client.toml)"
-            };
-            let none_listening = tried.iter().all(|(_, cause)| cause == "nothing is listening");
-            if none_listening {
-                let all: Vec<_> = tried.iter().map(|(address, _)| address.as_str()).collect();
-                format!("Nothing is listening at {}: {hint}", all.join(", "))
-            } else {
-                format!("{error}: {hint}")
-            }
-        }
+        Error::Unreachable { tried } if !tried.is_empty() => unreachable_text(error, tried),
         Error::Denied { role } => match Denial::decode(role) {
             Denial::Revoked => {
                 format!("{error}: ask an administrator to run `quicraft token client NAME`")
@@ -377,6 +379,9 @@ fn client_text(error: &Error) -> String {
             Denial::User => format!("{error}: select another user with --user"),
             Denial::Anonymous | Denial::Unauthenticated => error.to_string(),
         },
+        Error::OtherCluster { address, .. } if address.contains("://") => format!(
+            "{error}: remove the wrong cluster's URLs from --endpoints or ETCDCTL_ENDPOINTS"
+        ),
         Error::OtherCluster { .. } => format!(
             "{error}: remove the wrong cluster's addresses from --endpoints or client.toml; to \
              move a node to the other cluster, run `quicraft node --join HOST:PORT --rejoin` on it"
@@ -403,6 +408,30 @@ fn client_text(error: &Error) -> String {
     }
 }
 
+/// Adds a hint that fits the port, unless a node has responded with its reason.
+fn unreachable_text(error: &Error, tried: &[(String, String)]) -> String {
+    if tried.iter().any(|(address, cause)| address.starts_with("via ") || cause.contains("HTTP ")) {
+        return error.to_string();
+    }
+    let is_loopback = |(address, _): &(String, String)| {
+        let host = host_of(address);
+        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    };
+    let hint = if tried.iter().any(|(address, _)| address.contains("://")) {
+        "is the cluster running, and are these URLs correct? (--endpoints, ETCDCTL_ENDPOINTS)"
+    } else if tried.iter().all(is_loopback) {
+        "is the cluster running? If it runs on other machines, set --endpoints or edit client.toml"
+    } else {
+        "is the cluster running, and are these addresses correct? (--endpoints, client.toml)"
+    };
+    if tried.iter().all(|(_, cause)| cause == "nothing is listening") {
+        let all: Vec<_> = tried.iter().map(|(address, _)| address.as_str()).collect();
+        format!("Nothing is listening at {}: {hint}", all.join(", "))
+    } else {
+        format!("{error}: {hint}")
+    }
+}
+
 const FROM_BACKUP: &str =
     "to read older values from a backup, see `quicraft manual restore.md#restore-individual-keys`";
 
@@ -412,7 +441,7 @@ fn rows_text(rows: u64, error: &Error) -> String {
         _ if rows == 0 => client_text(error),
         Error::Compacted { oldest } => format!(
             "scan failed after {rows} rows: its revision has been compacted (oldest available: \
-             {oldest}); to keep more history, raise history_age or history_revisions in node.toml"
+             {oldest}); to keep more history, raise history_age or history_revisions"
         ),
         other => format!("scan failed after {rows} rows: {}", client_text(other)),
     }

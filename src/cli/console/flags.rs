@@ -21,6 +21,7 @@ use crate::client::{Builder, Client, Credentials, Options};
 use crate::config::TIMEOUT;
 use crate::config::client_file;
 use crate::pki::{CA_CERT_FILE, Certificate};
+use crate::proto::address::url_address;
 use crate::task::LocalBoxed;
 
 /// Connection and output flags.
@@ -67,7 +68,10 @@ impl ClientFlags {
             let client = self.connect(pinned).await?;
             let output = Output::stdout(self.output);
             let work: LocalBoxed<'_, _> = Box::pin(work(&client, &output));
-            let done = work.await;
+            let done = match work.await {
+                Err(failure) if has_etcd_flags(&client) => Err(failure.for_etcd_flags()),
+                done => done,
+            };
             client.close().await;
             done
         })
@@ -111,7 +115,8 @@ impl ClientFlags {
         Ok(builder.timeout(self.timeout).etcd_port(self.etcd.with_variables().credentials()?))
     }
 
-    fn uses_etcd_port(&self) -> bool {
+    /// Whether the flags and the environment select the etcd port.
+    pub(crate) fn uses_etcd_port(&self) -> bool {
         let has_scheme = |scheme| self.explicit_endpoints().any(|it| it.starts_with(scheme));
         if self.etcd.are_set() || ["http://", "unix://", "unixs://"].into_iter().any(has_scheme) {
             return true;
@@ -186,6 +191,11 @@ impl ClientFlags {
         let given: Vec<String> = self.explicit_endpoints().map(str::to_owned).collect();
         if given.is_empty() { Ok(client_file::read(&self.certs)?) } else { Ok(given) }
     }
+}
+
+/// Whether the members were started with etcd's flags.
+pub(crate) fn has_etcd_flags(client: &Client) -> bool {
+    client.members().iter().any(|member| url_address(&member.peer_address).is_some())
 }
 
 /// The failure of a command that manages certificates or join tokens through the etcd port.

@@ -25,7 +25,7 @@ pub(super) fn on_stopped(error: Error) -> Result {
              must not form a second cluster. It keeps any writes made since then (see `quicraft \
              manual members.md#first-member-without-its-data`). If the other members have a quorum"
         ),
-        Error::LostEntries { .. } => {
+        Error::LostEntries { .. } | Error::Data(DataError::Outdated(_)) => {
             "the data directory is an outdated copy that lacks acknowledged entries".to_owned()
         }
         Error::Diverged { index, .. } => {

@@ -118,7 +118,7 @@ async fn with_prefix(
     if prev {
         let done = client.txn().then(range.delete().previous()).commit().await?;
         if done.results.is_none() || !done.rows(0).is_empty() {
-            undo::suggest(&range, done.revision, output);
+            undo::suggest(&range, done.revision, client, output);
         }
         if done.results.is_none() {
             return Err(Error::ResultsLost { revision: done.revision }.into());
@@ -133,7 +133,7 @@ async fn with_prefix(
     };
     let printed = output.line(text, json);
     if removed.count > 0 {
-        undo::suggest(&range, removed.revision, output);
+        undo::suggest(&range, removed.revision, client, output);
     }
     printed
 }

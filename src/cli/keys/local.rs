@@ -43,8 +43,8 @@ fn missing(status: &Status, wanted: u64) -> Option<String> {
     } else {
         format!(
             "{name} has no leader, so the result omits the last {entries} of its Raft log, which \
-             may be uncommitted. If the other nodes are permanently lost, stop it and run \
-             `quicraft node --force-new-cluster` to continue with all of its data"
+             may be uncommitted. If the other nodes are permanently lost, restart it with \
+             --force-new-cluster to continue with all of its data"
         )
     })
 }

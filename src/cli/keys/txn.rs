@@ -87,7 +87,7 @@ pub(crate) async fn run(args: TxnArgs, client: &Client, output: &Output) -> Resu
         print_bytes(&lines)?;
     }
     for range in deleted_ranges(branch_of(&txn, done.succeeded).1, results.unwrap_or_default()) {
-        undo::suggest(range, done.revision, output);
+        undo::suggest(range, done.revision, client, output);
     }
     if results.is_none() {
         eprint_line(

@@ -1,14 +1,15 @@
 //! Prints the command that undoes a range delete.
 
-use std::os::unix::ffi::OsStrExt;
+use std::env::{args_os, var_os};
+use std::os::unix::ffi::OsStringExt;
 
 use crate::cli::console::{Output, eprint_line};
-use crate::client::Keys;
+use crate::client::{Client, Keys};
 use crate::proto::range::prefix_end;
 use crate::text;
 
 /// Prints how to restore the keys of a range that were deleted at `revision`.
-pub(super) fn suggest(keys: &Keys, revision: u64, output: &Output) {
+pub(super) fn suggest(keys: &Keys, revision: u64, client: &Client, output: &Output) {
     let flag = |name: &str, value: &[u8]| {
         let separator = if value.starts_with(b"-") { '=' } else { ' ' };
         format!("{name}{separator}{}", quote(value, output))
@@ -21,35 +22,48 @@ pub(super) fn suggest(keys: &Keys, revision: u64, output: &Output) {
     let mut words = vec![format!("undelete {range} --at {} --yes", revision.saturating_sub(1))];
     if !output.in_shell {
         words.insert(0, "quicraft".to_owned());
-        words.extend(cluster_flags(output));
+        words.extend(cluster_flags(client, output));
     }
     eprint_line(format_args!("to undo: {}", words.join(" ")));
 }
 
 /// The flags that select the cluster and the certificate of this process. A variable may have been
 /// set for this command only, so it becomes a flag too.
-fn cluster_flags(output: &Output) -> Vec<String> {
-    let mut words = std::env::args_os().map(|word| quote(word.as_bytes(), output));
-    let (mut flags, mut given) = (Vec::new(), Vec::new());
-    while let Some(word) = words.next() {
-        let name = word.trim_start_matches(['$', '\'']).split('=').next();
-        if let Some((flag, _)) = CLUSTER_FLAGS.into_iter().find(|(flag, _)| name == Some(flag)) {
-            given.push(flag);
-            let value = if word.contains('=') { None } else { words.next() };
-            flags.extend([word].into_iter().chain(value));
-        }
+fn cluster_flags(client: &Client, output: &Output) -> Vec<String> {
+    let words: Vec<Vec<u8>> = args_os().map(OsStringExt::into_vec).collect();
+    let given = |flag: &str| {
+        words.iter().enumerate().find_map(|(i, word)| match word.strip_prefix(flag.as_bytes())? {
+            [] => words.get(i + 1).cloned(),
+            [b'=', value @ ..] => Some(value.to_vec()),
+            _ => None,
+        })
+    };
+    let variable = |name: &&str| {
+        let applies = client.uses_etcd_port() || name.starts_with("QUICRAFT_");
+        var_os(name).filter(|value| applies && !value.is_empty()).map(OsStringExt::into_vec)
+    };
+    let mut flags = Vec::new();
+    for (flag, variables) in CLUSTER_FLAGS {
+        let value = given(flag).or_else(|| variables.iter().find_map(variable));
+        flags.extend(value.map(|value| format!("{flag} {}", quote(&value, output))));
     }
-    for (flag, variable) in CLUSTER_FLAGS {
-        let value = std::env::var_os(variable).filter(|_| !given.contains(&flag));
-        flags.extend(value.map(|value| format!("{flag} {}", quote(value.as_bytes(), output))));
+    // A password is never printed: the command prompts for it.
+    if let Some(user) = given("--user") {
+        let name = user.split(|byte| *byte == b':').next().unwrap_or_default();
+        flags.push(format!("--user {}", quote(name, output)));
     }
+    let insecure = "--insecure-skip-tls-verify";
+    flags.extend(words.iter().any(|word| word == insecure.as_bytes()).then(|| insecure.to_owned()));
     flags
 }
 
-const CLUSTER_FLAGS: [(&str, &str); 3] = [
-    ("--endpoints", "QUICRAFT_ENDPOINTS"),
-    ("--certs", "QUICRAFT_CERTS"),
-    ("--name", "QUICRAFT_CLIENT"),
+const CLUSTER_FLAGS: [(&str, &[&str]); 6] = [
+    ("--endpoints", &["QUICRAFT_ENDPOINTS", "ETCDCTL_ENDPOINTS"]),
+    ("--certs", &["QUICRAFT_CERTS"]),
+    ("--name", &["QUICRAFT_CLIENT"]),
+    ("--cacert", &["ETCDCTL_CACERT"]),
+    ("--cert", &["ETCDCTL_CERT"]),
+    ("--key", &["ETCDCTL_KEY"]),
 ];
 
 /// Quotes any bytes for a POSIX shell, or for `quicraft shell`.

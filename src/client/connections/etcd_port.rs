@@ -92,9 +92,12 @@ impl EtcdCredentials {
             101 => Upgraded::connect(stream).await.map_err(failed),
             403 => Err(DialError { our_certificate_rejected: true, ..rejected(url, reason) }),
             400 => Err(rejected(url, reason)),
-            404 => Err(DialError::unreachable(url, "it runs etcd or an older version of Quicraft")),
+            404 => Err(DialError::unreachable(
+                url,
+                "it runs etcd or an older version of Quicraft (HTTP 404)",
+            )),
             _ if reason.is_empty() => Err(DialError::unreachable(url, format!("HTTP {status}"))),
-            _ => Err(DialError::unreachable(url, reason)),
+            _ => Err(DialError::unreachable(url, format!("{reason} (HTTP {status})"))),
         }
     }
 

@@ -278,8 +278,8 @@ fn report(repair: &Repair, outcome: &RepairStatus) {
     } else if *outcome == RepairStatus::Incomplete {
         tracing::warn!(
             "repair in progress: {} entries must still be fetched from other nodes before this \
-             node can participate. If those nodes are permanently lost, stop it and run \
-             `quicraft node --force-new-cluster` to continue without these entries",
+             node can participate. If those nodes are permanently lost, restart it with \
+             --force-new-cluster to continue without these entries",
             repair.missing_entries()
         );
     }

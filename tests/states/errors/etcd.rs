@@ -1,10 +1,39 @@
 //! The commands that are printed to users of etcd's flags and data.
 
-use std::net::SocketAddr;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{SocketAddr, TcpListener};
 
-use super::{empty_machine, suggested};
+use super::{empty_machine, suggested, with_a_key};
 use crate::harness::etcd_dir::EtcdDir;
-use crate::harness::{until, web};
+use crate::harness::{Bootstrap, until, web};
+
+#[tokio::test]
+async fn the_errors_of_commands_refer_to_etcds_flags() {
+    let mut deployment = with_a_key(Bootstrap::EtcdFlags, 1).await;
+    deployment.cluster.term(0).await;
+    for line in ["quicraft get key --timeout 1s", "quicraft debug n1 --timeout 1s"] {
+        assert!(deployment.error_of(0, line).contains("ETCDCTL_ENDPOINTS"));
+    }
+    let line = format!("env QUICRAFT_ETCD_ROLE=readonly {}", deployment.start_line(0));
+    deployment.start_node_with(0, &line);
+    deployment.until_key_on(0).await;
+    let error = deployment.error_of(0, "quicraft put key other --timeout 20s");
+    assert!(error.contains("QUICRAFT_ETCD_ROLE"), "{error}");
+}
+
+#[test]
+fn a_node_that_responds_is_not_suspected_of_being_down() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let line = format!("quicraft get key --endpoints http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let _ = stream.write_all(b"HTTP/1.1 503 \r\ncontent-length: 8\r\n\r\nstarting");
+        }
+    });
+    let error = empty_machine().error_of(0, &line);
+    assert!(error.contains("starting") && !error.contains("cluster running"), "{error}");
+}
 
 #[tokio::test]
 async fn the_data_of_etcd_is_taken_over() {
