@@ -22,6 +22,7 @@ use crate::suggestions::{commands_in, form};
 
 test_each_mode! {
     a_node_that_lost_its_data_rejoins,
+    a_node_that_lost_acknowledged_entries_rejoins,
     a_single_node_is_salvaged,
 }
 test_each_bootstrap! {
@@ -192,9 +193,8 @@ async fn a_node_that_cannot_be_truncated_exports_its_keys() {
     assert!(deployment.cluster.log(0).contains("are lost: "));
 }
 
-#[tokio::test]
-async fn a_node_that_lost_acknowledged_entries_rejoins() {
-    let mut deployment = with_a_key(Bootstrap::Configuration, 3).await;
+async fn a_node_that_lost_acknowledged_entries_rejoins(bootstrap: Bootstrap) {
+    let mut deployment = with_a_key(bootstrap, 3).await;
     // A leader change discards the proof of the loss, so the rollback may have to be repeated.
     let (i, finding) = loop {
         let leader = deployment.cluster.leader().await;
@@ -204,14 +204,14 @@ async fn a_node_that_lost_acknowledged_entries_rejoins() {
         deployment.pause(i).await;
         deployment.run_on(i, "cp -a data image");
         deployment.resume(i);
-        deployment.run_on(leader, "quicraft put lost value --timeout 30s");
+        deployment.run_on(0, "quicraft put lost value --timeout 30s");
         let term = deployment.cluster.converge().await.term;
         deployment.cluster.term(i).await;
         deployment.run_on(i, "rm -r data");
         deployment.run_on(i, "mv image data");
         deployment.start_node(i);
         let found = until("the finding or a new leader", async || {
-            let status = deployment.exec(&deployment.node_dir(leader), "quicraft status -o json");
+            let status = deployment.exec(&deployment.node_dir(0), "quicraft status -o json");
             let status: serde_json::Value = serde_json::from_slice(&status.stdout).ok()?;
             let findings: Vec<Finding> = serde_json::from_value(status["findings"].clone()).ok()?;
             let is_it = |it: &Finding| format!("{}: {}", it.name, it.text).starts_with(LOST);
@@ -220,11 +220,19 @@ async fn a_node_that_lost_acknowledged_entries_rejoins() {
             (found.is_some() || is_new).then_some(found)
         });
         if let Some(finding) = found.await {
-            assert_eq!(deployment.cluster.exit(i).await.code(), Some(76));
+            let code = if deployment.has_etcd_flags() { 1 } else { 76 };
+            assert_eq!(deployment.cluster.exit(i).await.code(), Some(code));
             break (i, finding);
         }
     };
-    deployment.start_as_suggested(&[finding]);
+    if deployment.has_etcd_flags() {
+        run_until(&deployment.cluster.path(""), &finding.command.unwrap(), |_| true);
+        deployment.run_on(i, "rm -r data");
+        let line = deployment.add_member(i, "quicraft member add NAME --peer URL");
+        deployment.start_node_with(i, &line);
+    } else {
+        deployment.start_as_suggested(&[finding]);
+    }
     deployment.until_key_on(i).await;
     deployment.finish();
 }
