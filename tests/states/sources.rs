@@ -82,7 +82,7 @@ pub(crate) fn is_ready(address: SocketAddr) -> bool {
 
 /// Returns the names of the findings that are active in a node's metrics.
 pub(crate) fn metrics(address: SocketAddr) -> BTreeSet<String> {
-    let text = get(address, "/metrics").map(|response| response.body).unwrap_or_default();
+    let text = get(address, "/metrics/quicraft").map(|response| response.body).unwrap_or_default();
     let name = |line: &str| {
         let rest = line.strip_prefix("quicraft_finding{name=\"")?;
         Some(rest.strip_suffix("\"} 1")?.to_owned())

@@ -13,7 +13,8 @@
 //! | `/api/v1/whoami` | the authenticated identity, and how long it remains valid | UI token or certificate (`access`) |
 //!
 //! The etcd port serves these paths too, but accepts only a UI token for `/api/v1/`. The listeners
-//! of `etcd_metrics_listen` serve only the probes, and etcd's metric names at `/metrics`.
+//! of `etcd_metrics_listen` serve only the probes and the metrics. On both, `/metrics` has etcd's
+//! names, and `/metrics/quicraft` has Quicraft's.
 //!
 //! A [`Site`] is created before the node starts, and `open` serves it on a dedicated thread.
 //! `routes` maps each path to its handler. No path modifies the cluster.

@@ -37,7 +37,7 @@ impl Route<'_> {
             "/startupz" => Route::Startupz,
             "/health" => Route::Health,
             "/version" => Route::Version,
-            "/metrics" => Route::Metrics,
+            "/metrics" | "/metrics/quicraft" => Route::Metrics,
             "/metrics/etcd" if cfg!(feature = "etcd") => Route::MetricsOfEtcd,
             "/api/v1/whoami" => Route::Whoami,
             _ => {
@@ -58,6 +58,7 @@ impl Route<'_> {
     fn on_metrics_port(path: &str) -> Option<Route<'_>> {
         match path {
             "/metrics" => Some(Route::MetricsOfEtcd),
+            "/metrics/quicraft" => Some(Route::Metrics),
             _ => Route::of(path).filter(|_| is_probe(path)),
         }
     }

@@ -33,6 +33,17 @@ impl Deployment {
 }
 
 #[tokio::test]
+async fn the_status_page_of_a_remote_node_is_served_locally() {
+    let deployment = Deployment::start(1, "").await;
+    // The command takes this spelling of the loopback address for another machine.
+    let endpoint = deployment.cluster.endpoint(0).replace("127.0.0.1", "LOCALHOST");
+    let line = format!("quicraft ui --endpoints {endpoint}");
+    let serve = deployment.until_suggested(0, &line, "ui --serve").await;
+    let output = deployment.exec_and_interrupt(&deployment.node_dir(0), &serve);
+    assert!(String::from_utf8_lossy(&output.stdout).contains("#token="), "{output:?}");
+}
+
+#[tokio::test]
 async fn the_advice_of_client_commands_works() {
     let deployment = Deployment::start_by(Bootstrap::Tokens, 1, "").await;
     // `--now` skips the wait for the clients' renewals.
