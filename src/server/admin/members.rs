@@ -19,6 +19,15 @@ impl Service {
         let is_join = matches!(manage, Manage::Add { .. }) && !self.has_peer_urls();
         caller.authorize(&[Access::all(if is_join { Verb::Join } else { Verb::Manage })])?;
         self.check_change(caller, &manage).map_err(invalid)?;
+        self.submit_change(caller, manage).await
+    }
+
+    /// Performs a change that has already been authorized and validated.
+    pub(in crate::server) async fn submit_change(
+        &self,
+        caller: &Caller,
+        manage: Manage,
+    ) -> Result<NodeId, Refusal> {
         if manage == (Manage::Remove { id: self.node_id() }) && self.auditor.is_new_removal() {
             // This node cannot replicate the result of its own removal.
             let action = Action::of_manage(&manage, &self.members());

@@ -112,7 +112,7 @@ fn check_join(name: &str, urls: &str, data: u64, is_proven: bool) -> Result<(), 
 async fn join(service: &Service, add: Manage) -> StartResponse {
     let caller = service.caller(Identity::client(&service.status().cluster, CALLER, Role::Admin));
     let until = Instant::now() + JOIN_TIMEOUT;
-    match retry_until(until, || service.manage(&caller, add.clone())).await {
+    match retry_until(until, || service.submit_change(&caller, add.clone())).await {
         Ok(id) => member(service, id.0),
         Err(Refusal::Invalid { reason } | Refusal::Change { reason, .. }) => {
             StartResponse::Rejected(reason)
