@@ -301,6 +301,16 @@ pub enum StartRequest {
     },
     /// Asks for the state of a takeover from etcd. Older versions close the connection.
     Standby(super::standby::StandbyQuery),
+    /// Asks whether the sender may bootstrap without data. Only [`StartResponse::Rejected`] forbids
+    /// it. Older versions close the connection.
+    Bootstrap {
+        /// The full name of the cluster that the sender's flags define.
+        cluster: String,
+        /// The sender's name.
+        name: String,
+    },
+    /// Like [`StartRequest::Bootstrap`], for a sender with a restored etcd directory.
+    Restore,
 }
 
 /// The response to a [`StartRequest`].

@@ -12,7 +12,7 @@ use super::force::{self, Forced};
 use super::local_member::known_membership;
 use super::plan::{Action, Intent, Obstacle};
 use super::takeover::Takeover;
-use super::{bootstrap, join};
+use super::{bootstrap, existing_cluster, join};
 use crate::datadir::{self, EtcdDir, MemberFile};
 use crate::disk::ReadDisk;
 use crate::migration::MemberState;
@@ -147,6 +147,10 @@ impl EtcdStart {
         overview: &Overview,
     ) -> Result {
         server::check_writable(settings)?;
+        let is_restored = self.takeover.is_some() && !self.forces;
+        if is_restored || self.action == Action::Bootstrap {
+            existing_cluster::check(file, settings, is_restored).await?;
+        }
         let create_in = |dir: &Path| -> Result<Settings> {
             file.write(dir)?;
             let mut settings = Settings { data: dir.to_owned(), ..settings.clone() };

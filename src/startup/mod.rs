@@ -18,6 +18,7 @@ mod error;
 mod etcd;
 pub mod etcd_check;
 mod etcd_peers;
+mod existing_cluster;
 mod first_start;
 mod force;
 mod join;

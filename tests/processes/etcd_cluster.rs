@@ -294,6 +294,7 @@ async fn a_majority_bootstraps_and_the_other_initial_members_start_only_once() {
     members[3].wipe();
     members[3].start(&[&list]);
     members[3].is_rejected().await;
+    assert!(!members[3].path("data/member").exists());
 }
 
 #[tokio::test]

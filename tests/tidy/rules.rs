@@ -98,6 +98,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "datadir",
             "store",
             "migration",
+            "tls",
             "quic",
             "enrollment",
             "node",

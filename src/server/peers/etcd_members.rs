@@ -15,7 +15,7 @@ use crate::proto::frame::FrameKind;
 use crate::proto::peer::{StartRequest, StartResponse};
 use crate::quic::EtcdPeers;
 use crate::quic::fallback::wire::canonical;
-use crate::raft::Contact;
+use crate::raft::{Contact, NodeId};
 use crate::server::admission::RemotePeer;
 use crate::server::{Service, check_member_name, retry_until};
 use crate::{proto, text};
@@ -69,7 +69,16 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
     let frame = Frames::of(receive, REQUEST_BYTES_MAX).next().await.ok();
     let frame = frame.filter(|frame| frame.kind == FrameKind::StartRequest)?;
     let response = match proto::decode(&frame.body, "start request").ok()? {
-        StartRequest::Identify => member(service, service.node_id()),
+        StartRequest::Bootstrap { .. } | StartRequest::Restore
+            if super::standby::is_successor(service) =>
+        {
+            StartResponse::Rejected("has taken over from etcd".to_owned())
+        }
+        StartRequest::Bootstrap { cluster, name } => match conflict(service, &cluster, &name) {
+            Some(why) => StartResponse::Rejected(why.to_owned()),
+            None => member(service, service.node_id()),
+        },
+        StartRequest::Identify | StartRequest::Restore => member(service, service.node_id()),
         StartRequest::Standby(query) => super::standby::successor(service, query),
         StartRequest::Join { rejoins: Some(cluster), .. }
             if cluster != service.status().cluster =>
@@ -94,6 +103,22 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
     };
     streams::respond(send, &framed(FrameKind::StartResponse, &response)).await;
     Some(())
+}
+
+/// Why the member `name` must not bootstrap `cluster` with an empty data directory.
+fn conflict(service: &Service, cluster: &str, name: &str) -> Option<&'static str> {
+    let id = NodeId(service.members().iter().find(|member| member.name == name)?.id);
+    let admission = service.membership.admission.borrow().clone();
+    if admission.is_bootstrapping() {
+        None
+    } else if admission.data_of(id).is_some() {
+        Some("reports that this member has started before")
+    } else {
+        (service.credentials().identity().cluster != cluster).then_some(
+            "lists this member, but has another --initial-cluster or --initial-cluster-token \
+             (cluster ID mismatch)",
+        )
+    }
 }
 
 /// Checks that the request can only take a reservation or replace a member, and never add one.

@@ -66,6 +66,9 @@ async fn respond(
         let frame = Frames::of(receive, REQUEST_BYTES_MAX).next().await.ok()?;
         let response = match proto::decode(&frame.body, "start request").ok()? {
             StartRequest::Standby(query) => handler(query),
+            StartRequest::Bootstrap { .. } | StartRequest::Restore => {
+                StartResponse::Rejected("is in standby with etcd's data".to_owned())
+            }
             StartRequest::Identify | StartRequest::Join { .. } => {
                 StartResponse::Unavailable("the member is in standby".to_owned())
             }
@@ -74,6 +77,13 @@ async fn respond(
     }
     connection.close(Closing::Done.into(), REASON);
     Some(())
+}
+
+/// Whether standbys have created this node's cluster.
+pub(super) fn is_successor(service: &Service) -> bool {
+    let origin = service.membership.admission.borrow().committed().membership.bootstrap.origin;
+    let name = TakeoverOrigin::from_bytes(origin).cluster_name(service.etcd_ids().cluster);
+    service.credentials().identity().cluster == name
 }
 
 /// Reports this node's cluster to a standby, if it has taken over the standby's etcd cluster.

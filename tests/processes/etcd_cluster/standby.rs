@@ -96,15 +96,53 @@ async fn a_majority_continues_the_longest_log_and_the_other_members_join_later()
     let list = initial_cluster([&*a, b, lagging]);
     b.start(&[&list]);
     b.is_rejected().await;
+    b.logs("has taken over from etcd").await;
+    EtcdDir::restored(&listed([&*a, b, lagging]), 1).write(&b.path("data"));
+    b.start(&[]);
+    b.is_rejected().await;
+}
+
+fn listed<'a>(members: impl IntoIterator<Item = &'a Member>) -> Vec<(String, String)> {
+    members.into_iter().map(|it| (it.name.clone(), it.peer_urls.concat())).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_or_restored_member_does_not_bootstrap_next_to_etcd_or_a_standby() {
+    let mut all = ["a", "b", "c"].map(|name| Member::new(name, "http"));
+    let (members, list) = (listed(&all), initial_cluster(&all));
+    let [standby, new, etcd] = &mut all;
+    let restored = EtcdDir::restored(&members, 1);
+    let mut is_refused = async |why| {
+        for is_restored in [false, true] {
+            if is_restored {
+                restored.write(&new.path("data"));
+            }
+            new.start(&[&list]);
+            new.is_rejected().await;
+            assert!(new.log().contains(why) && !new.path("data/member/quicraft").exists());
+            new.wipe();
+        }
+    };
+    EtcdDir { members, ..EtcdDir::stopped() }.write(&standby.path("data"));
+    standby.start(&[]);
+    standby.logs("members in standby").await;
+    is_refused("is in standby").await;
+    standby.child = None;
+    tokio::spawn(mock_etcd(
+        TcpListener::bind((Ipv4Addr::LOCALHOST, etcd.peer_port)).await.unwrap(),
+    ));
+    is_refused("runs etcd").await;
 }
 
 /// Accepts each gRPC call, and responds to other requests with their headers.
 async fn mock_etcd(listener: TcpListener) {
     let service = service_fn(async |request: Request<Incoming>| {
-        assert!(request.headers().contains_key("grpcgateway-accept"));
+        let path = request.uri().path();
+        assert!(path == "/members" || request.headers().contains_key("grpcgateway-accept"));
         let is_grpc = request.version() == http::Version::HTTP_2;
         let body = if is_grpc { String::new() } else { format!("{:?}", request.headers()) };
-        let response = Response::builder().header("grpc-status", "0");
+        let response =
+            Response::builder().header("grpc-status", "0").header("x-etcd-cluster-id", "c1");
         Ok::<_, Infallible>(response.body(Full::new(Bytes::from(body))).unwrap())
     });
     let mut connections = JoinSet::new();
@@ -124,7 +162,7 @@ async fn mock_etcd(listener: TcpListener) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
     let mut members = ["a", "b", "c", "d", "e"].map(|name| Member::new(name, "http"));
-    let peers: Vec<_> = members.iter().map(|it| (it.name.clone(), it.peer_urls.concat())).collect();
+    let peers = listed(&members);
     let clients: Vec<_> =
         members.iter().map(|it| format!("http://127.0.0.1:{}", it.client_port)).collect();
     for (own, member) in members.iter().enumerate().take(3) {
