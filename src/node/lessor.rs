@@ -34,6 +34,9 @@ pub(super) struct Lessor {
     now_ms: u64,
     /// Whether a migration is in progress.
     is_paused: bool,
+    /// After a takeover, an old etcd leader may accept keep-alives until this time, so a renewed
+    /// TTL starts no earlier. The takeover records it as a remaining time that exceeds the TTL.
+    grace_end_ms: u64,
     leases: BTreeMap<LeaseId, Timer>,
     /// The leases ordered by when they are next checked for expiry or a TTL checkpoint. Each
     /// appears once, unless its expiry has been proposed. A renewal does not update this set: the
@@ -97,7 +100,10 @@ impl Lessor {
         }
         if !std::mem::replace(&mut self.is_leader, true) {
             // Build all lease timers in bulk, which is faster and does not delay heartbeats.
-            let all = store.leases_after(LeaseId::NONE);
+            let all = store.leases_after(LeaseId::NONE).inspect(|(_, lease)| {
+                let grace_ms = lease.left_ms().saturating_sub(lease.ttl_s * 1000);
+                self.grace_end_ms = self.grace_end_ms.max(self.now_ms.saturating_add(grace_ms));
+            });
             self.leases = all.map(|(id, lease)| (id, Timer::new(lease, self.now_ms))).collect();
             self.checks = self.leases.iter().map(|(&id, timer)| (timer.check_ms, id)).collect();
             return;
@@ -112,8 +118,10 @@ impl Lessor {
 
     /// Starts or restarts a lease's timer.
     fn start(&mut self, id: LeaseId, lease: &Lease) {
+        let is_renewal = self.leases.contains_key(&id) && lease.left_ms.is_none();
+        let start_ms = if is_renewal { self.now_ms.max(self.grace_end_ms) } else { self.now_ms };
         self.forget(id);
-        let timer = Timer::new(lease, self.now_ms);
+        let timer = Timer::new(lease, start_ms);
         self.leases.insert(id, timer);
         self.checks.insert((timer.check_ms, id));
     }
@@ -137,15 +145,16 @@ impl Lessor {
         let found = self.leases.get_mut(&id).zip(store.lease(id));
         let Some((timer, Lease { ttl_s, .. })) = found else { return Renewal::Unknown };
         let ttl_s = *ttl_s;
+        let expires_ms = self.now_ms.saturating_add(ttl_s * 1000).max(timer.expires_ms);
         match timer.state {
             State::Fresh if !timer.is_expired(self.now_ms) => {
-                timer.expires_ms = self.now_ms.saturating_add(ttl_s * 1000);
+                timer.expires_ms = expires_ms;
                 timer.known_ms = self.now_ms;
                 Renewal::Done { ttl_s }
             }
             State::Checkpointed if !timer.is_expired(self.now_ms) => {
                 // The lease must not expire while the renewal is being replicated.
-                timer.expires_ms = self.now_ms.saturating_add(ttl_s * 1000);
+                timer.expires_ms = expires_ms;
                 timer.known_ms = self.now_ms;
                 Renewal::Logged
             }

@@ -85,6 +85,19 @@ impl Cluster {
 }
 
 #[test]
+fn a_keep_alive_does_not_shorten_the_grace_period_of_a_takeover() {
+    let mut cluster = Cluster::new();
+    cluster.grant(1, 5, 0);
+    cluster.apply(&Command::CheckpointLeases { left_ms: vec![(LeaseId(1), 7000)] });
+    cluster.elect(0);
+    for left_ms in [6200, 5400, 5000] {
+        cluster.pass(800);
+        assert!(cluster.renew(1));
+        assert_eq!(cluster.lessor.left_ms(LeaseId(1)), Some(left_ms));
+    }
+}
+
+#[test]
 fn a_lease_expires_right_after_its_ttl_with_all_its_keys() {
     let mut cluster = Cluster::new();
     cluster.grant(1, 5, 3);
