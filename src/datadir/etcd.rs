@@ -230,8 +230,10 @@ fn duplicate(from: &Path, to: &Path) -> disk::Result<()> {
     remove(to)?;
     if fs::hard_link(from, to).is_err() {
         fs::copy(from, to).map_err(|error| disk::Error::from_io("copy", from, error))?;
-        OsDisk.open(to)?.sync()?;
     }
+    // A killed etcd may have left writes that are visible, but not durable.
+    let synced = fs::File::open(to).and_then(|file| file.sync_all());
+    synced.map_err(|error| disk::Error::from_io("sync", to, error))?;
     OsDisk.sync_dir(parent(to))
 }
 

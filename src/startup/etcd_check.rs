@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::datadir::EtcdDir;
 use crate::disk::{Disk, OsDisk, ReadDisk};
-use crate::migration::{self, EtcdFiles, Imported, LoadOptions};
+use crate::migration::{self, EtcdFiles, Imported, LoadOptions, MemberState};
 use crate::server::Settings;
 use crate::text::human_bytes;
 
@@ -67,6 +67,20 @@ pub fn check(files: &EtcdFiles, settings: &Settings) -> Result<Imported, String>
     }
     check_disk(imported.bytes, settings)?;
     Ok(imported)
+}
+
+/// Warns if a rolling replacement has a step at which neither etcd nor Quicraft has a quorum.
+pub fn rollout_warning(state: &MemberState) -> Option<String> {
+    let voters = state.members_at(state.last_index).iter().filter(|it| !it.is_learner).count();
+    (state.has_run && voters.is_multiple_of(2)).then(|| {
+        format!(
+            "etcd has an even number of voters: with {} of {voters} in standby, the cluster is \
+             unavailable, and a rollout that waits for readiness stalls. Add or remove a voter \
+             first, or restart {} voters together",
+            voters / 2,
+            voters / 2 + 1
+        )
+    })
 }
 
 /// A node needs space for two snapshots, two WAL segments and the ballast file.

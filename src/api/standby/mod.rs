@@ -12,6 +12,7 @@
 //!   reject a request with the header `quicraft-standby`.
 
 mod routes;
+mod status;
 mod upstream;
 
 use std::convert::Infallible;
@@ -27,6 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::routes::{Client, Router};
+pub(crate) use self::status::OwnMember;
 use self::upstream::{Dialer, Upstream};
 use super::http::BusyBody;
 use super::port::{Port, PortGuard};
@@ -53,10 +55,15 @@ struct Listener {
 
 impl Proxy {
     /// Binds and serves the listeners, which report that the standby is alive but not ready.
-    pub(crate) fn open(settings: &Settings, credentials: Arc<Credentials>) -> io::Result<Proxy> {
+    pub(crate) fn open(
+        settings: &Settings,
+        credentials: Arc<Credentials>,
+        own: OwnMember,
+    ) -> io::Result<Proxy> {
         let etcd = &settings.etcd;
         let external = ExternalKeyring::load(etcd.external.clone()).map_err(io::Error::other)?;
-        let (external, router) = (Arc::new(external), Arc::new(Router::default()));
+        let (external, router) =
+            (Arc::new(external), Arc::new(Router { own, ..Router::default() }));
         *router.status.lock() = "the standby is checking etcd's data".to_owned();
         let mut ports = Vec::new();
         for (urls, is_metrics) in [(&etcd.listen, false), (&etcd.metrics_listen, true)] {

@@ -19,6 +19,7 @@ use hyper::body::{Frame, Incoming};
 use tonic::Status;
 use tonic::body::Body;
 
+use super::status::{self, OwnMember};
 use super::upstream::{Link, Upstream};
 use crate::api::etcd::FORWARDED;
 use crate::api::http::full;
@@ -26,6 +27,7 @@ use crate::lock::Mutex;
 
 #[derive(Default)]
 pub(super) struct Router {
+    pub(super) own: OwnMember,
     pub(super) upstreams: Mutex<Vec<Arc<Upstream>>>,
     pub(super) status: Mutex<String>,
 }
@@ -83,7 +85,9 @@ impl Router {
         if link.requires_user && client.may_be_user && !has_token && !is_public {
             return Err("cannot forward the user of a client certificate");
         }
-        let response = if is_grpc {
+        let response = if status::is_status(path) {
+            status::forward(link, request.map(Body::new), is_grpc, self.own).await
+        } else if is_grpc {
             let response = link.call(request.map(Body::new)).await;
             response.map(|response| response.map(|body| Body::new(GrpcBody(body))))
         } else {
@@ -112,7 +116,10 @@ impl Router {
             "metrics" => {
                 response(true, TEXT, format!("etcd_server_has_leader {}\n", u8::from(is_ready)))
             }
-            _ => response(false, TEXT, format!("{}\n", self.status.lock())),
+            _ => {
+                let clients = if is_ready { "forwarded to etcd" } else { "not served" };
+                response(false, TEXT, format!("{}. Clients are {clients}\n", self.status.lock()))
+            }
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::server::{EtcdUrl, Settings};
 use crate::tls::{self, ExternalFiles};
 use crate::{task, text};
 
-type Error = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}

@@ -40,6 +40,7 @@ pub(in crate::cli) fn run(arguments: &[OsString], output: &Output) -> Result {
     }
     let Imported { store, bytes, warnings, .. } =
         etcd_check::check(&files, &config.settings).map_err(refused)?;
+    config.warnings.extend(etcd_check::rollout_warning(&files.state));
 
     for warning in [values.warnings, translation.warnings, config.warnings, warnings].concat() {
         eprint_line(format_args!("warning: {warning}"));

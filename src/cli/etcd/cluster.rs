@@ -81,6 +81,7 @@ fn in_terms_of_flags(error: config::Error) -> Failure {
 /// and the URLs of its flags, because `etcdutl snapshot restore` is often run without them.
 pub(super) fn adopt_members(options: &mut Options, state: &MemberState) -> Result<(), String> {
     options.is_existing = false;
+    options.has_peers = state.has_peers() && !options.force_new_cluster;
     if state.has_run || state.members.len() == 1 {
         let (name, peer_urls) = (options.name.clone(), options.advertise_peer_urls.clone());
         options.initial_cluster = vec![InitialMember { name, peer_urls }];
@@ -242,8 +243,7 @@ fn peer_files(options: &Options) -> Result<Option<PeerFiles>> {
         return Ok(None);
     }
     // Without a CA, a member rejects every peer.
-    let is_single = options.initial_cluster.len() <= 1;
-    if tls.cert_file.is_none() || ca.is_none() && !is_single {
+    if tls.cert_file.is_none() || ca.is_none() && options.has_peers {
         return Err(Failure::usage(format!(
             "{url} needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file, or \
              --peer-auto-tls without any flag that restricts peer certificates"

@@ -28,6 +28,8 @@ pub(super) struct Options {
     pub(super) advertise_client_urls: Vec<EtcdUrl>,
     /// The members, sorted by name. The default is this member with `advertise_peer_urls`.
     pub(super) initial_cluster: Vec<InitialMember>,
+    /// Whether the member has peers. In a takeover, `initial_cluster` may omit them.
+    pub(super) has_peers: bool,
     /// Whether `--initial-cluster-state` is `existing`.
     pub(super) is_existing: bool,
     /// `--initial-cluster-token`.
@@ -87,6 +89,7 @@ impl Options {
             listen_client_urls,
             listen_metrics_urls: urls(values, "listen-metrics-urls", None)?,
             advertise_client_urls: urls(values, "advertise-client-urls", Some(CLIENT_PORT))?,
+            has_peers: initial_cluster.len() > 1,
             initial_cluster,
             is_existing: state.unwrap_or(false),
             cluster_token: values.text("initial-cluster-token").unwrap_or("etcd-cluster").into(),

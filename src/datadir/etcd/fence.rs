@@ -22,7 +22,10 @@ impl EtcdDir {
 
     /// Keeps etcd from ever starting on the directory, or completes an interrupted call.
     pub fn fence(&self) -> disk::Result<()> {
-        if !self.is_fenced()? {
+        if self.is_fenced()? {
+            // An interrupted import may occupy the space that the next one needs.
+            files::remove(&self.staged_node())?;
+        } else {
             self.stage_takeover()?;
             files::write(&OsDisk, &self.standby_file(), "")?;
         }

@@ -89,7 +89,7 @@ fn rank(report: &Report) -> (u64, u64, u64) {
     (report.last_term, report.last_index, report.member)
 }
 
-fn has_voted(report: &Report) -> bool {
+pub(super) fn has_voted(report: &Report) -> bool {
     matches!(report.stage, Stage::Voted(_))
 }
 

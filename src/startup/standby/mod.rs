@@ -9,7 +9,8 @@
 //! # Invariants
 //!
 //! - A standby writes nothing until it has seen a majority in standby, or the new cluster.
-//! - A standby that fails its check is never ready, and never counts towards a majority.
+//! - A standby that fails its check is never ready, and never counts towards a majority. The check
+//!   is not repeated after a vote, which the source may need.
 
 mod agreement;
 mod peers;
@@ -23,8 +24,9 @@ use tracing::{info, warn};
 pub use self::agreement::{Step, next_step};
 use self::peers::{Peers, Responses};
 use super::error::{Error, Result};
+use super::etcd_check::rollout_warning;
 use super::takeover::{Takeover, memberships, refusal};
-use crate::api::standby::Proxy;
+use crate::api::standby::{OwnMember, Proxy};
 use crate::datadir::MemberFile;
 use crate::migration::{EtcdMember, Imported, MemberState};
 use crate::pki::{Credentials, Identity};
@@ -63,7 +65,11 @@ impl Standby {
         let &MemberState { cluster_id, member_id, commit_index, .. } = self.takeover.state();
         let query = StandbyQuery { cluster: cluster_id, member: member_id, commit_index };
         let mut peers = Peers::start(settings, &credentials, query)?;
-        let proxy = Proxy::open(settings, credentials);
+        let state = self.takeover.state();
+        rollout_warning(state).iter().for_each(|warning| warn!("{warning}"));
+        let is_learner =
+            state.members_at(commit_index).iter().any(|it| it.id == member_id && it.is_learner);
+        let proxy = Proxy::open(settings, credentials, OwnMember { id: member_id, is_learner });
         let mut proxy = proxy.map_err(|error| Error::Invalid(error.to_string()))?;
         let outcome = self.agree(settings, overview, &mut peers, &mut proxy).await?;
         proxy.set_status("the standby is becoming a member of the new cluster".to_owned());
@@ -90,8 +96,10 @@ impl Standby {
         let mut own = self.report()?;
         peers.discover(&own);
         let (takeover, limits) = (Arc::clone(&self.takeover), settings.clone());
-        let imported = match blocking(move || takeover.check(&limits)).await {
-            Ok(imported) => Box::new(imported),
+        let needs_data = !agreement::has_voted(&own);
+        let check = move || needs_data.then(|| takeover.check(&limits)).transpose();
+        let imported = match blocking(check).await {
+            Ok(imported) => imported.map(Box::new),
             // After the takeover, this member's data is no longer needed.
             Err(error) => {
                 return self.successor(&peers.first_round().await)?.map(Outcome::Join).ok_or(error);
@@ -112,6 +120,7 @@ impl Standby {
             match next_step(&own, &others) {
                 Step::TakeOver => {
                     let term = others.iter().map(|report| report.term).fold(own.term, u64::max);
+                    let imported = imported.expect("the source has not voted");
                     return Ok(Outcome::Source { imported, term });
                 }
                 Step::Enter(stage) => {
@@ -196,10 +205,14 @@ fn describe(state: &MemberState, own: &StandbyReport, others: &[&StandbyReport])
     let ids: Vec<u64> = others.iter().chain([&own]).map(|report| report.member).collect();
     let names = ids.iter().map(|&id| name_of(state, id)).collect::<Vec<_>>().join(", ");
     let voters = own.voter_sets.last().expect("a report has the committed voters");
+    let etcd = if 2 * ids.iter().filter(|id| voters.contains(id)).count() < voters.len() {
+        "etcd tolerates one failure fewer for each voter in standby"
+    } else {
+        "etcd has no quorum"
+    };
     let next = match own.stage {
         StandbyStage::Unfenced => format!(
-            "Clients are forwarded to etcd, which tolerates one failure fewer for each voter in \
-             standby. Quicraft takes over when {} of the {} voters are in standby: restart the \
+            "{etcd}. Quicraft takes over when {} of the {} voters are in standby: restart the \
              next member with Quicraft, or start etcd here again to roll back",
             voters.len() / 2 + 1,
             voters.len()
@@ -213,7 +226,11 @@ fn describe(state: &MemberState, own: &StandbyReport, others: &[&StandbyReport])
             name_of(state, id)
         ),
     };
-    format!("members in standby: {names}. {next}")
+    let StandbyReport { last_term, last_index, .. } = own;
+    format!(
+        "members in standby: {names}. {next}. This member has last term {last_term}, last index \
+         {last_index}"
+    )
 }
 
 /// Explains why each other member is not in standby, as further sentences.

@@ -140,7 +140,9 @@ async fn mock_etcd(listener: TcpListener) {
         let path = request.uri().path();
         assert!(path == "/members" || request.headers().contains_key("grpcgateway-accept"));
         let is_grpc = request.version() == http::Version::HTTP_2;
-        let body = if is_grpc { String::new() } else { format!("{:?}", request.headers()) };
+        let body =
+            json!({"header": {"member_id": "5"}, "echo": format!("{:?}", request.headers())});
+        let body = if is_grpc { String::new() } else { body.to_string() };
         let response =
             Response::builder().header("grpc-status", "0").header("x-etcd-cluster-id", "c1");
         Ok::<_, Infallible>(response.body(Full::new(Bytes::from(body))).unwrap())
@@ -192,9 +194,54 @@ async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
     responds(metrics, "/readyz", 200).await;
     responds(b.client_port, "/health", 200).await;
     assert!(responds(a.client_port, "/v3/kv/range", 200).await.contains("quicraft-standby"));
+    assert_eq!(b.call("maintenance/status", json!({})).await["header"]["member_id"], "2");
     responds(metrics, "/v3/kv/range", 503).await;
     responds(a.client_port, "/v2/keys", 503).await;
     mock.abort();
     responds(metrics, "/readyz", 503).await;
     assert!(!a.log().contains("fencing") && !b.log().contains("fencing"));
+}
+
+#[tokio::test]
+async fn a_restarted_standby_discards_its_import_and_publishes_its_vote_without_a_check() {
+    let mut all = ["a", "b", "c"].map(|name| Member::new(name, "http"));
+    let data = EtcdDir { members: listed(&all), ..EtcdDir::stopped() };
+    let [voter, source, _] = &mut all;
+    EtcdDir { own: 1, ..data.clone() }.write(&source.path("data"));
+    EtcdDir { has_corrupt_alarm: true, ..data }.write(&voter.path("data"));
+    let dir = quicraft::datadir::EtcdDir::new(&voter.path("data"));
+    dir.fence().unwrap();
+    dir.record_vote(2).unwrap();
+    let staged = dir.stage_takeover().unwrap();
+    fs::create_dir(&staged).unwrap();
+    voter.start(&[]);
+    voter.logs("last term 2, last index 6").await;
+    assert!(!staged.exists());
+    source.start(&[]);
+    voter.put("next").await;
+}
+
+#[tokio::test]
+async fn the_check_reports_an_even_number_of_voters_and_a_missing_peer_ca() {
+    let ca = Ca::new();
+    let mut all = ["a", "b"].map(|name| ca.member(name));
+    EtcdDir { members: listed(&all), ..EtcdDir::stopped() }.write(&all[0].path("data"));
+    let member = &mut all[0];
+    let check = |it: &Member| {
+        let flags = format!("--listen-peer-urls={} {}", it.peer_urls[0], it.flags.join(" "));
+        it.shell(&format!("$0 migrate check -- --data-dir=data {flags} 2>&1 || echo failed"))
+    };
+    let output = check(member);
+    assert!(output.contains("even number of voters") && !output.contains("failed"), "{output}");
+    member.start(&[]);
+    member.logs("etcd has no quorum").await;
+    let status = responds(member.client_port, "/quicraft/native", 503).await;
+    assert!(status.contains("Clients are not served"), "{status}");
+
+    member.flags.truncate(2);
+    member.start(&[]);
+    assert!(!member.exit().await.success());
+    for output in [member.log(), check(member)] {
+        assert!(output.contains("needs --peer-cert-file"), "{output}");
+    }
 }
