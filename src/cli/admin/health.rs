@@ -44,7 +44,9 @@ pub(crate) fn is_withheld(facts: &ClusterState) -> bool {
 /// Converts a health evaluation to a command result: exit code 3 if writes are blocked, and 4 for
 /// any other problem.
 pub(crate) fn check(evaluation: &Evaluation) -> Result {
-    let problem = evaluation.problem().map(|finding| finding.text.clone()).unwrap_or_default();
+    // There is no finding if the node that responded knows no members.
+    let joining = || "the node is still joining, and does not know the members yet".to_owned();
+    let problem = evaluation.problem().map_or_else(joining, |finding| finding.text.clone());
     match evaluation.code() {
         0 => Ok(()),
         code => Err(Failure::new(code, problem)),

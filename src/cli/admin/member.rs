@@ -17,7 +17,7 @@ use crate::text::shell_quote;
 /// Subcommands of `quicraft member`.
 #[derive(Clone, Debug, Subcommand)]
 pub(crate) enum MemberCommand {
-    /// Register a new member, which is then started with `quicraft node --join`
+    /// Register a new member, and print how to start it
     ///
     /// A joining node normally registers itself, so this is required only to reuse the name of a
     /// removed member. Requires the admin role.

@@ -74,6 +74,10 @@ macro_rules! numbers {
 impl Deserializer<'static> for &mut Generator {
     type Error = Unknown;
 
+    fn is_human_readable(&self) -> bool {
+        false
+    }
+
     numbers! {
         deserialize_u8 visit_u8
         deserialize_u16 visit_u16

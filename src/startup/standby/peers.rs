@@ -14,6 +14,7 @@ use crate::pki::Credentials;
 use crate::proto::limits::MEMBERS_MAX;
 use crate::proto::peer::{StartRequest, StartResponse};
 use crate::proto::standby::{StandbyQuery, StandbyReport, StandbyStage};
+use crate::quic;
 use crate::server::{Settings, StandbyPort, StartClient};
 use crate::startup::error::Result;
 
@@ -130,8 +131,9 @@ impl Shared {
                     responded = Some(Instant::now());
                     response
                 }
+                Ok(Err(quic::Error::NothingListening { .. } | quic::Error::TimedOut { .. }))
+                | Err(_) => StartResponse::Unavailable("it runs etcd, or is unreachable".into()),
                 Ok(Err(error)) => StartResponse::Unavailable(error.to_string()),
-                Err(_) => StartResponse::Unavailable("timed out".to_owned()),
             };
             self.responses.send_if_modified(|all| {
                 all.insert(target.clone(), response.clone()) != Some(response)

@@ -53,6 +53,7 @@ pub(crate) struct RenewArgs {
 }
 
 pub(super) fn run(args: &RenewArgs) -> Result {
+    args.cluster.require_ca()?;
     let renewal = Renewal::new(args)?;
     let mut reload = ReloadCommand::new(&args.command);
     runtime()?.block_on(async {
