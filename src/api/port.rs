@@ -164,9 +164,19 @@ async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
     }
 }
 
-#[cfg(feature = "etcd")]
 impl PortGuard {
+    /// Keeps a port, and thus the files of its Unix sockets, for as long as it is served.
+    pub(super) fn hold(&self, port: Port) {
+        if let Some(runtime) = &self.0 {
+            runtime.spawn(async move {
+                let _port = port;
+                std::future::pending::<()>().await;
+            });
+        }
+    }
+
     /// Stops serving, and waits until the threads have closed their sockets.
+    #[cfg(feature = "etcd")]
     pub(super) async fn close(mut self) {
         let runtime = self.0.take();
         let stop = |runtime: Runtime| runtime.shutdown_timeout(Duration::from_secs(10));

@@ -153,6 +153,7 @@ impl EtcdDir {
 
     /// Creates the directory in which to build the content of etcd's `member` directory.
     pub fn stage_etcd(&self) -> disk::Result<PathBuf> {
+        self.check_wal_owner()?;
         self.claim()?;
         separate_wal::remove_moved_wal(&super::wal_dir(&self.outdated_node()))?;
         remove(&self.outdated_node())?;
@@ -215,8 +216,11 @@ fn move_siblings(file: &Path, to: &Path) -> disk::Result<()> {
     let from = parent(file);
     for name in entries(from)?.iter().filter(|name| !file.ends_with(name)) {
         let (old, new) = (from.join(name), to.join(name));
+        // `--wal-dir` may also hold the operator's files.
+        let is_etcds = !file.ends_with(SEGMENT)
+            || [".wal", ".tmp", ".broken"].iter().any(|suffix| name.ends_with(suffix));
         // etcd's `wal` and `snap` may be on other file systems, which rules out a rename.
-        if old.is_file() {
+        if is_etcds && old.is_file() {
             duplicate(&old, &new)?;
             remove(&old)?;
         }

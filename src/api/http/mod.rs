@@ -66,7 +66,7 @@ pub(super) fn open(settings: &Settings, site: &Arc<Site>) -> io::Result<Option<p
     let Some(address) = settings.http.listen else { return Ok(None) };
     let port = Port::bind(address, settings.http.is_tls, "HTTP")?;
     let acceptors = Acceptors::new(PROTOCOLS, ClientAuth::Optional);
-    serve(&port, Listener { site: Arc::clone(site), acceptors, is_etcd_metrics: false }).map(Some)
+    serve(port, Listener { site: Arc::clone(site), acceptors, is_etcd_metrics: false }).map(Some)
 }
 
 /// Binds and serves the listeners for etcd's metrics and probes, if any are configured.
@@ -82,21 +82,23 @@ pub(super) fn open_etcd_metrics(
         return Ok(None);
     };
     let acceptors = Acceptors::for_etcd(PROTOCOLS, etcd, external);
-    serve(&port, Listener { site: Arc::clone(site), acceptors, is_etcd_metrics: true }).map(Some)
+    serve(port, Listener { site: Arc::clone(site), acceptors, is_etcd_metrics: true }).map(Some)
 }
 
-fn serve(port: &Port, listener: Listener) -> io::Result<port::PortGuard> {
+fn serve(port: Port, listener: Listener) -> io::Result<port::PortGuard> {
     let limiter = TcpLimiter::for_http();
     let listener = Arc::new(listener);
     // One dedicated thread is enough, and it responds however busy the other frontends are.
-    port.serve(
+    let guard = port.serve(
         "http",
         1,
         move || limiter.acquire(),
         move |stream, permit, is_tls| {
             connection::serve(stream, is_tls, Arc::clone(&listener), permit)
         },
-    )
+    )?;
+    guard.hold(port);
+    Ok(guard)
 }
 
 const PROTOCOLS: &[&[u8]] = &[b"http/1.1"];

@@ -377,8 +377,8 @@ fn failure(error: backup::Error) -> Failure {
     if error.is_usage() { Failure::usage(error) } else { Failure::refused(error) }
 }
 
-const WITHHELD: &str = "permission denied: the state of the backups is withheld from a confined client and from an \
-     etcd user without the root role";
+const WITHHELD: &str = "permission denied: the state of the backups is withheld from a confined \
+    client and from an etcd user without the root role";
 const INITIAL: Retention = Retention::INITIAL;
 const KEPT: Bounds<u32> = count(0, 10_000);
 /// How long a node may take to check a target, including its retries.

@@ -11,14 +11,14 @@
 //! - Every WAL is created in the node directory, and atomically replaced by a link to a durable
 //!   copy before the node opens it.
 
-use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{EtcdDir, SEGMENT, duplicate, is_placeholder};
-use crate::datadir::files::{create_dir, entries, if_found, remove, rename};
+use crate::datadir::files::{create_dir, entries, if_found, remove, rename, write};
 use crate::datadir::{Error, has_wal, lock_wal, wal_dir};
 use crate::disk::{self, Disk, OsDisk, parent};
 
@@ -68,6 +68,17 @@ impl EtcdDir {
         is_same(&self.etcd_wal(), &wal_dir(&self.root))
     }
 
+    /// Fails in a copy of a data directory, whose links still lead to the original's WAL.
+    pub(super) fn check_wal_owner(&self) -> disk::Result<()> {
+        let Ok(owner) = fs::read_to_string(self.etcd_wal().join(OWNER)) else { return Ok(()) };
+        let (owner, own) = (Path::new(&owner), self.node_dir());
+        if is_same(owner, &own) || !is_same(&wal_dir(owner), &wal_dir(&own)) {
+            return Ok(());
+        }
+        let why = format!("it is a copy that shares its --wal-dir with {}", owner.display());
+        Err(disk::Error::from_io("convert", &self.root, io::Error::other(why)))
+    }
+
     /// The absolute form of `--wal-dir`, unless it is etcd's default.
     fn separate(&self, given: Option<&Path>) -> disk::Result<Option<PathBuf>> {
         let Some(given) = given else { return Ok(None) };
@@ -107,7 +118,20 @@ pub fn move_wal(node_dir: &Path, given: &Path, unique: u64) -> disk::Result<()> 
             .map_err(|error| disk::Error::from_io("exchange", &own, error.into()))?;
         OsDisk.sync_dir(node_dir)?;
     }
+    if own.is_symlink() {
+        record_owner(node_dir, &dir.join(OWNER))?;
+    }
     remove(&spare)
+}
+
+fn record_owner(node_dir: &Path, file: &Path) -> disk::Result<()> {
+    let owner =
+        node_dir.canonicalize().map_err(|it| disk::Error::from_io("resolve", node_dir, it))?;
+    let owner = owner.to_string_lossy();
+    if fs::read_to_string(file).is_ok_and(|known| known == owner) {
+        return Ok(());
+    }
+    write(&OsDisk, file, &owner)
 }
 
 /// Removes the directory in `--wal-dir` to which `path` links, if it is such a link.
@@ -144,6 +168,8 @@ fn is_same(one: &Path, other: &Path) -> bool {
     one.canonicalize().is_ok_and(|one| other.canonicalize().is_ok_and(|other| one == other))
 }
 
+/// Contains the path of the node directory that has last used `--wal-dir`.
+const OWNER: &str = "quicraft.owner";
 const PREFIX: &str = "quicraft-wal-";
 const NOT_GIVEN: &str = "this member's WAL is stored there: specify the directory with --wal-dir";
 const MISSING: &str = "--wal-dir does not contain this member's WAL: mount its volume, or correct \

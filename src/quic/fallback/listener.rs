@@ -205,8 +205,12 @@ impl TcpPort {
 
     fn admit(self: &Arc<Self>, stream: TcpStream, ip: IpAddr, tag: u32) {
         let (close, closed) = oneshot::channel();
-        let state =
-            Stream { ip, tunnel: None, untrusted_since: Some(Instant::now()), _close: close };
+        let state = Stream {
+            ip: address_group(ip),
+            tunnel: None,
+            untrusted_since: Some(Instant::now()),
+            _close: close,
+        };
         self.streams.lock().insert(tag, state);
         let port = Arc::clone(self);
         task::spawn(async move {
@@ -260,6 +264,19 @@ impl Stream {
 impl Drop for Authenticated {
     fn drop(&mut self) {
         self.port.authenticated.lock().remove(&self.id);
+    }
+}
+
+/// The address under which handshakes are counted. IPv6 addresses are grouped by /64 prefix,
+/// because one host typically controls the whole prefix.
+pub(crate) fn address_group(address: IpAddr) -> IpAddr {
+    match address.to_canonical() {
+        IpAddr::V6(address) => {
+            let mut octets = address.octets();
+            octets[8..].fill(0);
+            octets.into()
+        }
+        address @ IpAddr::V4(_) => address,
     }
 }
 

@@ -23,7 +23,7 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Endpoint, UdpPoller};
 
 #[cfg(feature = "server")]
-pub(crate) use self::listener::{Authenticated, TcpPort, is_tcp};
+pub(crate) use self::listener::{Authenticated, TcpPort, address_group, is_tcp};
 pub(crate) use self::routes::Routes;
 use super::tunnel::ReceiveQueue;
 use crate::lock::Mutex;

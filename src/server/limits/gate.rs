@@ -19,6 +19,7 @@ use crate::lock::Mutex;
 use crate::pki::Identity;
 use crate::proto::client::PortStats;
 use crate::proto::closing::Closing;
+use crate::quic::fallback::address_group;
 use crate::quic::fallback::{self, Authenticated, TcpPort};
 use crate::quic::{self, Disconnect, PortKind, RejectionLog};
 
@@ -313,19 +314,6 @@ impl Drop for ConnectionPermit {
                 state.by_principal.remove(&self.principal);
             }
         }
-    }
-}
-
-/// The address under which handshakes are counted. IPv6 addresses are grouped by /64 prefix,
-/// because one host typically controls the whole prefix.
-fn address_group(address: IpAddr) -> IpAddr {
-    match address.to_canonical() {
-        IpAddr::V6(address) => {
-            let mut octets = address.octets();
-            octets[8..].fill(0);
-            octets.into()
-        }
-        address @ IpAddr::V4(_) => address,
     }
 }
 

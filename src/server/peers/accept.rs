@@ -133,7 +133,14 @@ impl PeerListener {
         id: NodeId,
         name: String,
     ) {
-        match read_hello(&connection).await {
+        // The member probes the connection with empty streams, which count against its limit.
+        let discard_probes = async { while connection.accept_bi().await.is_ok() {} };
+        let received = tokio::select! {
+            biased;
+            received = read_hello(&connection) => received,
+            () = discard_probes => return,
+        };
+        match received {
             Ok((hello, reader, frames)) if hello.from == id => {
                 let is_name_certified = self.etcd_peers.is_none();
                 let peer = Arc::new(RemotePeer { hello, name, is_name_certified });

@@ -132,7 +132,7 @@ async fn every_kind_of_client_url_is_served() {
     write_kubeadm_certificates(&machine.path("pki"));
     let [client, anonymous] = tls_clients(&machine.path("pki"));
     let flags = "--cert-file ROOT/pki/server.crt --key-file ROOT/pki/server.key
-        --trusted-ca-file ROOT/pki/ca.crt --listen-metrics-urls http://0.0.0.0:0
+        --trusted-ca-file ROOT/pki/ca.crt --listen-metrics-urls http://0.0.0.0:0,unix://ROOT/metrics
         --listen-client-urls http://127.0.0.1:{2379},https://127.0.0.1:{2379},unix://ROOT/socket";
     fs::write(machine.path("socket"), "not a socket").unwrap();
     machine.assert_refuses(flags, "is in use");
@@ -148,6 +148,7 @@ async fn every_kind_of_client_url_is_served() {
         let chosen = machine.until_logged("listening for etcd metrics").await;
         let port = chosen["msg"].as_str().unwrap().rsplit(' ').next().unwrap().parse().unwrap();
         machine.until_ok(port, "/livez/serializable_read").await;
+        UnixStream::connect(machine.path("metrics")).unwrap();
         let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
         assert_eq!(TcpStream::connect(("::1", port)).is_ok(), has_ipv6);
 
@@ -248,12 +249,17 @@ async fn a_member_never_starts_without_its_separate_wal() {
     assert!(moved.unwrap().success());
     std::os::unix::fs::symlink(volume.path().join("wal"), machine.path("moved")).unwrap();
     machine.assert_refuses(&format!("{flag} --data-dir ROOT/empty"), "does not belong to the data");
+    fs::write(machine.path("moved/backup.db"), "the operator's").unwrap();
     machine.run(flag).await;
     machine.count_start(None, 3).await;
     machine.stop(Signal::TERM).await;
+    assert!(machine.path("moved/backup.db").exists());
 
-    let mut convert = Command::new(QUICRAFT);
-    let output = run_until_exit(convert.args(["migrate", "to-etcd"]).arg(machine.path("data")));
+    let [data, copy] = ["data", "copy"].map(|name| machine.path(name));
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    let [refused, output] = [copy, data]
+        .map(|dir| run_until_exit(Command::new(QUICRAFT).args(["migrate", "to-etcd"]).arg(dir)));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("it is a copy"), "{refused:?}");
     assert!(output.status.success(), "{output:?}");
     // etcd itself creates no link.
     fs::remove_file(machine.path("data/member/wal")).unwrap();
