@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::raft::Contact;
 
 /// Asks another standby for its [`StandbyReport`], or a running node for the [`Successor`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StandbyQuery {
     /// The sender's cluster ID.
     pub cluster: u64,
@@ -16,6 +16,8 @@ pub struct StandbyQuery {
     pub member: u64,
     /// The last entry that the sender knows to be committed.
     pub commit_index: u64,
+    /// The sender's peer URLs, for a standby that had stopped etcd before the sender was added.
+    pub peer_urls: String,
 }
 
 /// The state of a standby.

@@ -41,7 +41,7 @@ pub(super) async fn check(file: &MemberFile, settings: &Settings, is_restored: b
     Err(Error::Refused(format!(
         "the cluster has already been bootstrapped: {why}. {advice}. To replace this member, run \
          `etcdctl member remove` and `etcdctl member add`, and start it with an empty data \
-         directory and --initial-cluster-state=existing"
+         directory and --initial-cluster-state=existing, with etcd if the cluster still runs etcd"
     )))
 }
 

@@ -9,7 +9,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -55,6 +55,9 @@ impl Router {
             return self.respond_locally(&request);
         }
         self.forward(client, request, is_grpc).await.unwrap_or_else(|why| {
+            if is_grpc && [NO_UPSTREAM, CERTIFICATE_USER].contains(&why) {
+                return Status::unavailable(NOT_SENT).into_http();
+            }
             let why = format!("this member is in standby, and {why}: use another member");
             if is_grpc {
                 return Status::unavailable(why).into_http();
@@ -76,14 +79,18 @@ impl Router {
         if client.is_for_probes || is_local || headers.contains_key(&FORWARDED) {
             return Err("does not forward this request");
         }
-        let link = self.link(client.is_tls).ok_or("reaches no etcd member that has a quorum")?;
+        let link = self.link(client.is_tls).ok_or(NO_UPSTREAM)?;
         let has_token = headers.contains_key("token") || headers.contains_key(AUTHORIZATION);
         let is_public = path == "/version"
             || path.starts_with("/grpc.health.")
             || path.ends_with("/Authenticate")
             || path.ends_with("/authenticate");
         if link.requires_user && client.may_be_user && !has_token && !is_public {
-            return Err("cannot forward the user of a client certificate");
+            static WARNING: Once = Once::new();
+            WARNING.call_once(|| {
+                tracing::warn!("a standby {CERTIFICATE_USER}: such clients need another endpoint");
+            });
+            return Err(CERTIFICATE_USER);
         }
         let response = if status::is_status(path) {
             status::forward(link, request.map(Body::new), is_grpc, self.own).await
@@ -156,5 +163,9 @@ impl hyper::body::Body for GrpcBody {
     }
 }
 
+const NO_UPSTREAM: &str = "reaches no etcd member that has a quorum";
+const CERTIFICATE_USER: &str = "cannot forward the user of a client certificate";
+/// The error after which etcd's client retries even a write, at its next endpoint.
+const NOT_SENT: &str = "there is no connection available";
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";

@@ -138,8 +138,9 @@ async fn reserve(
     let all = all.collect::<Vec<_>>().join(",");
     let [quoted, urls, all] = [name, urls, &all].map(shell_quote);
     let text = format!(
-        "{name} was added (id {id}). Start it with: --name {quoted} --initial-advertise-peer-urls \
-         {urls} --initial-cluster {all} --initial-cluster-state existing"
+        "{name} was added (id {id}). Until it starts, its name is {urls}. Start it with: --name \
+         {quoted} --initial-advertise-peer-urls {urls} --initial-cluster {all} \
+         --initial-cluster-state existing"
     );
     output.line(|| terminal_text(text.as_bytes()), || json!({"name": name, "id": id}))
 }

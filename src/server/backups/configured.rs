@@ -26,7 +26,9 @@ pub(crate) async fn enable(service: Arc<Service>, target: Option<String>) {
     }
     // Members that start together take turns, so that they do not each start a timeline.
     let earlier = service.members().iter().filter(|it| it.id < service.node_id()).count();
-    sleep(TURN * earlier as u32).await;
+    if service.status().leader != Some(service.node_id()) {
+        sleep(TURN * (1 + earlier as u32)).await;
+    }
     while let Err(refusal) = attempt(&service, &caller, &target, initial.as_ref()).await {
         if let Refusal::Invalid { reason } = refusal {
             let previous = service.monitoring.backup_target_error.lock().replace(reason.clone());
@@ -71,7 +73,7 @@ async fn current(service: &Service, caller: &Caller) -> Result<Option<Schedule>,
 const WRITER: &str = "backup-target";
 /// The interval between the full backups of a new schedule, as in `quicraft backup enable`.
 const INTERVAL_S: u64 = 3600;
-const TURN: Duration = Duration::from_secs(2);
+const TURN: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const TARGET_RETRY_INTERVAL: Duration = Duration::from_secs(5);

@@ -30,7 +30,7 @@ pub(super) async fn serve_start(connection: &Connection, peers: &EtcdPeers, serv
 /// Closes a connection from a cluster with another name.
 pub(super) fn refuse_other_cluster(connection: &Connection, service: &Service) {
     let why = "cluster ID mismatch: the members were bootstrapped with a different \
-               --initial-cluster or --initial-cluster-token";
+               --initial-cluster or --initial-cluster-token, or from different snapshots";
     refuse(connection, Closing::BootstrapMismatch, why, service);
 }
 
@@ -116,7 +116,7 @@ fn conflict(service: &Service, cluster: &str, name: &str) -> Option<&'static str
     } else {
         (service.credentials().identity().cluster != cluster).then_some(
             "lists this member, but has another --initial-cluster or --initial-cluster-token \
-             (cluster ID mismatch)",
+             (cluster ID mismatch), or was restored from a snapshot that this member needs too",
         )
     }
 }

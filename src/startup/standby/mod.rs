@@ -63,9 +63,12 @@ impl Standby {
         let identity = Identity::node(cluster, name);
         let credentials = Arc::new(Credentials::self_signed(identity, hosts, secret.as_bytes())?);
         let &MemberState { cluster_id, member_id, commit_index, .. } = self.takeover.state();
-        let query = StandbyQuery { cluster: cluster_id, member: member_id, commit_index };
-        let mut peers = Peers::start(settings, &credentials, query)?;
         let state = self.takeover.state();
+        let own = memberships(state).flatten().filter(|it| it.id == member_id).last();
+        let peer_urls = own.map(|own| own.peer_urls.join(",")).unwrap_or_default();
+        let query =
+            StandbyQuery { cluster: cluster_id, member: member_id, commit_index, peer_urls };
+        let mut peers = Peers::start(settings, &credentials, query)?;
         rollout_warning(state).iter().for_each(|warning| warn!("{warning}"));
         let is_learner =
             state.members_at(commit_index).iter().any(|it| it.id == member_id && it.is_learner);
@@ -94,7 +97,7 @@ impl Standby {
         proxy: &mut Proxy,
     ) -> Result<Outcome> {
         let mut own = self.report()?;
-        peers.discover(&own);
+        peers.discover(own.peer_urls.clone());
         let (takeover, limits) = (Arc::clone(&self.takeover), settings.clone());
         let needs_data = !agreement::has_voted(&own);
         let check = move || needs_data.then(|| takeover.check(&limits)).transpose();
@@ -116,7 +119,8 @@ impl Standby {
                 return Ok(Outcome::Join(successor));
             }
             let others = reports(&responses);
-            others.iter().for_each(|report| peers.discover(report));
+            peers.discover(others.iter().flat_map(|report| report.peer_urls.clone()));
+            peers.discover(responses.keys().cloned());
             match next_step(&own, &others) {
                 Step::TakeOver => {
                     let term = others.iter().map(|report| report.term).fold(own.term, u64::max);

@@ -59,10 +59,10 @@ impl Peers {
         Ok(Peers { shared, responses, address: settings.peer_listen, tasks })
     }
 
-    /// Starts polling the members that a report lists.
-    pub(super) fn discover(&mut self, report: &StandbyReport) {
+    /// Starts polling members, given their IDs and peer URLs.
+    pub(super) fn discover(&mut self, members: impl IntoIterator<Item = (u64, String)>) {
         let mut pollers = self.shared.pollers.lock();
-        for target in report.peer_urls.clone() {
+        for target in members {
             let is_new = target.0 != self.shared.query.member && !pollers.contains_key(&target);
             if is_new && pollers.len() < 2 * MEMBERS_MAX {
                 let wake = Arc::clone(pollers.entry(target.clone()).or_default());
@@ -114,12 +114,20 @@ impl Shared {
         for (_, wake) in self.pollers.lock().iter().filter(|((id, _), _)| *id == query.member) {
             wake.notify_one();
         }
+        let sender = (query.member, query.peer_urls);
+        if self.report.lock().is_some() && !self.pollers.lock().contains_key(&sender) {
+            // etcd has added or moved the sender since this member stopped.
+            self.responses.send_if_modified(|all| {
+                let pending = StartResponse::Unavailable("it has not responded yet".to_owned());
+                all.len() < 2 * MEMBERS_MAX && all.insert(sender, pending).is_none()
+            });
+        }
         let checking = || StartResponse::Unavailable("it is checking its data".to_owned());
         self.report.lock().clone().map_or_else(checking, StartResponse::Standby)
     }
 
     async fn poll(self: Arc<Self>, target: (u64, String), wake: Arc<Notify>) {
-        let request = StartRequest::Standby(self.query);
+        let request = StartRequest::Standby(self.query.clone());
         let mut responded: Option<Instant> = None;
         loop {
             let response = match timeout(QUERY_TIMEOUT, self.client.send(&request, &target.1)).await

@@ -222,6 +222,18 @@ async fn a_restarted_standby_discards_its_import_and_publishes_its_vote_without_
 }
 
 #[tokio::test]
+async fn a_standby_votes_for_a_member_that_etcd_added_after_it_stopped() {
+    let mut all = ["a", "b", "c"].map(|name| Member::new(name, "http"));
+    let (before, after) = (listed(&all[..2]), listed(&all));
+    let [stale, _, added] = &mut all;
+    EtcdDir { members: before, ..EtcdDir::stopped() }.write(&stale.path("data"));
+    EtcdDir { members: after, own: 2, ..EtcdDir::stopped() }.write(&added.path("data"));
+    stale.start(&[]);
+    added.start(&[]);
+    stale.put("next").await;
+}
+
+#[tokio::test]
 async fn the_check_reports_an_even_number_of_voters_and_a_missing_peer_ca() {
     let ca = Ca::new();
     let mut all = ["a", "b"].map(|name| ca.member(name));
