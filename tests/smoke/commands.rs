@@ -196,7 +196,7 @@ async fn endpoints_are_accepted_in_common_formats() {
         let output = cluster.cli(&["--endpoints", &given, "put", "a", "1"]);
         assert_eq!(output.status.code(), Some(0), "{given}: {output:?}");
     }
-    let output = cluster.cli(&["put", "a", "1", "--endpoints", "http://n1:7001"]);
+    let output = cluster.cli(&["put", "a", "1", "--endpoints", "ftp://n1:7001"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
 }
 

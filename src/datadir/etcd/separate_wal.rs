@@ -34,7 +34,13 @@ impl EtcdDir {
             Err(Error::Malformed { path: path.to_owned(), reason: reason.to_owned() })
         };
         let Some(dir) = self.separate(given)? else {
-            return moved_wal(&own).map_or(Ok(()), |target| refuse(parent(&target), NOT_GIVEN));
+            let Some(target) = moved_wal(&own) else { return Ok(()) };
+            let name = target.file_name().unwrap_or_default();
+            if self.etcd_wal().is_symlink() || !self.etcd_wal().join(name).is_dir() {
+                return refuse(parent(&target), NOT_GIVEN);
+            }
+            // The operator has moved the directory back to `member/wal`.
+            return Ok(link(&own, &Path::new("../wal").join(name))?);
         };
         if std::path::absolute(self.etcd_wal()).is_ok_and(|default| dir.starts_with(default)) {
             return refuse(&dir, "--wal-dir must not be inside member/wal");
@@ -143,7 +149,7 @@ pub(in crate::datadir) fn remove_moved_wal(path: &Path) -> disk::Result<()> {
 fn moved_wal(path: &Path) -> Option<PathBuf> {
     let target = fs::read_link(path).ok()?;
     let unique = target.file_name()?.to_str()?.strip_prefix(PREFIX)?;
-    (unique.len() == 16).then_some(target)
+    (unique.len() == 16).then(|| parent(path).join(&target))
 }
 
 /// Durably makes `path` a link to `target`. An existing link is replaced atomically.

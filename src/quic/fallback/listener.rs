@@ -34,6 +34,8 @@ pub(crate) struct TcpPort {
     /// The authenticated QUIC connections, on either path, by their stable IDs.
     authenticated: Mutex<BTreeMap<usize, Connection>>,
     tls_handler: Mutex<Option<mpsc::Sender<std::net::TcpStream>>>,
+    /// When a TLS connection without a handler was last logged.
+    tls_logged: Mutex<Option<Instant>>,
 }
 
 struct Stream {
@@ -73,6 +75,7 @@ impl TcpPort {
             opened: Once::new(),
             is_listening: watch::Sender::new(false),
             streams: Mutex::default(),
+            tls_logged: Mutex::default(),
             authenticated: Mutex::default(),
             tls_handler: Mutex::default(),
         }
@@ -225,6 +228,19 @@ impl TcpPort {
         });
     }
 
+    fn log_unexpected_tls(&self, ip: IpAddr) {
+        let mut logged = self.tls_logged.lock();
+        if logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged = Some(Instant::now());
+            tracing::info!(
+                "closed an HTTPS connection from {} to {}: this port serves only QUIC, and the \
+                 sender may be an etcd member",
+                ip.to_canonical(),
+                self.local
+            );
+        }
+    }
+
     async fn serve(&self, mut stream: TcpStream, ip: IpAddr, tag: u32) -> io::Result<()> {
         let mut first = [0];
         stream.peek(&mut first).await?;
@@ -232,6 +248,8 @@ impl TcpPort {
             if let Some(handler) = &*self.tls_handler.lock() {
                 // A full queue closes the connection.
                 let _ = handler.try_send(stream.into_std()?);
+            } else {
+                self.log_unexpected_tls(ip);
             }
             return Ok(());
         }
@@ -286,6 +304,7 @@ const UNTRUSTED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lets a burst of clients complete their handshakes, instead of evicting each other.
 const AGE_BEFORE_EVICTION: Duration = Duration::from_millis(100);
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The content type of the first TLS record (RFC 8446, 5.1).

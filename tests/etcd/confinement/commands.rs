@@ -205,3 +205,13 @@ async fn a_readonly_client_is_listed_without_write_access() {
     let list = succeeds(&cluster, "client", "client list");
     assert!(list.contains("read in/*"), "{list}");
 }
+
+#[tokio::test]
+async fn a_confined_administrator_is_not_listed_as_an_administrator() {
+    let cluster = Cluster::start_by(Bootstrap::Tokens, 1, "").await;
+    enroll(&cluster, "app", "--prefix in/").await;
+    enroll(&cluster, "ops", "--role admin").await;
+    succeeds(&cluster, "client", "client grant ops --prefix in/");
+    fails(&cluster, "ops", "token client other", DENIED);
+    assert_eq!(succeeds(&cluster, "client", "client list").matches("confined-admin").count(), 1);
+}

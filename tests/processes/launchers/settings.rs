@@ -267,6 +267,14 @@ async fn a_member_never_starts_without_its_separate_wal() {
     machine.run(flag).await;
     machine.count_start(None, 4).await;
     assert!(fs::read_link(wal).unwrap().starts_with(machine.path("moved")));
+    machine.stop(Signal::KILL).await;
+
+    let default = machine.path("data/member/wal");
+    fs::remove_file(&default).unwrap();
+    let moved = Command::new("mv").arg(volume.path().join("wal")).arg(default).status();
+    assert!(moved.unwrap().success());
+    machine.run("").await;
+    machine.count_start(None, 5).await;
 }
 
 #[tokio::test]

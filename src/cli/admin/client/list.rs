@@ -53,7 +53,10 @@ fn row(client: &ClientInfo) -> Option<Vec<String>> {
     let text = |text: Option<&str>| terminal_text(text.unwrap_or("-").as_bytes());
     Some(vec![
         text(Some(record.client())),
-        text(strongest.role.as_deref()),
+        match strongest.role.as_deref() {
+            Some("admin") if client.permissions.is_some() => "confined-admin".to_owned(),
+            role => text(role),
+        },
         match client.etcd_permissions.as_deref() {
             None => describe(client.permissions.as_deref()),
             ranges => format!("all keys (etcd port: {})", describe(ranges)),
