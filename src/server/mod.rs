@@ -82,6 +82,8 @@ pub use settings::{
 pub use usage::clients::{ClientLoad, ClientLoads};
 pub use usage::prefixes::PrefixSampler;
 
+#[cfg(feature = "etcd")]
+pub(crate) use self::peers::standby::StandbyPort;
 pub(crate) use self::{
     admission::{AdmissionState, binding, fingerprint_of},
     credentials::ui_tokens::Tokens,
@@ -95,7 +97,7 @@ pub(crate) use self::{
         trends::Trends,
         undelivered::{Direction, TransferFailures},
     },
-    peers::{standby::StandbyPort, start::StartClient},
+    peers::start::StartClient,
     service::{
         Published, inbox::Inbox, session_pool::SessionPool, snapshot_source::SnapshotSource,
         watches::Watches,

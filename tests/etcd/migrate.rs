@@ -177,6 +177,10 @@ async fn a_migration_survives_interruptions_and_loses_no_write() {
     drop(follower);
 
     write_round(&source, 5).await;
+    // A cutover accepts such values only in the history.
+    for round in 1..=5 {
+        source.client.delete(format!("{round}/large")).await.unwrap();
+    }
     let (output, acknowledged) =
         tokio::join!(target.cut_over(&endpoints, 0), write_until_fenced(source.etcd));
     assert!(!output.contains("loading"), "the snapshot is not loaded again: {output}");

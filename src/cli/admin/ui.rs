@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use self::proxy::Proxy;
 use crate::cli::console::{Failure, Output, Result, Signals, eprint_line};
 use crate::client::{Client, Error};
+use crate::config::count;
 use crate::proto::address::url_address;
 use crate::proto::inspect::NO_HTTP_PORT;
 use crate::proto::level;
@@ -30,7 +31,8 @@ pub(crate) struct UiArgs {
     open: bool,
     /// Serve the page on this port of 127.0.0.1 until Ctrl-C, for a cluster whose HTTP port the
     /// browser cannot reach [default: a free port]
-    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0")]
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "0",
+          value_parser = count(0, u16::MAX))]
     serve: Option<u16>,
 }
 

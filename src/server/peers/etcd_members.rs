@@ -70,7 +70,7 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
     let frame = frame.filter(|frame| frame.kind == FrameKind::StartRequest)?;
     let response = match proto::decode(&frame.body, "start request").ok()? {
         StartRequest::Bootstrap { .. } | StartRequest::Restore
-            if super::standby::is_successor(service) =>
+            if super::successor::is_successor(service) =>
         {
             StartResponse::Rejected("has taken over from etcd".to_owned())
         }
@@ -79,7 +79,7 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
             None => member(service, service.node_id()),
         },
         StartRequest::Identify | StartRequest::Restore => member(service, service.node_id()),
-        StartRequest::Standby(query) => super::standby::successor(service, query),
+        StartRequest::Standby(query) => super::successor::successor(service, query),
         StartRequest::Join { rejoins: Some(cluster), .. }
             if cluster != service.status().cluster =>
         {

@@ -25,7 +25,9 @@ mod relay;
 mod reports;
 mod schemes;
 pub(super) mod snapshots;
+#[cfg(feature = "etcd")]
 pub(super) mod standby;
 pub(super) mod start;
 mod streams;
+mod successor;
 mod top;

@@ -1,7 +1,7 @@
-//! The peer port of a standby, and the response of a running node to a standby's query.
+//! The peer port of a standby.
 //!
-//! A query changes nothing at its receiver. A standby acts only on responses, which come from a
-//! connection that it has dialed and verified.
+//! A query at most makes its receiver poll the sender. A standby acts only on responses, which come
+//! from a connection that it has dialed and verified.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,10 @@ use crate::proto;
 use crate::proto::closing::Closing;
 use crate::proto::frame::FrameKind;
 use crate::proto::peer::{StartRequest, StartResponse};
-use crate::proto::standby::{StandbyQuery, Successor, TakeoverOrigin};
+use crate::proto::standby::StandbyQuery;
 use crate::quic::{EtcdPeers, Purpose};
-use crate::raft::NodeId;
 use crate::server::settings::setup::etcd_peers;
-use crate::server::{Error, Service, Settings};
+use crate::server::{Error, Settings};
 
 /// The peer port of a standby.
 pub(crate) struct StandbyPort {
@@ -77,39 +76,6 @@ async fn respond(
     }
     connection.close(Closing::Done.into(), REASON);
     Some(())
-}
-
-/// Whether standbys have created this node's cluster.
-pub(super) fn is_successor(service: &Service) -> bool {
-    let origin = service.membership.admission.borrow().committed().membership.bootstrap.origin;
-    let name = TakeoverOrigin::from_bytes(origin).cluster_name(service.etcd_ids().cluster);
-    service.credentials().identity().cluster == name
-}
-
-/// Reports this node's cluster to a standby, if it has taken over the standby's etcd cluster.
-pub(super) fn successor(service: &Service, query: StandbyQuery) -> StartResponse {
-    let admission = service.membership.admission.borrow().clone();
-    let membership = &admission.committed().membership;
-    let origin = TakeoverOrigin::from_bytes(membership.bootstrap.origin);
-    let cluster = service.credentials().identity().cluster.clone();
-    // A later commit proves that the cluster has returned to etcd without this node.
-    if cluster != origin.cluster_name(query.cluster) || query.commit_index > origin.last_index {
-        return StartResponse::Unavailable("it has not taken over this etcd cluster".to_owned());
-    }
-    let Some(ids) = service.replicated_ids() else {
-        return StartResponse::Unavailable("it is loading its data".to_owned());
-    };
-    let id = ids.members.iter().find(|(_, it)| **it == query.member).map(|(&id, _)| NodeId(id));
-    let Some((&id, own)) = id.and_then(|id| membership.contacts.get_key_value(&id)) else {
-        return StartResponse::Rejected("this member has been removed".to_owned());
-    };
-    if !admission.is_unstarted(id) {
-        return StartResponse::Rejected(
-            "this member has already joined with other data".to_owned(),
-        );
-    }
-    let members = membership.contacts.values().cloned().collect();
-    StartResponse::Successor(Successor { cluster, id: id.0, own: own.clone(), members })
 }
 
 const REASON: &[u8] = b"in standby";

@@ -114,8 +114,11 @@ impl Shared {
         for (_, wake) in self.pollers.lock().iter().filter(|((id, _), _)| *id == query.member) {
             wake.notify_one();
         }
+        // The member at an `http://` URL would not be verified.
+        let is_secure =
+            !query.peer_urls.contains("http://") || self.query.peer_urls.contains("http://");
         let sender = (query.member, query.peer_urls);
-        if self.report.lock().is_some() && !self.pollers.lock().contains_key(&sender) {
+        if is_secure && self.report.lock().is_some() && !self.pollers.lock().contains_key(&sender) {
             // etcd has added or moved the sender since this member stopped.
             self.responses.send_if_modified(|all| {
                 let pending = StartResponse::Unavailable("it has not responded yet".to_owned());
