@@ -166,7 +166,7 @@ fn an_etcd_user_is_authorized_against_the_users_of_the_leader() {
     cluster.send_change(leader, MetadataOp::RevokeRole { user: app(), role: app() });
     assert_eq!(cluster.put_as(leader, user(None)), BUSY);
     cluster.run(5);
-    assert_eq!(cluster.put_as(leader, user(None)), denied(Denial::Role("admin")));
+    assert_eq!(cluster.put_as(leader, user(None)), denied(Denial::Role("user")));
     assert!(is_applied(&cluster.put_as(leader, ann(0))), "a native client");
 }
 

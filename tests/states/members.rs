@@ -103,7 +103,17 @@ async fn a_wal_is_repaired(bootstrap: Bootstrap) {
         ["majority_down: no quorum: 2 of 2 voters are down (n1 is repairing its WAL, n2); \
          writes are blocked"];
     let state = State { name: "one WAL in repair, one node down", findings: &repairs, ..HEALTHY };
-    deployment.expect_state(State { put: "wait", ..state }).await;
+    if deployment.has_etcd_flags() {
+        // The node cannot read its users, so it rejects every login with the reason.
+        let line = "quicraft status --timeout 2s";
+        crate::harness::until("a report of the repair", async || {
+            let output = deployment.exec(&deployment.cluster.path(""), line);
+            String::from_utf8_lossy(&output.stderr).contains("is repairing").then_some(())
+        })
+        .await;
+    } else {
+        deployment.expect_state(State { put: "wait", ..state }).await;
+    }
     deployment.start_node(1);
     deployment.make_n1_leader().await;
     deployment.expect_state(State { name: "the WAL is repaired", findings: TWO, ..HEALTHY }).await;

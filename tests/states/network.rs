@@ -23,12 +23,12 @@ async fn the_network_is_partitioned(bootstrap: Bootstrap) {
 
     deployment.relay().isolate(2, true);
     deployment.expect_state(State { name: "a follower is partitioned", ..partitioned }).await;
-    deployment
-        .expect_state_via(
-            &[2],
-            State { name: "only the partitioned node is queried", ..partitioned },
-        )
-        .await;
+    let mut alone = State { name: "only the partitioned node is queried", ..partitioned };
+    if deployment.has_etcd_flags() {
+        // As with etcdctl, the credentials are sent only to the given endpoints.
+        (alone.put, alone.findings) = ("wait", &isolated_view);
+    }
+    deployment.expect_state_via(&[2], alone).await;
     deployment.relay().isolate(2, false);
     deployment.make_n1_leader().await;
 
