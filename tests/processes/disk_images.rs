@@ -160,8 +160,9 @@ fn the_first_node_repairs_its_wal_from_nodes_that_joined_and_salvage_keeps_them(
         let (succeeded, refusal) = run(&site.dir(1), "quicraft log salvage data --yes");
         assert!(!succeeded && refusal.contains("(n1, n2, n3)"), "{refusal}");
         let advice: Vec<_> = refusal.split('`').skip(1).step_by(2).collect();
-        let [force, export] = advice[..] else { panic!("expected two commands: {refusal}") };
-        let (succeeded, forced) = run(&site.dir(1), force);
+        let [export] = advice[..] else { panic!("expected one command: {refusal}") };
+        assert!(refusal.contains("start it with --force-new-cluster"), "{refusal}");
+        let (succeeded, forced) = run(&site.dir(1), "quicraft node --force-new-cluster");
         assert!(!succeeded && forced.contains("is reachable"), "{forced}");
         let (_, exported) = run(&site.dir(1), export);
         assert!(site.dir(1).join("keys.json").exists(), "{exported}");
