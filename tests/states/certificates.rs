@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::deployment::Deployment;
-use crate::expected::{HEALTHY, NO_TOLERANCE, State};
+use crate::expected::{HEALTHY, State};
 use crate::harness::short_lived::shorten;
 use crate::harness::{Bootstrap, test_each_bootstrap};
 
@@ -31,8 +31,8 @@ async fn a_certificate_expires() {
     shorten(&certs, "n3", Duration::from_secs(15));
     // Clients cannot query a node whose certificate has expired. Only its logs have the finding.
     deployment.exclude(2);
-    let expired =
-        ["?certificate_expired: n3's certificate has expired: new connections fail", NO_TOLERANCE];
+    // n3 still votes, on the connections that its peers dialed under its former, valid certificate.
+    let expired = ["?certificate_expired: n3's certificate has expired: new connections fail"];
     let findings = deployment
         .expect_state(State { name: "a certificate has expired", findings: &expired, ..HEALTHY })
         .await;

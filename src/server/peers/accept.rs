@@ -144,7 +144,13 @@ impl PeerListener {
             Ok((hello, reader, frames)) if hello.from == id => {
                 let is_name_certified = self.etcd_peers.is_none();
                 let peer = Arc::new(RemotePeer { hello, name, is_name_certified });
-                self.serve_peer(connection, peer, None, reader, frames).await;
+                let served = self.serve_peer(connection.clone(), peer, None, reader, frames);
+                if is_name_certified {
+                    // The dialler would close the connection only after trying to replace it.
+                    quic::while_valid(&connection, &self.service.keyring, served).await;
+                } else {
+                    served.await;
+                }
             }
             Err(quic::Error::Lost(_)) => {}
             Ok(_) | Err(_) => connection.close(Closing::Malformed.into(), b"malformed hello"),
