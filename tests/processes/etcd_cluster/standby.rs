@@ -52,7 +52,11 @@ async fn a_majority_continues_the_longest_log_and_the_other_members_join_later()
     let [a, b, lagging, learner] = &mut members;
     a.add(learner, true).await;
     join(learner, a);
-    learner.has("key1").await;
+    // A member that joins learns etcd's IDs only once the new cluster has replicated them.
+    until("the IDs at the learner", async || {
+        (learner.identities().await == a.identities().await).then_some(())
+    })
+    .await;
     lagging.call("lease/grant", json!({"ID": 7, "TTL": 600})).await;
     let stop = async |member: &mut Member| {
         kill_process(member.pid(), Signal::TERM).unwrap();
