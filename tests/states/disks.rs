@@ -67,8 +67,9 @@ async fn disks_fill_up(bootstrap: Bootstrap) {
     while rejected < 3 {
         assert!(started.elapsed() < REJECT_TIMEOUT, "writes were never rejected consistently");
         rejected = match write(&client, 200).await {
-            // Writes time out while a majority of the disks is full but the last disk is not.
-            Ok(()) | Err(Error::Timeout { .. }) => 0,
+            // Writes time out while a majority of the disks is full but the last disk is not. A
+            // leader with a full disk steps down, which leaves the outcome of its writes unknown.
+            Ok(()) | Err(Error::Timeout { .. } | Error::Unknown) => 0,
             Err(Error::NoSpace) => rejected + 1,
             Err(error) => panic!("{error}"),
         };
