@@ -8,13 +8,29 @@ use super::assert_no_violations;
 use crate::files::files;
 
 const RULES: &str = "packaging/prometheus/quicraft.rules.yml";
+const FAMILIES: &str = "src/api/metrics/families.md";
 const BOARD: &str = "packaging/grafana/quicraft.json";
 
-/// The names of all metrics in `docs/metrics.md`, which a test of `api` compares with the code.
+/// The names of all metrics in `docs/metrics.md`.
 fn documented() -> BTreeSet<String> {
     let document = fs::read_to_string("docs/metrics.md").unwrap();
     let rows = document.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
     rows.map(|(name, _)| name.to_owned()).collect()
+}
+
+/// The library has its own table, so that editing the manual does not recompile it.
+#[test]
+fn the_manual_lists_the_metrics_that_the_library_defines() {
+    let [defined, documented] = [FAMILIES, "docs/metrics.md"].map(|path| -> Vec<String> {
+        let text = fs::read_to_string(path).unwrap();
+        let rows = text.lines().filter(|it| it.starts_with("| `") && it.split(" | ").count() > 3);
+        rows.map(|row| row.trim_end_matches(" |").to_owned()).collect()
+    });
+    assert!(defined.len() > 100, "{defined:?}");
+    let undefined = documented.iter().filter(|row| !defined.iter().any(|it| it.starts_with(*row)));
+    assert_no_violations(&format!("{FAMILIES} has this row"), undefined.cloned().collect());
+    let missing = defined.iter().filter(|row| !documented.iter().any(|it| row.starts_with(it)));
+    assert_no_violations("docs/metrics.md has this row", missing.cloned().collect());
 }
 
 /// The Quicraft metrics that a file mentions. Prefixes, which end with `_`, are skipped.

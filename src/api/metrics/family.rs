@@ -51,19 +51,19 @@ pub struct Scrape {
 }
 
 impl Families {
-    /// Adds an empty family with the type, labels and help from its row in `docs/metrics.md`.
+    /// Adds an empty family with the type, labels and help from its row in `families.md`.
     pub(super) fn add(&mut self, name: &'static str) -> &mut Family {
         let row = DOCUMENT.lines().find_map(|line| {
             line.strip_prefix("| `")?.strip_prefix(name)?.strip_prefix("` | ")?.strip_suffix(" |")
         });
-        let mut cells = row.expect("every metric must be in docs/metrics.md").splitn(3, " | ");
-        let mut cell = || cells.next().expect("docs/metrics.md rows must have four cells");
+        let mut cells = row.expect("every metric must be in families.md").splitn(3, " | ");
+        let mut cell = || cells.next().expect("families.md rows must have four cells");
         let kind = match cell() {
             "counter" => MetricType::Counter,
             "histogram" => MetricType::Histogram,
             "info" => MetricType::Info,
             "gauge" => MetricType::Gauge,
-            other => panic!("docs/metrics.md gives {name} the unknown type {other}"),
+            other => panic!("families.md gives {name} the unknown type {other}"),
         };
         let labels = cell().split(", ").map(|label| label.trim_matches('`'));
         let labels = labels.filter(|label| !label.is_empty()).collect();
@@ -209,6 +209,6 @@ impl From<&Sizes> for Value {
     }
 }
 
-/// The metrics reference, whose table rows define the type, labels and help of each family.
-pub(super) const DOCUMENT: &str = include_str!("../../../docs/metrics.md");
+/// The table whose rows define the type, labels and help of each family.
+pub(super) const DOCUMENT: &str = include_str!("families.md");
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -6,7 +6,7 @@
 //! # Invariants
 //!
 //! - A scrape never queries the node's event loop, so it succeeds while that loop is stuck.
-//! - `docs/metrics.md` is the only source of a family's type, labels and help. The help says what
+//! - `families.md` is the only source of a family's type, labels and help. The help says what
 //!   to do when the value is high.
 
 mod clients;

@@ -1,4 +1,4 @@
-//! Checks the metric families against `docs/metrics.md`, and tests both output formats.
+//! Checks the metric families against `families.md`, and tests both output formats.
 
 use super::family::DOCUMENT;
 use super::{Families, native};
@@ -19,7 +19,7 @@ fn families() -> Families {
     native(&Activity::default(), Some(&service()))
 }
 
-/// Returns the metric names in the tables under a heading of `docs/metrics.md`.
+/// Returns the metric names in the tables under a heading of `families.md`.
 fn listed(title: &str) -> Vec<&'static str> {
     let (_, part) = DOCUMENT.split_once(title).unwrap();
     let part = part.split("\n## ").next().unwrap();
