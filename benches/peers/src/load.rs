@@ -1,249 +1,280 @@
-//! Generates closed-loop load, and measures the machine's CPU usage during each run.
+//! Generates load: closed loops of any request, and the updates of a Kubernetes control plane.
 
-use std::fs;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
-use hdrhistogram::Histogram;
-use tokio::task::JoinSet;
-use tokio::time::sleep_until;
+use anyhow::{Context, Result, ensure};
 
-use crate::peer::{Connection, Workload};
-use crate::streams;
+use crate::client::{Client, Endpoint, RequestId, Response, TIMEOUT};
+use crate::cluster::Cluster;
+use crate::usage::Usage;
+use crate::{etcd, protobuf};
 
-/// A workload, with its number of clients and connections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Scenario {
-    pub workload: Workload,
-    pub clients: usize,
-    pub connections: usize,
-}
-
-/// Settings shared by all runs.
-#[derive(Clone, Copy, Debug)]
-pub struct Settings {
-    pub keys: u64,
-    pub value_bytes: usize,
-    pub warmup: Duration,
-    pub duration: Duration,
-}
-
-/// The results of one run.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RunResult {
-    pub operations_per_second: f64,
-    pub p50_ms: f64,
-    pub p99_ms: f64,
-    /// Busy time of all CPUs per operation, including kernel time.
-    pub busy_us: f64,
-    /// The share of `busy_us` spent in the server processes.
-    pub servers_us: f64,
-    pub idle_percent: f64,
-    pub steal_percent: f64,
+/// The outcome of a workload's requests.
+#[derive(Default)]
+pub struct Tally {
+    /// The latency of each successful request.
+    pub latencies: Vec<Duration>,
     pub errors: u64,
 }
 
-/// The successes and errors of a run.
-pub struct Tally {
-    latencies: Mutex<Histogram<u64>>,
-    errors: AtomicU64,
-    /// End of the warm-up. Operations that complete earlier are not recorded.
-    from: Instant,
-    pub end: Instant,
+/// The results of one run of a workload.
+pub struct Measurement {
+    pub tally: Tally,
+    pub usage: Usage,
+    /// The number of terms that started during the run.
+    pub elections: u64,
 }
 
-impl Tally {
-    /// Records an operation that has just completed.
-    pub fn success(&self, elapsed: Duration) {
-        let now = Instant::now();
-        if now >= self.from && now < self.end {
-            let mut latencies = self.latencies.lock().unwrap_or_else(PoisonError::into_inner);
-            latencies.saturating_record(elapsed.as_micros().max(1) as u64);
-        }
-    }
-
-    /// Counts an error, and backs off briefly.
-    pub async fn error(&self) {
-        self.errors.fetch_add(1, Ordering::Relaxed);
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+/// Runs `workload`, and measures what the nodes use in the meantime.
+pub fn measure(
+    cluster: &mut Cluster<'_>,
+    workload: impl FnOnce() -> Result<Tally>,
+) -> Result<Measurement> {
+    let term = cluster.update_leader()?;
+    let pids = cluster.pids();
+    let before = Usage::of(&pids)?;
+    let mut tally = workload()?;
+    let usage = before.until_now(&pids)?;
+    tally.latencies.sort_unstable();
+    Ok(Measurement { tally, usage, elections: cluster.update_leader()? - term })
 }
 
-/// Runs one scenario. `servers` lists the PIDs of the servers, for CPU accounting.
-pub async fn run(
-    connections: &[Connection],
-    scenario: Scenario,
-    settings: Settings,
-    servers: &[u32],
-) -> Result<RunResult> {
-    let latencies = Mutex::new(Histogram::new_with_bounds(1, 60_000_000, 3)?);
-    let started = Instant::now();
-    let from = started + settings.warmup * if scenario.workload.is_streamed() { 6 } else { 1 };
-    let end = from + settings.duration;
-    let tally = Arc::new(Tally { latencies, errors: AtomicU64::new(0), from, end });
-    let mut tasks = JoinSet::new();
-    for client in 0..scenario.clients {
-        let (connection, tally) =
-            (connections[client % scenario.connections].clone(), tally.clone());
-        match scenario.workload {
-            Workload::Watch => tasks.spawn(streams::watch(connection, started, tally)),
-            Workload::KeepAlive => tasks.spawn(streams::keep_alive(connection, tally)),
-            workload => tasks.spawn(client_loop(connection, workload, settings, client, tally)),
-        };
-    }
-    if scenario.workload == Workload::Watch {
-        for writer in connections.iter().take(WRITERS) {
-            let write =
-                streams::write(writer.clone(), settings.value_bytes, started, tally.clone());
-            tasks.spawn(write);
-        }
-    }
-    sleep_until(from.into()).await;
-    let (before, ticks_before) = (CpuTicks::now()?, cpu_ticks(servers));
-    sleep_until(end.into()).await;
-    let (machine, server_ticks) =
-        (CpuTicks::now()?.since(before), cpu_ticks(servers) - ticks_before);
-    while let Some(joined) = tasks.join_next().await {
-        joined.context("a client failed")?;
-    }
-    let latencies = tally.latencies.lock().unwrap_or_else(PoisonError::into_inner);
-    let total = (machine.busy + machine.idle + machine.steal).max(1) as f64;
-    let per_operation = |ticks: u64| ticks as f64 * TICK_US / latencies.len().max(1) as f64;
-    Ok(RunResult {
-        operations_per_second: latencies.len() as f64 / settings.duration.as_secs_f64(),
-        p50_ms: latencies.value_at_quantile(0.5) as f64 / 1e3,
-        p99_ms: latencies.value_at_quantile(0.99) as f64 / 1e3,
-        busy_us: per_operation(machine.busy),
-        servers_us: per_operation(server_ticks),
-        idle_percent: machine.idle as f64 * 100.0 / total,
-        steal_percent: machine.steal as f64 * 100.0 / total,
-        errors: tally.errors.load(Ordering::Relaxed),
-    })
-}
-
-/// Number of writers of the watched key. A single writer's commit latency would limit the events.
-const WRITERS: usize = 4;
-
-async fn client_loop(
-    mut connection: Connection,
-    workload: Workload,
-    settings: Settings,
-    client: usize,
-    tally: Arc<Tally>,
-) {
-    let mut rng = Rng(client as u64);
-    let mut value = vec![0; settings.value_bytes];
+/// Keeps up to `concurrency` requests in flight until `send` returns `None`.
+///
+/// `send` gets the request's sequence number and its slot, which is below `concurrency` and which
+/// no other request in flight has. `check` gets the sequence number and the response, and returns
+/// whether the request succeeded.
+pub fn closed_loop(
+    client: &mut Client,
+    concurrency: usize,
+    mut send: impl FnMut(&mut Client, u64, usize) -> Option<RequestId>,
+    mut check: impl FnMut(u64, &Response) -> bool,
+) -> Result<Tally> {
+    let (mut tally, mut pending, mut next) = (Tally::default(), BTreeMap::new(), 0);
+    let mut free: Vec<usize> = (0..concurrency).collect();
+    let mut deadline = Instant::now() + TIMEOUT;
     loop {
-        let started = Instant::now();
-        if started >= tally.end {
-            return;
+        let now = Instant::now();
+        while let Some(slot) = free.pop()
+            && let Some(id) = send(client, next, slot)
+        {
+            pending.insert(id, (next, slot, now));
+            next += 1;
         }
-        let key = key(rng.next() % settings.keys);
-        let result = match workload {
-            Workload::Put => {
-                rng.fill(&mut value);
-                connection.put(&key, &value).await
+        if pending.is_empty() {
+            return Ok(tally);
+        }
+        ensure!(now < deadline, "no response within {TIMEOUT:?}");
+        let responses = client.poll(deadline)?;
+        let now = Instant::now();
+        for response in responses {
+            let (number, slot, sent) =
+                pending.remove(&response.id).context("a watch was closed")?;
+            free.push(slot);
+            deadline = now + TIMEOUT;
+            if check(number, &response) {
+                tally.latencies.push(now - sent);
+            } else {
+                tally.errors += 1;
             }
-            Workload::Get | Workload::LeaseGet => connection.get(&key).await,
-            Workload::Scan => connection.scan(&key).await,
-            Workload::Watch | Workload::KeepAlive => {
-                unreachable!("handled by the `streams` module")
-            }
+        }
+    }
+}
+
+/// The keys of one prefix, numbered in key order, with values of one size.
+#[derive(Clone, Copy)]
+pub struct Keys {
+    pub prefix: &'static str,
+    pub count: u64,
+    pub value_bytes: usize,
+}
+
+impl Keys {
+    pub fn key(&self, number: u64) -> Vec<u8> {
+        format!("{}object-{number:014}", self.prefix).into_bytes()
+    }
+
+    /// Maps any `count` consecutive numbers to all keys, in an order that jumps between them.
+    pub fn scatter(&self, sequence: u64) -> u64 {
+        (sequence % self.count) * PRIME % self.count
+    }
+
+    /// An incompressible value that depends on `seed`.
+    pub fn value(&self, seed: u64) -> &'static [u8] {
+        let start = seed.wrapping_mul(PRIME) as usize % (NOISE.len() - self.value_bytes);
+        &NOISE[start..start + self.value_bytes]
+    }
+
+    /// Writes the keys from number `first` on, and returns the revisions of all keys; 0 for those
+    /// that it has not written.
+    pub fn fill(&self, endpoint: &Endpoint, first: u64) -> Result<Vec<u64>> {
+        let mut revisions = vec![0; self.count as usize];
+        if endpoint.is_floor {
+            return Ok(revisions);
+        }
+        let added = Keys { count: self.count - first, ..*self };
+        let per_batch = (BATCH_BYTES / self.value_bytes.max(1)).clamp(1, BATCH_KEYS_MAX) as u64;
+        let numbers = |batch: u64| {
+            let sequence = batch * per_batch..added.count.min((batch + 1) * per_batch);
+            sequence.map(move |sequence| first + added.scatter(sequence))
         };
-        match result {
-            Ok(()) => tally.success(started.elapsed()),
-            Err(_) => tally.error().await,
+        let mut client = Client::connect(endpoint, 1)?;
+        let mut missing: Vec<u64> = (0..added.count.div_ceil(per_batch)).collect();
+        let mut deadline = Instant::now() + TIMEOUT;
+        while !missing.is_empty() {
+            ensure!(Instant::now() < deadline, "the cluster rejects writes of {}", self.prefix);
+            let batches = std::mem::take(&mut missing);
+            let send = |client: &mut Client, sequence: u64, _| {
+                let put = |number| etcd::put(&self.key(number), self.value(number));
+                let puts = numbers(*batches.get(sequence as usize)?).map(put);
+                Some(client.send(0, &etcd::put_all(puts)))
+            };
+            closed_loop(&mut client, FILL_CONCURRENCY, send, |sequence, response| {
+                let batch = batches[sequence as usize];
+                if let Some(revision) = response.message().map(etcd::revision) {
+                    numbers(batch).for_each(|number| revisions[number as usize] = revision);
+                    deadline = Instant::now() + TIMEOUT;
+                } else {
+                    missing.push(batch);
+                }
+                true
+            })?;
         }
+        Ok(revisions)
     }
 }
 
-/// Writes all keys.
-pub async fn fill(connection: &Connection, settings: Settings) -> Result<()> {
-    let mut tasks = JoinSet::new();
-    for first in 0..FILL_TASKS {
-        let mut connection = connection.clone();
-        tasks.spawn(async move {
-            let (mut rng, mut value) = (Rng(first), vec![0; settings.value_bytes]);
-            for number in (first..settings.keys).step_by(FILL_TASKS as usize) {
-                rng.fill(&mut value);
-                connection.put(&key(number), &value).await?;
+/// Updates keys as kube-apiserver does: compare-and-puts on one connection, and watches with
+/// previous values on one connection each.
+pub struct Updates {
+    client: Client,
+    keys: Keys,
+    /// The revision that last modified each key.
+    revisions: Vec<u64>,
+    watches: u64,
+    sent: u64,
+    pub compaction: Option<Compaction>,
+}
+
+/// Compacts the history regularly, so that at least `history` remains.
+pub struct Compaction {
+    pub interval: Duration,
+    pub history: Duration,
+    /// The revision at each earlier interval that is still in the history.
+    pub marks: VecDeque<(Instant, u64)>,
+    /// The number of compactions that have succeeded.
+    pub count: u64,
+}
+
+impl Compaction {
+    /// Returns the revision to compact to, if a compaction is due.
+    fn due(&mut self, now: Instant, revision: u64) -> Option<u64> {
+        let next = self.marks.back().map_or(now, |mark| mark.0 + self.interval);
+        if now >= next {
+            self.marks.push_back((next, revision));
+        }
+        let is_old = |mark: &(Instant, u64)| now >= mark.0 + self.history;
+        (self.marks.len() > 1 && is_old(&self.marks[0]))
+            .then(|| self.marks.pop_front())?
+            .map(|it| it.1)
+    }
+}
+
+impl Updates {
+    /// Writes the keys, and opens the watches.
+    pub fn prepare(endpoint: &Endpoint, keys: Keys, watches: usize) -> Result<Updates> {
+        let revisions = keys.fill(endpoint, 0)?;
+        let mut client = Client::connect(endpoint, 1 + watches)?;
+        for connection in 1..=watches {
+            client.call(connection, &etcd::watch(keys.prefix))?;
+        }
+        Ok(Updates { client, keys, revisions, watches: watches as u64, sent: 0, compaction: None })
+    }
+
+    /// Sends `rate` updates per second, or one at a time if there is no rate. Returns when the
+    /// watches have received all of them.
+    ///
+    /// If updates cannot be sent on time because too many are in flight, their latency includes the
+    /// delay.
+    pub fn run(&mut self, rate: Option<u32>, duration: Duration) -> Result<Tally> {
+        let pending_max = rate.map_or(1, |_| PENDING_MAX.min(self.revisions.len()));
+        let (mut tally, mut pending, mut events) = (Tally::default(), BTreeMap::new(), 0);
+        let mut due = Instant::now();
+        let (end, mut is_delayed) = (due + duration, false);
+        let mut latest = self.revisions.iter().copied().max().unwrap_or(0);
+        loop {
+            let now = Instant::now();
+            while due <= now && now < end && pending.len() < pending_max {
+                let (id, number) = self.send_update();
+                pending.insert(id, (number, if is_delayed { due } else { now }));
+                due += rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate);
             }
-            anyhow::Ok(())
-        });
-    }
-    while let Some(done) = tasks.join_next().await {
-        done??;
-    }
-    Ok(())
-}
-
-/// Returns a key of 16 hexadecimal digits. Consecutive numbers scatter over the key space.
-pub fn key(number: u64) -> String {
-    format!("{:016x}", number.wrapping_mul(0x9E37_79B9_7F4A_7C15))
-}
-
-/// A pseudorandom number generator (splitmix64).
-pub struct Rng(pub u64);
-
-impl Rng {
-    pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    pub fn fill(&mut self, value: &mut [u8]) {
-        for chunk in value.chunks_mut(8) {
-            let bytes = self.next().to_le_bytes();
-            chunk.copy_from_slice(&bytes[..chunk.len()]);
+            let is_full = pending.len() == pending_max;
+            is_delayed = rate.is_some() && is_full;
+            if let Some(revision) = self.compaction.as_mut().and_then(|it| it.due(now, latest)) {
+                self.client.send(0, &etcd::compact(revision));
+            }
+            let expected = tally.latencies.len() as u64 * self.watches;
+            if now >= end && pending.is_empty() && events >= expected {
+                return Ok(tally);
+            }
+            ensure!(
+                now < end + TIMEOUT,
+                "{} updates are pending, and {events} of {expected} events have arrived",
+                pending.len()
+            );
+            let wake = if now >= end {
+                end + TIMEOUT
+            } else if is_full {
+                end
+            } else {
+                due.min(end)
+            };
+            for response in self.client.poll(wake)? {
+                if response.id.0 > 0 {
+                    events +=
+                        protobuf::count(response.message().context("a watch was closed")?, 11);
+                } else if let Some((number, sent)) = pending.remove(&response.id) {
+                    let result = response.message().map(etcd::update_result);
+                    let (succeeded, revision) = result.unwrap_or((false, self.revisions[number]));
+                    (self.revisions[number], latest) = (revision, latest.max(revision));
+                    tally.latencies.extend(succeeded.then(|| sent.elapsed()));
+                    tally.errors += u64::from(!succeeded);
+                } else if let Some(compaction) = &mut self.compaction {
+                    compaction.count += u64::from(response.message().is_some());
+                    tally.errors += u64::from(response.message().is_none());
+                }
+            }
         }
     }
-}
 
-/// Cumulative ticks of all CPUs, from `/proc/stat`.
-#[derive(Clone, Copy, Debug)]
-struct CpuTicks {
-    busy: u64,
-    idle: u64,
-    steal: u64,
-}
-
-impl CpuTicks {
-    fn now() -> Result<CpuTicks> {
-        let text = fs::read_to_string("/proc/stat")?;
-        let line = text.lines().next().and_then(|line| line.strip_prefix("cpu "));
-        let fields: Vec<u64> =
-            line.unwrap_or_default().split_whitespace().flat_map(str::parse).collect();
-        let [user, nice, system, idle, iowait, irq, softirq, steal, ..] = fields[..] else {
-            anyhow::bail!("unexpected format of /proc/stat");
-        };
-        Ok(CpuTicks { busy: user + nice + system + irq + softirq, idle: idle + iowait, steal })
-    }
-
-    fn since(self, before: CpuTicks) -> CpuTicks {
-        CpuTicks {
-            busy: self.busy - before.busy,
-            idle: self.idle.saturating_sub(before.idle),
-            steal: self.steal - before.steal,
-        }
+    /// Queues the update of the next key, and returns the request's ID and the key's number.
+    fn send_update(&mut self) -> (RequestId, usize) {
+        self.sent += 1;
+        let number = self.keys.scatter(self.sent);
+        let (key, revision) = (self.keys.key(number), self.revisions[number as usize]);
+        let request = etcd::compare_and_put(&key, revision, self.keys.value(self.sent));
+        (self.client.send(0, &request), number as usize)
     }
 }
 
-/// Total CPU time that the given processes have used so far, in ticks.
-pub fn cpu_ticks(pids: &[u32]) -> u64 {
-    let of = |pid: &u32| {
-        let text = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        // Take the fields after the process name, which may contain spaces.
-        let fields: Vec<&str> = text.rsplit(')').next().unwrap_or("").split_whitespace().collect();
-        let tick = |index: usize| fields.get(index).and_then(|text| text.parse::<u64>().ok());
-        tick(11).unwrap_or(0) + tick(12).unwrap_or(0)
+/// Pseudorandom bytes (xorshift64), from which values are cut.
+static NOISE: LazyLock<Vec<u8>> = LazyLock::new(|| {
+    let step = |&state: &u64| {
+        let state = state ^ state << 13;
+        let state = state ^ state >> 7;
+        Some(state ^ state << 17)
     };
-    pids.iter().map(of).sum()
-}
+    std::iter::successors(Some(PRIME), step).flat_map(u64::to_le_bytes).take(4 << 20).collect()
+});
 
-const FILL_TASKS: u64 = 256;
-/// Microseconds per tick. `/proc` reports CPU time in units of 10 ms on every architecture.
-pub const TICK_US: f64 = 10_000.0;
+/// A prime that is larger than any number of keys.
+const PRIME: u64 = 2_654_435_761;
+/// The most updates in flight at a fixed rate.
+const PENDING_MAX: usize = 64;
+/// The limits of one transaction that fills a store. Both systems allow 128 operations.
+const BATCH_KEYS_MAX: usize = 128;
+const BATCH_BYTES: usize = 512 << 10;
+const FILL_CONCURRENCY: usize = 4;

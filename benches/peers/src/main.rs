@@ -1,241 +1,259 @@
-//! Runs the same workloads against Quicraft, etcd and Redis on this machine, in one run.
+//! Compares Quicraft with etcd at the request rates of real clusters, through the etcd API.
 //!
-//! In each round, every system is started, run through all scenarios, and stopped before the next
-//! one starts. Interleaving the rounds spreads a temporary slowdown of the machine over all
-//! systems. Quicraft runs three nodes with mutual TLS, etcd three nodes without TLS, and Redis one
-//! server without TLS and with `appendfsync always`. All of them fsync every write before
-//! acknowledging it.
+//! In each round, every system is started with empty data, run through the workloads, and stopped
+//! before the next one starts. The systems are the new Quicraft binary, and optionally an older
+//! one, etcd, and the [`floor`]. Clients and peers use mutual TLS, except in the floor. CPU times
+//! are the sum over all nodes.
 //!
-//! This program uses each system's client library, and saturates the servers. `src/bin/rates`
-//! measures the etcd API at lower request rates, and prints the tables of
-//! `docs/performance.md`.
+//! The output is the source of the tables in `docs/performance.md`.
 
-mod footprint;
-mod joining;
+mod apiserver;
+mod client;
+mod cluster;
+mod etcd;
+mod floor;
+mod http2;
 mod large;
 mod load;
-mod peer;
+mod protobuf;
 mod report;
-mod servers;
-mod streams;
+mod usage;
+mod workloads;
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::fs;
+use std::path::{self, Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
-use clap::Parser;
+use anyhow::{Context, Result, anyhow, ensure};
+use clap::{Parser, ValueEnum};
 
-use load::{Scenario, Settings};
-use peer::{Connection, Peer, Workload};
-use report::Results;
-use servers::{Binaries, Servers, Setup};
+use cluster::{Cluster, Kind, Ports, System};
+use report::{Figures, Report};
 
+/// Compares Quicraft with etcd at the request rates of real clusters
 #[derive(Parser)]
 struct Args {
-    /// Systems to benchmark
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Peer::ALL)]
-    peers: Vec<Peer>,
-    /// Run only this workload
-    #[arg(long, value_enum)]
-    only: Option<Workload>,
-    /// Path of the quicraft binary
+    /// Path of the quicraft binary to measure
     #[arg(long, default_value = "../../target/release/quicraft")]
-    quicraft: PathBuf,
-    /// Path of the etcd binary
-    #[arg(long, default_value = "etcd")]
-    etcd: PathBuf,
-    /// Path of the redis-server binary
-    #[arg(long, default_value = "redis-server")]
-    redis: PathBuf,
-    /// Data directory of the servers, on the disk to measure; its contents are deleted first
-    #[arg(long, default_value = "target/peers-data")]
+    new: PathBuf,
+    /// Path of an older quicraft binary to compare with
+    #[arg(long)]
+    old: Option<PathBuf>,
+    /// Path of the etcd binary to compare with. The row check-perf needs etcdctl next to it
+    #[arg(long)]
+    etcd: Option<PathBuf>,
+    /// Also measure the new binary with each of these settings, such as log_io=write
+    #[arg(long, value_name = "SETTING=VALUE", value_delimiter = ',')]
+    variants: Vec<String>,
+    /// Do not measure the floor
+    #[arg(long)]
+    no_floor: bool,
+    /// Use no TLS on the etcd ports, and none between etcd's members
+    #[arg(long)]
+    plaintext: bool,
+    /// Workloads to run
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        default_value = "idle,busy,slow,single,get,put,native"
+    )]
+    rows: Vec<Row>,
+    /// Number of rounds
+    #[arg(long, default_value_t = 5)]
+    rounds: u32,
+    /// Measurement time per row, in milliseconds. The rows from single to native take half of it
+    #[arg(long, default_value_t = 3000)]
+    duration_ms: u64,
+    /// Store sizes of the row `pages`
+    #[arg(long, value_delimiter = ',', default_value = "200000,2000000")]
+    page_keys: Vec<u64>,
+    /// Load of the row check-perf
+    #[arg(long, default_value = "l", value_parser = ["s", "m", "l", "xl"])]
+    check_load: String,
+    /// Path of the kube-apiserver binary, for the row `apiserver`, which also needs openssl
+    #[arg(long, default_value = "kube-apiserver")]
+    apiserver: PathBuf,
+    /// Number of pods of the row `apiserver`
+    #[arg(long, default_value_t = 5000)]
+    apiserver_pods: u64,
+    /// Directory on the disk to measure, in which the nodes' directories are created
+    #[arg(long, default_value = "target")]
     work: PathBuf,
-    /// Directory for the result files
+    /// Directory for rates.md and the raw results in rates.tsv, which are both overwritten
     #[arg(long, default_value = "results")]
     results: PathBuf,
-    /// Number of rounds per system
-    #[arg(long, default_value_t = 3)]
-    rounds: usize,
-    /// Measurement time per scenario, in milliseconds
-    #[arg(long, default_value_t = 2500)]
-    duration_ms: u64,
-    /// Number of keys
-    #[arg(long, default_value_t = 100_000)]
-    keys: u64,
-    /// Value size in bytes
-    #[arg(long, default_value_t = 256)]
-    value_size: usize,
-    /// Number of keys for the restart and memory benchmark; 0 skips it
-    #[arg(long, default_value_t = 1_000_000)]
-    rest_keys: u64,
-    /// Run only the large-store benchmark, with this many gigabytes in values of --value-size
-    #[arg(long, value_delimiter = ',')]
-    large: Vec<f64>,
-    /// First port of a range of 400 that the servers use
-    #[arg(long, default_value_t = 21_000)]
+    /// First port of a range of 40 that the servers use
+    #[arg(long, default_value_t = 21_400, value_parser = clap::value_parser!(u16).range(1..65_000))]
     port: u16,
+    /// Run as this process of the floor
+    #[arg(long, hide = true)]
+    floor_node: Option<usize>,
+    #[command(flatten)]
+    large: large::Options,
+}
+
+impl Args {
+    fn duration(&self) -> Duration {
+        Duration::from_millis(self.duration_ms)
+    }
+}
+
+/// A workload. They run in this order, and those up to `Put` share a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+enum Row {
+    /// No requests
+    Idle,
+    /// 500 compare-and-puts per second at a follower, with three watches
+    Busy,
+    /// The same at 50 per second
+    Slow,
+    /// One compare-and-put at a time at a follower, with one watch
+    Single,
+    /// Linearizable gets at the leader, 16 at a time on each of 16 connections
+    Get,
+    /// Puts at the leader, 16 at a time on each of 16 connections
+    Put,
+    /// Saturated puts and gets of `quicraft bench`, on the native port
+    Native,
+    /// Pages of 500 keys with their count, at a follower
+    Pages,
+    /// etcdctl check perf, which takes 60 seconds
+    CheckPerf,
+    /// Pods, leases and events through kube-apiserver
+    Apiserver,
+    /// A large Kubernetes cluster
+    Large,
 }
 
 fn main() -> Result<()> {
     let mut args = Args::parse();
+    if let Some(number) = args.floor_node {
+        return floor::run(number, Ports(args.port));
+    }
     // Make the paths absolute, because each server runs in its own directory.
-    for program in [&mut args.quicraft, &mut args.etcd, &mut args.redis] {
-        if program.components().count() > 1
-            && let Ok(absolute) = fs::canonicalize(&program)
-        {
-            *program = absolute;
+    let optional = args.old.iter_mut().chain(&mut args.etcd);
+    for program in optional.chain([&mut args.new, &mut args.apiserver]) {
+        if program.components().count() > 1 {
+            *program = path::absolute(&program)?;
         }
     }
-    if args.work.exists() {
-        fs::remove_dir_all(&args.work)?;
-    }
-    fs::create_dir_all(&args.work)?;
+    args.rows.sort_unstable();
+    args.rows.dedup();
+    ensure!(!args.page_keys.contains(&0), "--page-keys must be at least 1");
+    let large_flags = args.rows.contains(&Row::Large).then(|| args.large.flags()).transpose()?;
+    let systems = systems(&args)?;
+    let about = describe(&systems)?;
     fs::create_dir_all(&args.results)?;
-    args.work = fs::canonicalize(&args.work)?;
-    let binaries = Binaries {
-        quicraft: args.quicraft.clone(),
-        etcd: args.etcd.clone(),
-        redis: args.redis.clone(),
-    };
-    let (mut peers, mut about) = (Vec::new(), machine(&args)?);
-    for &peer in &args.peers {
-        match binaries.version(peer) {
-            Ok(version) => {
-                about.push_str(&format!("{}: {version}\n", peer.name()));
-                peers.push(peer);
-            }
-            Err(missing) => {
-                eprintln!("{missing:#}");
-                about.push_str(&format!("{}: skipped, not installed\n", peer.name()));
-            }
-        }
-    }
-    if peers.is_empty() {
-        bail!("nothing to compare");
-    }
-    println!("{about}");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    for &gigabytes in &args.large {
-        let size = (gigabytes, args.value_size);
-        let table = large::compare(size, &peers, &binaries, &args.work, args.port);
-        println!("{}", runtime.block_on(table)?);
-    }
-    if !args.large.is_empty() {
-        return Ok(());
-    }
-    let mut results = Results::default();
+    let names = systems.iter().map(|system| system.name.clone()).collect();
+    let mut report = Report::create(&args.results.join("rates.tsv"), names)?;
+    let (mut failures, mut text) = (0, String::new());
     for round in 1..=args.rounds {
-        for &peer in &peers {
-            runtime
-                .block_on(run_round(&args, &binaries, peer, round, &mut results))
-                .with_context(|| format!("round {round} of {}", peer.name()))?;
-        }
-    }
-    // Skip the etcd port: it is served by the same nodes as the native port.
-    for &peer in peers.iter().filter(|&&peer| args.rest_keys > 0 && peer != Peer::EtcdPort) {
-        let stats = footprint::measure(peer, args.rest_keys, &binaries, &args.work, args.port);
-        let stats = runtime
-            .block_on(stats)
-            .with_context(|| format!("restart and idle benchmark of {}", peer.name()))?;
-        results.footprint.insert(peer, stats);
-    }
-    let table = results.table(&peers);
-    println!("\n{table}");
-    fs::write(args.results.join("peers.md"), format!("{}\n{table}", about.replace('\n', "\n\n")))?;
-    fs::write(args.results.join("peers.csv"), results.csv())?;
-    Ok(())
-}
-
-/// Runs all scenarios of one round against one system.
-async fn run_round(
-    args: &Args,
-    binaries: &Binaries,
-    peer: Peer,
-    round: usize,
-    results: &mut Results,
-) -> Result<()> {
-    let settings = Settings {
-        keys: args.keys,
-        value_bytes: args.value_size,
-        warmup: Duration::from_millis(500),
-        duration: Duration::from_millis(args.duration_ms),
-    };
-    let mut setup = Setup::CLUSTER;
-    let mut running = Servers::start((peer, setup), binaries, &args.work, args.port).await?;
-    if round == 1 {
-        load::fill(&Connection::open(&running).await?, settings).await?;
-    }
-    let chosen =
-        |workload| peer.supports(workload) && args.only.is_none_or(|only| only == workload);
-    for &scenario in SCENARIOS.iter().filter(|scenario| chosen(scenario.workload)) {
-        let leases = scenario.workload == Workload::LeaseGet;
-        if leases != setup.leases {
-            setup.leases = leases;
-            running.stop();
-            running = Servers::start((peer, setup), binaries, &args.work, args.port).await?;
-        }
-        let mut connections = Vec::with_capacity(scenario.connections);
-        for _ in 0..scenario.connections {
-            connections.push(Connection::open(&running).await?);
-        }
-        let measured = load::run(&connections, scenario, settings, &running.pids()).await?;
-        for connection in connections {
-            if let Connection::Quicraft(client) = connection {
-                client.close().await;
+        let started = Instant::now();
+        // Each round starts with another system, so that none always follows the same one.
+        for system in systems.iter().cycle().skip(round as usize - 1).take(systems.len()) {
+            let has_row = |row: &Row| match system.kind {
+                Kind::Quicraft(_) => true,
+                Kind::Etcd => *row != Row::Native,
+                Kind::Floor => *row <= Row::Single,
+            };
+            let rows: Vec<Row> = args.rows.iter().copied().filter(has_row).collect();
+            for rows in rows.chunk_by(|_, next| *next <= Row::Put) {
+                let flags = large_flags.as_deref().filter(|_| rows == [Row::Large]).unwrap_or(&[]);
+                if let Err(error) = run_cluster(&args, system, rows, flags, round, &mut report) {
+                    report.add_problem(round, &system.name, &format!("{error:#}"));
+                    failures += 1;
+                }
+                text = format!("{about}- Rounds: {round}\n\n{}", report.markdown());
+                fs::write(args.results.join("rates.md"), &text)?;
             }
         }
-        eprintln!("round {round} {:8} {scenario:?}: {measured:.1?}", peer.name());
-        results.add(scenario, peer, measured);
+        eprintln!("round {round} took {:.0?}", started.elapsed());
     }
+    print!("{text}");
+    ensure!(failures == 0, "{failures} runs failed");
     Ok(())
 }
 
-/// Describes the machine and the benchmark settings, for the report's header.
-fn machine(args: &Args) -> Result<String> {
-    let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = cpuinfo.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("");
-    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
-    let cores = std::thread::available_parallelism()?;
-    Ok(format!(
-        "machine: {cores} CPUs {}, Linux {}\nfsync of 4 KiB: {:.0} us (median of {SYNCS})\n{} \
-         keys of 16 B, values of {} B\n",
-        model.trim_start_matches([' ', '\t', ':']),
-        kernel.trim(),
-        sync_us(&args.work)?,
-        args.keys,
-        args.value_size
-    ))
-}
-
-/// Median time to overwrite and fsync one 4 KiB block, in microseconds.
-fn sync_us(dir: &Path) -> Result<f64> {
-    let path = dir.join("sync");
-    let file = File::create(&path)?;
-    let mut times = Vec::with_capacity(SYNCS);
-    for i in 0..=SYNCS {
-        let started = Instant::now();
-        file.write_all_at(&[i as u8; 4096], 0)?;
-        file.sync_data()?;
-        times.push(started.elapsed().as_secs_f64() * 1e6);
+fn systems(args: &Args) -> Result<Vec<System>> {
+    let system = |name: &str, program: &Path, kind| System {
+        name: name.into(),
+        program: program.into(),
+        kind,
+    };
+    let mut all =
+        Vec::from_iter(args.old.iter().map(|old| system("old", old, Kind::Quicraft(Vec::new()))));
+    all.push(system("new", &args.new, Kind::Quicraft(Vec::new())));
+    for variant in &args.variants {
+        let (setting, value) = variant.split_once('=').context("--variants needs SETTING=VALUE")?;
+        let flag = format!("--{}={value}", setting.replace('_', "-"));
+        all.push(system(&format!("new, `{variant}`"), &args.new, Kind::Quicraft(vec![flag])));
     }
-    fs::remove_file(path)?;
-    // Discard the first sample, which includes allocating the block.
-    times.remove(0);
-    times.sort_by(f64::total_cmp);
-    Ok(times[SYNCS / 2])
+    all.extend(args.etcd.iter().map(|etcd| system("etcd", etcd, Kind::Etcd)));
+    if !args.no_floor {
+        all.push(system("floor", &std::env::current_exe()?, Kind::Floor));
+    }
+    Ok(all)
 }
 
-const SYNCS: usize = 200;
+/// Describes the machine, the programs' versions and the command line.
+fn describe(systems: &[System]) -> Result<String> {
+    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
+    let mut text = format!("- {} CPUs, Linux {kernel}", std::thread::available_parallelism()?);
+    for system in systems.iter().filter(|system| !matches!(system.kind, Kind::Floor)) {
+        let version = cluster::run(&system.program, Path::new("."), &["--version"])?;
+        text += &format!("- {}: {}\n", system.name, version.lines().next().unwrap_or_default());
+    }
+    Ok(text + &format!("- Arguments: `{}`\n", Vec::from_iter(std::env::args().skip(1)).join(" ")))
+}
 
-const SCENARIOS: [Scenario; 8] = [
-    Scenario { workload: Workload::Put, clients: 1, connections: 1 },
-    Scenario { workload: Workload::Put, clients: 256, connections: 16 },
-    Scenario { workload: Workload::Get, clients: 1, connections: 1 },
-    Scenario { workload: Workload::Get, clients: 256, connections: 16 },
-    Scenario { workload: Workload::LeaseGet, clients: 1, connections: 1 },
-    Scenario { workload: Workload::Scan, clients: 64, connections: 8 },
-    Scenario { workload: Workload::Watch, clients: 1000, connections: 16 },
-    Scenario { workload: Workload::KeepAlive, clients: 256, connections: 16 },
-];
+/// Runs workloads on a new cluster. After a failure, only the servers' logs are kept.
+fn run_cluster(
+    args: &Args,
+    system: &System,
+    rows: &[Row],
+    flags: &[String],
+    round: u32,
+    report: &mut Report,
+) -> Result<()> {
+    let dir = path::absolute(args.work.join(format!("rates-{}", std::process::id())))?;
+    fs::create_dir_all(&args.work)?;
+    fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    let nodes = if rows == [Row::Large] { args.large.nodes.into() } else { 3 };
+    let result = Cluster::start(system, args, &dir, nodes, flags).and_then(|mut cluster| {
+        rows.iter().try_for_each(|&row| {
+            let mut figures = Figures::default();
+            let result = run_row(&mut cluster, row, args, &mut figures);
+            report.add(round, &system.name, figures)?;
+            result.with_context(|| format!("row {row:?}"))
+        })
+    });
+    let logs = args.results.join("failed");
+    if result.is_err() {
+        fs::create_dir_all(&logs)?;
+        for entry in fs::read_dir(&dir)?.flatten() {
+            if entry.path().extension().is_some_and(|extension| extension == "log") {
+                fs::copy(entry.path(), logs.join(entry.file_name()))?;
+            }
+        }
+    }
+    fs::remove_dir_all(&dir)?;
+    result.map_err(|error| anyhow!("{error:#}; see the logs in {}", logs.display()))
+}
+
+fn run_row(cluster: &mut Cluster<'_>, row: Row, args: &Args, figures: &mut Figures) -> Result<()> {
+    let (duration, short) = (args.duration(), args.duration() / 2);
+    match row {
+        Row::Idle => workloads::idle(cluster, duration, figures),
+        Row::Busy => workloads::updates(cluster, Some(500), duration, figures),
+        Row::Slow => workloads::updates(cluster, Some(50), duration, figures),
+        Row::Single => workloads::updates(cluster, None, short, figures),
+        Row::Get => workloads::saturated(cluster, false, short, figures),
+        Row::Put => workloads::saturated(cluster, true, short, figures),
+        Row::Native => workloads::native(cluster, short, figures),
+        Row::Pages => workloads::pages(cluster, args, figures),
+        Row::CheckPerf => workloads::check_perf(cluster, args, figures),
+        Row::Apiserver => apiserver::run(cluster, args, figures),
+        Row::Large => large::run(cluster, &args.large, figures),
+    }
+}
