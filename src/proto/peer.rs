@@ -308,6 +308,8 @@ pub enum StartRequest {
         cluster: String,
         /// The sender's name.
         name: String,
+        /// The initial members that the sender's flags define.
+        members: Vec<Contact>,
     },
     /// Like [`StartRequest::Bootstrap`], for a sender with a restored etcd directory.
     Restore,

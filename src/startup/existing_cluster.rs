@@ -29,7 +29,8 @@ pub(super) async fn check(file: &MemberFile, settings: &Settings, is_restored: b
     let (request, advice) = if is_restored {
         (StartRequest::Restore, RESTORED_ADVICE)
     } else {
-        (StartRequest::Bootstrap { cluster: cluster.clone(), name: name.clone() }, EMPTY_ADVICE)
+        let (cluster, name, members) = (cluster.clone(), name.clone(), members.clone());
+        (StartRequest::Bootstrap { cluster, name, members }, EMPTY_ADVICE)
     };
     let hosts = settings.etcd_member.as_ref().map_or(&[][..], |member| &member.hosts);
     let own = Credentials::self_signed(Identity::node(cluster, name), hosts, secret.as_bytes())?;

@@ -268,12 +268,20 @@ async fn three_members_bootstrap_from_a_static_list_and_restart_with_the_same_fl
     members[2].child = None;
     fs::remove_dir_all(members[2].path("data")).unwrap();
     let list = initial_cluster(&members);
-    for state in ["--initial-cluster-state=new", "--initial-cluster-state=existing"] {
-        members[2].start(&[&list, state]);
+    let shorter = initial_cluster(&members[1..]);
+    for (list, state) in [(&list, "new"), (&shorter, "new"), (&list, "existing")] {
+        members[2].start(&[list, &format!("--initial-cluster-state={state}")]);
         assert!(!members[2].exit().await.success());
         members[2].logs("has already been bootstrapped").await;
         fs::remove_dir_all(members[2].path("data")).unwrap();
     }
+
+    // A new token creates a new cluster next to the old one.
+    members[1].child = None;
+    fs::remove_dir_all(members[1].path("data")).unwrap();
+    members[1..].iter_mut().for_each(|it| it.start(&[&list, "--initial-cluster-token=new"]));
+    members[2].put("key3").await;
+    assert!(!members[1].has("key1").await);
 }
 
 #[tokio::test]

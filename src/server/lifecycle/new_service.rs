@@ -86,6 +86,7 @@ impl Service {
             pulse: Default::default(),
             published: Mutex::new(state.published),
             membership,
+            configured_members: settings.members.clone(),
             keyring,
             access_rules,
             session_pool: SessionPool::default(),

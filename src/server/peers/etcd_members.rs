@@ -1,6 +1,7 @@
 //! Admits connections to the peer port of a node that `quicraft etcd` started, and responds to the
 //! requests of starting nodes (`start`).
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -74,7 +75,12 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
         {
             StartResponse::Rejected("has taken over from etcd".to_owned())
         }
-        StartRequest::Bootstrap { cluster, name } => match conflict(service, &cluster, &name) {
+        StartRequest::Bootstrap { cluster, members, .. }
+            if has_new_token(service, &cluster, &members) =>
+        {
+            member(service, service.node_id())
+        }
+        StartRequest::Bootstrap { cluster, name, .. } => match conflict(service, &cluster, &name) {
             Some(why) => StartResponse::Rejected(why.to_owned()),
             None => member(service, service.node_id()),
         },
@@ -105,6 +111,19 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
     Some(())
 }
 
+/// Whether `cluster` differs from this one only in `--initial-cluster-token`, by which an operator
+/// asks for a new cluster. Another member list is no such request, because launchers update it, and
+/// the name of a restored cluster does not derive from its flags.
+fn has_new_token(service: &Service, cluster: &str, members: &[Contact]) -> bool {
+    let key = |name: &str, urls: &str| {
+        (name.to_owned(), urls.split(',').map(str::to_owned).collect::<BTreeSet<_>>())
+    };
+    let own = service.configured_members.iter().map(|it| key(&it.name, &it.peer_address));
+    service.credentials().identity().cluster != cluster
+        && service.membership.admission.borrow().bootstrap().is_some_and(|it| !it.has_origin())
+        && own.eq(members.iter().map(|it| key(&it.name, &it.peer_address)))
+}
+
 /// Why the member `name` must not bootstrap `cluster` with an empty data directory.
 fn conflict(service: &Service, cluster: &str, name: &str) -> Option<&'static str> {
     let id = NodeId(service.members().iter().find(|member| member.name == name)?.id);
@@ -115,8 +134,8 @@ fn conflict(service: &Service, cluster: &str, name: &str) -> Option<&'static str
         Some("reports that this member has started before")
     } else {
         (service.credentials().identity().cluster != cluster).then_some(
-            "lists this member, but has another --initial-cluster or --initial-cluster-token \
-             (cluster ID mismatch), or was restored from a snapshot that this member needs too",
+            "lists this member, but has another --initial-cluster (cluster ID mismatch), or was \
+             restored from a snapshot that this member needs too",
         )
     }
 }

@@ -84,6 +84,8 @@ pub struct Service {
     pub(crate) published: Mutex<Published>,
     /// The current members, leader and revoked certificates.
     pub membership: AdmissionState,
+    /// The members in this node's settings, which may have changed since.
+    pub(crate) configured_members: Vec<crate::server::Member>,
     pub(crate) keyring: Keyring,
     pub(crate) access_rules: Arc<AccessRules>,
     /// Shared sessions for clients whose protocol has none.
