@@ -3,6 +3,7 @@
 //! The cluster stores nothing about such a token. As in etcd, a token is valid until it expires or
 //! until any user or role changes, and the client then authenticates again.
 
+use std::cmp::Ordering;
 use std::fs::File;
 use std::path::Path;
 use std::time::Duration;
@@ -52,9 +53,16 @@ pub(super) struct Claims {
 impl Claims {
     /// Whether no change to the users and roles has invalidated the token. An administrator can
     /// make several changes with one token, as in etcd, but only until its own password changes.
-    pub(super) fn is_current(&self, users: &ClusterMetadata) -> bool {
+    /// `users` must be up to date if the token has a later revision.
+    pub(super) fn is_current(&self, users: &ClusterMetadata, jwt: &Jwt) -> bool {
         let has_password = || self.login.is_some() && self.login == login(users, &self.username);
-        self.revision >= users.revision || users.is_root(&self.username) && has_password()
+        match self.revision.cmp(&users.revision) {
+            Ordering::Less => users.is_root(&self.username) && has_password(),
+            // A restored cluster can reach the same revision with other users.
+            Ordering::Equal => self.login.is_none() || has_password(),
+            // The token predates a restore, unless its issuer cannot know the revision.
+            Ordering::Greater => self.login.is_none() && !jwt.can_issue(),
+        }
     }
 }
 

@@ -65,7 +65,7 @@ async fn find(
                 // This node may lag behind the node that has issued the token.
                 users = call.users().await?;
             }
-            if !claims.is_current(&users) {
+            if !claims.is_current(&users, jwt) {
                 return Err(errors::AUTH_OLD_REVISION.into());
             }
             claims.username

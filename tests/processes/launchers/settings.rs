@@ -101,6 +101,25 @@ async fn a_jwt_is_valid_until_the_users_change() {
 }
 
 #[tokio::test]
+async fn a_jwt_from_a_lost_history_is_rejected() {
+    let mut machine = Machine::new();
+    fs::write(machine.path("key"), "secret").unwrap();
+    let flag = "--auth-token jwt,sign-method=HS256,priv-key=ROOT/key";
+    machine.run(flag).await;
+    machine.enable_auth().await;
+    let same_revision = machine.log_in("root").await;
+    assert_eq!(machine.post(&same_revision, "auth/role/add", &json!({"name": "new"})).code, 200);
+    let later_revision = machine.log_in("ann").await;
+    machine.stop(Signal::TERM).await;
+    fs::remove_dir_all(machine.path("data")).unwrap();
+    machine.run(flag).await;
+    machine.enable_auth().await;
+    for token in [same_revision, later_revision] {
+        machine.assert_read(&token, "revision of auth store is old");
+    }
+}
+
+#[tokio::test]
 async fn only_unexpired_tokens_of_the_configured_issuer_are_accepted() {
     let mut machine = Machine::new();
     let [issuer, other] = [(); 2].map(|()| KeyPair::generate().unwrap());
