@@ -1,7 +1,7 @@
 //! Metrics for gRPC calls: started calls, status codes and latency. All API threads write to them.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use super::{Counter, Histogram};
 
@@ -93,8 +93,14 @@ pub struct MethodMetrics {
     pub started: Counter,
     /// Number of calls completed, indexed by gRPC status code.
     completed: [Counter; CODES.len()],
-    /// Call latency. For a stream, this is its whole lifetime.
-    pub duration: Histogram,
+    /// Latency of successful calls. For a stream, this is its whole lifetime.
+    pub succeeded: Histogram,
+    /// Latency of all other calls.
+    pub failed: Histogram,
+    /// Messages received on streams.
+    pub stream_received: Arc<Counter>,
+    /// Messages sent on streams.
+    pub stream_sent: Arc<Counter>,
 }
 
 impl MethodMetrics {
@@ -103,15 +109,37 @@ impl MethodMetrics {
         name: &'static str,
         call_type: &'static str,
     ) -> MethodMetrics {
-        let (started, ended, took) = Default::default();
-        MethodMetrics { service, name, call_type, started, completed: ended, duration: took }
+        let (started, completed, succeeded, failed, stream_received, stream_sent) =
+            Default::default();
+        MethodMetrics {
+            service,
+            name,
+            call_type,
+            started,
+            completed,
+            succeeded,
+            failed,
+            stream_received,
+            stream_sent,
+        }
+    }
+
+    /// The number of request messages. A unary call has one.
+    pub fn messages_received(&self) -> u64 {
+        if self.call_type == "unary" { self.started.get() } else { self.stream_received.get() }
+    }
+
+    /// The number of response messages. A unary call has one if it succeeds.
+    pub fn messages_sent(&self) -> u64 {
+        if self.call_type == "unary" { self.completed[0].get() } else { self.stream_sent.get() }
     }
 
     /// Records a completed call with its status code and latency.
     pub fn completed(&self, code: i32, took_ns: u64) {
+        let latency = if code == 0 { &self.succeeded } else { &self.failed };
         let code = usize::try_from(code).ok().and_then(|code| self.completed.get(code));
         code.unwrap_or(&self.completed[UNKNOWN]).add_shared(1);
-        self.duration.observe_shared(took_ns);
+        latency.observe_shared(took_ns);
     }
 
     /// The number of completed calls per status code name. `OK` and `Unavailable` are included even
@@ -162,7 +190,8 @@ mod tests {
         }
         let codes: Vec<_> = method.codes().collect();
         assert_eq!(codes, [("OK", 2), ("Unknown", 2), ("Unavailable", 1)]);
-        assert_eq!(method.duration.counts().iter().sum::<u64>(), 5);
+        assert_eq!((method.succeeded.total(), method.failed.total()), (2000, 3000));
+        assert_eq!(method.messages_sent(), 2);
     }
 
     #[test]

@@ -160,6 +160,8 @@ pub struct Events {
 pub struct WalMetrics {
     /// Time to write and fsync a batch.
     pub sync: Histogram,
+    /// Total size of the entries that were appended.
+    pub entry_bytes: Counter,
     /// Start time of the current WAL write, in nanoseconds on the event loop's clock; 0 if idle.
     pub started_ns: Gauge,
 }

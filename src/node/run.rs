@@ -228,6 +228,11 @@ fn run_sync(
         let is_commit_record =
             |(_, record): &(Ordinal, Record)| matches!(record, Record::Committed { .. });
         let is_commit_only = has_work && work.iter().all(is_commit_record);
+        for (_, record) in &work {
+            if let Record::Entries(batch) = record {
+                counts.entry_bytes.add(batch.byte_len() as u64);
+            }
+        }
         // Time the call even without work: `idle` writes `wal.mark` and can hang on the disk.
         counts.started_ns.set(started_ns);
         let result = if has_work { writer.write_and_sync(work).map(Some) } else { writer.idle() };

@@ -45,6 +45,8 @@ const REQUIRED: &[(&str, &str, &[&str])] = &[
         &["grpc_code", "grpc_method", "grpc_service", "grpc_type"],
     ),
     ("grpc_server_handling_seconds", "histogram", &["grpc_method", "grpc_service", "grpc_type"]),
+    ("etcd_server_apply_duration_seconds", "histogram", &["op", "success", "version"]),
+    ("etcd_server_request_duration_seconds", "histogram", &["success", "type"]),
     ("process_resident_memory_bytes", "gauge", &[]),
     ("os_fd_used", "gauge", &[]),
     ("os_fd_limit", "gauge", &[]),
@@ -82,6 +84,28 @@ async fn the_metrics_of_etcd_dashboards_and_alerts_are_exposed() {
     for value in ["grpc_method=\"Put\"", "grpc_type=\"unary\"", "grpc_code=\"OK\""] {
         assert!(text.contains(value), "{value}");
     }
+}
+
+#[tokio::test]
+async fn messages_and_wal_bytes_are_counted() {
+    let server = Server::start_node().await;
+    let mut connection = Connection::open(server.address).await;
+    connection.call("KV/Put", &format!("key: 'a' value: '{}'", "v".repeat(100))).await.unwrap();
+    connection.call("KV/DeleteRange", "key: ''").await.unwrap();
+    connection.call("KV/RangeStream", "key: 'a'").await.unwrap();
+    let text = scrape(server.address).await;
+    let value = |series: &str| -> u64 {
+        let line = text.lines().find(|line| line.starts_with(series)).expect(series);
+        line.rsplit(' ').next().unwrap().parse().unwrap()
+    };
+    for (method, sent) in [("Put", 1), ("DeleteRange", 0), ("RangeStream", 1)] {
+        let count =
+            |kind| value(&format!("grpc_server_msg_{kind}_total{{grpc_method=\"{method}\""));
+        assert_eq!([count("received"), count("sent")], [1, sent], "{method}");
+    }
+    let failed = r#"etcd_server_request_duration_seconds_count{success="false",type="DeleteRange""#;
+    assert_eq!(value(failed), 1);
+    assert!(value("etcd_disk_wal_write_bytes_total") > 100);
 }
 
 #[tokio::test]

@@ -73,6 +73,10 @@ fn add_store(families: &mut Families, service: &Service, status: &Status) {
     families.set("etcd_debugging_mvcc_compact_revision", status.oldest_revision);
     families.set("etcd_disk_wal_fsync_duration_seconds", &service.metrics.log.sync);
     families.set("etcd_disk_backend_commit_duration_seconds", &service.metrics.turns.apply);
+    families.set("etcd_disk_wal_write_bytes_total", service.metrics.log.entry_bytes.get());
+    // Entries are timed per batch, which keeps the clock off the write path.
+    let applied = families.add("etcd_server_apply_duration_seconds");
+    applied.set(["Batch", "true", "v3"], &service.metrics.turns.apply);
 }
 
 fn add_operations(families: &mut Families, service: &Service) {
@@ -121,8 +125,28 @@ fn add_methods(families: &mut Families, calls: &Calls) {
         ("etcd_mvcc_hash_rev_duration_seconds", "HashKV"),
         ("etcd_disk_backend_snapshot_duration_seconds", "Snapshot"),
     ] {
-        families.set_known(family, calls.method(method).map(|method| &method.duration));
+        families.set_known(family, calls.method(method).map(duration));
     }
+    let requests = families.add("etcd_server_request_duration_seconds");
+    for method in REQUEST_TYPES.iter().filter_map(|name| calls.method(name)) {
+        let name = if method.name == "Compact" { "Compaction" } else { method.name };
+        for (success, times) in [("true", &method.succeeded), ("false", &method.failed)] {
+            if times.total() > 0 {
+                requests.set([success, name], times);
+            }
+        }
+    }
+}
+
+/// The methods that have a series in `etcd_server_request_duration_seconds`.
+const REQUEST_TYPES: [&str; 8] =
+    ["Range", "Put", "DeleteRange", "Txn", "Compact", "LeaseGrant", "LeaseRevoke", "Authenticate"];
+
+/// The latency of all calls of a method.
+fn duration(MethodMetrics { succeeded, failed, .. }: &MethodMetrics) -> Value {
+    let mut counts = succeeded.counts();
+    counts.iter_mut().zip(failed.counts()).for_each(|(count, more)| *count += more);
+    Value::times(counts, succeeded.sum() + failed.sum())
 }
 
 /// Adds the peer metrics, labelled with the member IDs that `etcdctl member list` shows.
@@ -156,10 +180,15 @@ fn add_calls(families: &mut Families, calls: &Calls) {
         versions.set([form, version], count);
     }
     let labels = |method: &MethodMetrics| [method.name, method.service, method.call_type];
-    let started = families.add("grpc_server_started_total");
-    for method in &calls.methods {
-        started.set(labels(method), method.started.get());
-    }
+    let mut add = |name, count: fn(&MethodMetrics) -> u64| {
+        let family = families.add(name);
+        for method in &calls.methods {
+            family.set(labels(method), count(method));
+        }
+    };
+    add("grpc_server_started_total", |method| method.started.get());
+    add("grpc_server_msg_received_total", MethodMetrics::messages_received);
+    add("grpc_server_msg_sent_total", MethodMetrics::messages_sent);
     let handled = families.add("grpc_server_handled_total");
     for method in &calls.methods {
         let [name, service, form] = labels(method);
@@ -170,6 +199,6 @@ fn add_calls(families: &mut Families, calls: &Calls) {
     let took = families.add("grpc_server_handling_seconds");
     // Skip methods that were never called: each histogram takes about twenty lines.
     for method in calls.methods.iter().filter(|method| method.started.get() > 0) {
-        took.set(labels(method), &method.duration);
+        took.set(labels(method), duration(method));
     }
 }

@@ -236,8 +236,11 @@ where
     };
     (call.is_stream, call.requires_leader) = (true, requires_leader(headers));
     let (responses, sent) = responses::channel(Arc::clone(&call.budget.events));
-    let responses = responses.counted_in(Arc::clone(&call.caller.load));
-    let requests = Requests::of(request, STREAM_REQUEST_BYTES_MAX, &call.budget);
+    let metrics = &recorder.calls.methods[recorder.method];
+    let responses =
+        responses.counted_in(Arc::clone(&call.caller.load), Arc::clone(&metrics.stream_sent));
+    let received = Arc::clone(&metrics.stream_received);
+    let requests = Requests::of(request, STREAM_REQUEST_BYTES_MAX, &call.budget, received);
     let work = handler(call, requests, responses);
     let mut response = responses::stream(sent, async move {
         let ended = match deadline {

@@ -21,6 +21,7 @@ use tonic::body::Body;
 use super::HEADER_BYTES;
 use super::open_requests::ConnectionBudget;
 use crate::api::etcd::errors::{self, Result};
+use crate::metrics::Counter;
 use crate::quic::MeterGuard;
 
 /// Splits a request body into raw gRPC messages.
@@ -41,7 +42,11 @@ pub(crate) struct Messages<B = Body> {
 }
 
 /// The decoded request messages of a stream.
-pub(crate) struct Requests<Q>(Messages, PhantomData<fn() -> Q>);
+pub(crate) struct Requests<Q> {
+    messages: Messages,
+    received: Arc<Counter>,
+    message_type: PhantomData<fn() -> Q>,
+}
 
 impl<Q: Message + Default> Requests<Q> {
     /// Reads messages of at most `bytes_max` each. A partially received message has no timeout, but
@@ -50,19 +55,21 @@ impl<Q: Message + Default> Requests<Q> {
         request: Request<Body>,
         bytes_max: usize,
         budget: &Arc<ConnectionBudget>,
+        received: Arc<Counter>,
     ) -> Requests<Q> {
         let messages = Messages::of(request, bytes_max);
-        Requests(Messages { budget: Some(Arc::clone(budget)), ..messages }, PhantomData)
+        let messages = Messages { budget: Some(Arc::clone(budget)), ..messages };
+        Requests { messages, received, message_type: PhantomData }
     }
 
     /// Returns the next message, or `None` at the end of the stream. Cancel-safe.
     pub(crate) async fn message(&mut self) -> Result<Option<Q>> {
-        self.0.next().await?.map(decode).transpose()
+        self.messages.next().await?.inspect(|_| self.received.add_shared(1)).map(decode).transpose()
     }
 
     /// Returns the first message and discards the rest of the body.
     pub(crate) async fn only(&mut self) -> Result<Q> {
-        decode(self.0.only().await?)
+        decode(self.messages.only().await.inspect(|_| self.received.add_shared(1))?)
     }
 }
 

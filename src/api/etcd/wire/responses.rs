@@ -21,6 +21,7 @@ use tonic::body::Body;
 use super::HEADER_BYTES;
 use crate::api::etcd::errors::{self, Result};
 use crate::lock::Mutex;
+use crate::metrics::Counter;
 use crate::proto::usage::Load;
 use crate::quic::{Meter, MeterGuard};
 use crate::server::ClientLoad;
@@ -192,7 +193,7 @@ impl AsRef<[u8]> for Encoded {
 pub(crate) struct Responses<A> {
     next: Outlet<A>,
     unread: Arc<Meter>,
-    load: Option<Arc<ClientLoad>>,
+    counters: Option<(Arc<ClientLoad>, Arc<Counter>)>,
 }
 
 /// The slot from which the HTTP body takes the next streamed message and its memory reservation.
@@ -201,13 +202,13 @@ pub(crate) type Outlet<A> = Arc<Mutex<Option<(A, Option<MeterGuard>)>>>;
 /// Creates the sender and receiver of a streaming response. `unread` is its memory budget.
 pub(crate) fn channel<A>(unread: Arc<Meter>) -> (Responses<A>, Outlet<A>) {
     let next = Outlet::default();
-    (Responses { next: Arc::clone(&next), unread, load: None }, next)
+    (Responses { next: Arc::clone(&next), unread, counters: None }, next)
 }
 
 impl<A: Message> Responses<A> {
-    /// Adds the size of each message to a client's counters.
-    pub(crate) fn counted_in(self, load: Arc<ClientLoad>) -> Responses<A> {
-        Responses { load: Some(load), ..self }
+    /// Adds the size of each message to a client's counters, and counts it in `sent`.
+    pub(crate) fn counted_in(self, load: Arc<ClientLoad>, sent: Arc<Counter>) -> Responses<A> {
+        Responses { counters: Some((load, sent)), ..self }
     }
 
     /// Sends a message, after the connection has picked up the previous one.
@@ -215,7 +216,8 @@ impl<A: Message> Responses<A> {
         // Yield periodically: a fast client would otherwise let the handler monopolize the thread.
         consume_budget().await;
         let bytes = message.encoded_len();
-        if let Some(load) = &self.load {
+        if let Some((load, sent)) = &self.counters {
+            sent.add_shared(1);
             load.add(Load::response(bytes));
         }
         let memory_charge = (bytes > SHORT_BYTES).then(|| self.unread.track(bytes));
