@@ -22,6 +22,7 @@ use crate::proto::backup::{BackupReport, RunningBackup};
 use crate::proto::client::Refusal;
 use crate::server::Action;
 use crate::server::activity::{clock_ms, wall_clock_ms};
+use crate::server::monitoring::backups::BackupState;
 use crate::server::service::retry::retry_until;
 use crate::server::service::snapshot_source::{Error as SourceError, SnapshotReader};
 use crate::store::snapshot::Label;
@@ -37,8 +38,7 @@ pub(super) async fn run(job: &Job) {
             let is_missing = state.missing.is_some() && state.missing == known.newest;
             let is_due = is_missing || is_due(known, wall_clock_ms());
             state.due_since_ms = is_due.then(|| state.due_since_ms.unwrap_or_else(clock_ms));
-            let is_free = !state.is_running_elsewhere && known.target_error.is_none();
-            let is_turn = is_due && is_free && known.is_uploader && Instant::now() >= retry_at;
+            let is_turn = is_due && may_start(state) && Instant::now() >= retry_at;
             (is_turn, known.requested, known.requested > known.completed)
         });
         if !is_turn && !is_requested {
@@ -69,6 +69,13 @@ fn audit(job: &Job, taken: &Result<Backup, String>) {
     let target = revision.unwrap_or_default() + &job.schedule.destination.target;
     let action = Action::new(AuditQuota::Backup, "backup.take", target);
     job.service.auditor.record_own(&action, taken.as_ref().err().map(String::as_str));
+}
+
+/// Whether this node may start a scheduled backup. Members notice a new schedule at different
+/// times, so several may choose themselves until their next exchange of reports.
+fn may_start(state: &BackupState) -> bool {
+    let is_alone = !state.is_new_uploader && !state.is_running_elsewhere;
+    state.known.is_uploader && is_alone && state.known.target_error.is_none()
 }
 
 /// Whether the archive has no backup to start from, or has changes and the interval has passed.
@@ -180,6 +187,15 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 mod tests {
     use super::*;
     use crate::proto::backup::{ArchivedRange, Schedule, VerifiedBackup};
+
+    #[test]
+    fn a_new_uploader_waits_for_the_next_exchange() {
+        let mut state = BackupState::default();
+        state.known.is_uploader = true;
+        assert!(may_start(&state));
+        state.is_new_uploader = true;
+        assert!(!may_start(&state));
+    }
 
     #[test]
     fn a_backup_is_due_after_the_interval_only_if_something_changed() {

@@ -99,7 +99,9 @@ async fn exchange_progress(job: &Job) {
             view.member.id != own && report.running.is_some() && report.is_responsive
         });
         let archive = job.update(|state| {
-            if choice.is_some() && !state.known.is_uploader {
+            let is_new = choice.is_some() && !state.known.is_uploader;
+            state.is_new_uploader = is_new && facts.members.len() > 1;
+            if is_new {
                 tracing::info!("this node now uploads to {}", schedule.destination.target);
             }
             state.known.is_uploader = choice.is_some();
@@ -118,7 +120,8 @@ async fn exchange_progress(job: &Job) {
             let hold = ArchiveHold::After(Index(archive.last));
             service.inbox.update(|input| input.archive_hold = Some(hold));
         }
-        sleep(EXCHANGE_INTERVAL).await;
+        let is_new = job.update(|state| state.is_new_uploader);
+        sleep(if is_new { SCHEDULE_POLL * 2 } else { EXCHANGE_INTERVAL }).await;
     }
 }
 

@@ -34,6 +34,8 @@ pub(crate) struct BackupState {
     pub(crate) waiting_since_ms: Option<u64>,
     /// Whether no suitable member has the next entry to archive, so that the uploader must skip it.
     pub(crate) must_skip: bool,
+    /// Whether this node has only just chosen itself as the uploader, as another member may have.
+    pub(crate) is_new_uploader: bool,
     /// Whether another member is taking a full backup.
     pub(crate) is_running_elsewhere: bool,
     /// Why this node could not search the target for lost objects.
