@@ -222,10 +222,27 @@ async fn a_configured_backup_target_restores_all_members_to_a_point_in_time() {
         assert!(restore(member, name, "1s").unwrap_err().contains("instead of an age"));
         restore(member, name, at).unwrap();
     }
+    let timelines = |member: &DropIn| {
+        let list: Json = run(member, "", &format!("backup list {target} -o json")).parse().unwrap();
+        list["timelines"].as_array().unwrap().clone()
+    };
+    let original = timelines(&members[0]);
     members.iter_mut().for_each(|member| member.start(QUICRAFT));
     for member in &members {
         assert!(member.has("kept").await && !member.has("lost").await);
     }
     assert!(members[2].put("new", "3").await > lost);
     until_output(&members[1], "", "backup status", " ago").await;
+    // The restore may have been a rehearsal.
+    let all = timelines(&members[0]);
+    assert!(original.iter().all(|it| all.contains(it)), "{original:?} {all:?}");
+}
+
+#[tokio::test]
+async fn the_backup_status_explains_an_unusable_configured_target() {
+    let [mut member] = DropIn::cluster();
+    let target = member.data().with_file_name("missing").display().to_string();
+    member.env.push(("QUICRAFT_BACKUP_TARGET", target.clone()));
+    member.start(QUICRAFT);
+    until_output(&member, "", "backup status", &target).await;
 }

@@ -25,6 +25,7 @@ use crate::health::{BackupReports, BackupStatus, ClusterState};
 use crate::proto::backup::{
     BackupIdentity, BackupRequest, Destination, Retention, RunningBackup, VerifiedBackup,
 };
+use crate::text::sanitize_line;
 
 /// Subcommands of `quicraft backup`.
 #[derive(Clone, Debug, Subcommand)]
@@ -237,16 +238,31 @@ async fn collect(client: &Client) -> Result<ClusterState> {
 
 async fn status(client: &Client, output: &Output) -> Result {
     let facts = collect(client).await?;
-    let Some(status) = BackupReports::of(&facts).map(|reports| reports.status()) else {
-        let text = "backups are not enabled: run `quicraft backup enable TARGET`";
-        return output.line(|| text.to_owned(), || json!({"enabled": false}));
+    let errors = configured_target_errors(&facts);
+    let Some(mut status) = BackupReports::of(&facts).map(|reports| reports.status()) else {
+        if errors.is_empty() {
+            let text = "backups are not enabled: run `quicraft backup enable TARGET`";
+            return output.line(|| text.to_owned(), || json!({"enabled": false}));
+        }
+        let text = || format!("backups are not enabled:\n{}", errors.join("\n"));
+        return output.line(text, || json!({"enabled": false, "errors": errors}));
     };
+    status.errors.extend(errors);
     let json = || {
         let mut json = json!(status);
         json["enabled"] = true.into();
         json
     };
     output.line(|| status_text(&status), json)
+}
+
+/// Why members have not enabled the backups to their `backup_target`.
+fn configured_target_errors(facts: &ClusterState) -> Vec<String> {
+    let errors = facts.members.iter().filter_map(|view| {
+        let why = view.report.as_ref().ok()?.backup_target_error.as_ref()?;
+        Some(format!("{} cannot use its configured backup target: {why}", view.member.name))
+    });
+    errors.map(|error| sanitize_line(&error)).collect()
 }
 
 fn status_text(status: &BackupStatus) -> String {
@@ -274,8 +290,8 @@ fn status_text(status: &BackupStatus) -> String {
         rows.extend(status.running.map(progress_of).map(|(step, done, bytes)| {
             ("running", format!("{step}, {} of {}", human_bytes(done), human_bytes(bytes)))
         }));
-        rows.extend(status.errors.iter().map(|error| ("error", error.clone())));
     }
+    rows.extend(status.errors.iter().map(|error| ("error", error.clone())));
     let lines = rows.iter().map(|(name, value)| format!("{name:13}{value}"));
     lines.collect::<Vec<_>>().join("\n")
 }

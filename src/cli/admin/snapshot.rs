@@ -272,7 +272,9 @@ pub(crate) fn suspension_note(about: &Preview) -> Option<String> {
     let target = &about.users.backup_schedule()?.destination.target;
     Some(format!(
         "Backups are suspended in the new cluster. If it replaces the original cluster, run \
-         `quicraft backup enable '{target}'`."
+         `quicraft backup enable '{target}'`. A node with `backup_target` or \
+         QUICRAFT_BACKUP_TARGET does so at startup, without changing the original's backups: \
+         unset it for a rehearsal."
     ))
 }
 

@@ -40,7 +40,7 @@ pub(in crate::cli) fn run(args: &RestoreArgs, data_dir: &Path) -> Result {
         || startup::init_etcd_from_backup(&dir, member, &settings, &from, file, *skip_revisions);
     let first = with_progress(|| format!("restoring {}", data_dir.display()), restore)?;
     if let Some(note) = note {
-        eprint_line(format_args!("{note} QUICRAFT_BACKUP_TARGET does the same at startup."));
+        eprint_line(note);
     }
     let text = format!(
         "restored revision {restored} into {}; the cluster continues at revision {first}. Start \

@@ -32,8 +32,15 @@ pub(super) fn translate(
         let variable = environment.iter().find(|(name, _)| *name == *key.variable());
         translation.set_some(key.name, variable.map(|(_, value)| value.to_string_lossy()));
     }
+    // Load the variables as such, so that an error refers to them.
+    let variable = |name: &str| {
+        let is_native =
+            KEYS.iter().any(|it| NATIVE_KEYS.contains(&it.name) && it.variable() == name);
+        environment.iter().find(|it| is_native && it.0 == name).map(|(_, value)| value.clone())
+    };
+    let fitting = Config::load(None, variable, &[], None)?.settings.store_bytes_max;
     translation.extras = Extras::new(values, &mut translation.warnings)?;
-    translation.store_quota(values)?;
+    translation.store_quota(values, fitting);
     translation.set("data", EtcdDir::new(&options.data_dir).node_dir().display());
     translation.set("certs", options.data_dir.join("certs").display());
     translation.listeners(options);
@@ -204,9 +211,8 @@ impl Translation {
         );
     }
 
-    /// Sets `store_max` to the quota, unless the default, which is what fits in memory, is lower.
-    fn store_quota(&mut self, values: &Values) -> Result {
-        let fitting = Config::load(None, |_| None, &self.keys, None)?.settings.store_bytes_max;
+    /// Sets `store_max` to the quota, unless `fitting`, which is what fits in memory, is lower.
+    fn store_quota(&mut self, values: &Values, fitting: u64) {
         let given = values.integer("quota-backend-bytes").filter(|bytes| *bytes != 0);
         match given.unwrap_or(QUOTA_BYTES) {
             // A negative quota disables it.
@@ -224,7 +230,6 @@ impl Translation {
                 format!("--quota-backend-bytes={quota} does not fit in memory: using {fitting}")
             })),
         }
-        Ok(())
     }
 }
 

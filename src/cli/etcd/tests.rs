@@ -136,6 +136,8 @@ fn the_initial_cluster_does_not_depend_on_the_order_of_its_members() {
 #[test]
 fn invalid_input_is_rejected_with_its_source() {
     for (line, message) in [
+        ("QUICRAFT_BACKUP_TARGET=ftp://a", "QUICRAFT_BACKUP_TARGET"),
+        ("QUICRAFT_SEGMENT=1", "QUICRAFT_SEGMENT"),
         ("--nmae a", "unknown flag --nmae"),
         ("---name a", "unknown flag"),
         ("--name", "--name needs a value"),
