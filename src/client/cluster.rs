@@ -344,6 +344,15 @@ impl Client {
         self.request(FrameKind::Inspect, to, &AdminRequest::Facts, INSPECT, json_file).await
     }
 
+    /// Fetches the connected node's report on itself, which needs no quorum.
+    ///
+    /// # Errors
+    /// As [`Client::status`].
+    pub(crate) async fn local_report(&self) -> Result<Report, Error> {
+        self.request(FrameKind::Inspect, Target::Any, &AdminRequest::Facts, INSPECT, json_file)
+            .await
+    }
+
     /// Lists the unexpired join tokens.
     ///
     /// # Errors

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::BackupReport;
 use super::certificate_use::ExpiringClient;
+use super::etcd_ids::EtcdIds;
 use super::status::Status;
 
 /// A request for a node's report.
@@ -68,6 +69,8 @@ pub struct Report {
     pub has_space_alarm: bool,
     /// Why the node has not enabled the backups to its `backup_target`.
     pub backup_target_error: Option<String>,
+    /// The IDs that etcd clients see; `None` from older versions.
+    pub etcd_ids: Option<EtcdIds>,
     /// Whether machines can enroll at this node with a join token.
     pub accepts_tokens: bool,
     /// Set while the node's snapshots are failing.

@@ -246,3 +246,14 @@ async fn the_backup_status_explains_an_unusable_configured_target() {
     member.start(QUICRAFT);
     until_output(&member, "", "backup status", &target).await;
 }
+
+#[tokio::test]
+async fn members_are_listed_with_the_ids_that_etcdctl_shows() {
+    let [member] = start().await;
+    let listed = member.list("cluster/member/list", "members").await;
+    let id: u64 = listed[0]["ID"].as_str().unwrap().parse().unwrap();
+    for line in ["member list", "member list -o json"] {
+        assert!(run(&member, "", line).contains(&format!("{id:x}")), "{line}");
+    }
+    assert_fails(&member, "", "cert list", "uses your own CA");
+}

@@ -18,6 +18,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::role::{RoleFlag, RoleParser, permissions};
+use crate::cli::console::flags::is_etcdctl_configured;
 use crate::cli::console::{
     Column, Failure, Result, eprint_line, print_line, table, terminal_text, terminal_width,
 };
@@ -313,6 +314,14 @@ fn certificates_in(dir: &Path) -> Result<Vec<PathBuf>> {
     }
     files.retain(|path| path.extension() == Some(OsStr::new("crt")));
     files.sort();
+    if files.is_empty() && is_etcdctl_configured() {
+        return Err(Failure::usage(format!(
+            "{} has no certificates from Quicraft's CA: specify their directory with --certs. A \
+             cluster that was started with etcd's flags uses your own CA instead, and `quicraft \
+             status` reports when its certificates are about to expire",
+            dir.display()
+        )));
+    }
     if files.is_empty() {
         return Err(Failure::usage(format!(
             "{} does not exist: specify the certificate directory with --certs, or create a CA \

@@ -75,7 +75,7 @@ fn default_client_address(peer: &str) -> Result<String> {
 
 pub(crate) async fn run(command: &MemberCommand, client: &Client, output: &Output) -> Result {
     let (done, name, manage) = match command {
-        MemberCommand::List => return list(client, output),
+        MemberCommand::List => return list(client, output).await,
         MemberCommand::Add { name, peer, learner, .. } if has_etcd_flags(client) => {
             return reserve(name, peer, *learner, client, output).await;
         }
@@ -208,26 +208,34 @@ fn unique_id(members: &[MemberInfo], name: &str, id: Option<u64>) -> Result<u64>
 }
 
 /// Columns of `member list`, each with a rank: a narrow terminal hides the highest first, never 0.
-const COLUMNS: [Column; 5] = [("ID", 2), ("NODE", 0), ("ROLE", 0), ("PEERS", 3), ("CLIENTS", 1)];
+const COLUMNS: [Column; 6] =
+    [("ID", 2), ("NODE", 0), ("ROLE", 0), ("PEERS", 3), ("CLIENTS", 1), ("ETCD ID", 1)];
 
-fn list(client: &Client, output: &Output) -> Result {
+async fn list(client: &Client, output: &Output) -> Result {
     let members = client.members();
     let leader = client.leader();
+    // The report is withheld from some clients, which can still list the members.
+    let report = if has_etcd_flags(client) { client.local_report().await.ok() } else { None };
+    let ids = report.and_then(|report| report.etcd_ids);
+    let etcd_id = |member: &MemberInfo| Some(format!("{:x}", ids.as_ref()?.member(member.id)));
     let text = || {
         let row = |member: &MemberInfo| {
             let part = if leader == Some(member.id) { "leader" } else { kind(member.kind) };
             let [name, peers, clients] =
                 [&member.name, &member.peer_address, &member.client_address]
                     .map(|text| terminal_text(text.as_bytes()));
-            vec![member.id.to_string(), name, part.to_owned(), peers, clients]
+            let cells = [member.id.to_string(), name, part.to_owned(), peers, clients];
+            cells.into_iter().chain(etcd_id(member)).collect()
         };
         let rows: Vec<_> = members.iter().map(row).collect();
-        table(&COLUMNS, COLUMNS.len(), &rows, terminal_width())
+        let columns = &COLUMNS[..COLUMNS.len() - usize::from(ids.is_none())];
+        table(columns, columns.len(), &rows, terminal_width())
     };
     let rows = || {
         let rows = members.iter().map(|member| {
             json!({
                 "id": member.id,
+                "etcd_id": etcd_id(member),
                 "name": member.name,
                 "kind": kind(member.kind),
                 "leads": leader == Some(member.id),

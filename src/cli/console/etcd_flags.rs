@@ -83,6 +83,11 @@ impl EtcdFlags {
     }
 }
 
+/// Whether the environment has endpoints or credentials for `etcdctl`.
+pub(crate) fn is_etcdctl_configured() -> bool {
+    variable("ENDPOINTS").is_some() || EtcdFlags::default().with_variables().are_set()
+}
+
 /// The value of `ETCDCTL_<name>`, unless it is empty.
 pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(format!("ETCDCTL_{name}")).ok().filter(|value| !value.is_empty())

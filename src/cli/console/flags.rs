@@ -12,6 +12,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::client_name::{self, ClientName};
+pub(crate) use super::etcd_flags::is_etcdctl_configured;
 use super::etcd_flags::{EtcdFlags, variable};
 use super::failure::{Failure, Result};
 use super::output::{Format, Output};
@@ -121,10 +122,7 @@ impl ClientFlags {
         if self.etcd.are_set() || ["http://", "unix://", "unixs://"].into_iter().any(has_scheme) {
             return true;
         }
-        let is_etcd_configured = has_scheme("https://")
-            || variable("ENDPOINTS").is_some()
-            || self.etcd.with_variables().are_set();
-        is_etcd_configured && !self.is_configured()
+        (has_scheme("https://") || is_etcdctl_configured()) && !self.is_configured()
     }
 
     /// Whether there is a configuration for the native port. The default directory may instead

@@ -127,6 +127,7 @@ impl Service {
             is_corrupt: self.alarms().corrupt,
             has_space_alarm: self.users().is_some_and(|it| it.has_alarm(AlarmKind::NoSpace)),
             backup_target_error: self.monitoring.backup_target_error.lock().clone(),
+            etcd_ids: Some(self.etcd_ids().clone()),
             accepts_tokens: self.keyring.current().signer().is_some(),
             snapshot_failure,
             certificate_renewal_ms: self.certificate_renewal_ms(),
