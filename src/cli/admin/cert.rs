@@ -18,7 +18,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
 use super::role::{RoleFlag, RoleParser, permissions};
-use crate::cli::console::flags::is_etcdctl_configured;
+use crate::cli::console::flags::{default_certs, is_etcdctl_configured};
 use crate::cli::console::{
     Column, Failure, Result, eprint_line, print_line, table, terminal_text, terminal_width,
 };
@@ -98,6 +98,7 @@ pub(crate) enum FileCommand {
     },
     /// List certificates with their subjects and expiry dates
     #[command(aliases = ["list", "ls"])]
+    #[command(mut_arg("dir", |dir| dir.default_value(default_certs())))]
     Show {
         /// Certificates to show [default: all *.crt in the directory]
         files: Vec<PathBuf>,

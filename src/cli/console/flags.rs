@@ -34,7 +34,7 @@ pub(crate) struct ClientFlags {
     #[arg(long, env = "QUICRAFT_ENDPOINTS", value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub(crate) endpoints: Vec<String>,
     /// Directory that contains ca.crt and the client's NAME.crt and NAME.key
-    #[arg(long, env = "QUICRAFT_CERTS", value_name = "DIR", default_value = DEFAULT_CERTS)]
+    #[arg(long, env = "QUICRAFT_CERTS", value_name = "DIR", default_value = default_certs())]
     pub(crate) certs: PathBuf,
     /// Client name; selects the certificate DIR/NAME.crt. If the default does not exist, the only
     /// certificate in DIR is used
@@ -204,7 +204,21 @@ pub(crate) fn needs_ca() -> Failure {
     )
 }
 
+/// The default of `--certs`. A packaged node's directory is the last resort, because the variables
+/// of `etcdctl` may refer to another cluster.
+pub(crate) fn default_certs() -> &'static str {
+    if is_etcdctl_configured() { DEFAULT_CERTS } else { find_certs(Path::exists) }
+}
+
+fn find_certs(exists: impl Fn(&Path) -> bool) -> &'static str {
+    let has_ca = |dir: &&str| exists(&Path::new(dir).join(CA_CERT_FILE));
+    let packaged = PACKAGED_CERTS.into_iter().find(has_ca);
+    packaged.filter(|_| !exists(Path::new(DEFAULT_CERTS))).unwrap_or(DEFAULT_CERTS)
+}
+
 const DEFAULT_CERTS: &str = "certs";
+/// The certificate directory of a packaged node, with join tokens and without them.
+const PACKAGED_CERTS: [&str; 2] = ["/var/lib/quicraft/certs", "/etc/quicraft/certs"];
 
 /// Adds `flags` to `command`, or to each of its subcommands. If the command already uses a flag's
 /// short option, only the long option is added. A long option that describes the source of a
@@ -233,6 +247,16 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn the_certificates_of_a_packaged_node_are_the_last_resort() {
+        let found = |files: &[&str]| find_certs(|path| files.contains(&path.to_str().unwrap()));
+        assert_eq!(found(&[]), "certs");
+        for dir in PACKAGED_CERTS {
+            let ca = format!("{dir}/ca.crt");
+            assert_eq!([found(&[&ca]), found(&[&ca, "certs"])], [dir, "certs"]);
+        }
+    }
 
     #[test]
     fn a_missing_certificate_error_suggests_the_right_flag() {
