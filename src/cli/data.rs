@@ -261,10 +261,15 @@ impl DataCommand {
             return self.execute(client, output).await;
         }
         let reads = self.reads();
+        let kind = match self {
+            DataCommand::Get(_) | DataCommand::Scan(_) => health::CommandKind::ReadWithLocalFlag,
+            _ if reads => health::CommandKind::Read,
+            _ => health::CommandKind::Write,
+        };
         match self.execute(client, output).await {
             Ok(()) => Ok(()),
             Err(failure) => {
-                let failure = health::explain(failure, client, reads).await;
+                let failure = health::explain(failure, client, kind).await;
                 Err(if reads { failure } else { failure.after_change() })
             }
         }

@@ -2,7 +2,7 @@
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, test_each_mode};
+use crate::harness::{Bootstrap, test_each_mode, until};
 
 test_each_mode! {
     a_node_is_frozen_or_down,
@@ -57,6 +57,14 @@ async fn a_majority_is_down(bootstrap: Bootstrap) {
     deployment.expect_state(State { name: "two nodes are down", findings: &down, ..blocked }).await;
     let survivor = State { name: "only the survivor is queried", findings: &down, ..blocked };
     let findings = deployment.expect_state_via(&[0], survivor).await;
+    for (command, has_flag) in [("get key", true), ("audit", false)] {
+        let line = format!("quicraft {command} --timeout 1s");
+        let error = until(&line, async || {
+            let error = deployment.exec(&deployment.cluster.path(""), &line).stderr;
+            String::from_utf8(error).ok().filter(|it| it.contains("reads are also blocked"))
+        });
+        assert_eq!(error.await.contains("--local"), has_flag, "{command}");
+    }
     deployment.cluster.kill9(0);
     // No node is left to report the membership, so there are no findings.
     deployment.expect_state(State { name: "all nodes are down", findings: &[], ..blocked }).await;

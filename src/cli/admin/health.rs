@@ -53,9 +53,17 @@ pub(crate) fn check(evaluation: &Evaluation) -> Result {
     }
 }
 
+/// What a failed command does, which determines the advice.
+#[derive(Clone, Copy)]
+pub(crate) enum CommandKind {
+    Read,
+    ReadWithLocalFlag,
+    Write,
+}
+
 /// Adds a cluster-wide diagnosis to a failure if the cause is that the cluster cannot accept
-/// writes. `reads` says whether the failed command was read-only.
-pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> Failure {
+/// writes.
+pub(crate) async fn explain(failure: Failure, client: &Client, kind: CommandKind) -> Failure {
     use Failure::{At, Partial, Rows};
     if failure.is_out_of_space() {
         return explain_no_space(failure, client).await;
@@ -69,9 +77,12 @@ pub(crate) async fn explain(failure: Failure, client: &Client, reads: bool) -> F
     let evaluation = evaluate(&collect(client).await);
     match evaluation.problem() {
         Some(problem) if !evaluation.accepts_writes => {
-            let then = match (reads, code) {
-                (true, _) => "; reads are also blocked unless they use --local",
-                (false, 3) => "; nothing was changed",
+            let then = match (kind, code) {
+                (CommandKind::Read, _) => "; reads are also blocked",
+                (CommandKind::ReadWithLocalFlag, _) => {
+                    "; reads are also blocked unless they use --local"
+                }
+                (CommandKind::Write, 3) => "; nothing was changed",
                 _ => "",
             };
             failure.with_diagnosis(&format!("{}{then} (see `quicraft status`)", problem.text))

@@ -175,7 +175,7 @@ fn save(path: &Path, overwrite: bool, flags: &ClientFlags) -> Result {
     let saved =
         flags.with_client(false, async |client, _| match download(client, &mut staged).await {
             Err(Failure::Client(Error::NoSpace)) => Err(snapshot_failed(client)),
-            Err(failure) => Err(health::explain(failure, client, true).await),
+            Err(failure) => Err(health::explain(failure, client, health::CommandKind::Read).await),
             done => done,
         });
     let cluster = saved.map_err(|failure| target.staging_failure(failure))?;

@@ -214,7 +214,9 @@ pub(super) fn upload(to: &str, flags: &ClientFlags) -> Result {
         loop {
             match upload_once(client, &target).await {
                 Err(Failure::Client(Error::ScanBroken { .. })) if tries < TRIES_MAX => tries += 1,
-                Err(failure) => return Err(health::explain(failure, client, true).await),
+                Err(failure) => {
+                    return Err(health::explain(failure, client, health::CommandKind::Read).await);
+                }
                 done => return done,
             }
         }

@@ -212,7 +212,11 @@ pub(crate) fn run(args: &BenchArgs, flags: &ClientFlags) -> Result {
     stderr::show_warnings();
     let mut fixture = Fixture::connect(builder.clone(), keys)?;
     let measured = measure(args, flags, builder, &mut fixture).map_err(|failure| {
-        fixture.runtime.block_on(health::explain(failure, &fixture.client, false))
+        fixture.runtime.block_on(health::explain(
+            failure,
+            &fixture.client,
+            health::CommandKind::Write,
+        ))
     });
     match if args.keep { Ok(()) } else { fixture.clean_up() } {
         Err(left) if measured.is_err() => {
