@@ -110,7 +110,10 @@ pub(crate) async fn run(command: &ClientCommand, client: &Client, output: &Outpu
         },
         wanted => change(client, name, wanted).await?,
     };
-    if matches!(is_known(client, name).await, Ok(false)) {
+    // The change has succeeded, so a failed lookup only omits the warnings.
+    let roles = roles_of(client, name).await.unwrap_or(Some(Vec::new()));
+    let ranges = ranges.map(|it| effective(it, name, roles.as_deref().unwrap_or_default()));
+    if roles.is_none() {
         eprint_line(format_args!(
             "warning: no client named {name} has connected or has a join token. The change \
              applies only to certificates with exactly this name; see `quicraft client list`"
@@ -223,15 +226,30 @@ pub(super) async fn known_clients(client: &Client) -> Result<Vec<ClientInfo>> {
     }
 }
 
-/// Whether the cluster knows a certificate or a join token of this client.
-async fn is_known(client: &Client, name: &str) -> Result<bool> {
-    let clients = known_clients(client).await?;
-    let has_name = |it: &ClientInfo| it.certificates.iter().any(|(_, it)| it.client() == name);
-    if clients.iter().any(has_name) {
-        return Ok(true);
+/// The roles of a client's accepted certificates, or else of its join tokens; `None` if unknown.
+async fn roles_of(client: &Client, name: &str) -> Result<Option<Vec<String>>> {
+    let certificates = known_clients(client).await?.into_iter().flat_map(|it| it.certificates);
+    let certificates: Vec<_> = certificates.filter(|(_, it)| it.client() == name).collect();
+    if !certificates.is_empty() {
+        let accepted = certificates.into_iter().filter(|(state, _)| state.is_accepted());
+        return Ok(Some(accepted.filter_map(|(_, it)| it.role).collect()));
     }
-    let tokens = client.join_tokens().await?;
-    Ok(tokens.iter().any(|token| token.role.is_some() && token.name.as_deref() == Some(name)))
+    let tokens = client.join_tokens().await?.into_iter();
+    let roles = tokens.filter(|it| it.name.as_deref() == Some(name)).filter_map(|it| it.role);
+    Ok(Some(roles.collect::<Vec<_>>()).filter(|roles| !roles.is_empty()))
+}
+
+/// Limits the ranges to what a client with these roles can do.
+fn effective(ranges: Vec<Permission>, name: &str, roles: &[String]) -> Vec<Permission> {
+    let is_read_only = !roles.is_empty() && roles.iter().all(|role| role == "readonly");
+    if !is_read_only || !ranges.iter().any(|it| it.writes) {
+        return ranges;
+    }
+    eprint_line(format_args!(
+        "warning: {name} has the readonly role, so its write access applies only to a certificate \
+         with another role"
+    ));
+    Permission::read_only(ranges)
 }
 
 /// Changes a client's ranges, waits until all reachable members enforce them, and returns them.

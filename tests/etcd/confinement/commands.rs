@@ -204,6 +204,12 @@ async fn a_readonly_client_is_listed_without_write_access() {
     fails(&cluster, "viewer", "put in/a value", DENIED);
     let list = succeeds(&cluster, "client", "client list");
     assert!(list.contains("read in/*"), "{list}");
+    let granted = succeeds(&cluster, "client", "client grant viewer --prefix more/");
+    assert_eq!(granted, "viewer: read in/*, read more/*\n");
+    succeeds(&cluster, "client", "client reset viewer");
+    succeeds(&cluster, "client", "cert revoke viewer");
+    let list = succeeds(&cluster, "client", "client list");
+    assert!(list.lines().any(|it| it.starts_with("viewer") && it.contains("no keys")), "{list}");
 }
 
 #[tokio::test]

@@ -58,6 +58,7 @@ fn row(client: &ClientInfo) -> Option<Vec<String>> {
             role => text(role),
         },
         match client.etcd_permissions.as_deref() {
+            _ if *state == CertificateState::Revoked => describe(Some(&[])),
             None => describe(client.permissions.as_deref()),
             ranges => format!("all keys (etcd port: {})", describe(ranges)),
         },

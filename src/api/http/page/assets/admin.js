@@ -30,7 +30,7 @@ const CLIENTS = {
   Permissions: (it) =>
     it.etcd_permissions
       ? lines(["all keys; on the etcd port:", permissions(it.etcd_permissions)])
-      : permissions(it.permissions),
+      : permissions(["revoked", "untrusted"].includes(it.state) ? [] : it.permissions),
   State: (it) => marked(SEVERITIES[it.state] ?? "bad", it.state),
   Expires: (it) => date(it.expires_ms),
   "Last seen": (it) => (it.last_seen_ms ? date(it.last_seen_ms) : "never"),
