@@ -200,6 +200,7 @@ fn certificate(name: &str, report: &Report, quorum: &Quorum<'_>) -> Option<Findi
             (Name::CertificateExpired, severity(quorum), text)
         }
         0 => expires("today".to_owned()),
+        1 => expires("in 1 day".to_owned()),
         days => expires(format!("in {days} days")),
     };
     let members = if is_ca { Vec::new() } else { vec![name.to_owned()] };

@@ -38,6 +38,7 @@ impl RejectionLog {
             *since = now;
             return Some(match times {
                 0 => text,
+                1 => format!("{text} (repeated once since last logged)"),
                 times => format!("{text} (repeated {times} times since last logged)"),
             });
         }

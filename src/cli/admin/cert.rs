@@ -27,6 +27,7 @@ use crate::pki::{
     self, AUTHORITY_DAYS, Authority, CA_CERT_FILE, Certificate, Error, Identity, IdentityKind,
     Issue, LEAF_DAYS_DEFAULT, Role, Subject,
 };
+use crate::text::counted;
 
 /// Subcommands of `quicraft cert`.
 #[derive(Clone, Debug, Subcommand)]
@@ -225,7 +226,9 @@ fn short_validity_warning(path: &Path, days: u32) -> Option<String> {
     // Add an hour, so that the seconds since issuance do not round the validity down by a day.
     let left = (left + Duration::from_secs(3600)).as_secs() / 86_400;
     let is_early = left < u64::from(days);
-    is_early.then(|| format!("Valid for only {left} days, not {days}: the CA expires then."))
+    is_early.then(|| {
+        format!("Valid for only {}, not {days}: the CA expires then.", counted(left, "day"))
+    })
 }
 
 /// Columns of `cert show`, each with a rank: on a narrow terminal, the highest rank is hidden
@@ -281,7 +284,7 @@ fn row(file: &Path, certificate: &Certificate) -> Vec<String> {
     } else if now < certificate.not_before {
         valid.push_str(" NOT YET VALID");
     } else if let Ok(left) = certificate.not_after.duration_since(now) {
-        valid.push_str(&format!(" ({} days left)", left.as_secs() / 86_400));
+        valid.push_str(&format!(" ({} left)", counted(left.as_secs() / 86_400, "day")));
     }
     let hosts = match certificate.hosts.as_slice() {
         [] => "-".to_owned(),

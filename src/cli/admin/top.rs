@@ -15,6 +15,7 @@ use crate::cli::console::{
 use crate::client::{Client, Error};
 use crate::config::TOP_INTERVAL;
 use crate::proto::usage::{ClientName, Load, Top, TopRequest};
+use crate::text::counted;
 
 /// Arguments of `quicraft top`.
 #[derive(Clone, Debug, Args)]
@@ -86,7 +87,8 @@ fn text(top: &Top, width: Option<u16>) -> String {
     let interval = humantime::format_duration(Duration::from_millis(top.interval_ms));
     let all = top.nodes.len();
     let note = if top.is_estimated { "; prefixes are estimated" } else { "" };
-    let title = format!("Load on {} of {all} nodes over {interval}{note}", all - missing.len());
+    let total = counted(all as u64, "node");
+    let title = format!("Load on {} of {total} over {interval}{note}", all - missing.len());
     let cells = |load: &Load| {
         let rate = |count: u64| count as f64 * 1000.0 / top.interval_ms.max(1) as f64;
         let count = |count| match rate(count) {

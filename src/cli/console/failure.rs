@@ -13,6 +13,7 @@ use crate::client::Error;
 use crate::diagnostics::with_flag_names;
 use crate::proto::address::host_of;
 use crate::proto::client::Denial;
+use crate::text::counted;
 use crate::{config, node, pki, server, wal};
 
 /// All exit codes and their meanings, as listed in `docs/exit-codes.md` and the man page.
@@ -437,13 +438,14 @@ const FROM_BACKUP: &str =
 
 /// Returns the user-facing message for a scan that failed after returning `rows` rows.
 fn rows_text(rows: u64, error: &Error) -> String {
+    let printed = counted(rows, "row");
     match error {
         _ if rows == 0 => client_text(error),
         Error::Compacted { oldest } => format!(
-            "scan failed after {rows} rows: its revision has been compacted (oldest available: \
+            "scan failed after {printed}: its revision has been compacted (oldest available: \
              {oldest}); to keep more history, raise history_age or history_revisions"
         ),
-        other => format!("scan failed after {rows} rows: {}", client_text(other)),
+        other => format!("scan failed after {printed}: {}", client_text(other)),
     }
 }
 
@@ -538,7 +540,7 @@ mod tests {
         assert!(gone.starts_with("scan failed after 7 rows: its revision"), "{gone}");
         assert!(gone.contains("oldest available: 9") && gone.contains("history_age"), "{gone}");
         assert_eq!(text(0, Error::Closed), "the client was closed");
-        assert_eq!(text(2, Error::Closed), "scan failed after 2 rows: the client was closed");
+        assert_eq!(text(1, Error::Closed), "scan failed after 1 row: the client was closed");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use crate::client::Error;
 use crate::lock::Mutex;
 use crate::pki::{Credentials, Stamp};
 use crate::quic::Keyring;
+use crate::text::counted;
 
 /// The location and state of the certificate files.
 #[derive(Debug)]
@@ -58,6 +59,6 @@ pub(in crate::client) fn log_warnings(credentials: &Credentials) {
     if let Some(days) = credentials.certificate().expires_in_days() {
         let who = credentials.identity().name();
         let advice = credentials.certificate().renewal_advice();
-        tracing::warn!("the certificate of {who} expires in {days} days: {advice}");
+        tracing::warn!("the certificate of {who} expires in {}: {advice}", counted(days, "day"));
     }
 }

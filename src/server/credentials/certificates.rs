@@ -19,6 +19,7 @@ use crate::quic::{self, Keyring, PortKind};
 use crate::server::settings::setup::{load_credentials, renew};
 use crate::server::{Action, Auditor, Error, Settings};
 use crate::task::{self, Boxed};
+use crate::text::counted;
 use crate::unix_time::{unix_ms, unix_time};
 
 /// Watches the certificate files for changes. `seen` is their state when `keyring` was loaded.
@@ -149,8 +150,8 @@ impl CertificateWatcher {
         }
         let new = new.revoking(Arc::clone(&self.revocations.borrow()));
         self.install(&new)?;
-        let days = days_left(new.not_after());
-        tracing::info!("reloaded certificates; this node's certificate expires in {days} days");
+        let days = counted(days_left(new.not_after()).max(0).unsigned_abs(), "day");
+        tracing::info!("reloaded certificates; this node's certificate expires in {days}");
         warn(&new);
         Ok(())
     }

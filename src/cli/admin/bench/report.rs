@@ -48,7 +48,7 @@ impl Report<'_> {
         }
         lines.extend(self.cpu_text());
         for (error, count) in &self.tally.errors {
-            lines.push(format!("{count} times: {error}"));
+            lines.push(format!("{}: {error}", counted(*count, "time")));
         }
         lines.join("\n")
     }
@@ -60,7 +60,7 @@ impl Report<'_> {
             None => "closed loop".to_owned(),
         };
         let rows = match args.work {
-            Workload::Scan => format!(", {} rows each", args.rows),
+            Workload::Scan => format!(", {} each", counted(args.rows.into(), "row")),
             _ => String::new(),
         };
         let keys = args.keys;
@@ -72,9 +72,9 @@ impl Report<'_> {
             _ => format!("{} of {key_size} B, values of {value_size} B", counted(keys, "key")),
         };
         let work = self.work();
-        let clients = args.clients;
-        let conns = args.conns;
-        vec![format!("{work}: {clients} clients over {conns} connections, {pace}{rows}"), of]
+        let clients = counted(args.clients.into(), "client");
+        let conns = counted(args.conns.into(), "connection");
+        vec![format!("{work}: {clients} over {conns}, {pace}{rows}"), of]
     }
 
     fn cpu_text(&self) -> Vec<String> {
@@ -205,7 +205,7 @@ mod tests {
             text.lines().map(|line| line.split_whitespace().collect()).collect();
         let has = |line: &str| lines.iter().any(|words| words.join(" ") == line);
         for line in [
-            "put: 2 clients over 1 connections, closed loop",
+            "put: 2 clients over 1 connection, closed loop",
             "50 operations per second (100 in 2.0 s, 1 errors)",
             "bench client 5.0 0.0",
             "n1 10.0 0.1",

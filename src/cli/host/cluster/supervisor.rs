@@ -141,7 +141,8 @@ impl Supervisor {
         match event {
             Event::Line { index, run, text, missed } => {
                 if missed > 0 {
-                    let text = format!("{missed} lines not shown; see the node's log file");
+                    let lines = counted(missed, "line");
+                    let text = format!("{lines} not shown; see the node's log file");
                     self.event(index, &text);
                 }
                 if run == self.nodes[index].run
