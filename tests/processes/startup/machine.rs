@@ -130,6 +130,7 @@ impl Machine {
             ("PATH", format!("{bin}:{}", std::env::var("PATH").unwrap())),
             ("BASE", self.base.to_string()),
             ("SEED", self.address(SEED)),
+            ("PEER_URL", format!("http://{own}")),
             ("EXISTING", format!("--initial-cluster-state existing {members}")),
             ("BACKUP", "../etcd/member/snap/db --skip-hash-check".to_owned()),
             ("RELEASED", format!("{}/tests/released", env!("CARGO_MANIFEST_DIR"))),
@@ -203,7 +204,8 @@ impl Machine {
         let is_alone = !self.path("seed").exists();
         let outcome = until(line, async || match process.0.try_wait().unwrap() {
             Some(status) if status.success() => {
-                let next = if line.contains("to-etcd") { super::ETCD } else { NODE };
+                let is_etcd = line.contains("to-etcd") || line.contains("--data-dir");
+                let next = if is_etcd { super::ETCD } else { NODE };
                 process = self.spawn(next, "../log");
                 None
             }

@@ -18,8 +18,10 @@ const CLUSTER: &str = "quicraft cluster -n 1 --etcd-tls off --base-port $BASE";
 const ETCD: &str = "quicraft etcd $ETCD";
 const ETCD_JOIN: &str = "quicraft etcd $ETCD $EXISTING";
 const ETCD_FORCE: &str = "quicraft etcd $ETCD --force-new-cluster";
+const ETCD_RESTORE: &str = "quicraft snapshot restore $BACKUP --data-dir data/n1 --name n1 \
+    --initial-cluster n1=$PEER_URL";
 
-const COMMANDS: [&str; 13] = [
+const COMMANDS: [&str; 14] = [
     NODE,
     INIT,
     NEW,
@@ -33,6 +35,7 @@ const COMMANDS: [&str; 13] = [
     ETCD,
     ETCD_JOIN,
     ETCD_FORCE,
+    ETCD_RESTORE,
 ];
 
 const SEED_STANDBY: &str = "quicraft etcd $SEED_ETCD --heartbeat-interval 20";
