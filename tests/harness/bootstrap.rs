@@ -47,6 +47,20 @@ macro_rules! test_each_mode {
     )+};
 }
 
+/// Like `test_each_mode` without `NAME::tokens`, for a slow test in which the origin of the native
+/// certificates makes no difference.
+#[allow(unused_macros, reason = "each test binary uses a different subset")]
+macro_rules! test_native_and_etcd {
+    ($($name:ident),+ $(,)?) => {$(
+        mod $name {
+            use $crate::harness::bootstrap::test_with;
+            test_with!(configuration, $name, Configuration);
+            #[cfg(feature = "etcd")]
+            test_with!(etcd_flags, $name, EtcdFlags);
+        }
+    )+};
+}
+
 #[allow(unused_macros, reason = "each test binary uses a different subset")]
 macro_rules! test_with {
     ($(#[$attribute:meta])* $test:ident, $name:ident, $bootstrap:ident) => {
@@ -58,7 +72,7 @@ macro_rules! test_with {
     };
 }
 #[allow(unused_imports, reason = "each test binary uses a different subset")]
-pub(crate) use {test_each_bootstrap, test_each_mode, test_with};
+pub(crate) use {test_each_bootstrap, test_each_mode, test_native_and_etcd, test_with};
 
 impl Cluster {
     /// Creates a cluster of `n` voters with `extra` settings, and waits for convergence. Without

@@ -36,7 +36,7 @@ use std::time::{Duration, Instant};
 
 pub use bootstrap::Bootstrap;
 #[allow(unused_imports, reason = "each test binary uses a different subset")]
-pub(crate) use bootstrap::{test_each_bootstrap, test_each_mode};
+pub(crate) use bootstrap::{test_each_bootstrap, test_each_mode, test_native_and_etcd};
 pub use ports::free_ports;
 use quicraft::client::{Builder, Client, PeerStatus, RoleName, Status};
 use quicraft::pki::{Authority, Issue, Role};

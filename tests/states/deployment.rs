@@ -85,7 +85,7 @@ impl Deployment {
         }
     }
 
-    /// Like `start_behind_relay`, for each way of creating the cluster.
+    /// Like `start_behind_relay`, with `node.toml` or with etcd's flags.
     pub(crate) async fn start_behind_relay_by(
         bootstrap: Bootstrap,
         members: usize,
@@ -94,23 +94,10 @@ impl Deployment {
         if bootstrap == Bootstrap::Configuration {
             return Deployment::start_behind_relay(members, extra).await;
         }
-        if bootstrap == Bootstrap::EtcdFlags {
-            let mut deployment = Deployment::prepare_with_etcd_flags(members, 0, extra);
-            let ports: Vec<u16> = (0..members).map(|i| peer_port(&deployment.cluster, i)).collect();
-            let fronts: Vec<u16> = free_ports(members).into_iter().map(|(_, peer)| peer).collect();
-            deployment.cluster.relay = Some(Relay::start_at(&fronts, &ports, Duration::ZERO));
-            return deployment.start_all().await;
-        }
-        // The relay takes over the advertised peer ports, and the nodes listen on other ports.
-        let mut deployment = Deployment::prepare_by(bootstrap, members, 0, extra).await;
-        let fronts: Vec<u16> = (0..members).map(|i| peer_port(&deployment.cluster, i)).collect();
-        let ports: Vec<u16> = free_ports(members).into_iter().map(|(_, peer)| peer).collect();
-        for i in 0..members {
-            let path = deployment.node_dir(i).join("node.toml");
-            let [old, new] =
-                [fronts[i], ports[i]].map(|port| format!("peer_listen = \"127.0.0.1:{port}\""));
-            fs::write(&path, fs::read_to_string(&path).unwrap().replace(&old, &new)).unwrap();
-        }
+        assert!(bootstrap == Bootstrap::EtcdFlags);
+        let mut deployment = Deployment::prepare_with_etcd_flags(members, 0, extra);
+        let ports: Vec<u16> = (0..members).map(|i| peer_port(&deployment.cluster, i)).collect();
+        let fronts: Vec<u16> = free_ports(members).into_iter().map(|(_, peer)| peer).collect();
         deployment.cluster.relay = Some(Relay::start_at(&fronts, &ports, Duration::ZERO));
         deployment.start_all().await
     }

@@ -16,7 +16,7 @@ use quicraft::wal::{self, Item, RecordContent};
 use crate::deployment::Deployment;
 use crate::harness::documents::run_until;
 use crate::harness::joiner::run_until_exit;
-use crate::harness::{Bootstrap, Cluster, test_each_bootstrap, test_each_mode, until};
+use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 use crate::sources::Finding;
 use crate::suggestions::{commands_in, form};
 
@@ -24,11 +24,12 @@ test_each_mode! {
     a_node_that_lost_its_data_rejoins,
     a_node_that_lost_acknowledged_entries_rejoins,
     a_single_node_is_salvaged,
-}
-test_each_bootstrap! {
     a_removed_node_is_added_again,
     a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines,
 }
+
+/// Adds a member that starts with etcd's flags.
+const ADD: &str = "quicraft member add NAME --peer URL";
 
 /// Returns the command of this form in an error message.
 fn suggested(message: &str, wanted: &str) -> String {
@@ -77,7 +78,7 @@ async fn a_node_that_lost_its_data_rejoins(bootstrap: Bootstrap) {
             let remove = format!("quicraft member remove n{}", i + 1);
             run_until(&deployment.cluster.path(""), &remove, |_| true);
             deployment.run_on(i, "rm -rf data");
-            deployment.add_member(i, "quicraft member add NAME --peer URL")
+            deployment.add_member(i, ADD)
         } else {
             suggested(&deployment.error_of(i, start), "node --rejoin")
         };
@@ -91,6 +92,15 @@ async fn a_removed_node_is_added_again(bootstrap: Bootstrap) {
     let mut deployment = with_a_key(bootstrap, 3).await;
     deployment.run_on(0, "quicraft member remove n3 --timeout 30s");
     deployment.cluster.exit(2).await;
+    if deployment.has_etcd_flags() {
+        deployment.check_advice(&deployment.cluster.log(2));
+        deployment.run_on(2, "rm -r data");
+        let join = format!("{} --initial-cluster-state=existing", deployment.start_line(2));
+        let error = deployment.error_of(2, &join);
+        assert!(error.contains("member add"), "{error}");
+        deployment.start_node_with(2, &deployment.add_member(2, ADD));
+        return deployment.until_key_on(2).await;
+    }
     fs::remove_dir_all(deployment.node_dir(2).join("data")).unwrap();
     let join = suggested(&deployment.error_of(2, "quicraft node"), "node --join");
     let join = join.replace("HOST:PORT", &deployment.cluster.endpoint(0));
@@ -116,17 +126,20 @@ async fn a_single_node_is_salvaged(bootstrap: Bootstrap) {
 }
 
 async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(bootstrap: Bootstrap) {
-    const FORCE: &str = "quicraft node --force-new-cluster";
     let mut deployment = with_a_key(bootstrap, 3).await;
+    let force = format!("{} --force-new-cluster", deployment.start_line(2));
     deployment.cluster.converge().await;
     deployment.cluster.kill9(0);
     deployment.cluster.kill9(2);
-    let refusal = deployment.error_of(2, FORCE);
+    let refusal = deployment.error_of(2, &force);
     assert!(refusal.contains("n2 is reachable"), "{refusal}");
     deployment.cluster.kill9(1);
-    let refusal = deployment.error_of(2, &format!("{FORCE} --data empty"));
-    assert!(refusal.contains("holds no data: force a new cluster on another"), "{refusal}");
-    deployment.start_node_with(2, FORCE);
+    // As in etcd, the flag bootstraps an empty member.
+    if !deployment.has_etcd_flags() {
+        let refusal = deployment.error_of(2, &format!("{force} --data empty"));
+        assert!(refusal.contains("holds no data: force a new cluster on another"), "{refusal}");
+    }
+    deployment.start_node_with(2, &force);
     let on_n3 = format!("--timeout 30s --endpoints {}", deployment.cluster.endpoint(2));
     let put = format!("quicraft put forced yes {on_n3}");
     let is_written = || deployment.exec(&deployment.node_dir(0), &put).status.success();
@@ -134,18 +147,7 @@ async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(boot
     let log = deployment.cluster.log(2)[deployment.log_offsets[2]..].to_owned();
     assert!(log.contains("that reached only n1 or n2 are lost"), "{log}");
 
-    // The old certificate of n2 does not admit it.
-    let join = format!("quicraft node --join {} --rejoin", deployment.cluster.endpoint(2));
-    let refusal = deployment.error_of(1, &join);
-    assert!(refusal.contains("has revoked this node's certificate"), "{refusal}");
-    let join = if bootstrap == Bootstrap::Tokens {
-        let token = suggested(&log, "token node").replace("NAME", "n2");
-        deployment.printed_by(&format!("{token} {on_n3}"))
-    } else {
-        let renew = suggested(&log, "cert renew").replace("NAME", "n2");
-        assert!(deployment.exec(&deployment.cluster.path(""), &renew).status.success());
-        suggested(&log, "node --join --rejoin")
-    };
+    let join = readmit_n2(&deployment, &log, &on_n3);
     deployment.start_node_with(1, &join);
     let get = format!("quicraft get forced --local --endpoints {}", deployment.cluster.endpoint(1));
     let has_key = || deployment.exec(&deployment.node_dir(0), &get).status.success();
@@ -155,7 +157,7 @@ async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(boot
     // After a power failure, the flag that was left in place must not split the cluster.
     deployment.cluster.kill9(1);
     deployment.cluster.kill9(2);
-    deployment.start_node_with(2, FORCE);
+    deployment.start_node_with(2, &force);
     let is_ignored = || deployment.cluster.log(2).contains("ignoring --force-new-cluster");
     until("the warning", async || is_ignored().then_some(())).await;
     deployment.start_node(1);
@@ -165,6 +167,27 @@ async fn a_survivor_forces_a_new_cluster_once_and_readmits_the_old_machines(boot
         String::from_utf8_lossy(&output).contains("n2")
     };
     until(&list, async || lists_n2().then_some(())).await;
+}
+
+/// Follows the advice in the `log` of a forced recovery on n3, and returns n2's start command.
+fn readmit_n2(deployment: &Deployment, log: &str, on_n3: &str) -> String {
+    deployment.check_advice(log);
+    if deployment.has_etcd_flags() {
+        deployment.run_on(1, "rm -r data");
+        return deployment.add_member(1, &suggested(log, "member add --peer"));
+    }
+    // The old certificate of n2 does not admit it.
+    let join = format!("quicraft node --join {} --rejoin", deployment.cluster.endpoint(2));
+    let refusal = deployment.error_of(1, &join);
+    assert!(refusal.contains("has revoked this node's certificate"), "{refusal}");
+    if deployment.cluster.bootstrap == Bootstrap::Tokens {
+        let token = suggested(log, "token node").replace("NAME", "n2");
+        deployment.printed_by(&format!("{token} {on_n3}"))
+    } else {
+        let renew = suggested(log, "cert renew").replace("NAME", "n2");
+        assert!(deployment.exec(&deployment.cluster.path(""), &renew).status.success());
+        suggested(log, "node --join --rejoin")
+    }
 }
 
 #[tokio::test]
@@ -228,7 +251,7 @@ async fn a_node_that_lost_acknowledged_entries_rejoins(bootstrap: Bootstrap) {
     if deployment.has_etcd_flags() {
         run_until(&deployment.cluster.path(""), &finding.command.unwrap(), |_| true);
         deployment.run_on(i, "rm -r data");
-        let line = deployment.add_member(i, "quicraft member add NAME --peer URL");
+        let line = deployment.add_member(i, ADD);
         deployment.start_node_with(i, &line);
     } else {
         deployment.start_as_suggested(&[finding]);

@@ -5,13 +5,13 @@ use std::time::{Duration, Instant};
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, test_each_bootstrap, test_each_mode};
+use crate::harness::{Bootstrap, test_each_mode, test_native_and_etcd};
 
 test_each_mode! {
     members_are_added_and_removed,
-    a_wal_is_repaired,
 }
-test_each_bootstrap! {
+test_native_and_etcd! {
+    a_wal_is_repaired,
     a_follower_lags,
 }
 

@@ -2,9 +2,9 @@
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
-use crate::harness::{Bootstrap, test_each_mode};
+use crate::harness::{Bootstrap, test_native_and_etcd};
 
-test_each_mode! {
+test_native_and_etcd! {
     the_network_is_partitioned,
 }
 

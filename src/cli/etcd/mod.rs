@@ -118,6 +118,10 @@ fn serve(flags: Values) -> Result {
         Box::pin(async move {
             if let Some(forced) = planned.prepare(settings, &others, &overview).await? {
                 forced::report(settings, &forced).iter().for_each(|line| warn!("{line}"));
+                warn!(
+                    "To add a member again, empty its data directory, and run `etcdctl member \
+                     add` or `quicraft member add NAME --peer URL`."
+                );
             }
             task::spawn(log_when_ready(overview));
             Ok(())
