@@ -211,7 +211,7 @@ mod tests {
             "n1 10.0 0.1",
             "whole machine 30.0 0.1",
             "(idle 60%, steal 10%)",
-            &format!("1 times: {error}"),
+            &format!("1 time: {error}"),
         ] {
             assert!(has(line), "{line} is not in {text}");
         }
