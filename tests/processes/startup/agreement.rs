@@ -7,6 +7,7 @@
 //! only reports, and each step may see any subset of all earlier reports.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::hash::{Hash, Hasher};
 
 use quicraft::proto::standby::{StandbyReport, StandbyStage as Stage};
 use quicraft::startup::{Step, next_step};
@@ -23,7 +24,7 @@ struct Bounds {
     entries: u8,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Member {
     /// The term of each entry, and the voters after it. Entry 0 is the initial state.
     terms: [u8; 4],
@@ -35,6 +36,17 @@ struct Member {
 }
 
 type Etcd = [Member; 5];
+
+/// The possible sources for each shape of the logs.
+type Results = BTreeMap<(Vec<Vec<Set>>, bool), Set>;
+
+/// Hashes a member in one call, because the derived hash dominates an unoptimized run.
+impl Hash for Member {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        let Member { terms: [_, a, b, c], voters: [_, d, e, f], commit, term, .. } = *self;
+        state.write(&[a, b, c, d, e, f, commit, term]);
+    }
+}
 
 impl Member {
     fn position(&self) -> (u8, u8) {
@@ -88,7 +100,7 @@ impl Bounds {
         let mut replace = |id: usize, member: Member| {
             let mut next = *etcd;
             next[id] = member;
-            found.push(next);
+            found.extend((member != etcd[id]).then_some(next));
         };
         let latest = leader.voters[leader.last as usize];
         let changing = if leader.voter_sets().len() == 1 { self.changing } else { 0 };
@@ -117,23 +129,41 @@ impl Bounds {
         }
     }
 
+    /// Checks that each source that the `stored` state allows has all that `members` have
+    /// committed.
+    fn check_sources(&self, members: &[Member], stored: &[Member], results: &mut Results) {
+        // The agreement is explored once for each shape: members are renamed in Raft's order.
+        let mut order: Vec<usize> = (0..self.members).collect();
+        order.sort_by_key(|&id| stored[id].position());
+        let rename = |set: Set| self.select(|rank| set >> order[rank] & 1 == 1);
+        let sets = |id: usize| Vec::from_iter(stored[id].voter_sets().into_iter().map(rename));
+        let is_by_length = order.is_sorted_by_key(|&id| stored[id].last);
+        let shape = (Vec::from_iter(order.iter().map(|&id| sets(id))), is_by_length);
+        let sources = *results.entry(shape).or_insert_with(|| rename(sources(stored)));
+        for source in ids(sources).map(|rank| order[rank]) {
+            let is_complete = members.iter().all(|it| members[source].has(it, it.commit));
+            assert!(is_complete, "source {source} lacks a committed entry: {stored:?}");
+        }
+    }
+
     fn check(&self) {
         let first = [Member { voters: [self.voters, 0, 0, 0], ..Member::default() }; 5];
         let (mut seen, mut queue) = (HashSet::from([first]), vec![first]);
-        let mut results = BTreeMap::new();
+        let (mut logs, mut results) = (HashSet::new(), Results::new());
         while let Some(etcd) = queue.pop() {
             let members = &etcd[..self.members];
-            // The agreement is explored once for each shape: members are renamed in Raft's order.
-            let mut order: Vec<usize> = (0..self.members).collect();
-            order.sort_by_key(|&id| members[id].position());
-            let rename = |set: Set| self.select(|rank| set >> order[rank] & 1 == 1);
-            let sets = |id: usize| Vec::from_iter(members[id].voter_sets().into_iter().map(rename));
-            let is_by_length = order.is_sorted_by_key(|&id| members[id].last);
-            let shape = (Vec::from_iter(order.iter().map(|&id| sets(id))), is_by_length);
-            let sources = *results.entry(shape).or_insert_with(|| rename(sources(members)));
-            for source in ids(sources).map(|rank| order[rank]) {
-                let is_complete = members.iter().all(|it| members[source].has(it, it.commit));
-                assert!(is_complete, "source {source} lacks a committed entry: {members:?}");
+            // States that differ only in their terms and leaders have the same sources.
+            if logs.insert(etcd.map(|it| Member { term: 0, is_leader: false, ..it })) {
+                self.check_sources(members, members, &mut results);
+            }
+            // etcd writes its commit index after the entries, so a kill can leave an older one.
+            // That is independent of elections, so it is explored only in the runs with one term.
+            for id in ids(self.select(|id| self.terms == 1 && members[id].commit > 1)) {
+                let mut stored = members.to_vec();
+                stored[id].commit = 0;
+                if stored[id].voter_sets().len() > 2 {
+                    self.check_sources(members, &stored, &mut results);
+                }
             }
             let mut found = Vec::new();
             for (id, member) in members.iter().enumerate() {
@@ -163,17 +193,27 @@ fn report(members: &[Member], id: usize, stage: Stage) -> StandbyReport {
 
 /// Calls `visit` with each selection of at most one report per member.
 fn views<'a>(
-    choices: &'a [Vec<StandbyReport>],
+    choices: &[&'a [StandbyReport]],
     view: &mut Vec<&'a StandbyReport>,
     visit: &mut impl FnMut(&[&StandbyReport]),
 ) {
     let Some((reports, rest)) = choices.split_first() else { return visit(view) };
     views(rest, view, visit);
-    for report in reports {
+    for report in *reports {
         view.push(report);
         views(rest, view, visit);
         view.pop();
     }
+}
+
+/// A report's stage as the octal digit at the position of its member.
+fn digit(report: &StandbyReport) -> usize {
+    let stage = match report.stage {
+        Stage::Unfenced => 1,
+        Stage::Fenced => 2,
+        Stage::Voted(member) => 3 + member as usize,
+    };
+    stage << (3 * report.member)
 }
 
 /// Explores the agreement, and returns the members that can become the source. All members start
@@ -183,6 +223,13 @@ fn sources(members: &[Member]) -> Set {
     let (mut seen, mut queue, mut all) = (BTreeSet::from([first.clone()]), vec![first], 0);
     let is_stuck = (0..members.len()).any(|id| is_removed_but_needed(members, id));
     assert!(is_stuck || completes(members, vec![Stage::Unfenced; members.len()]), "{members:?}");
+    // Most views recur in later states.
+    let mut steps = vec![None; members.len() << (3 * members.len())];
+    let mut decide = |own: &StandbyReport, view: &[&StandbyReport]| {
+        let key = view.iter().fold(digit(own), |key, it| key | digit(it));
+        *steps[key * members.len() + own.member as usize]
+            .get_or_insert_with(|| next_step(own, view))
+    };
     while let Some(stages) = queue.pop() {
         let history = |id: usize| {
             let old = StandbyReport {
@@ -195,10 +242,12 @@ fn sources(members: &[Member]) -> Set {
         };
         // A source takes no further step, so it could still take over in each later state.
         let mut sources: Set = 0;
+        let histories: Vec<Vec<_>> = (0..members.len()).map(history).collect();
         for id in 0..members.len() {
             let own = report(members, id, stages[id]);
-            let choices: Vec<_> = (0..members.len()).filter(|it| *it != id).map(history).collect();
-            views(&choices, &mut Vec::new(), &mut |view| match next_step(&own, view) {
+            let others = (0..members.len()).filter(|it| *it != id);
+            let choices: Vec<_> = others.map(|it| &histories[it][..]).collect();
+            views(&choices, &mut Vec::new(), &mut |view| match decide(&own, view) {
                 Step::Wait => {}
                 Step::TakeOver => sources |= 1 << id,
                 Step::Enter(stage) => {
@@ -251,6 +300,8 @@ fn one_source_has_all_committed_entries_despite_conflicting_logs() {
 #[test]
 fn one_source_has_all_committed_entries_despite_membership_changes() {
     Bounds { members: 3, voters: 0b011, changing: 0b101, terms: 2, entries: 3 }.check();
+    // Two removals leave a quorum that does not intersect each of the first voter set.
+    Bounds { members: 3, voters: 0b111, changing: 0b110, terms: 1, entries: 3 }.check();
     Bounds { members: 4, voters: 0b0111, changing: 0b1000, terms: 1, entries: 2 }.check();
 }
 
