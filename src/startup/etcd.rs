@@ -177,6 +177,7 @@ impl EtcdStart {
 pub fn to_etcd<T>(data: &Path, build: impl FnOnce(&Path, &Path) -> Result<T>) -> Result<Option<T>> {
     let dir = EtcdDir::new(data);
     let _lock = datadir::lock(data)?;
+    dir.finish_moving_wal()?;
     match decide(data, &Intent::ToEtcd) {
         Err(Error::Plan { obstacle: Obstacle::EtcdData, .. }) => {
             let missing = format!("{} is missing", dir.database().display());

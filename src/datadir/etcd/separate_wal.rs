@@ -8,14 +8,12 @@
 //!
 //! - A member does not start if the directory lacks its WAL, and no member is created while the
 //!   directory has a WAL.
-//! - Every WAL is created in the node directory, and atomically replaced by a link to a durable
-//!   copy before the node opens it.
+//! - Every WAL is created in the node directory, and replaced by a link to a durable copy
+//!   before the node opens it.
 
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
-
-use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::{EtcdDir, SEGMENT, duplicate, is_placeholder};
 use crate::datadir::files::{create_dir, entries, if_found, remove, rename, write};
@@ -29,6 +27,7 @@ impl EtcdDir {
     /// # Errors
     /// If the WAL is missing or belongs to other data, and I/O errors.
     pub fn attach_wal(&self, given: Option<&Path>) -> Result<(), Error> {
+        self.finish_moving_wal()?;
         let own = wal_dir(&self.node_dir());
         let refuse = |path: &Path, reason: &str| {
             Err(Error::Malformed { path: path.to_owned(), reason: reason.to_owned() })
@@ -68,6 +67,24 @@ impl EtcdDir {
         Ok(link(&self.etcd_wal(), &dir)?)
     }
 
+    /// Completes a [`move_wal`] that has set the original aside.
+    pub fn finish_moving_wal(&self) -> disk::Result<()> {
+        let own = wal_dir(&self.node_dir());
+        let (copy, original) = (own.with_extension(COPY), own.with_extension(ORIGINAL));
+        if !original.exists() {
+            return Ok(());
+        }
+        if copy.is_symlink() {
+            rename(&copy, &own)?;
+        }
+        remove(&original)
+    }
+
+    /// Advice for an etcd WAL directory that has no segments.
+    pub fn missing_wal_advice(wal: &Path) -> Option<String> {
+        (!has_segments(wal).ok()?).then(|| format!("{} {NO_SEGMENTS}", wal.display()))
+    }
+
     /// Whether the directory that `quicraft node` would use for its WAL is this member's
     /// `--wal-dir`.
     pub(in crate::datadir) fn has_wal_in_root(&self) -> bool {
@@ -105,8 +122,7 @@ pub fn move_wal(node_dir: &Path, given: &Path, unique: u64) -> disk::Result<()> 
     let data = EtcdDir::new(parent(parent(node_dir)));
     let Some(dir) = data.separate(Some(given))? else { return Ok(()) };
     let own = wal_dir(node_dir);
-    // The link to an incomplete copy or, after the exchange, the original.
-    let spare = own.with_extension("moving");
+    let spare = own.with_extension(COPY);
     let _lock = lock_wal(&OsDisk, node_dir)?;
     remove_moved_wal(&spare)?;
     if !own.is_symlink() && has_wal(&OsDisk, node_dir)? {
@@ -120,14 +136,13 @@ pub fn move_wal(node_dir: &Path, given: &Path, unique: u64) -> disk::Result<()> 
         for name in OsDisk.list(&own)? {
             duplicate(&own.join(&name), &target.join(&name))?;
         }
-        renameat_with(CWD, &spare, CWD, &own, RenameFlags::EXCHANGE)
-            .map_err(|error| disk::Error::from_io("exchange", &own, error.into()))?;
-        OsDisk.sync_dir(node_dir)?;
+        rename(&own, &own.with_extension(ORIGINAL))?;
+        data.finish_moving_wal()?;
     }
     if own.is_symlink() {
         record_owner(node_dir, &dir.join(OWNER))?;
     }
-    remove(&spare)
+    Ok(())
 }
 
 fn record_owner(node_dir: &Path, file: &Path) -> disk::Result<()> {
@@ -176,8 +191,15 @@ fn is_same(one: &Path, other: &Path) -> bool {
 
 /// Contains the path of the node directory that has last used `--wal-dir`.
 const OWNER: &str = "quicraft.owner";
+/// The extension of the link to a copy of the WAL, which may be incomplete.
+const COPY: &str = "moving";
+/// The extension of the WAL once its copy is durable.
+const ORIGINAL: &str = "moved";
 const PREFIX: &str = "quicraft-wal-";
 const NOT_GIVEN: &str = "this member's WAL is stored there: specify the directory with --wal-dir";
+const NO_SEGMENTS: &str = "contains no WAL. If etcd runs with --wal-dir, specify the same \
+    directory. If the WAL is lost, replace the member, or restore member/snap/db into a new \
+    directory with `etcdutl snapshot restore` and --skip-hash-check";
 const MISSING: &str = "--wal-dir does not contain this member's WAL: mount its volume, or correct \
     the flag. If the WAL is lost, replace the member or restore a backup";
 const FOREIGN: &str = "--wal-dir contains a WAL that does not belong to the data in --data-dir: \

@@ -21,6 +21,10 @@ impl Operation<'_> {
     /// Restores the files of the machine and of the seed node.
     async fn load(&self, machine: &Machine, name: &str) -> Option<Process> {
         machine.load(name);
+        self.start_seed(machine).await
+    }
+
+    async fn start_seed(&self, machine: &Machine) -> Option<Process> {
         if self.seed == Some(SEED_STANDBY) {
             return Some(machine.spawn(SEED_STANDBY, "../seed.log"));
         }
@@ -50,7 +54,9 @@ impl Operation<'_> {
             let is_standby = self.seed == Some(SEED_STANDBY);
             if seen.insert((files, state)) && (is_new_layout || !is_standby) {
                 let runs_all = has_started && is_new_layout && !is_standby;
-                let others = if runs_all { &COMMANDS[..] } else { &[] };
+                // `--wal-dir` changes only `member`, which the other commands refuse as a whole.
+                let all = if self.line.contains("--wal-dir") { &[ETCD][..] } else { &COMMANDS };
+                let others = if runs_all { all } else { &[] };
                 self.check(machine, step, others).await;
             }
         }
@@ -59,8 +65,10 @@ impl Operation<'_> {
 
     async fn check(&self, machine: &Machine, step: u32, others: &[&str]) {
         let context = format!("killed at step {step} in {}", state(machine));
-        machine.save("killed");
-        let mut seed = self.load(machine, "killed").await;
+        if !others.is_empty() {
+            machine.save("killed");
+        }
+        let mut seed = self.start_seed(machine).await;
         for command in others {
             let outcome = machine.start(command).await;
             let is_safe = [self.result, Refused, Joining].contains(&outcome);
@@ -151,6 +159,13 @@ async fn an_interrupted_migration_of_the_released_layout_keeps_all_writes() {
     machine.write(ETCD).await;
     machine.shell(FLATTEN);
     interrupt(&machine, ETCD, Current).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_move_to_a_separate_wal_directory_keeps_all_writes() {
+    let machine = Machine::new();
+    machine.write(ETCD).await;
+    interrupt(&machine, &format!("{ETCD} --wal-dir volume"), Current).await;
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::OnceLock;
 
 use rustix::process::{Pid, Signal, kill_process_group};
 use tempfile::TempDir;
@@ -23,22 +24,34 @@ const KILLER: &str = r#"
 #include <signal.h>
 #include <stdlib.h>
 #include <stdio.h>
+#include <sys/stat.h>
 #include <unistd.h>
 static const char *at, *when;
 __attribute__((constructor)) static void configure(void) {
     at = getenv("KILL_AT"), when = getenv("KILL_WHEN");
     unsetenv("KILL_AT");
 }
+/* The inode of the file that the last step has synced. */
+static _Atomic ino_t synced;
 static void step(void) {
     static _Atomic int count;
+    synced = 0;
     if ((at && ++count == atoi(at)) || (when && !access(when, F_OK))) kill(0, SIGKILL);
 }
 int rename(const char *from, const char *to) {
-    step();
+    struct stat file;
+    /* A kill between the fsync of a file and its rename would repeat the previous state. */
+    if (when || lstat(from, &file) || file.st_ino != synced) step();
+    synced = 0;
     return renameat(AT_FDCWD, from, AT_FDCWD, to);
 }
-int fsync(int fd) { step(); return 0; }
-int fdatasync(int fd) { step(); return 0; }
+int fsync(int fd) {
+    struct stat file;
+    step();
+    if (!fstat(fd, &file) && S_ISREG(file.st_mode)) synced = file.st_ino;
+    return 0;
+}
+int fdatasync(int fd) { return fsync(fd); }
 int msync(void *at, size_t bytes, int how) { step(); return 0; }
 "#;
 
@@ -75,7 +88,6 @@ impl Machine {
     pub(super) fn new() -> Machine {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("home")).unwrap();
-        fs::write(root.path().join("killer.c"), KILLER).unwrap();
         EtcdDir::stopped().write(&root.path().join("etcd"));
         let machine = Machine { root, base: base_port() };
         // Two clusters of this machine and the seed node. The last member becomes the source.
@@ -89,7 +101,13 @@ impl Machine {
                 dir.write(&machine.root.path().join(role).join(data));
             }
         }
-        machine.shell("cc -shared -fPIC -o ../killer.so ../killer.c");
+        static LIBRARY: OnceLock<Vec<u8>> = OnceLock::new();
+        let library = LIBRARY.get_or_init(|| {
+            fs::write(machine.path("../killer.c"), KILLER).unwrap();
+            machine.shell("cc -shared -fPIC -o ../killer.so ../killer.c");
+            fs::read(machine.path("../killer.so")).unwrap()
+        });
+        fs::write(machine.path("../killer.so"), library).unwrap();
         machine
     }
 
