@@ -313,6 +313,9 @@ pub enum StartRequest {
     },
     /// Like [`StartRequest::Bootstrap`], for a sender with a restored etcd directory.
     Restore,
+    /// Asks for the IDs that the cluster reports to etcd clients. Older versions close the
+    /// connection.
+    EtcdIds,
 }
 
 /// The response to a [`StartRequest`].
@@ -335,6 +338,8 @@ pub enum StartResponse {
     Standby(super::standby::StandbyReport),
     /// The receiver's cluster has taken over the sender's etcd cluster.
     Successor(super::standby::Successor),
+    /// The IDs for etcd clients, unless the cluster derives them from its name.
+    EtcdIds(Option<super::etcd_ids::EtcdIds>),
 }
 
 /// Maximum size of a `Members` frame, far more than the largest cluster needs.

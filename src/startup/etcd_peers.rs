@@ -11,10 +11,11 @@ use super::retry::retry;
 use crate::datadir::Joined;
 use crate::disk::OsDisk;
 use crate::proto::client::Manage;
+use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::peer::{StartRequest, StartResponse};
 use crate::raft::NodeId;
 use crate::server::{self, JoinResponse, Settings, StartClient};
-use crate::{quic, text};
+use crate::text;
 
 #[derive(Debug, thiserror::Error)]
 enum JoinError {
@@ -24,14 +25,19 @@ enum JoinError {
     Unavailable { urls: String, why: String },
 }
 
-/// Sends a join request to each of the members in turn until one responds. Also returns the
-/// cluster's name.
+/// The cluster that has admitted a node.
+pub(super) struct JoinedCluster {
+    pub(super) name: String,
+    pub(super) etcd_ids: Option<EtcdIds>,
+}
+
+/// Sends a join request to each of the members in turn until one responds.
 pub(super) async fn request_join(
     settings: &Settings,
     others: &[String],
     add: &Manage,
     deadline: Option<Instant>,
-) -> Result<(String, JoinResponse), String> {
+) -> Result<(JoinedCluster, JoinResponse), String> {
     let Manage::Add { name, peer_address: urls, data, rejoins, .. } = add.clone() else {
         unreachable!("a join request adds a member");
     };
@@ -44,11 +50,13 @@ pub(super) async fn request_join(
         let urls = others.next().ok_or_else(|| JoinError::Rejected(alone.to_owned()))?;
         let why = match timeout(StartClient::TIMEOUT, client.send(&request, urls)).await {
             Ok(Ok(StartResponse::Member { cluster, id, members })) => {
+                let cluster =
+                    JoinedCluster { name: cluster, etcd_ids: etcd_ids(&client, urls).await };
                 return Ok((cluster, JoinResponse { id, members }));
             }
-            Ok(Ok(StartResponse::Standby(_) | StartResponse::Successor(_))) => {
-                "unexpected response".to_owned()
-            }
+            Ok(Ok(
+                StartResponse::Standby(_) | StartResponse::Successor(_) | StartResponse::EtcdIds(_),
+            )) => "unexpected response".to_owned(),
             Ok(Ok(StartResponse::Rejected(why))) => {
                 return Err(JoinError::Rejected(text::sanitize_line(&why)));
             }
@@ -60,6 +68,15 @@ pub(super) async fn request_join(
     };
     let is_permanent = |error: &JoinError| matches!(error, JoinError::Rejected(_));
     retry(deadline, is_permanent, attempt).await.map_err(|error| error.to_string())
+}
+
+/// Asks a member for the IDs, which a new member needs if it stops before they are replicated.
+async fn etcd_ids(client: &StartClient, urls: &str) -> Option<EtcdIds> {
+    let response = client.send_until_connected(&StartRequest::EtcdIds, urls);
+    match timeout(StartClient::TIMEOUT, response).await {
+        Ok(Ok(StartResponse::EtcdIds(ids))) => ids,
+        _ => None,
+    }
 }
 
 /// The peer URLs of each other member that the data directory or the flags list.
@@ -82,14 +99,7 @@ pub(super) async fn running_at(settings: &Settings) -> Result<Option<String>> {
     let logged = membership.contacts.get(&NodeId(id)).map(|it| &it.peer_address);
     let at = logged.unwrap_or(&server::own_member(settings)?.peer_address);
     let client = StartClient::new(settings)?;
-    let identify = async {
-        loop {
-            match client.send(&StartRequest::Identify, at).await {
-                Err(quic::Error::TimedOut { .. }) => {}
-                response => return response,
-            }
-        }
-    };
+    let identify = client.send_until_connected(&StartRequest::Identify, at);
     let is_running = matches!(
         timeout(PROBE_TIMEOUT, identify).await,
         Ok(Ok(StartResponse::Member { cluster, id: found, .. }))

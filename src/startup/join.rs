@@ -89,9 +89,9 @@ pub(super) async fn join_by_urls(
     let request = server::join_request(pending, data, false)?;
     let deadline = Some(Instant::now() + URL_JOIN_TIMEOUT);
     let joined = etcd_peers::request_join(pending, others, &request, deadline).await;
-    let (cluster, admitted) =
+    let (etcd_peers::JoinedCluster { name: cluster, etcd_ids }, admitted) =
         joined.map_err(|why| Error::Failed(format!("cannot join the cluster: {why}")))?;
-    MemberFile { cluster, ..MemberFile::read(&pending.data)? }.write(&settings.data)?;
+    MemberFile { cluster, etcd_ids, ..MemberFile::read(&pending.data)? }.write(&settings.data)?;
     become_member(settings, data, admitted)?;
     info!("joined the cluster as {}", settings.name);
     Ok(())

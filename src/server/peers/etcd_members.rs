@@ -85,6 +85,7 @@ async fn respond(connection: &Connection, peers: &EtcdPeers, service: &Service) 
             None => member(service, service.node_id()),
         },
         StartRequest::Identify | StartRequest::Restore => member(service, service.node_id()),
+        StartRequest::EtcdIds => StartResponse::EtcdIds(service.assigned_ids().cloned()),
         StartRequest::Standby(query) => super::successor::successor(service, query),
         StartRequest::Join { rejoins: Some(cluster), .. }
             if cluster != service.status().cluster =>

@@ -68,7 +68,7 @@ async fn respond(
             StartRequest::Bootstrap { .. } | StartRequest::Restore => {
                 StartResponse::Rejected("is in standby with etcd's data".to_owned())
             }
-            StartRequest::Identify | StartRequest::Join { .. } => {
+            StartRequest::Identify | StartRequest::EtcdIds | StartRequest::Join { .. } => {
                 StartResponse::Unavailable("the member is in standby".to_owned())
             }
         };

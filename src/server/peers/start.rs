@@ -43,6 +43,20 @@ impl StartClient {
         Ok(StartClient { cluster, peers, endpoint: quic::client_endpoint()? })
     }
 
+    /// Like [`StartClient::send`], but dials again after each timeout.
+    pub(crate) async fn send_until_connected(
+        &self,
+        request: &StartRequest,
+        urls: &str,
+    ) -> Result<StartResponse, quic::Error> {
+        loop {
+            match self.send(request, urls).await {
+                Err(quic::Error::TimedOut { .. }) => {}
+                response => return response,
+            }
+        }
+    }
+
     pub(crate) async fn send(
         &self,
         request: &StartRequest,

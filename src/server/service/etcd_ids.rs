@@ -1,11 +1,13 @@
 //! Chooses the cluster and member IDs that are reported to etcd clients.
 //!
-//! The replicated IDs take precedence. An initial member knows them from its flags, and replicates
-//! them for the members that join later. A cluster without them derives its IDs from its name.
+//! The replicated IDs take precedence. Until a member has them, it uses those from its flags, or
+//! from the member through which it has joined. A cluster without them derives its IDs from its
+//! name.
 
 use std::sync::{Arc, OnceLock};
 
 use super::Service;
+use crate::datadir::MemberFile;
 use crate::pki;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::level;
@@ -23,16 +25,22 @@ pub(crate) struct IdSources {
 impl IdSources {
     pub(crate) fn new(settings: &Settings) -> IdSources {
         let member = settings.etcd_member.as_ref();
-        let initial = member.and_then(|member| member.etcd_ids.clone());
+        // The settings of a member that has just joined precede its file.
+        let initial = member.and_then(|member| {
+            member.etcd_ids.clone().or_else(|| MemberFile::read(&member.dir).ok()?.etcd_ids)
+        });
         IdSources { initial, has_etcd_flags: member.is_some(), ..IdSources::default() }
     }
 }
 
 impl Service {
     pub fn etcd_ids(&self) -> &EtcdIds {
-        let IdSources { initial, derived, .. } = &self.id_sources;
         let derive = || EtcdIds::derived(pki::cluster_id(&self.status().cluster));
-        self.replicated_ids().or(initial.as_ref()).unwrap_or_else(|| derived.get_or_init(derive))
+        self.assigned_ids().unwrap_or_else(|| self.id_sources.derived.get_or_init(derive))
+    }
+
+    pub(in crate::server) fn assigned_ids(&self) -> Option<&EtcdIds> {
+        self.replicated_ids().or(self.id_sources.initial.as_ref())
     }
 
     pub(in crate::server) fn replicated_ids(&self) -> Option<&EtcdIds> {
