@@ -270,6 +270,7 @@ fn run_client_command(command: ClientCommand, matches: &clap::ArgMatches) -> Res
     let flags = ClientFlags::from_arg_matches(matches)
         .expect("`definition()` must add ClientFlags to every command that connects");
     match command {
+        ClientCommand::Data(DataCommand::Status(args)) => admin::standby::status(&args, &flags)?,
         ClientCommand::Data(command) => {
             command.check()?;
             // A local read must be served by one of the given endpoints, not by another member.

@@ -4,6 +4,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use prost::Message;
 
@@ -22,6 +23,8 @@ pub struct EtcdDatabase {
     pub(super) file: Arc<dyn File>,
     /// Whether etcd is writing to the file.
     pub(super) is_live: bool,
+    /// Makes all further reads fail.
+    pub(super) is_cancelled: Arc<AtomicBool>,
 }
 
 /// Identifies the keys of a store that an etcd database has no further record of.
@@ -46,11 +49,14 @@ impl EtcdDatabase {
     /// # Errors
     /// If the file cannot be opened.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<EtcdDatabase, Error> {
-        Ok(EtcdDatabase { file: disk.open(path)?, is_live: false })
+        Ok(EtcdDatabase { file: disk.open(path)?, is_live: false, is_cancelled: Arc::default() })
     }
 
     pub(super) fn bolt(&self) -> Result<Database<'_>, Error> {
         let read = |offset, buffer: &mut [u8]| -> io::Result<()> {
+            if self.is_cancelled.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
             self.file.read_at(offset, buffer).map_err(io::Error::other)
         };
         if self.is_live {

@@ -27,6 +27,15 @@ pub struct Promise {
 }
 
 impl Promise {
+    /// Records that the node in a new data directory has promised nothing, so that it can vote as
+    /// soon as it starts.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn record_none(disk: Arc<dyn Disk>, dir: &Path) -> Result<(), Error> {
+        Promise { disk, dir: dir.to_owned(), given_ms: 0, own_ms: 0 }.write()
+    }
+
     /// Reads the stored lease promise duration, and raises it to `own_ms` if that is longer. Older
     /// versions wrote no file, so a missing file is treated as containing `usual_ms`.
     ///

@@ -138,6 +138,7 @@ impl Threads {
                 bytes_per_second: Some(CHECKPOINT_RATE),
                 cancel: Arc::clone(&cancel),
                 is_short_lived: false,
+                is_loaded_next: false,
             },
             notifier,
             spare_memory: SpareMemory::default(),

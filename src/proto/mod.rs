@@ -62,6 +62,8 @@ use serde::{Deserialize, Serialize};
 pub const PEER_ALPN: &[u8] = b"quicraft-peer/1";
 /// ALPN ID of the native client port. Like [`PEER_ALPN`], it never changes.
 pub const CLIENT_ALPN: &[u8] = b"quicraft-client/1";
+/// ALPN ID that marks the HTTPS request with which a starting member checks a peer URL for etcd.
+pub const PROBE_ALPN: &[u8] = b"quicraft-probe";
 /// The path on the etcd port at which HTTP/1.1 is upgraded to the native protocol.
 pub const UPGRADE_PATH: &str = "/quicraft/native";
 /// The `Upgrade` header of a request for [`UPGRADE_PATH`].

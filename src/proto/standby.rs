@@ -51,6 +51,22 @@ pub enum StandbyStage {
     Voted(u64),
 }
 
+/// The path on the etcd port at which a standby serves its [`StandbyStatus`] as JSON.
+pub const STATUS_PATH: &str = "/quicraft/standby";
+
+/// What `quicraft status` shows for a standby.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct StandbyStatus {
+    /// The names of the members in standby.
+    pub standbys: Vec<String>,
+    /// The name of each other member, and why it is not in standby.
+    pub others: Vec<(String, String)>,
+    /// Sentences about the state of the takeover and the next step.
+    pub notes: Vec<String>,
+    /// Whether an etcd member serves the standby's clients.
+    pub is_forwarding: bool,
+}
+
 /// The cluster that has taken over from etcd, and a standby's identity in it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successor {

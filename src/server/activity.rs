@@ -5,10 +5,10 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::disk::{CountedDisk, IoCounters};
 use crate::lock::Mutex;
@@ -59,6 +59,8 @@ impl Phase {
 /// The node's lifecycle phase and liveness, readable from any thread.
 pub struct Activity {
     phase: watch::Sender<Phase>,
+    is_taking_over: AtomicBool,
+    takeover_finished: Notify,
     /// Start time of the last event-loop iteration, in [`clock_ms`] time.
     last_turn_ms: AtomicU64,
     /// The last index applied during [`Phase::Replaying`].
@@ -130,6 +132,8 @@ impl Default for Activity {
         let state = State { since_ms: now, replay: (0, 0), disk: Arc::default(), seen: (0, now) };
         Activity {
             phase: watch::Sender::new(Phase::Reading),
+            is_taking_over: false.into(),
+            takeover_finished: Notify::new(),
             last_turn_ms: now.into(),
             replayed: 0.into(),
             repairs: Counter::default(),
@@ -147,6 +151,30 @@ impl Activity {
     /// Subscribes to phase changes.
     pub fn phases(&self) -> watch::Receiver<Phase> {
         self.phase.subscribe()
+    }
+
+    /// Whether the node has been a standby, and has not caught up with the new cluster yet.
+    pub fn is_taking_over(&self) -> bool {
+        self.is_taking_over.load(Ordering::Acquire)
+    }
+
+    pub fn start_takeover(&self) {
+        self.is_taking_over.store(true, Ordering::Release);
+    }
+
+    pub(super) fn finish_takeover(&self) {
+        if self.is_taking_over() {
+            self.is_taking_over.store(false, Ordering::Release);
+            self.takeover_finished.notify_waiters();
+        }
+    }
+
+    /// Completes once [`Activity::is_taking_over`] is false.
+    pub async fn takeover_finished(&self) {
+        let finished = self.takeover_finished.notified();
+        if self.is_taking_over() {
+            finished.await;
+        }
     }
 
     /// The progress of the current recovery, or `None` if the node is not recovering.

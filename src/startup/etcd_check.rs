@@ -18,8 +18,11 @@ pub fn inspect(dir: &EtcdDir, wal: Option<&Path>) -> Result<EtcdFiles, String> {
     let is_running = File::open(database)
         .is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)));
     let open = if is_running { EtcdFiles::open_live } else { EtcdFiles::open };
-    open(&ReadDisk::default(), database, wal.unwrap_or(&dir.etcd_wal()))
-        .map_err(|error| error.to_string())
+    let wal = wal.map_or_else(|| dir.etcd_wal(), Path::to_owned);
+    if let Some(why) = EtcdDir::missing_wal_advice(&wal).filter(|_| database.exists()) {
+        return Err(why);
+    }
+    open(&ReadDisk::default(), database, &wal).map_err(|error| error.to_string())
 }
 
 /// Only memory limits a load, so that writes after the check cannot make it fail on the quota.

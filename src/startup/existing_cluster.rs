@@ -15,9 +15,10 @@ use tokio_rustls::TlsConnector;
 use super::error::{Error, Result};
 use crate::datadir::MemberFile;
 use crate::pki::{Credentials, Identity};
+use crate::proto::PROBE_ALPN;
 use crate::proto::peer::{StartRequest, StartResponse};
 use crate::server::{EtcdUrl, Settings, StartClient};
-use crate::{quic, text, tls};
+use crate::{text, tls};
 
 /// Fails if another initial member in `file` belongs to a cluster that this member must not
 /// replace. `is_restored`: the member has an etcd directory that has never run.
@@ -54,14 +55,7 @@ async fn query(
     settings: &Settings,
 ) -> Option<String> {
     let parsed = EtcdUrl::parse_flag(url).ok()?;
-    let send = async {
-        loop {
-            match client.send(request, url).await {
-                Err(quic::Error::TimedOut { .. }) => {}
-                response => return response,
-            }
-        }
-    };
+    let send = client.send_until_connected(request, url);
     let response = async {
         tokio::select! {
             Some(()) = probe_etcd(&parsed, settings) => Some("runs etcd".to_owned()),
@@ -97,7 +91,9 @@ async fn probe_etcd(url: &EtcdUrl, settings: &Settings) -> Option<()> {
     let ca = files.and_then(|files| files.server.ca.as_deref());
     let own = files.map(|files| files.client.as_ref().unwrap_or(&files.server));
     let own = own.and_then(|own| own.cert.as_deref().zip(own.key.as_deref()));
-    let config = std::sync::Arc::new(tls::etcd_client(ca, own, ca.is_none()).ok()?);
+    let mut config = tls::etcd_client(ca, own, ca.is_none()).ok()?;
+    config.alpn_protocols = vec![b"http/1.1".to_vec(), PROBE_ALPN.to_vec()];
+    let config = std::sync::Arc::new(config);
     let name = ServerName::try_from(url.host().to_owned()).ok()?;
     request_members(TlsConnector::from(config).connect(name, tcp).await.ok()?, url).await
 }

@@ -23,7 +23,7 @@ use crate::proto::address::url_address;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::{Bootstrap, Membership, Term};
 use crate::server::{self, Settings};
-use crate::store::Rebase;
+use crate::store::{Pace, Rebase};
 use crate::text::counted;
 
 /// The import of etcd's data.
@@ -48,6 +48,9 @@ impl Takeover {
         let lock = lock(root, &path)?;
         if dir.is_fenced()? {
             dir.fence()?;
+        }
+        if let Some(why) = EtcdDir::missing_wal_advice(&wal) {
+            return Err(refusal(root, &why));
         }
         let disk = ReadDisk::default();
         let files = EtcdFiles::open(&disk, &path, &wal).map_err(unreadable(root))?;
@@ -107,6 +110,7 @@ impl Takeover {
             &rebase,
             membership,
             term,
+            &Pace { is_loaded_next: true, ..Pace::default() },
         )?;
         self.dir.install_takeover()?;
         info!(

@@ -209,5 +209,5 @@ fn a_directory_that_may_lack_acknowledged_writes_is_refused() {
     fs::write(&wal, [&bytes[..99], &[!bytes[99]], &bytes[100..]].concat()).unwrap();
     assert!(member.refusal().contains("a record is corrupt"));
     fs::remove_file(&wal).unwrap();
-    assert!(member.refusal().contains("a segment is missing"));
+    assert!(member.refusal().contains("contains no WAL"));
 }

@@ -241,6 +241,12 @@ impl Call {
         self.service().users().ok_or_else(|| errors::NO_LEADER.into())
     }
 
+    /// Waits until a former standby can serve requests. Returns false on timeout.
+    pub(super) async fn wait_for_takeover(&self) -> bool {
+        let deadline = self.deadline.min(Instant::now() + STARTUP_TIMEOUT);
+        tokio::time::timeout_at(deadline, self.service().activity.takeover_finished()).await.is_ok()
+    }
+
     /// Waits until this node has caught up with a leader once since it started. Until then, its
     /// revision may be lower than one that clients saw here before the restart.
     ///

@@ -49,6 +49,10 @@ use shared::Shared;
 /// Marks the requests that a standby forwards. Their certificate is not the client's.
 pub(super) static FORWARDED: http::HeaderName = http::HeaderName::from_static("quicraft-standby");
 
+/// The error after which etcd's client resumes a watch and retries even a write, at its next
+/// endpoint.
+pub(super) const NOT_SENT: &str = "there is no connection available";
+
 /// The etcd port, bound but not yet served.
 pub struct Port {
     port: port::Port,

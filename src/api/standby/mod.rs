@@ -34,6 +34,7 @@ use super::http::BusyBody;
 use super::port::{Port, PortGuard};
 use super::tls::Acceptors;
 use crate::pki::Credentials;
+use crate::proto::standby::StandbyStatus;
 use crate::server::{EtcdUrl, Settings, TcpLimiter, TcpPermit};
 use crate::tls::ExternalKeyring;
 
@@ -64,7 +65,6 @@ impl Proxy {
         let external = ExternalKeyring::load(etcd.external.clone()).map_err(io::Error::other)?;
         let (external, router) =
             (Arc::new(external), Arc::new(Router { own, ..Router::default() }));
-        *router.status.lock() = "the standby is checking etcd's data".to_owned();
         let mut ports = Vec::new();
         for (urls, is_metrics) in [(&etcd.listen, false), (&etcd.metrics_listen, true)] {
             let Some(port) = Port::bind_urls(urls, etcd, "etcd clients")? else { continue };
@@ -97,8 +97,13 @@ impl Proxy {
         }
     }
 
-    /// Sets the line that `quicraft status` prints.
-    pub(crate) fn set_status(&self, status: String) {
+    /// Reports a step during which the standby does not track the other members.
+    pub(crate) fn set_step(&self, step: &str) {
+        self.set_status(StandbyStatus { notes: vec![step.to_owned()], ..StandbyStatus::default() });
+    }
+
+    /// Sets what `quicraft status` prints.
+    pub(crate) fn set_status(&self, status: StandbyStatus) {
         *self.router.status.lock() = status;
     }
 

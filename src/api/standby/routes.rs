@@ -5,7 +5,8 @@
 //! | `/livez`, `/startupz`, `/health?serializable=true` | success |
 //! | `/readyz`, `/health`, `/metrics` | whether an etcd member serves linearizable reads |
 //! | gRPC, `/v3*`, `/version` | forwarded; `Unavailable` if that is impossible, so that the client tries another member |
-//! | any other path, such as `/quicraft/native` | status 503 with a description of the standby |
+//! | `/quicraft/standby` | the standby's status |
+//! | any other path | status 503 |
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -14,22 +15,23 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use http::header::{AUTHORIZATION, CONTENT_TYPE};
-use http::{HeaderMap, Request, Response, StatusCode, Version};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Version};
 use hyper::body::{Frame, Incoming};
 use tonic::Status;
 use tonic::body::Body;
 
 use super::status::{self, OwnMember};
 use super::upstream::{Link, Upstream};
-use crate::api::etcd::FORWARDED;
+use crate::api::etcd::{FORWARDED, NOT_SENT};
 use crate::api::http::full;
 use crate::lock::Mutex;
+use crate::proto::standby::{STATUS_PATH, StandbyStatus};
 
 #[derive(Default)]
 pub(super) struct Router {
     pub(super) own: OwnMember,
     pub(super) upstreams: Mutex<Vec<Arc<Upstream>>>,
-    pub(super) status: Mutex<String>,
+    pub(super) status: Mutex<StandbyStatus>,
 }
 
 /// The properties of a client connection.
@@ -96,7 +98,10 @@ impl Router {
             status::forward(link, request.map(Body::new), is_grpc, self.own).await
         } else if is_grpc {
             let response = link.call(request.map(Body::new)).await;
-            response.map(|response| response.map(|body| Body::new(GrpcBody(body))))
+            response.map(|mut response| {
+                make_resumable(response.headers_mut());
+                response.map(|body| Body::new(GrpcBody(body)))
+            })
         } else {
             link.send(request.map(Body::new)).await.map(|response| response.map(Body::new))
         };
@@ -123,10 +128,12 @@ impl Router {
             "metrics" => {
                 response(true, TEXT, format!("etcd_server_has_leader {}\n", u8::from(is_ready)))
             }
-            _ => {
-                let clients = if is_ready { "forwarded to etcd" } else { "not served" };
-                response(false, TEXT, format!("{}. Clients are {clients}\n", self.status.lock()))
+            _ if request.uri().path() == STATUS_PATH => {
+                let status =
+                    StandbyStatus { is_forwarding: is_ready, ..self.status.lock().clone() };
+                response(true, JSON, serde_json::json!(status).to_string())
             }
+            _ => response(false, TEXT, "the member is in standby for etcd\n"),
         }
     }
 }
@@ -134,6 +141,15 @@ impl Router {
 fn response(is_ok: bool, kind: &'static str, body: impl Into<Bytes>) -> Response<Body> {
     let status = if is_ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     full(status, kind, body).map(Body::new)
+}
+
+/// Rewords the error `no leader`, after which etcd's client would not resume its watches. etcd
+/// loses its leader in every takeover.
+fn make_resumable(status: &mut HeaderMap) {
+    let message = status.get_mut("grpc-message").filter(|it| *it == "etcdserver: no leader");
+    if let Some(message) = message {
+        *message = HeaderValue::from_static("this member is in standby, and etcd has no quorum");
+    }
 }
 
 /// A response that ends with `Unavailable` if etcd disconnects, so that clients resume their
@@ -154,7 +170,8 @@ impl hyper::body::Body for GrpcBody {
             status.add_header(&mut trailers).expect("the message is ASCII");
             Frame::trailers(trailers)
         };
-        let frame = ready!(Pin::new(&mut self.0).poll_frame(context));
+        let mut frame = ready!(Pin::new(&mut self.0).poll_frame(context));
+        frame.iter_mut().flatten().filter_map(Frame::trailers_mut).for_each(make_resumable);
         Poll::Ready(frame.map(|frame| Ok(frame.unwrap_or_else(lost))))
     }
 
@@ -165,7 +182,5 @@ impl hyper::body::Body for GrpcBody {
 
 const NO_UPSTREAM: &str = "reaches no etcd member that has a quorum";
 const CERTIFICATE_USER: &str = "cannot forward the user of a client certificate";
-/// The error after which etcd's client retries even a write, at its next endpoint.
-const NOT_SENT: &str = "there is no connection available";
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";

@@ -20,7 +20,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::api::etcd::FORWARDED;
-use crate::api::etcd::messages::etcdserverpb::RangeResponse;
+use crate::api::etcd::messages::etcdserverpb::WatchResponse;
 use crate::lock::Mutex;
 use crate::server::{EtcdUrl, Settings};
 use crate::tls::{self, ExternalFiles};
@@ -81,8 +81,8 @@ pub(super) struct Upstream {
     dialer: Arc<Dialer>,
     /// Set while the member serves linearizable reads.
     link: Mutex<Option<Link>>,
-    /// The messages since the member was last usable, each of which is logged once.
-    logged: Mutex<Vec<String>>,
+    /// The errors that have been logged; `None` once the member has been usable.
+    logged: Mutex<Option<Vec<String>>>,
 }
 
 /// A connection that all gRPC calls to a member share.
@@ -99,7 +99,13 @@ pub(super) struct Link {
 
 impl Upstream {
     pub(super) fn new(url: EtcdUrl, cluster: u64, dialer: Arc<Dialer>) -> Upstream {
-        Upstream { url, cluster, dialer, link: Mutex::default(), logged: Mutex::default() }
+        Upstream {
+            url,
+            cluster,
+            dialer,
+            link: Mutex::default(),
+            logged: Mutex::new(Some(Vec::new())),
+        }
     }
 
     pub(super) fn is_tls(&self) -> bool {
@@ -137,14 +143,21 @@ impl Upstream {
         task::spawn(connection);
         let (url, dialer) = (self.url.clone(), Arc::clone(&self.dialer));
         let link = Link { sender, url, dialer, choice, requires_user: false };
+        let mut is_verified = false;
         loop {
-            let status = timeout(CHECK_TIMEOUT, self.read(link.clone())).await??;
+            let status = timeout(CHECK_TIMEOUT, link.clone().read()).await??;
             // etcd confirms its quorum before it checks permissions.
             let requires_user = status.message().ends_with("user name is empty");
             if requires_user || status.code() == Code::Ok {
+                if !is_verified
+                    && timeout(CHECK_TIMEOUT, link.clone().cluster_id()).await?? != self.cluster
+                {
+                    return Err("it belongs to another cluster".into());
+                }
+                is_verified = true;
                 if self.link.lock().replace(Link { requires_user, ..link.clone() }).is_none() {
                     tracing::info!("clients can be forwarded to etcd at {}", self.url);
-                    self.logged.lock().clear();
+                    *self.logged.lock() = None;
                 }
             } else {
                 self.disable(status.message());
@@ -153,35 +166,57 @@ impl Upstream {
         }
     }
 
-    /// Performs a linearizable read without credentials.
-    async fn read(&self, link: Link) -> Result<Status, Error> {
-        let request = Request::post("/etcdserverpb.KV/Range")
-            .header(CONTENT_TYPE, "application/grpc")
-            .header(TE, "trailers")
-            .header("hasleader", "true")
-            .body(Body::new(Full::new(Bytes::from_static(COUNT_REQUEST))))?;
-        let (head, body) = link.call(request).await?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await?;
-        let status = Status::from_header_map(body.trailers().unwrap_or(&head.headers));
-        let status = status.ok_or("it does not serve gRPC")?;
-        let header = RangeResponse::decode(body.to_bytes().get(5..).unwrap_or_default())?.header;
-        if header.is_some_and(|header| header.cluster_id != self.cluster) {
-            return Err("it belongs to another cluster".into());
-        }
-        Ok(status)
-    }
-
     fn disable(&self, why: &str) {
-        *self.link.lock() = None;
-        let (why, mut logged) = (text::sanitize_line(why), self.logged.lock());
-        if logged.len() < LOGGED_MAX && !logged.contains(&why) {
-            tracing::warn!("cannot forward clients to {}: {why}", self.url);
+        let why = text::sanitize_line(why);
+        if self.link.lock().take().is_some() {
+            tracing::info!("stopped forwarding clients to {}: {why}", self.url);
+        } else if let Some(logged) = &mut *self.logged.lock()
+            && logged.len() < LOGGED_MAX
+            && !logged.contains(&why)
+        {
+            tracing::info!("cannot forward clients to {}: {why}", self.url);
             logged.push(why);
         }
     }
 }
 
 impl Link {
+    /// Performs a linearizable read without credentials.
+    async fn read(self) -> Result<Status, Error> {
+        let (head, body) = self.probe("/etcdserverpb.KV/Range", COUNT_REQUEST).await?.into_parts();
+        let body = body.collect().await?;
+        let status = Status::from_header_map(body.trailers().unwrap_or(&head.headers));
+        Ok(status.ok_or("it does not serve gRPC")?)
+    }
+
+    /// Reads the cluster ID from a watch, whose response has a header even if access is denied.
+    async fn cluster_id(self) -> Result<u64, Error> {
+        let mut body = self.probe("/etcdserverpb.Watch/Watch", WATCH_REQUEST).await?.into_body();
+        let mut received = Vec::new();
+        while let Some(frame) = body.frame().await {
+            received.extend(frame?.into_data().unwrap_or_default());
+            if let Some((&[_, length @ ..], rest)) = received.split_first_chunk::<5>()
+                && let Some(message) = rest.get(..u32::from_be_bytes(length) as usize)
+            {
+                return Ok(WatchResponse::decode(message)?.header.unwrap_or_default().cluster_id);
+            }
+        }
+        Err("it does not report its cluster ID".into())
+    }
+
+    async fn probe(
+        self,
+        path: &str,
+        frame: &'static [u8],
+    ) -> Result<Response<Limited<Incoming>>, Error> {
+        let request = Request::post(path)
+            .header(CONTENT_TYPE, "application/grpc")
+            .header(TE, "trailers")
+            .header("hasleader", "true")
+            .body(Body::new(Full::new(Bytes::from_static(frame))))?;
+        Ok(self.call(request).await?.map(|body| Limited::new(body, RESPONSE_BYTES_MAX)))
+    }
+
     /// Forwards a gRPC call.
     pub(super) async fn call(
         mut self,
@@ -221,6 +256,8 @@ fn marked(mut request: Request<Body>) -> Request<Body> {
 
 /// A gRPC frame with a `RangeRequest` that counts the key `health`.
 const COUNT_REQUEST: &[u8] = b"\0\0\0\0\x0a\x0a\x06health\x48\x01";
+/// A gRPC frame with a `WatchRequest` for the same key.
+const WATCH_REQUEST: &[u8] = b"\0\0\0\0\x0a\x0a\x08\x0a\x06health";
 const RESPONSE_BYTES_MAX: usize = 4 << 10;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);

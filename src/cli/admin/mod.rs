@@ -18,6 +18,7 @@ pub(super) mod migrate;
 pub(super) mod probe;
 mod role;
 pub(super) mod snapshot;
+pub(super) mod standby;
 pub(super) mod status;
 pub(super) mod token;
 pub(super) mod top;

@@ -34,6 +34,16 @@ pub(crate) struct StatusArgs {
     pub(crate) check: bool,
 }
 
+impl StatusArgs {
+    /// For `--watch`, moves the cursor home and clears the screen, to redraw the table in place.
+    pub(super) fn clear_screen(&self, output: &Output) -> Result {
+        if self.watch && output.terminal && output.format == Format::Text {
+            io::stdout().write_all(b"\x1b[H\x1b[2J")?;
+        }
+        Ok(())
+    }
+}
+
 /// Runs `quicraft status`. Fails if no node responded or, with `--check`, if the cluster is
 /// unhealthy.
 pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> Result {
@@ -45,10 +55,7 @@ pub(crate) async fn run(args: &StatusArgs, client: &Client, output: &Output) -> 
         let fails = args.check || facts.members.iter().all(|seen| seen.report.is_err());
         // If the command is about to fail, its error names the problem, so omit that finding here.
         let ends = fails && signals.is_none();
-        if args.watch && output.terminal && output.format == Format::Text {
-            // Move the cursor home and clear the screen, to redraw the table in place.
-            io::stdout().write_all(b"\x1b[H\x1b[2J")?;
-        }
+        args.clear_screen(output)?;
         let problem = evaluation.problem().filter(|_| ends);
         // Omit the "healthy" line from piped output: scripts treat any finding as a problem.
         let is_shown = |it: &&Finding| output.terminal || it.name != Name::Healthy.as_str();

@@ -63,6 +63,10 @@ impl EtcdFlags {
         }
     }
 
+    pub(super) fn without_user(self) -> EtcdFlags {
+        EtcdFlags { user: None, ..self }
+    }
+
     pub(super) fn credentials(self) -> Result<EtcdCredentials> {
         let mut credentials = EtcdCredentials::default();
         credentials.skips_verification = self.skips_verification;

@@ -18,7 +18,7 @@ use super::failure::{Failure, Result};
 use super::output::{Format, Output};
 use super::stderr;
 use super::tasks::runtime;
-use crate::client::{Builder, Client, Credentials, Options};
+use crate::client::{Builder, Client, Credentials, EtcdCredentials, Options};
 use crate::config::TIMEOUT;
 use crate::config::client_file;
 use crate::pki::{CA_CERT_FILE, Certificate};
@@ -114,6 +114,11 @@ impl ClientFlags {
         let endpoints = list.as_deref().unwrap_or("127.0.0.1:2379").split(',').map(str::trim);
         let builder = Client::builder().endpoints(endpoints.filter(|it| !it.is_empty()));
         Ok(builder.timeout(self.timeout).etcd_port(self.etcd.with_variables().credentials()?))
+    }
+
+    /// The TLS options for the etcd port, if they are valid.
+    pub(crate) fn etcd_tls(&self) -> Option<EtcdCredentials> {
+        self.etcd.with_variables().without_user().credentials().ok()
     }
 
     /// Whether the flags and the environment select the etcd port.

@@ -87,7 +87,8 @@ impl EtcdCredentials {
         let mut stream = BufReader::new(self.open(url).await.map_err(failed)?);
         stream.write_all(self.request(url).as_bytes()).await.map_err(failed)?;
         stream.flush().await.map_err(failed)?;
-        let (status, reason) = read_response(&mut stream).await.map_err(failed)?;
+        let (status, body) = read_response(&mut stream).await.map_err(failed)?;
+        let reason = text::sanitize_line(String::from_utf8_lossy(&body).trim());
         match status {
             101 => Upgraded::connect(stream).await.map_err(failed),
             403 => Err(DialError { our_certificate_rejected: true, ..rejected(url, reason) }),
@@ -99,6 +100,17 @@ impl EtcdCredentials {
             _ if reason.is_empty() => Err(DialError::unreachable(url, format!("HTTP {status}"))),
             _ => Err(DialError::unreachable(url, format!("{reason} (HTTP {status})"))),
         }
+    }
+
+    /// Returns the body of a successful `GET`, without a login. The caller must apply a timeout.
+    #[cfg(feature = "server")]
+    pub(crate) async fn get(&self, url: &str, path: &str) -> Option<Vec<u8>> {
+        let mut stream = BufReader::new(self.open(url).await.ok()?);
+        let request = format!("GET {path} HTTP/1.1\r\nhost: {}\r\n\r\n", authority(url));
+        stream.write_all(request.as_bytes()).await.ok()?;
+        stream.flush().await.ok()?;
+        let (status, body) = read_response(&mut stream).await.ok()?;
+        (status == 200).then_some(body)
     }
 
     async fn open(&self, url: &str) -> io::Result<Box<dyn Stream>> {
@@ -156,8 +168,8 @@ fn authority(url: &str) -> &str {
     crate::proto::address::url_address(url).unwrap_or("localhost:2379")
 }
 
-/// Reads the status code, and the body of a rejection.
-async fn read_response(stream: &mut BufReader<Box<dyn Stream>>) -> io::Result<(u16, String)> {
+/// Reads the status code and the body.
+async fn read_response(stream: &mut BufReader<Box<dyn Stream>>) -> io::Result<(u16, Vec<u8>)> {
     let invalid = || io::Error::other("no HTTP response: is this the etcd port, with this scheme?");
     let mut stream = stream.take(RESPONSE_BYTES_MAX);
     let mut head = Vec::new();
@@ -171,7 +183,7 @@ async fn read_response(stream: &mut BufReader<Box<dyn Stream>>) -> io::Result<(u
     let length = |line: &str| line.strip_prefix("content-length:")?.trim().parse().ok();
     let mut body = Vec::new();
     stream.take(head.lines().find_map(length).unwrap_or(0)).read_to_end(&mut body).await?;
-    Ok((status, text::sanitize_line(String::from_utf8_lossy(&body).trim())))
+    Ok((status, body))
 }
 
 fn io_failure(url: &str, error: &io::Error) -> DialError {

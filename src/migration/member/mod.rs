@@ -8,6 +8,7 @@ mod log;
 mod wal;
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
 use aws_lc_rs::digest::{Context, SHA256};
 
@@ -202,6 +203,11 @@ impl EtcdFiles {
         Ok(imported)
     }
 
+    /// Makes a running or later [`EtcdFiles::load`] fail at its next read of the database.
+    pub fn cancel(&self) {
+        self.backend.database.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
     /// A digest of the database's content. It is equal for all restores of one snapshot, although
     /// their files differ.
     ///
@@ -227,7 +233,8 @@ impl EtcdFiles {
 
 impl Backend {
     fn open(disk: &dyn Disk, path: &Path, tail: Tail) -> Result<Backend, Error> {
-        let database = EtcdDatabase { file: disk.open(path)?, is_live: tail == Tail::Growing };
+        let database =
+            EtcdDatabase { is_live: tail == Tail::Growing, ..EtcdDatabase::open(disk, path)? };
         let mut applied = 0;
         let cluster = database.bolt().and_then(|database| {
             database.rows(META.as_bytes(), |row| {

@@ -56,6 +56,7 @@ impl State {
         rebase: &Rebase,
         membership: &Membership,
         term: Term,
+        pace: &Pace,
     ) -> Result<SnapshotInfo, store::Error> {
         let membership = membership.encode();
         let meta = |index| SnapshotMeta { cluster: id, index, term, membership };
@@ -69,7 +70,7 @@ impl State {
             State::Store { store, .. } => {
                 store.rebase(rebase);
                 let meta = meta(store.applied_index());
-                store.checkpoint().write(to, &meta, &Pace::default(), &mut || ())
+                store.checkpoint().write(to, &meta, pace, &mut || ())
             }
         }
     }
@@ -87,7 +88,7 @@ pub fn restore_state(
 ) -> Result<Revision, Error> {
     let bootstrap = Bootstrap { members: new.members.clone(), origin: new.origin };
     let membership = Membership::succeeding(bootstrap, new.last_member_id);
-    restore_in_term(options, state, &new.rebase, &membership, Term(1))
+    restore_in_term(options, state, &new.rebase, &membership, Term(1), &Pace::default())
 }
 
 /// Like [`restore_state`], for a cluster that starts with this membership and term.
@@ -100,6 +101,7 @@ pub fn restore_in_term(
     rebase: &Rebase,
     membership: &Membership,
     term: Term,
+    pace: &Pace,
 ) -> Result<Revision, Error> {
     let Preview { level, index, revision, .. } = state.preview()?;
     if let State::File { path, .. } = state {
@@ -116,7 +118,7 @@ pub fn restore_in_term(
         return Err(Error::NotEmpty(options.dir.clone()));
     }
     let wal::OpenedLog { mut log, mut writer, .. } = create_directory(options)?;
-    let written = state.write(&snapshots, options.identity.cluster, rebase, membership, term);
+    let written = state.write(&snapshots, options.identity.cluster, rebase, membership, term, pace);
     let written = written.inspect_err(|_| {
         // Ignore errors: a blank WAL counts as empty too.
         if options.disk.remove_dir(&datadir::snapshots_dir(&options.dir)).is_ok() {

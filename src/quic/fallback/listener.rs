@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::wire;
 use crate::lock::Mutex;
+use crate::proto::PROBE_ALPN;
 use crate::quic::tunnel::{Batch, Tunnel};
 use crate::task;
 
@@ -248,7 +249,13 @@ impl TcpPort {
             if let Some(handler) = &*self.tls_handler.lock() {
                 // A full queue closes the connection.
                 let _ = handler.try_send(stream.into_std()?);
-            } else {
+                return Ok(());
+            }
+            // A TLS record has a type, a version and a length (RFC 8446, 5.1).
+            stream.read_exact(&mut [0; 3]).await?;
+            let (bytes, mut hello) = (stream.read_u16().await?, Vec::new());
+            stream.take(bytes.into()).read_to_end(&mut hello).await?;
+            if !hello.windows(PROBE_ALPN.len()).any(|it| it == PROBE_ALPN) {
                 self.log_unexpected_tls(ip);
             }
             return Ok(());

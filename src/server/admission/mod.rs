@@ -110,11 +110,8 @@ impl AdmissionState {
     /// Publishes the revocation list if it has changed.
     pub(super) fn set_revocations(&self, new: &Arc<Revocations>) {
         self.revocations.send_if_modified(|known| {
-            let is_new = !Arc::ptr_eq(known, new);
-            if is_new {
-                *known = Arc::clone(new);
-            }
-            is_new
+            // A received snapshot has a copy of the list, which must not cause reconnections.
+            !Arc::ptr_eq(known, new) && std::mem::replace(known, Arc::clone(new)) != *new
         });
     }
 

@@ -118,6 +118,13 @@ impl PeerListener {
                 return;
             }
         };
+        if self.service.activity.is_taking_over() && hello.to != NodeId(0) {
+            // A former standby is still querying the membership. A rejection would delay the first
+            // election until the peer dials again, and follows anyway after the timeout.
+            let mut admission = self.service.membership.admission.subscribe();
+            let is_known = admission.wait_for(|it| it.name_of(hello.from).is_some());
+            let _ = timeout(HELLO_TIMEOUT, is_known).await;
+        }
         let known = self.service.membership.admission.borrow().clone();
         let claimed = known.name_of(hello.from).filter(|_| !is_name_certified);
         let name = claimed.map_or(name, str::to_owned);

@@ -96,7 +96,12 @@ pub(crate) fn send(service: Arc<Service>, connection: Option<Connection>, reques
         service.monitoring.traffic.set_transfer(to, TransferState::Running);
         let sent = match (connection, request.newest) {
             (Some(connection), Some(index)) => {
-                send_to(&connection, index, request, &service.snapshots).await
+                let mut source = service.snapshots.clone();
+                if service.activity.is_taking_over() {
+                    // All clients are waiting for this snapshot.
+                    source.rate = 0;
+                }
+                send_to(&connection, index, request, &source).await
             }
             (None, _) => Err(Error::NotConnected),
             (_, None) => Err(snapshot_source::Error::None.into()),

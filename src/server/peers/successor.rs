@@ -20,10 +20,10 @@ pub(super) fn successor(service: &Service, query: StandbyQuery) -> StartResponse
     let cluster = service.credentials().identity().cluster.clone();
     // A later commit proves that the cluster has returned to etcd without this node.
     if cluster != origin.cluster_name(query.cluster) || query.commit_index > origin.last_index {
-        return StartResponse::Unavailable("it has not taken over this etcd cluster".to_owned());
+        return StartResponse::Unavailable("has not taken over this etcd cluster".to_owned());
     }
     let Some(ids) = service.replicated_ids() else {
-        return StartResponse::Unavailable("it is loading its data".to_owned());
+        return StartResponse::Unavailable("is loading its data".to_owned());
     };
     let id = ids.members.iter().find(|(_, it)| **it == query.member).map(|(&id, _)| NodeId(id));
     let Some((&id, own)) = id.and_then(|id| membership.contacts.get_key_value(&id)) else {

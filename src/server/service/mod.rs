@@ -285,6 +285,7 @@ impl Service {
             retry_until(until, || self.read(caller, &[], Consistency::Linearizable)).await?;
         }
         self.has_caught_up.store(true, Ordering::Release);
+        self.activity.finish_takeover();
         Ok(())
     }
 

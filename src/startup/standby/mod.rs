@@ -14,11 +14,16 @@
 
 mod agreement;
 mod peers;
+mod status;
 mod successor;
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::time::timeout;
 use tracing::{info, warn};
 
 pub use self::agreement::{Step, next_step};
@@ -75,7 +80,8 @@ impl Standby {
         let proxy = Proxy::open(settings, credentials, OwnMember { id: member_id, is_learner });
         let mut proxy = proxy.map_err(|error| Error::Invalid(error.to_string()))?;
         let outcome = self.agree(settings, overview, &mut peers, &mut proxy).await?;
-        proxy.set_status("the standby is becoming a member of the new cluster".to_owned());
+        proxy.set_step("The member is joining the new cluster");
+        overview.activity().start_takeover();
         let (Standby { takeover, file }, settings) = (self, settings.clone());
         let create = blocking(move || match outcome {
             Outcome::Source { imported, term } => {
@@ -98,16 +104,14 @@ impl Standby {
     ) -> Result<Outcome> {
         let mut own = self.report()?;
         peers.discover(own.peer_urls.clone());
-        let (takeover, limits) = (Arc::clone(&self.takeover), settings.clone());
-        let needs_data = !agreement::has_voted(&own);
-        let check = move || needs_data.then(|| takeover.check(&limits)).transpose();
-        let imported = match blocking(check).await {
-            Ok(imported) => imported.map(Box::new),
-            // After the takeover, this member's data is no longer needed.
-            Err(error) => {
-                return self.successor(&peers.first_round().await)?.map(Outcome::Join).ok_or(error);
+        let mut imported = None;
+        if !agreement::has_voted(&own) {
+            proxy.set_step("The member is checking etcd's data");
+            match self.check(settings, peers).await? {
+                ControlFlow::Continue(checked) => imported = Some(Box::new(checked)),
+                ControlFlow::Break(successor) => return Ok(Outcome::Join(successor)),
             }
-        };
+        }
         let state = self.takeover.state();
         let others = state.members_at(state.last_index).iter().filter(|it| it.id != own.member);
         proxy.forward_to(state.cluster_id, others.flat_map(|member| &member.client_urls));
@@ -130,17 +134,53 @@ impl Standby {
                 Step::Enter(stage) => {
                     self.record(stage).await?;
                     own.stage = stage;
+                    if let Some(unused) = imported.take_if(|_| agreement::has_voted(&own)) {
+                        task::spawn_blocking(move || drop(unused));
+                    }
                 }
                 Step::Wait => {
                     overview.activity().enter(Phase::Standby);
-                    let status = describe(state, &own, &others);
-                    if status != logged {
-                        warn!("{status}");
-                        logged.clone_from(&status);
+                    let status = status::describe(state, &own, &others, &responses);
+                    let line = status::log_line(&status);
+                    proxy.set_status(status);
+                    // The intermediate states of a takeover need no action by the operator, but a
+                    // recovery from the loss of the source needs the position of each voter.
+                    let is_first = logged.is_empty() && agreement::has_voted(&own);
+                    if is_first || timeout(LOG_DELAY, peers.changed()).await.is_err() {
+                        if line != logged {
+                            warn!("{line}");
+                            logged = line;
+                        }
+                        peers.changed().await;
                     }
-                    proxy.set_status(status + &describe_absent(state, &responses));
-                    peers.changed().await;
                 }
+            }
+        }
+    }
+
+    /// Loads and checks etcd's data, unless a member reports a cluster that no longer needs it.
+    async fn check(
+        &self,
+        settings: &Settings,
+        peers: &mut Peers,
+    ) -> Result<ControlFlow<Successor, Imported>> {
+        let (takeover, limits) = (Arc::clone(&self.takeover), settings.clone());
+        let mut check = pin!(blocking(move || takeover.check(&limits)));
+        let checked = loop {
+            tokio::select! {
+                checked = &mut check => break checked,
+                () = peers.changed() => {}
+            }
+            if let Some(found) = self.successor(&peers.responses()).transpose() {
+                self.takeover.files.cancel();
+                drop(check.await);
+                return found.map(ControlFlow::Break);
+            }
+        };
+        match checked {
+            Ok(imported) => Ok(ControlFlow::Continue(imported)),
+            Err(error) => {
+                self.successor(&peers.first_round().await)?.map(ControlFlow::Break).ok_or(error)
             }
         }
     }
@@ -204,55 +244,11 @@ fn reports(responses: &Responses) -> Vec<&StandbyReport> {
     by_member.collect::<BTreeMap<_, _>>().into_values().collect()
 }
 
-/// Describes the standby and the operator's next step in one line.
-fn describe(state: &MemberState, own: &StandbyReport, others: &[&StandbyReport]) -> String {
-    let ids: Vec<u64> = others.iter().chain([&own]).map(|report| report.member).collect();
-    let names = ids.iter().map(|&id| name_of(state, id)).collect::<Vec<_>>().join(", ");
-    let voters = own.voter_sets.last().expect("a report has the committed voters");
-    let etcd = if 2 * ids.iter().filter(|id| voters.contains(id)).count() < voters.len() {
-        "etcd tolerates one failure fewer for each voter in standby"
-    } else {
-        "etcd has no quorum"
-    };
-    let next = match own.stage {
-        StandbyStage::Unfenced => format!(
-            "{etcd}. Quicraft takes over when {} of the {} voters are in standby: restart the \
-             next member with Quicraft, or start etcd here again to roll back",
-            voters.len() / 2 + 1,
-            voters.len()
-        ),
-        StandbyStage::Fenced => "The takeover has started, and is waiting for a majority: start \
-                                 the other members with Quicraft"
-            .to_owned(),
-        StandbyStage::Voted(id) => format!(
-            "The takeover has started, and is waiting for {}: start that member and a majority of \
-             the voters with Quicraft",
-            name_of(state, id)
-        ),
-    };
-    let StandbyReport { last_term, last_index, .. } = own;
-    format!(
-        "members in standby: {names}. {next}. This member has last term {last_term}, last index \
-         {last_index}"
-    )
-}
-
-/// Explains why each other member is not in standby, as further sentences.
-fn describe_absent(state: &MemberState, responses: &Responses) -> String {
-    let absent = responses.iter().filter_map(|((id, _), response)| {
-        let StartResponse::Unavailable(why) = response else { return None };
-        Some(format!(". No standby at {} ({})", name_of(state, *id), text::sanitize_line(why)))
-    });
-    absent.collect()
-}
-
-fn name_of(state: &MemberState, id: u64) -> String {
-    let member = memberships(state).flatten().find(|it| it.id == id && !it.name.is_empty());
-    member.map_or_else(|| format!("{id:x}"), |it| text::sanitize_fragment(&it.name))
-}
-
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     task::spawn_blocking(work).await.map_err(|error| Error::Failed(error.to_string()))?
 }
+
+/// How long a changed state must last before it is logged.
+const LOG_DELAY: Duration = Duration::from_millis(500);

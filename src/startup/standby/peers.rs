@@ -121,11 +121,11 @@ impl Shared {
         if is_secure && self.report.lock().is_some() && !self.pollers.lock().contains_key(&sender) {
             // etcd has added or moved the sender since this member stopped.
             self.responses.send_if_modified(|all| {
-                let pending = StartResponse::Unavailable("it has not responded yet".to_owned());
+                let pending = StartResponse::Unavailable("has not responded yet".to_owned());
                 all.len() < 2 * MEMBERS_MAX && all.insert(sender, pending).is_none()
             });
         }
-        let checking = || StartResponse::Unavailable("it is checking its data".to_owned());
+        let checking = || StartResponse::Unavailable("is checking its data".to_owned());
         self.report.lock().clone().map_or_else(checking, StartResponse::Standby)
     }
 
@@ -143,7 +143,7 @@ impl Shared {
                     response
                 }
                 Ok(Err(quic::Error::NothingListening { .. } | quic::Error::TimedOut { .. }))
-                | Err(_) => StartResponse::Unavailable("it runs etcd, or is unreachable".into()),
+                | Err(_) => StartResponse::Unavailable(ABSENT.to_owned()),
                 Ok(Err(error)) => StartResponse::Unavailable(error.to_string()),
             };
             self.responses.send_if_modified(|all| {
@@ -161,6 +161,7 @@ impl Shared {
     }
 }
 
+pub(super) const ABSENT: &str = "runs etcd, or is unreachable";
 const FENCED_INTERVAL: Duration = Duration::from_millis(25);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
 const ETCD_INTERVAL: Duration = Duration::from_secs(2);

@@ -5,6 +5,7 @@
 //! on, Raft replicates the snapshot, and no write is acknowledged before a majority has it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use crate::datadir::{Joined, MemberFile};
 use crate::disk::OsDisk;
@@ -89,6 +90,7 @@ fn stage(
     }
     .write(&dir)?;
     Joined { data: data.0, id: Some(id), replaces: false, members }.write(&OsDisk, &dir)?;
+    node::Promise::record_none(Arc::new(OsDisk), &dir)?;
     let members = vec![Member { id, name: name.clone(), peer_address, client_address }];
     let mut settings = Settings { name, members, ..settings.clone() };
     settings.etcd_member.iter_mut().for_each(|member| member.etcd_ids.clone_from(&etcd_ids));

@@ -27,6 +27,8 @@ pub struct Pace {
     /// Whether the snapshot will soon be superseded and should stay out of the page cache.
     /// Allocating cache pages is the main cost of a file that is written and read only once.
     pub is_short_lived: bool,
+    /// Whether a node loads and verifies the snapshot next, so that it need not be read back.
+    pub is_loaded_next: bool,
 }
 
 impl Pace {

@@ -225,10 +225,15 @@ pub fn name(index: Index) -> String {
 /// Writes the footer, verifies the file by reading it back, and gives it its final name.
 pub(crate) fn finish(mut output: ImageWriter, header: &Header) -> Result<SnapshotInfo, Error> {
     output.end()?;
-    let back = describe(output.file.sync()?.into(), false)?;
-    assert_eq!(back.meta, header.meta, "the metadata read back matches what was written");
+    if output.file.group.pace.is_loaded_next {
+        output.file.sync_cached()?;
+    } else {
+        let back = describe(output.file.sync()?.into(), false)?;
+        assert_eq!(back.meta, header.meta, "the metadata read back matches what was written");
+    }
     output.file.group.pace.check()?;
-    let Description { meta: SnapshotMeta { index, term, .. }, revision, bytes, .. } = back;
+    let &Header { meta: SnapshotMeta { index, term, .. }, revision, .. } = header;
+    let bytes = header.file_bytes().expect("the file has been written");
     let new_bytes = output.bytes;
     let path = output.file.publish_as(&name(index))?;
     Ok(SnapshotInfo { path, index, term, revision, bytes, new_bytes })

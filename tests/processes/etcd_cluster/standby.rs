@@ -4,12 +4,13 @@
 use std::convert::Infallible;
 
 use bytes::Bytes;
-use http::{Request, Response};
-use http_body_util::Full;
+use http::{HeaderMap, Request, Response};
+use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use quicraft::datadir::MemberFile;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
@@ -23,6 +24,30 @@ impl Member {
             command.args(["-c", line, QUICRAFT]).current_dir(self.path("")).output().unwrap();
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// The output of `quicraft status`, followed by its exit code.
+    fn status(&self, flags: &str) -> String {
+        let url = format!("http://127.0.0.1:{}", self.client_port);
+        self.shell(&format!("$0 status --endpoints {url} --timeout 60s {flags} 2>&1; echo code $?"))
+    }
+
+    /// The message of the `Unavailable` error with which a gRPC call that requires a leader fails.
+    async fn unavailable(&self, method: &str) -> String {
+        let tcp = tokio::net::TcpStream::connect((Ipv4Addr::LOCALHOST, self.client_port)).await;
+        let stream = TokioIo::new(tcp.unwrap());
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+        tokio::spawn(connection);
+        let request = Request::post(format!("http://localhost/etcdserverpb.{method}"))
+            .header("content-type", "application/grpc")
+            .header("hasleader", "true")
+            .body(Full::new(Bytes::from_static(&[0; 5])));
+        let (head, body) = sender.send_request(request.unwrap()).await.unwrap().into_parts();
+        let trailers = body.collect().await.ok().and_then(|body| body.trailers().cloned());
+        let status = trailers.unwrap_or(head.headers);
+        assert_eq!(status["grpc-status"], "14");
+        status["grpc-message"].to_str().unwrap().replace("%20", " ")
     }
 
     async fn identities(&self) -> Vec<String> {
@@ -52,11 +77,11 @@ async fn a_majority_continues_the_longest_log_and_the_other_members_join_later()
     let [a, b, lagging, learner] = &mut members;
     a.add(learner, true).await;
     join(learner, a);
-    // A member that joins learns etcd's IDs only once the new cluster has replicated them.
-    until("the IDs at the learner", async || {
-        (learner.identities().await == a.identities().await).then_some(())
-    })
-    .await;
+    // The learner may stop before the cluster has replicated its IDs.
+    learner.has("none").await;
+    let ids = |it: &Member| MemberFile::read(&it.path("data/member/quicraft")).unwrap().etcd_ids;
+    assert_eq!(ids(learner), ids(a));
+    assert!([&*a, b, lagging].iter().all(|it| !it.log().contains("may be an etcd member")));
     lagging.call("lease/grant", json!({"ID": 7, "TTL": 600})).await;
     let stop = async |member: &mut Member| {
         kill_process(member.pid(), Signal::TERM).unwrap();
@@ -76,13 +101,16 @@ async fn a_majority_continues_the_longest_log_and_the_other_members_join_later()
     learner.start(&[]);
     lagging.start(&[]);
     lagging.logs("members in standby: d, c.").await;
-    let status = responds(lagging.client_port, "/quicraft/native", 503).await;
-    assert!(status.contains("one failure fewer") && status.lines().count() == 1, "{status}");
+    let status = lagging.status("");
+    assert!(status.contains("\nd     standby") && status.contains("one failure fewer"), "{status}");
+    assert!(status.ends_with("code 0\n"), "{status}");
     lagging.shell("diff -r data etcd");
 
     a.start(&[]);
     assert_eq!((stored(lagging).await, lagging.identities().await), before);
     assert!(lagging.term().await > term);
+    assert_eq!(lagging.shell("cat data/member/quicraft/promise"), "0\n");
+    assert!(!lagging.log().contains("certificates were reloaded"));
     lagging.put("next").await;
     assert!(learner.has("next").await);
     // The last member joins through a follower, and restores the quorum.
@@ -134,22 +162,42 @@ async fn an_empty_or_restored_member_does_not_bootstrap_next_to_etcd_or_a_standb
     standby.child = None;
     tokio::spawn(mock_etcd(
         TcpListener::bind((Ipv4Addr::LOCALHOST, etcd.peer_port)).await.unwrap(),
+        CLUSTER_ID,
     ));
     is_refused("runs etcd").await;
 }
 
-/// Accepts each gRPC call, and responds to other requests with their headers.
-async fn mock_etcd(listener: TcpListener) {
-    let service = service_fn(async |request: Request<Incoming>| {
+/// The cluster ID of an [`EtcdDir`].
+const CLUSTER_ID: u8 = 0xc1;
+/// The error that etcd's client retries at its next endpoint, even for a write.
+const NOT_SENT: &str = "there is no connection available";
+
+/// Acts as an etcd that requires authentication and loses its leader during each stream. Responds
+/// to other requests with their headers. `cluster` must be at least 128.
+async fn mock_etcd(listener: TcpListener, cluster: u8) {
+    let service = service_fn(move |request: Request<Incoming>| async move {
         let path = request.uri().path();
         assert!(path == "/members" || request.headers().contains_key("grpcgateway-accept"));
-        let is_grpc = request.version() == http::Version::HTTP_2;
-        let body =
+        let echo =
             json!({"header": {"member_id": "5"}, "echo": format!("{:?}", request.headers())});
-        let body = if is_grpc { String::new() } else { body.to_string() };
-        let response =
-            Response::builder().header("grpc-status", "0").header("x-etcd-cluster-id", "c1");
-        Ok::<_, Infallible>(response.body(Full::new(Bytes::from(body))).unwrap())
+        let (body, status) = match path.strip_prefix("/etcdserverpb.") {
+            Some("KV/Range") => (Vec::new(), Some((3, "etcdserver: user name is empty"))),
+            // A message that has only a header with the cluster ID.
+            Some(_) => {
+                (vec![0, 0, 0, 0, 5, 10, 3, 8, cluster, 1], Some((14, "etcdserver: no leader")))
+            }
+            None => (echo.to_string().into_bytes(), None),
+        };
+        let trailers = status.map(|(code, message): (u16, &str)| {
+            let mut trailers = HeaderMap::new();
+            trailers.insert("grpc-status", code.into());
+            trailers.insert("grpc-message", message.parse().unwrap());
+            Ok(trailers)
+        });
+        let body = Full::new(Bytes::from(body)).with_trailers(std::future::ready(trailers));
+        Ok::<_, Infallible>(
+            Response::builder().header("x-etcd-cluster-id", "c1").body(body).unwrap(),
+        )
     });
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
@@ -193,9 +241,17 @@ async fn a_standby_is_ready_while_it_can_forward_to_etcd_but_not_to_quicraft() {
         }
     }
 
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, etcd.client_port)).await.unwrap();
-    let mock = tokio::spawn(mock_etcd(listener));
+    let bind = async || TcpListener::bind((Ipv4Addr::LOCALHOST, etcd.client_port)).await.ok();
+    let foreign = tokio::spawn(mock_etcd(until("the port", bind).await, CLUSTER_ID + 1));
+    a.logs("belongs to another cluster").await;
+    assert_eq!(a.unavailable("KV/Put").await, NOT_SENT);
+    foreign.abort();
+
+    let mock = tokio::spawn(mock_etcd(until("the port", bind).await, CLUSTER_ID));
     responds(metrics, "/readyz", 200).await;
+    assert!(a.unavailable("Watch/Watch").await.ends_with("etcd has no quorum"));
+    let status = a.status("--check -o json");
+    assert!(status.contains(r#""role":"standby""#) && status.ends_with("code 4\n"), "{status}");
     responds(b.client_port, "/health", 200).await;
     assert!(responds(a.client_port, "/v3/kv/range", 200).await.contains("quicraft-standby"));
     assert_eq!(b.call("maintenance/status", json!({})).await["header"]["member_id"], "2");
@@ -221,7 +277,15 @@ async fn a_restarted_standby_discards_its_import_and_publishes_its_vote_without_
     voter.start(&[]);
     voter.logs("last term 2, last index 6").await;
     assert!(!staged.exists());
+
+    // The voter fails when it joins, so the source has no quorum. Clients must keep retrying.
+    let obstacle = voter.path("data/member/quicraft.removed");
+    fs::write(&obstacle, "").unwrap();
     source.start(&[]);
+    assert!(!voter.exit().await.success());
+    assert_eq!(source.unavailable("Watch/Watch").await, NOT_SENT);
+    fs::remove_file(obstacle).unwrap();
+    voter.start(&[]);
     voter.put("next").await;
 }
 
@@ -251,8 +315,7 @@ async fn the_check_reports_an_even_number_of_voters_and_a_missing_peer_ca() {
     assert!(output.contains("even number of voters") && !output.contains("failed"), "{output}");
     member.start(&[]);
     member.logs("etcd has no quorum").await;
-    let status = responds(member.client_port, "/quicraft/native", 503).await;
-    assert!(status.contains("Clients are not served"), "{status}");
+    assert!(member.status("--check").ends_with("code 3\n"));
 
     member.flags.truncate(2);
     member.start(&[]);

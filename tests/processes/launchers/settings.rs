@@ -282,6 +282,7 @@ async fn a_member_never_starts_without_its_separate_wal() {
     assert!(output.status.success(), "{output:?}");
     // etcd itself creates no link.
     fs::remove_file(machine.path("data/member/wal")).unwrap();
+    machine.assert_refuses("", "If etcd runs with --wal-dir");
     machine.assert_refuses("--wal-dir ROOT/empty", "does not contain this member's WAL");
     machine.run(flag).await;
     machine.count_start(None, 4).await;

@@ -4,17 +4,17 @@ use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 
 use http::Response;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use super::audit::record_unauthenticated;
 use super::grpc::{CallRecorder, CallRequest, Method, encoded, stream, unary};
 use crate::api::etcd::call::Call;
 use crate::api::etcd::errors::{self, Result};
-use crate::api::etcd::login;
 use crate::api::etcd::methods::{
     auth, election, health, kv, lease, lock, maintenance, members, range_stream, txn, watch,
 };
+use crate::api::etcd::{NOT_SENT, login};
 use crate::metrics::{self, Calls};
 
 /// Creates the metrics of all methods, in the order of [`ALL`].
@@ -64,6 +64,13 @@ pub(crate) async fn respond(mut inbound: Box<CallRequest>, index: usize) -> Resp
     let method = &ALL[index];
     let version = request.headers().get("client-api-version").and_then(|it| it.to_str().ok());
     call.shared.calls.versions.count(version, method.is_stream());
+    if call.service().activity.is_taking_over()
+        && reports_revision(method)
+        && !Box::pin(call.wait_for_takeover()).await
+    {
+        CallRecorder::of(call, index).finish(Code::Unavailable);
+        return Status::unavailable(NOT_SENT).into_http();
+    }
     login::authenticate(call, request.headers()).await;
     let mut admitted = check_user(call, method)
         .inspect_err(|status| record_unauthenticated(call, method.name, status));
