@@ -60,7 +60,7 @@ impl Report<'_> {
             None => "closed loop".to_owned(),
         };
         let rows = match args.work {
-            Workload::Scan => format!(", {} each", counted(args.rows.into(), "row")),
+            Workload::Scan => format!(", {} each", counted(args.rows, "row")),
             _ => String::new(),
         };
         let keys = args.keys;
