@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -123,8 +124,21 @@ impl Mount {
         self.device.as_ref().unwrap()
     }
 
+    /// Mounts the file system again, once the kernel has released the device. Until then, a mount
+    /// would reuse the state of the previous one, including a simulated power cut.
     pub(crate) fn mount(&self) {
-        self.try_mount().unwrap();
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let claim =
+            || fs::File::options().read(true).custom_flags(libc::O_EXCL).open(self.device());
+        while let Err(error) = claim() {
+            assert!(Instant::now() < deadline, "the device is still in use: {error}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        // A child that another test is starting can hold the claim for a moment.
+        while let Err(error) = self.try_mount() {
+            assert!(Instant::now() < deadline, "{error}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
     }
 
     fn try_mount(&self) -> Result<(), String> {
