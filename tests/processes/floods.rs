@@ -224,9 +224,13 @@ async fn connections_are_limited_per_principal() {
     let port = until("a rejected connection", refused).await;
     // The count includes the connections of the well-behaved client.
     assert!((512..520).contains(&port.connections), "{port:?}");
-    let reason = open.iter().find_map(|connection| connection.close_reason()).unwrap();
-    let reason = explain(&reason).to_string();
-    assert!(reason.contains("too many connections from "), "{reason}");
+    // A close that arrives in a handshake packet has no reason (RFC 9000 10.2.3).
+    let explained = async || {
+        let reasons = open.iter().filter_map(|connection| connection.close_reason());
+        let mut texts = reasons.map(|reason| explain(&reason).to_string());
+        texts.find(|text| text.contains("too many connections from "))
+    };
+    let reason = until("the reason for a rejection", explained).await;
     assert!(reason.contains("hostile?role=readonly or in total"), "{reason}");
     cluster.client().await.get("long1").await.unwrap();
 }
