@@ -5,6 +5,8 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use serde_json::Value;
+
 /// A child process that is killed on drop.
 pub struct ChildGuard(pub Child);
 
@@ -30,12 +32,16 @@ pub fn first_line(child: &mut ChildGuard) -> String {
 }
 
 /// Builds an example (`cargo test --test NAME` does not), and returns a command to run it in `dir`.
+/// The examples of earlier releases are test targets.
 pub fn example_command(example: &str, dir: &Path) -> Command {
     // The path of the test binary is TARGET/PROFILE/deps/NAME-HASH.
     let exe = current_exe().unwrap();
-    let [profile, target] = [2, 3].map(|up| exe.ancestors().nth(up).unwrap());
+    let target = exe.ancestors().nth(3).unwrap();
+    let is_current = Path::new(&format!("examples/{example}.rs")).exists();
+    let kind = if is_current { "--example" } else { "--test" };
     let mut cargo = Command::new(var_os("CARGO").unwrap_or("cargo".into()));
-    cargo.args(["build", "--quiet", "--example", example, "--target-dir"]).arg(target);
+    cargo.args(["build", "--quiet", kind, example, "--target-dir"]).arg(target);
+    cargo.arg("--message-format=json-render-diagnostics");
     cargo.args((!cfg!(debug_assertions)).then_some("--release"));
     // If Cargo inherited this test's package variables, it would rerun the build scripts of
     // dependencies and then rebuild the whole library.
@@ -46,9 +52,13 @@ pub fn example_command(example: &str, dir: &Path) -> Command {
             cargo.env_remove(&*name);
         }
     }
-    assert!(cargo.status().unwrap().success(), "failed to build {example}");
+    let output = cargo.output().unwrap();
+    assert!(output.status.success(), "{example}: {}", String::from_utf8_lossy(&output.stderr));
+    let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+    let is_program = |it: &Value| it["target"]["name"] == example && it["executable"].is_string();
+    let program = messages.map(Result::unwrap).find(is_program).unwrap();
 
-    let mut command = Command::new(profile.join("examples").join(example));
+    let mut command = Command::new(program["executable"].as_str().unwrap());
     command.current_dir(dir);
     command
 }

@@ -25,7 +25,7 @@ fn frozen(example: &Path) -> String {
     format!("#![allow(warnings)]\n#![cfg_attr(rustfmt, rustfmt_skip)]\n{text}")
 }
 
-/// The Cargo example that builds a program of a release: the current example if it differs only in
+/// The Cargo target that builds a program of a release: the current example if it differs only in
 /// comments, or else one that `Cargo.toml` declares with the same code, such as `errors-0-1-0`.
 fn target_of(program: &Path) -> String {
     let stem = program.file_stem().unwrap().display();
@@ -34,9 +34,10 @@ fn target_of(program: &Path) -> String {
         return stem.to_string();
     }
     let manifest: toml::Table = fs::read_to_string("Cargo.toml").unwrap().parse().unwrap();
-    let mut examples = manifest["example"].as_array().unwrap().iter();
-    let same = examples.find(|it| code(Path::new(it["path"].as_str().unwrap())) == code(program));
-    let same = same.unwrap_or_else(|| panic!("add an [[example]] for {program:?} to Cargo.toml"));
+    let mut targets =
+        manifest["test"].as_array().unwrap().iter().filter(|it| it.get("path").is_some());
+    let same = targets.find(|it| code(Path::new(it["path"].as_str().unwrap())) == code(program));
+    let same = same.unwrap_or_else(|| panic!("add a [[test]] for {program:?} to Cargo.toml"));
     same["name"].as_str().unwrap().to_owned()
 }
 
@@ -71,6 +72,7 @@ fn the_examples_use_each_item_of_the_library() {
 }
 
 #[tokio::test]
+#[ignore = "in the long tier, because it links a program for each version of an example"]
 async fn programs_of_each_release_compile_and_run() {
     let mut seen = BTreeSet::new();
     for release in releases("programs") {
