@@ -294,7 +294,7 @@ async fn pause(routes: &Routes, to: Target, attempts: &mut Attempts) {
     match routes.leader_search.try_acquire() {
         Ok(_searching) => {
             // Only this task is searching for the leader, so it can retry often at little cost.
-            sleep(wait.min(BACKOFF_MIN * 4)).await;
+            sleep(wait.min(BACKOFF_MIN * 2)).await;
         }
         Err(_) => {
             let news = leader.wait_for(|now| now.is_some() && *now != known);

@@ -51,17 +51,22 @@ pub(in crate::client) enum Transport {
 
 impl Transport {
     /// Whether the host of a silent node promptly reports that nothing is listening on the port.
-    /// Also starts the fallback to TCP, in case only UDP is blocked.
     pub(in crate::client) async fn is_refused(&self, addr: SocketAddr) -> bool {
         let Transport::Native(port) = self else { return false };
-        if let Some(routes) = quic::fallback::routes(&port.endpoint) {
-            if routes.uses_tcp(addr) {
-                return false;
-            }
-            routes.on_silence(addr);
+        if quic::fallback::routes(&port.endpoint).is_some_and(|routes| routes.uses_tcp(addr)) {
+            return false;
         }
         let said = timeout(REFUSED_TIMEOUT, quic::unreachable(addr)).await;
         matches!(said, Ok(quic::Error::NothingListening { .. }))
+    }
+
+    /// Starts the fallback to TCP for a silent node, in case only UDP is blocked.
+    pub(in crate::client) fn on_silence(&self, addr: SocketAddr) {
+        if let Transport::Native(port) = self
+            && let Some(routes) = quic::fallback::routes(&port.endpoint)
+        {
+            routes.on_silence(addr);
+        }
     }
 
     /// Connects to node `name`, or any node of the cluster. The caller must apply a timeout.

@@ -1,10 +1,10 @@
 //! Distinguishes a dead or deposed node from a slow one, long before QUIC's idle timeout.
 //!
-//! After [`CHECK_INTERVAL`] without progress, the watchdog runs three checks concurrently: whether
-//! the port is closed (on most networks that yields an ICMP error), whether the node responds to a
-//! ping, and whether another node has become the leader. If the node is dead, it closes the
-//! connection. If there is a new leader, it aborts the pending requests, and `retry` sends them
-//! there.
+//! After [`PORT_CHECK_INTERVAL`] of silence, the watchdog checks whether the port is closed (on
+//! most networks that yields an ICMP error). After [`CHECK_INTERVAL`] without progress, it checks
+//! whether the node responds to a ping, and whether another node has become the leader. If the node
+//! is dead, it closes the connection. If there is a new leader, it aborts the pending requests, and
+//! `retry` sends them there.
 //!
 //! Only requests that are safe to retry are aborted. Nothing is sent unless a request or a watch is
 //! pending. A pause of this process is not mistaken for an unresponsive node.
@@ -23,6 +23,8 @@ use crate::task::Boxed;
 
 /// How often a connection with pending requests is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the port of a silent node is probed, which costs a live node almost nothing.
+const PORT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// A node that sends nothing for this long, not even a ping reply, is considered dead.
 const SILENCE_MAX: Duration = Duration::from_millis(750);
 /// The most that one check adds to a node's silence. Longer gaps mean that this process was paused.
@@ -41,7 +43,9 @@ pub(super) fn watch(routes: Weak<Routes>, link: Arc<Link>) -> Boxed<'static, ()>
         let mut silence = Duration::ZERO;
         let mut checked_at = Instant::now();
         while link.wait_for_request().await {
-            sleep(CHECK_INTERVAL).await;
+            if timeout(CHECK_INTERVAL, close_when_refused(&routes, &link)).await.is_ok() {
+                return;
+            }
             let Some(idle) = link.idle_times() else { continue };
             silence = silence_after(silence, idle.since_frame, checked_at.elapsed());
             checked_at = Instant::now();
@@ -57,6 +61,21 @@ pub(super) fn watch(routes: Weak<Routes>, link: Arc<Link>) -> Boxed<'static, ()>
             check(&routes, &link).await;
         }
     })
+}
+
+/// Closes the connection once the node's port is closed. Also completes if the client is dropped.
+async fn close_when_refused(routes: &Weak<Routes>, link: &Link) {
+    loop {
+        sleep(PORT_CHECK_INTERVAL).await;
+        if link.idle_times().is_none_or(|idle| idle.since_frame < PORT_CHECK_INTERVAL) {
+            continue;
+        }
+        let Some(routes) = routes.upgrade() else { return };
+        if routes.transport.is_refused(link.remote_address()).await {
+            link.close("nothing is listening any more");
+            return routes.forget_leader(link.node_id());
+        }
+    }
 }
 
 /// Pings a node that serves watches, and closes the connection if the node is dead. The cost is one
@@ -90,16 +109,9 @@ fn silence_after(before: Duration, since_frame: Duration, since_check: Duration)
 }
 
 async fn check(routes: &Arc<Routes>, link: &Arc<Link>) {
-    let (refused, own, other) = tokio::join!(
-        routes.transport.is_refused(link.remote_address()),
-        timeout(PROBE_TIMEOUT, link.ping()),
-        other_leader(routes, link.node_id()),
-    );
-    if refused {
-        link.close("nothing is listening any more");
-        routes.forget_leader(link.node_id());
-        return;
-    }
+    routes.transport.on_silence(link.remote_address());
+    let (own, other) =
+        tokio::join!(timeout(PROBE_TIMEOUT, link.ping()), other_leader(routes, link.node_id()));
     let own_term = match own {
         Ok(Ok(frame)) => match Response::from_frame(&frame) {
             Ok(Response::Status(status)) => status.term,
