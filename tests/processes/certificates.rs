@@ -5,6 +5,7 @@ use std::fs::{self, File};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
+use crate::harness::ports::free_port;
 use crate::harness::short_lived::{replace, shorten};
 use crate::harness::{Cluster, QUICRAFT, WAIT_TIMEOUT, clear_env, until};
 use quicraft::pki::Credentials;
@@ -232,4 +233,21 @@ async fn an_expired_ca_next_to_a_valid_one_only_causes_a_warning() {
     cluster.signal(0, Signal::HUP);
     wait_for_log(&cluster, 0, "certificate 2 in certs/ca.crt").await;
     assert!(cluster.cli(&["get", "key"]).status.success());
+}
+
+#[tokio::test]
+async fn a_reverse_link_is_closed_when_the_certificate_of_its_sender_expires() {
+    // n2 cannot be dialed, so its only connection is the one that it has dialed to n1.
+    let mut cluster = Cluster::prepare_empty(2, "");
+    let listed = format!("peer = \"{}\"", cluster.peer_endpoint(1));
+    let unused = format!("peer = \"127.0.0.1:{}\"", free_port());
+    for node in 0..2 {
+        let path = cluster.path(&format!("n{}.toml", node + 1));
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace(&listed, &unused)).unwrap();
+        assert!(cluster.node_command(node).arg("--init").status().unwrap().success());
+    }
+    shorten(&cluster.path("certs"), "n1", SHORT);
+    (0..2).for_each(|node| cluster.spawn(node));
+    wait_for_log(&cluster, 0, "n2 cannot be dialed").await;
+    wait_for_log(&cluster, 1, "closing a connection: ").await;
 }
