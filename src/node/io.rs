@@ -12,7 +12,7 @@ use crate::proto::command::Level;
 use crate::proto::lease::{LeaseId, LeaseRequest};
 use crate::proto::peer::{FetchEntries, FetchRange, FetchSnapshot, Resources, StateHash};
 use crate::raft::{
-    Contact, DataId, Index, Membership, MembershipAt, Message, NodeId, RoleKind, Term,
+    Contact, DataId, ExitHint, Index, Membership, MembershipAt, Message, NodeId, RoleKind, Term,
 };
 use crate::store::{CatchUp, Checkpoint, CompactedShards, Compaction, Store, UnusedArena};
 use crate::wal::{Batch, Ordinal, Persisted, Record};
@@ -50,8 +50,10 @@ pub struct Input {
     pub levels: Vec<(NodeId, Level)>,
     /// Committed memberships reported by peers, which may be newer than the local log.
     pub reported: Vec<MembershipAt>,
-    /// Peers whose connection broke.
+    /// Peers whose connection broke or was restored.
     pub unreachable: Vec<NodeId>,
+    /// Peers whose process seems to have exited.
+    pub exit_hints: Vec<ExitHint>,
     /// Compacted shards that are ready to replace the originals; `None` for a failed compaction.
     pub compacted: Vec<Option<CompactedShards>>,
     /// Checkpoints that are durable now; `None` if one failed.

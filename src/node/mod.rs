@@ -209,6 +209,9 @@ impl Node {
         for peer in input.unreachable.drain(..) {
             self.step(Event::Unreachable(peer), None, output);
         }
+        for hint in input.exit_hints.drain(..) {
+            self.step(Event::ExitHint(hint), None, output);
+        }
     }
 
     /// The number of ticks after which the node needs a turn even without input; at least 1. The

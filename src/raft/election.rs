@@ -32,6 +32,7 @@ impl Raft {
     }
 
     pub(super) fn maybe_campaign(&mut self) {
+        let is_early = self.advance_suspicion();
         // A voter that is being removed may still campaign until its removal is committed, because
         // it may have the most up-to-date log (thesis 4.2.2).
         let committed = &self.log.membership_at(self.hard.commit_index).membership;
@@ -40,7 +41,8 @@ impl Raft {
         if self.is_only_candidate() {
             self.election_timeout = self.election_timeout.min(self.config.heartbeat_ticks);
         }
-        if self.election_elapsed < self.election_timeout || self.has_promised() {
+        let is_due = is_early || self.election_elapsed >= self.election_timeout;
+        if !is_due || self.has_promised() {
             return;
         }
         if !may_campaign || self.is_superseded() {
@@ -54,7 +56,7 @@ impl Raft {
             self.reset_election_timer();
             return;
         }
-        if self.durability.is_hard_state_durable() && !self.backoff.is_waiting() {
+        if self.durability.is_hard_state_durable() && (is_early || !self.backoff.is_waiting()) {
             self.campaign(true, false);
         }
     }
@@ -121,6 +123,9 @@ impl Raft {
             // The response would leave together with this node's vote, and depose the winner.
             return;
         }
+        if pre && self.defer_pre_vote(message) {
+            return;
+        }
         if pre {
             let is_free = !self.has_recent_leader() && !self.has_promised();
             let granted = message.term > self.hard.term && up_to_date && is_free;
@@ -128,6 +133,9 @@ impl Raft {
             // up.
             let term = if granted { message.term } else { self.hard.term };
             self.send_with_term(message.from, term, Body::VoteReply { pre, granted });
+            if granted {
+                self.yield_to_candidate();
+            }
             return;
         }
         // A candidate without a recorded data directory gets a vote only once, because it
@@ -231,6 +239,7 @@ impl Raft {
         }));
         self.election_elapsed = 0;
         self.backoff = ElectionBackoff::default();
+        self.suspicion = None;
         self.send_heartbeats();
         self.replicate_to_all();
     }

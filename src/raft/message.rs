@@ -166,6 +166,14 @@ impl Payload {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriteId(pub u64);
 
+/// Evidence from the network that a peer's process has exited. It may be false or forged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExitHint {
+    pub peer: NodeId,
+    /// The round-trip time to the peer.
+    pub round_trip_ms: u64,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Tick,
@@ -176,8 +184,9 @@ pub enum Event {
     Read(ReadId),
     /// All writes up to this one are durable.
     Persisted(WriteId),
-    /// The connection to a peer failed, so messages in flight may be lost.
+    /// A connection with a peer failed or was restored, so earlier messages may be lost.
     Unreachable(NodeId),
+    ExitHint(ExitHint),
     /// A snapshot is durable, so the entries up to this index may be discarded.
     Compact(Index),
     /// A snapshot transfer to a peer has finished or failed.

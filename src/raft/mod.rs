@@ -13,6 +13,7 @@
 //! and `quorum_check` change them, and `permissions` decides which messages each may send. They
 //! build on `log` (terms by index), `progress` (the leader's view of a follower), `durability` and
 //! `quorum`. `latency` adapts to slow disks, and `restriction` to members that lack space.
+//! `failover` replaces a leader whose process has exited, without waiting for the election timeout.
 //!
 //! # Invariants
 //!
@@ -30,6 +31,7 @@ mod commit_notice;
 mod durability;
 mod effects;
 mod election;
+mod failover;
 mod latency;
 mod lease;
 mod log;
@@ -58,7 +60,7 @@ pub use commit_notice::NOTICE_ROUND;
 pub use effects::{Effects, Refused, Write};
 pub use lease::TICK_MS;
 pub use membership::{Bootstrap, Change, Contact, Learner, MemberKey, Membership, MembershipAt};
-pub use message::{Body, EntryMeta, Event, Message, Payload, ReadId, WriteId};
+pub use message::{Body, EntryMeta, Event, ExitHint, Message, Payload, ReadId, WriteId};
 pub use permissions::{PeerMessage, PeerState, Roster};
 pub use refusal::ChangeRefused;
 pub use role::RoleKind;
@@ -69,6 +71,7 @@ pub use types::{
 pub use write_streak::WriteStreak;
 
 use durability::Durability;
+use failover::Suspicion;
 use latency::ElectionBackoff;
 use log::Log;
 use role::{Follower, Role};
@@ -131,6 +134,7 @@ pub struct Raft {
     election_elapsed: u32,
     election_timeout: u32,
     backoff: ElectionBackoff,
+    suspicion: Option<Suspicion>,
     restrictions: BTreeMap<NodeId, Restriction>,
     random_state: u64,
 }
@@ -187,6 +191,7 @@ impl Raft {
             election_elapsed: 0,
             election_timeout: 0,
             backoff: ElectionBackoff::default(),
+            suspicion: None,
             restrictions: BTreeMap::new(),
             random_state,
         };
@@ -356,7 +361,7 @@ impl Raft {
             Role::Leader(leader) if leader.transfer.is_none() => {
                 self.config.heartbeat_ticks.saturating_sub(leader.heartbeat_elapsed)
             }
-            Role::Follower(Follower { leader: Some(_), .. }) => {
+            Role::Follower(Follower { leader: Some(_), .. }) if self.suspicion.is_none() => {
                 (self.config.election_ticks / 2).saturating_sub(self.election_elapsed)
             }
             Role::Leader(_) | Role::Follower(_) | Role::Candidate(_) => 1,
@@ -485,6 +490,7 @@ impl Raft {
             Event::Read(id) => self.on_read(id),
             Event::Persisted(id) => self.on_persisted(id),
             Event::Unreachable(peer) => self.on_unreachable(peer),
+            Event::ExitHint(hint) => self.on_exit_hint(hint),
             Event::Compact(index) => self.on_compact(index),
             Event::SnapshotSent { to, index } => self.on_snapshot_sent(to, index),
             Event::SnapshotReceived { from, data, term, index, index_term, membership } => {

@@ -24,6 +24,16 @@ impl Raft {
         }
     }
 
+    /// Repeats a follower's unanswered requests, if `peer` is its leader.
+    pub(super) fn resend_reads(&mut self, peer: NodeId) {
+        if let Role::Follower(follower) = &self.role
+            && follower.leader == Some(peer)
+        {
+            let ids: Vec<ReadId> = follower.reads.keys().copied().collect();
+            ids.into_iter().for_each(|id| self.send(peer, Body::ReadIndex { id }));
+        }
+    }
+
     pub(super) fn on_read_index(&mut self, from: NodeId, id: ReadId) {
         if matches!(self.role, Role::Leader(_)) {
             self.on_read_request(ReadRequest { from, id });

@@ -1,5 +1,6 @@
 //! Checks on incoming messages: sender authorization, sanity limits and the term rules.
 
+use super::failover::PROBE_ID;
 use super::latency::ElectionBackoff;
 use super::role::{Follower, Role};
 use super::{Body, DataId, INDEX_MAX, Message, NOTICE_ROUND, NodeId, PeerMessage, Raft, Term};
@@ -64,6 +65,8 @@ impl Raft {
                 self.on_heartbeat_reply(from, round, promise_ms);
             }
             Body::TimeoutNow => self.on_timeout_now(term),
+            Body::ReadIndex { id: PROBE_ID } => self.on_probe(from),
+            Body::ReadIndexReply { id: PROBE_ID, .. } => self.on_probe_response(from),
             Body::ReadIndex { id } => self.on_read_index(from, id),
             Body::ReadIndexReply { id, index } => self.on_read_index_reply(from, id, index),
             Body::Verify { index, term: entry_term } => {
@@ -126,6 +129,7 @@ impl Raft {
         }
         self.election_elapsed = 0;
         self.backoff = ElectionBackoff::default();
+        self.on_leader_message();
         true
     }
 

@@ -238,11 +238,12 @@ impl Raft {
     }
 
     pub(super) fn on_unreachable(&mut self, peer: NodeId) {
+        self.resend_reads(peer);
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(peer) = leader.peers.get_mut(&peer)
-            && peer.state == State::Replicate
+            && matches!(peer.state, State::Replicate | State::Probe { .. })
         {
-            peer.become_probe(Index(0));
+            peer.on_lost();
         }
     }
 }

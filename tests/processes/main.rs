@@ -29,6 +29,7 @@ mod etcd_port;
 mod examples;
 mod exit_codes;
 mod export_import;
+mod failover;
 mod feature_levels;
 mod file_io;
 mod floods;

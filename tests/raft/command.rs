@@ -181,6 +181,8 @@ pub(crate) enum Command {
     Members,
     /// Reports a failed connection to a node.
     Unreachable { node: Id, peer: Id },
+    /// Reports to a node that the process of a peer seems to have exited.
+    ExitHint { node: Id, peer: Id },
     /// Prints the state of all nodes.
     Status,
 }

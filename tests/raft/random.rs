@@ -5,7 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quicraft::raft::{
-    Config, DataId, Effects, Event, Index, MemberKey, Message, NodeId, ReadId, RoleKind, Term,
+    Config, DataId, Effects, Event, ExitHint, Index, MemberKey, Message, NodeId, ReadId, RoleKind,
+    Term,
 };
 
 use crate::checks::Checks;
@@ -115,6 +116,10 @@ impl World {
                 self.asleep = None;
             }
             Action::Transfer => self.step(id, Event::Transfer(None)),
+            Action::ExitHint => {
+                let peer = self.rng.pick(&ids);
+                self.step(id, Event::ExitHint(ExitHint { peer, round_trip_ms: 0 }));
+            }
             Action::Unreachable => {
                 let peer = self.rng.pick(&ids);
                 self.step(id, Event::Unreachable(peer));

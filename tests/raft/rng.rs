@@ -43,6 +43,7 @@ pub(crate) enum Action {
     Heal,
     Transfer,
     Unreachable,
+    ExitHint,
 }
 
 /// Picks the relative frequency of each action for one run.
@@ -67,5 +68,6 @@ pub(crate) fn weights(rng: &mut Rng) -> Vec<(Action, usize)> {
         (Action::Heal, rng.pick(&[2, 8])),
         (Action::Transfer, rare(rng)),
         (Action::Unreachable, rare(rng)),
+        (Action::ExitHint, rng.pick(&[0, 10, 100])),
     ]
 }

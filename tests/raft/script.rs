@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::error::Error;
 
 use quicraft::raft::{
-    Change, Config, Contact, DataId, EntryMeta, Event, HardState, Index, MemberKey, Message,
-    NodeId, Payload, ReadId, RoleKind, Term,
+    Change, Config, Contact, DataId, EntryMeta, Event, ExitHint, HardState, Index, MemberKey,
+    Message, NodeId, Payload, ReadId, RoleKind, Term,
 };
 
 use crate::cluster::Cluster;
@@ -220,6 +220,9 @@ fn on_event(cluster: &mut Cluster, command: &Command) {
         Command::Promote { node, member } => change(cluster, *node, Change::Promote(member.0)),
         Command::Remove { node, member } => change(cluster, *node, Change::Remove(member.0)),
         Command::Unreachable { node, peer } => cluster.step(node.0, Event::Unreachable(peer.0)),
+        Command::ExitHint { node, peer } => {
+            cluster.step(node.0, Event::ExitHint(ExitHint { peer: peer.0, round_trip_ms: 0 }));
+        }
         _ => unreachable!("all other commands are handled above"),
     }
 }
@@ -269,6 +272,7 @@ macro_rules! scripts {
 
 scripts! {
     elections,
+    failover,
     figure_7,
     figure_8,
     replication,

@@ -47,6 +47,8 @@ fn body(body: &Body) -> String {
         Body::CommitNotices { wanted } => format!("notices wanted={wanted}"),
         Body::Verified { index } => format!("verified {index}"),
         Body::TimeoutNow => "run-now".to_owned(),
+        Body::ReadIndex { id } if id.0 == u64::MAX => "probe?".to_owned(),
+        Body::ReadIndexReply { id, .. } if id.0 == u64::MAX => "probe ok".to_owned(),
         Body::ReadIndex { id } => format!("read? {}", id.0),
         Body::ReadIndexReply { id, index } => format!("read {} at={index}", id.0),
     }

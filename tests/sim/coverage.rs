@@ -74,6 +74,8 @@ pub(crate) const REQUIRED: &[&str] = &[
     "disk: sector torn",
     "disk: slow",
     "disk: unsynced name lost",
+    "exit hint: false",
+    "exit hint: true",
     "forged: clone of a member",
     "forged: removed member",
     "forged: unknown peer",

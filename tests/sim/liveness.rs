@@ -68,6 +68,7 @@ pub(crate) fn options(seed: u64) -> Options {
         retunes: false,
         clock_permille: vec![1000; nodes],
         faults: 0,
+        has_exit_hints: false,
         changes_members: false,
         is_rolling: false,
         hostile: 0,

@@ -20,6 +20,7 @@ mod commit_recovery;
 mod compose;
 mod coverage;
 mod event;
+mod exit_hints;
 mod final_checks;
 mod forward;
 mod history;

@@ -79,8 +79,17 @@ const DAY_MS: u64 = 24 * 3_600_000;
 const SLEPT_US_MAX: u64 = 50 * 60 * 1_000_000;
 
 impl World {
-    /// Injects a random fault, if the seed enables it.
     pub(crate) fn inject_fault(&mut self) -> Result<(), Violation> {
+        let suspect = self.leader().filter(|_| self.options.has_exit_hints);
+        self.inject_random_fault()?;
+        if let Some(leader) = suspect {
+            self.hint_exit(leader, 800);
+        }
+        Ok(())
+    }
+
+    /// Injects a random fault, if the seed enables it.
+    fn inject_random_fault(&mut self) -> Result<(), Violation> {
         let fault = self.rng.below(FAULTS.len() as u64) as usize;
         // Healing is always allowed, or no run would make progress.
         if self.options.faults & 1 << fault == 0 && !matches!(FAULTS[fault], Fault::Heal) {

@@ -48,6 +48,8 @@ pub(crate) struct Options {
     pub(crate) at_leader: u32,
     /// A bit mask of the enabled faults, in the order of `nemesis::Fault`.
     pub(crate) faults: u32,
+    /// Whether the followers get a hint that the leader has exited with each fault, true or not.
+    pub(crate) has_exit_hints: bool,
     /// The probability of hostile requests against a client's session each time it sends a request.
     pub(crate) hostile: u32,
     /// Whether nodes join and leave. If so, only locally recoverable disk faults are injected.
@@ -182,6 +184,7 @@ impl Options {
             clock_permille,
             nemesis_us: *rng.pick(&[50_000, 200_000, 800_000]),
             at_leader: if rng.coin() { 800 } else { 0 },
+            has_exit_hints: seed.is_multiple_of(3),
             faults: rng.next() as u32 | rng.next() as u32,
             changes_members: rng.permille(300),
             // Hostile clients' sessions would fill a small store for an hour.

@@ -46,6 +46,8 @@ const BURST_BYTES: u64 = 8 << 20;
 const WINDOW_BYTES: u64 = 1 << 20;
 /// The allowance for turns, fsyncs and thread handoffs.
 const SLACK_US: u64 = 3000;
+/// The limit on a failover with hints, excluding the network.
+const EARLY_ELECTION_US: u64 = 100_000;
 /// The stream ID for responses to [`probe`].
 pub(crate) const PROBE: u64 = u64::MAX - 1;
 
@@ -60,8 +62,15 @@ struct Row {
 pub(crate) fn check() -> Result<String, Violation> {
     let mut table = format!("{:14} {:26} {:>9} {:>9} {:>9}\n", "", "ms", "p50", "p99", "at most");
     for layout in &LAYOUTS {
-        let mut rows = ["put", "get", "lease get", "put after leader kill", "8 MiB, 1 MiB window"]
-            .map(|work| Row { work, seen: Vec::new() });
+        let mut rows = [
+            "put",
+            "get",
+            "lease get",
+            "put after machine failure",
+            "put after process exit",
+            "8 MiB, 1 MiB window",
+        ]
+        .map(|work| Row { work, seen: Vec::new() });
         for seed in 0..SEEDS {
             measure(layout, seed, &mut rows)?;
         }
@@ -86,8 +95,8 @@ pub(crate) fn check() -> Result<String, Violation> {
     Ok(table)
 }
 
-fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 5]) -> Result<(), Violation> {
-    for leases in [false, true] {
+fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 6]) -> Result<(), Violation> {
+    for (leases, has_hints) in [(false, false), (true, false), (false, true), (true, true)] {
         let mut world = World::new(options(layout, seed, leases))?;
         world.is_healed = true;
         let leader = next_leader(&mut world)?;
@@ -101,6 +110,9 @@ fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 5]) -> Result<(), Violat
                 .map(|to| layout.distances[leader][to])
                 .min()
                 .unwrap_or(0);
+        if has_hints {
+            check_false_hints(&mut world, leader)?;
+        }
         for seq in 1..=PROBES {
             let (us, _) = probe(&mut world, leader, put(session, seq))?;
             rows[0].seen.push((us, trip, trip + SLACK_US));
@@ -112,27 +124,52 @@ fn measure(layout: &Layout, seed: u64, rows: &mut [Row; 5]) -> Result<(), Violat
         // The first window is sent immediately, and each later one after a round trip. Entries are
         // larger than their values, which may add a window.
         let windows = BURST_BYTES / WINDOW_BYTES;
-        rows[4].seen.push((us, (windows - 1) * trip, (windows + 1) * (trip + SLACK_US)));
+        rows[5].seen.push((us, (windows - 1) * trip, (windows + 1) * (trip + SLACK_US)));
         world.crash(leader, false);
-        let killed = world.now;
-        loop {
-            let leader = next_leader(&mut world)?;
-            let (_, response) = probe(&mut world, leader, put(session, PROBES + BURST + 1))?;
-            match outcome(&response) {
-                Some(Outcome::Written { .. }) => break,
-                Some(other) => return Err(format!("the new leader returned {other:?}")),
-                None => {}
-            }
+        if has_hints {
+            world.hint_exit(leader, 1000);
         }
+        let us = time_to_next_write(&mut world, session)?;
         let timeout = u64::from(layout.election_ticks) * TICK_US;
         let trips = 8 * layout.distances.as_flattened().iter().max().copied().unwrap_or(0);
-        // An election timeout lasts up to twice the configured value, and a split vote adds a
-        // second one.
-        let least = timeout / 2;
-        let most = 4 * timeout + trips + SLACK_US;
-        rows[3].seen.push((world.now - killed, least, most));
+        if has_hints && !leases {
+            rows[4].seen.push((us, 0, EARLY_ELECTION_US + 3 * trips));
+        } else {
+            // An election timeout lasts up to twice the configured value, and a split vote adds a
+            // second one. No hint shortens a lease.
+            rows[3].seen.push((us, timeout / 2, 4 * timeout + trips + SLACK_US));
+        }
     }
     Ok(())
+}
+
+/// Checks that repeated false hints at all followers cause no election.
+fn check_false_hints(world: &mut World, leader: usize) -> Result<(), Violation> {
+    for ticks in 1..20 {
+        world.hint_exit(leader, 1000);
+        let until = world.now + ticks * TICK_US;
+        while world.now < until {
+            world.step()?;
+            if world.leader() != Some(leader) {
+                return Err("false hints deposed the leader".to_owned());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the time until a new leader has acknowledged a write.
+fn time_to_next_write(world: &mut World, session: SessionId) -> Result<u64, Violation> {
+    let killed = world.now;
+    loop {
+        let leader = next_leader(world)?;
+        let (_, response) = probe(world, leader, put(session, PROBES + BURST + 1))?;
+        match outcome(&response) {
+            Some(Outcome::Written { .. }) => return Ok(world.now - killed),
+            Some(other) => return Err(format!("the new leader returned {other:?}")),
+            None => {}
+        }
+    }
 }
 
 /// Options without faults, and with no network delay other than the layout's latencies.
@@ -166,6 +203,7 @@ fn options(layout: &Layout, seed: u64, leases: bool) -> Options {
         retunes: false,
         clock_permille: vec![1000; 3],
         faults: 0,
+        has_exit_hints: false,
         changes_members: false,
         // Older versions do not support leader leases.
         is_rolling: false,

@@ -176,8 +176,11 @@ impl TcpPort {
             stream.set_trusted(used.contains(tag));
             stream.untrusted_since.is_none_or(|since| since.elapsed() < UNTRUSTED_TIMEOUT)
         });
-        let are_trusted = streams.values().all(|stream| stream.untrusted_since.is_none());
-        if are_trusted { REVIEW_INTERVAL } else { AGE_BEFORE_EVICTION }
+        // A migration follows soon after its TCP connection. Older untrusted connections are mostly
+        // the idle ones with which peers detect the exit of this process.
+        let newest = streams.values().filter_map(|stream| stream.untrusted_since).max();
+        let age = newest.map_or(REVIEW_INTERVAL, |since| since.elapsed());
+        age.clamp(AGE_BEFORE_EVICTION, REVIEW_INTERVAL)
     }
 
     /// Waits until there are fewer untrusted connections than the limit.

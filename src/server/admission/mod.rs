@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use serde::Serialize;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::lock::Mutex;
 use crate::node::{Admission, PeerRejection};
@@ -33,7 +33,9 @@ pub struct AdmissionState {
     /// Decides which connections may act as which member.
     pub(super) admission: watch::Sender<Arc<Admission>>,
     /// The leader and its term, if known.
-    pub(super) leader: Mutex<Option<(NodeId, Term)>>,
+    leader: Mutex<Option<(NodeId, Term)>>,
+    /// Notified when a new leader becomes known.
+    pub(super) leader_elected: Notify,
     /// The revoked certificates.
     revocations: watch::Sender<Arc<Revocations>>,
     /// The reason this node must shut down, if another node has reported one.
@@ -65,6 +67,7 @@ impl AdmissionState {
         AdmissionState {
             admission: watch::Sender::new(Arc::new(admission)),
             leader: Mutex::default(),
+            leader_elected: Notify::new(),
             revocations: watch::Sender::default(),
             shutdown_reason: Mutex::default(),
         }
@@ -74,6 +77,13 @@ impl AdmissionState {
     /// the end of a turn, this changes before any request is forwarded to a new leader.
     pub fn leader(&self) -> Option<(NodeId, Term)> {
         *self.leader.lock()
+    }
+
+    pub(super) fn set_leader(&self, leader: Option<(NodeId, Term)>) {
+        let previous = std::mem::replace(&mut *self.leader.lock(), leader);
+        if leader.is_some() && leader != previous {
+            self.leader_elected.notify_waiters();
+        }
     }
 
     /// Requests shutdown with this error. A peer's claim that this member is bound to another data

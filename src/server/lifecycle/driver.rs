@@ -330,7 +330,7 @@ impl Driver {
     /// Passes the current leader and membership to the peer links and to connection admission.
     fn follow_members(&mut self) {
         let leader = self.node.leader().map(|leader| (leader, self.node.term()));
-        *self.service.membership.leader.lock() = leader;
+        self.service.membership.set_leader(leader);
         self.forwarder.follow(self.node.leader());
         let version = self.node.members_version();
         if self.members != Some(version) {

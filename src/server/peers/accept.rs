@@ -223,7 +223,11 @@ impl PeerListener {
                 self.service.monitoring.traffic.add_reversible(from, connection);
             }
         }
-        self.service.inbox.update(|input| input.levels.push((from, level)));
+        self.service.inbox.update(|input| {
+            input.levels.push((from, level));
+            // The peer has dropped its responses while it had no connection.
+            input.unreachable.push(from);
+        });
         if self.etcd_peers.is_some() {
             // Only `MemberUpdate` changes the URLs of these members.
             return;

@@ -10,6 +10,7 @@
 //! partition heals, it can stay silent for as long as the partition lasted, and its idle timeout is
 //! longer still. The dialler therefore races a new connection against the silent one.
 
+mod exit;
 mod reverse;
 
 use std::pin::Pin;
@@ -165,12 +166,13 @@ impl Dialler {
                     let (connection, is_bound) = (up.connection.clone(), up.is_bound);
                     self.set(Some(up));
                     service.inbox.update(|input| input.has_connected = true);
+                    self.on_messages_lost();
                     let reason = tokio::select! {
                         reason = connection.closed() => reason,
+                        never = self.detect_exit(&connection) => match never {},
                         (up, why) = self.dial_replacement(&connection) => {
                             self.report(&mut reported, format!("reconnecting to {name}: {why}"));
                             connection.close(Closing::Done.into(), b"replaced by another one");
-                            self.on_messages_lost();
                             next = Some(up);
                             continue;
                         }
@@ -179,6 +181,9 @@ impl Dialler {
                     if let ConnectionError::ApplicationClosed(closed) = &reason {
                         has_stopped = closed.error_code == Closing::Stopping.into();
                         self.maybe_shut_down(closed, is_bound);
+                    }
+                    if has_stopped || reason == ConnectionError::Reset {
+                        self.report_exit(&connection);
                     }
                     // Reset the backoff only after a stable connection, so that a peer that
                     // disconnects immediately is logged once and does not cause a busy loop.
@@ -267,7 +272,7 @@ impl Dialler {
         }
     }
 
-    /// Notifies Raft of the end of the dialed connection, if the link was sending on it.
+    /// Notifies Raft that the dialed connection has changed, if the link sends on it.
     fn on_messages_lost(&self) {
         if self.up.lock().reverse.is_none() {
             self.context.service.inbox.update(|input| input.unreachable.push(self.to));

@@ -471,7 +471,8 @@ impl Service {
                 _ => Refusal::Unknown,
             };
             may_be_applied |= refusal == Refusal::Unknown;
-            if !is_transient(&refusal) || !backoff.wait(until).await {
+            let elected = self.membership.leader_elected.notified();
+            if !is_transient(&refusal) || !backoff.wait(until, elected).await {
                 return Err(if may_be_applied { Refusal::Unknown } else { refusal });
             }
         }

@@ -1,8 +1,9 @@
 //! Retries requests while the cluster has no leader or is overloaded.
 
+use std::future::pending;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::proto::client::Refusal;
 
@@ -16,12 +17,13 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Sleeps until the next attempt. Returns false if that would be past the deadline.
-    pub(crate) async fn wait(&mut self, until: Instant) -> bool {
+    /// Sleeps until the next attempt, or until `wake` completes. Returns false if the next attempt
+    /// would be past the deadline.
+    pub(crate) async fn wait(&mut self, until: Instant, wake: impl Future<Output = ()>) -> bool {
         if Instant::now() + self.0 >= until {
             return false;
         }
-        sleep(self.0).await;
+        let _ = timeout(self.0, wake).await;
         self.0 = (self.0 * 2).min(BACKOFF_MAX);
         true
     }
@@ -42,7 +44,7 @@ pub async fn retry_until<T, F: Future<Output = Result<T, Refusal>>>(
             Ok(Err(refusal)) => refusal,
             Err(_) => return Err(Refusal::NotLeader { leader: None }),
         };
-        if !is_transient(&refusal) || !backoff.wait(until).await {
+        if !is_transient(&refusal) || !backoff.wait(until, pending()).await {
             return Err(refusal);
         }
     }

@@ -1,0 +1,165 @@
+//! Elects a new leader before the election timeout, if the leader's process has exited.
+//!
+//! A follower that gets an [`ExitHint`] for its leader probes that leader. If there is no response,
+//! the follower forgets the leader, so it grants pre-votes, and the voters campaign one after
+//! another in the order of their IDs.
+//!
+//! # Invariants
+//!
+//! - A hint changes only when an election starts, so safety never depends on it.
+//! - Hints are not passed on. A voter without its own hint rejects pre-votes as usual.
+//! - A leader that responds to the probes is not deposed, even if every voter has a hint.
+//! - A lease promise is always waited out.
+//! - A suspicion expires, and never interrupts an election that is still waiting for disks.
+
+use super::role::Role;
+use super::{Body, ExitHint, Message, NodeId, Raft, ReadId, TICK_MS, Term};
+
+/// The ID of a `ReadIndex` request that only tests whether the leader responds. No read has this
+/// ID. Older versions respond to it as to a read.
+pub(super) const PROBE_ID: ReadId = ReadId(u64::MAX);
+
+/// A follower's suspicion that its leader's process has exited.
+#[derive(Clone, Debug)]
+pub(super) struct Suspicion {
+    leader: NodeId,
+    /// The term in which this node may campaign early. A later term has its own election.
+    term: Term,
+    /// The network's share of each wait: two round trips.
+    network_ticks: u32,
+    age_ticks: u32,
+    /// The age at which this node campaigns next; `None` while it is probing the leader.
+    campaign_at: Option<u32>,
+    /// The first pre-vote request that arrived while this node was probing the leader.
+    deferred: Option<Message>,
+}
+
+impl Suspicion {
+    fn probe_ticks(&self) -> u32 {
+        PROBE_TICKS + self.network_ticks
+    }
+}
+
+impl Raft {
+    pub(super) fn on_exit_hint(&mut self, hint: ExitHint) {
+        let is_followed = self.leader() == Some(hint.peer) && hint.peer != self.config.id;
+        if !is_followed || self.suspicion.is_some() {
+            return;
+        }
+        let network_ticks = hint.round_trip_ms.saturating_mul(2) / TICK_MS;
+        self.suspicion = Some(Suspicion {
+            leader: hint.peer,
+            term: self.hard.term,
+            network_ticks: network_ticks.min(self.config.election_ticks.into()) as u32,
+            age_ticks: 0,
+            campaign_at: None,
+            deferred: None,
+        });
+        self.send(hint.peer, Body::ReadIndex { id: PROBE_ID });
+    }
+
+    /// Drops the suspicion, unless the leader may have sent its message just before it exited.
+    pub(super) fn on_leader_message(&mut self) {
+        self.suspicion.take_if(|it| it.term != self.hard.term || it.age_ticks >= it.probe_ticks());
+    }
+
+    /// Responds without a heartbeat round. A restarted process is not the leader, and stays silent.
+    pub(super) fn on_probe(&mut self, from: NodeId) {
+        if matches!(self.role, Role::Leader(_)) {
+            self.send(from, Body::ReadIndexReply { id: PROBE_ID, index: self.hard.commit_index });
+        }
+    }
+
+    pub(super) fn on_probe_response(&mut self, from: NodeId) {
+        self.suspicion.take_if(|it| it.leader == from);
+    }
+
+    /// Advances the suspicion by one tick. Returns whether this node should campaign now.
+    pub(super) fn advance_suspicion(&mut self) -> bool {
+        // Voters without a hint grant pre-votes after one election timeout.
+        self.suspicion.take_if(|it| it.age_ticks >= 2 * self.config.election_ticks);
+        let Some(suspicion) = &mut self.suspicion else { return false };
+        suspicion.age_ticks += 1;
+        let suspicion = suspicion.clone();
+        if suspicion.term != self.hard.term {
+            if self.is_vote_split(suspicion.leader) {
+                self.schedule_campaign(self.rank(suspicion.leader));
+            }
+            return false;
+        }
+        let Some(campaign_at) = suspicion.campaign_at else {
+            self.probe_leader(&suspicion);
+            return false;
+        };
+        let is_due = suspicion.age_ticks >= campaign_at;
+        if is_due {
+            self.schedule_campaign(self.log.membership().voters.len());
+        }
+        is_due
+    }
+
+    /// Repeats the probe, which may be lost, or forgets a leader that has not responded in time.
+    fn probe_leader(&mut self, suspicion: &Suspicion) {
+        let silent_ticks = suspicion.age_ticks.min(self.election_elapsed);
+        if silent_ticks < suspicion.probe_ticks() {
+            self.send(suspicion.leader, Body::ReadIndex { id: PROBE_ID });
+        } else if !self.has_promised() {
+            self.become_follower(self.hard.term, None);
+            self.schedule_campaign(self.rank(suspicion.leader));
+            if let Some(request) = &suspicion.deferred {
+                self.receive(request.clone());
+            }
+        }
+    }
+
+    /// Holds back a pre-vote request until this node has probed the leader, because a rejection
+    /// would cost the candidate its turn. Returns false if the request must be handled now.
+    pub(super) fn defer_pre_vote(&mut self, request: &Message) -> bool {
+        match &mut self.suspicion {
+            Some(Suspicion { term, campaign_at: None, deferred: deferred @ None, .. })
+                if *term == self.hard.term =>
+            {
+                *deferred = Some(request.clone());
+                true
+            }
+            Some(_) | None => false,
+        }
+    }
+
+    /// Abandons or postpones this node's early campaign, because it has granted a pre-vote. Two
+    /// nodes that both won a pre-vote would split the vote.
+    pub(super) fn yield_to_candidate(&mut self) {
+        if let Some(Suspicion { leader, term, campaign_at: Some(_), .. }) = self.suspicion
+            && term == self.hard.term
+        {
+            self.become_follower(term, None);
+            self.schedule_campaign(self.rank(leader) + 1);
+        }
+    }
+
+    /// Schedules a campaign in the current term, after this many other voters have had their turn.
+    fn schedule_campaign(&mut self, voters_ahead: usize) {
+        let Some(suspicion) = &mut self.suspicion else { return };
+        let wait = 1 + voters_ahead as u32 * (STAGGER_TICKS + suspicion.network_ticks);
+        suspicion.campaign_at = Some(suspicion.age_ticks + wait);
+        suspicion.term = self.hard.term;
+    }
+
+    /// The number of voters that campaign before this node.
+    fn rank(&self, suspect: NodeId) -> usize {
+        self.log.membership().voters.range(..self.config.id).filter(|&&id| id != suspect).count()
+    }
+
+    /// Whether this node is still a candidate although every voter but `suspect` has responded.
+    fn is_vote_split(&self, suspect: NodeId) -> bool {
+        let Role::Candidate(candidate) = &self.role else { return false };
+        let has_voted = |id| candidate.granted.contains_key(id) || candidate.refused.contains(id);
+        let mut voters = self.log.membership().voters.iter();
+        !candidate.pre && voters.all(|id| *id == suspect || has_voted(id))
+    }
+}
+
+/// The time that a leader has to respond to a probe, excluding the network.
+const PROBE_TICKS: u32 = 4;
+/// The time between the campaigns of two voters, excluding the network.
+const STAGGER_TICKS: u32 = 2;

@@ -1,0 +1,128 @@
+//! Elections after the leader's process has exited. The election timeout exceeds the time for which
+//! a test waits, so only an early election can succeed.
+//!
+//! `FAILOVER_KILLS` and `FAILOVER_RESETS` set the number of repetitions.
+
+use std::fs;
+use std::net::TcpListener;
+
+use crate::harness::tcp_proxy::TcpProxy;
+use crate::harness::workload::{self, Workload};
+use crate::harness::{Bootstrap, Cluster, WAIT_TIMEOUT, until};
+
+/// Long enough that no leader steps down on a busy machine while the timeouts differ.
+const INITIAL_TIMEOUT: &str = "election_timeout = \"2s\"";
+
+fn repetitions(variable: &str, default: usize) -> usize {
+    std::env::var(variable).map_or(default, |value| value.parse().unwrap())
+}
+
+fn spawn_with_long_timeout(cluster: &mut Cluster, node: usize) {
+    let timeout = if cluster.bootstrap == Bootstrap::EtcdFlags { "50000" } else { "50s" };
+    cluster.spawn_with(node, &["--election-timeout", timeout]);
+}
+
+/// Waits until every node has acknowledged a new write, and returns the leader.
+async fn connected_leader(cluster: &mut Cluster) -> usize {
+    cluster.client().await.put("marker", "").await.unwrap();
+    let index = cluster.statuses().await.iter().map(|it| it.commit_index).max().unwrap_or(0);
+    until("an acknowledgment from every follower", async || {
+        let all = cluster.statuses().await;
+        let leader = all.iter().find(|it| it.leader == Some(it.node_id))?;
+        let followers = leader.peers.iter().filter(|it| it.match_index >= index);
+        (all.len() == cluster.len() && followers.count() == cluster.len() - 1).then_some(())
+    })
+    .await;
+    cluster.leader().await
+}
+
+/// Restarts each node with the long timeout, which would have delayed the first election.
+async fn lengthen_timeouts(cluster: &mut Cluster) {
+    for node in 0..cluster.len() {
+        // A node that starts without this file does not vote for one election timeout.
+        let files = ["promise", "member/quicraft/promise"];
+        let files = files.map(|file| cluster.path(&format!("data/n{}/{file}", node + 1)));
+        until("the promise file", async || files.iter().find(|it| it.exists()).map(drop)).await;
+        connected_leader(cluster).await;
+        cluster.kill9(node);
+        cluster.leader().await;
+        spawn_with_long_timeout(cluster, node);
+    }
+}
+
+/// Kills the leader of an idle cluster, and then leaders under load. Every second one of those is
+/// restarted immediately, as by a supervisor.
+async fn kill_leaders(cluster: &mut Cluster) {
+    let leader = connected_leader(cluster).await;
+    cluster.kill9(leader);
+    cluster.leader().await;
+    spawn_with_long_timeout(cluster, leader);
+
+    let load = Workload::start(cluster, 3, 1 << 30, WAIT_TIMEOUT).await;
+    for kill in 0..repetitions("FAILOVER_KILLS", 2) {
+        let leader = connected_leader(cluster).await;
+        cluster.kill9(leader);
+        if kill % 2 == 0 {
+            load.wait_for_more(10).await;
+        }
+        spawn_with_long_timeout(cluster, leader);
+        load.wait_for_more(10).await;
+    }
+    load.stop();
+    workload::check(cluster, &load.finish().await).await;
+}
+
+#[tokio::test]
+async fn five_voters_replace_a_killed_leader_early_and_lose_no_write() {
+    let mut cluster = Cluster::start_by(Bootstrap::Tokens, 5, INITIAL_TIMEOUT).await;
+    lengthen_timeouts(&mut cluster).await;
+    kill_leaders(&mut cluster).await;
+}
+
+#[cfg(feature = "etcd")]
+#[tokio::test]
+async fn members_with_etcd_flags_replace_a_killed_leader_early_and_lose_no_write() {
+    let mut cluster = Cluster::start_by(Bootstrap::EtcdFlags, 3, INITIAL_TIMEOUT).await;
+    lengthen_timeouts(&mut cluster).await;
+    kill_leaders(&mut cluster).await;
+}
+
+/// Older versions have no TCP port either.
+#[tokio::test]
+async fn a_killed_leader_without_a_tcp_port_is_replaced_early() {
+    let mut cluster = Cluster::prepare(3, INITIAL_TIMEOUT);
+    let _taken = [0, 1, 2].map(|node| TcpListener::bind(cluster.peer_endpoint(node)).unwrap());
+    (0..3).for_each(|node| cluster.spawn(node));
+    cluster.converge().await;
+    lengthen_timeouts(&mut cluster).await;
+    let leader = connected_leader(&mut cluster).await;
+    cluster.kill9(leader);
+    cluster.leader().await;
+}
+
+#[tokio::test]
+async fn over_tcp_a_kill_causes_an_early_election_but_a_reset_does_not() {
+    let mut cluster = Cluster::prepare_empty(3, INITIAL_TIMEOUT);
+    let proxies = [0, 1, 2].map(|node| TcpProxy::start(cluster.peer_endpoint(node)));
+    for node in 0..3 {
+        let path = cluster.path(&format!("n{}.toml", node + 1));
+        let mut config = fs::read_to_string(&path).unwrap();
+        for (peer, proxy) in proxies.iter().enumerate() {
+            let line = |address: &str| format!("peer = \"{address}\"");
+            config = config.replace(&line(&cluster.peer_endpoint(peer)), &line(&proxy.address));
+        }
+        fs::write(path, config).unwrap();
+        assert!(cluster.node_command(node).arg("--init").status().unwrap().success());
+        cluster.spawn(node);
+    }
+    cluster.converge().await;
+    lengthen_timeouts(&mut cluster).await;
+    kill_leaders(&mut cluster).await;
+
+    let term = cluster.converge().await.term;
+    for _ in 0..repetitions("FAILOVER_RESETS", 3) {
+        proxies.iter().for_each(TcpProxy::reset);
+        connected_leader(&mut cluster).await;
+    }
+    assert_eq!(cluster.converge().await.term, term);
+}
