@@ -109,7 +109,7 @@ macro_rules! keys {
 }
 
 /// All scalar keys, in the order of the sample file.
-pub static KEYS: [Key; 47] = keys! {
+pub static KEYS: [Key; 48] = keys! {
     "name" "NAME" => settings.name: NAME,
         "Name of this node in the member list";
     "data" "DIR" => settings.data: DIRECTORY,
@@ -180,6 +180,8 @@ pub static KEYS: [Key; 47] = keys! {
         "Size of a WAL segment";
     "snapshot_after" "SIZE" => settings.snapshot_log_bytes: size(64 << 10, STORE_BYTES_CEILING),
         "WAL growth that triggers a snapshot and log truncation";
+    "snapshot_copies" "N" => settings.snapshot_copies: Optional("auto", count(1, 2)),
+        "Copies of the snapshot files: 1, 2 or auto";
     "history_revisions" "N" => settings.history_revisions: HISTORY_REVISIONS,
         "Number of past revisions to retain, or unlimited";
     "history_age" "DURATION" => settings.history_age: Optional("unlimited", HISTORY_AGE),

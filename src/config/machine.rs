@@ -257,9 +257,9 @@ mod tests {
         let threads = [0, 1, 2, 4, 15, 64].map(|cpus| Machine { cpus, ..small }.api_threads());
         assert_eq!(threads, [1, 1, 1, 2, 7, 8]);
         let unknown = machine(&[], &[]);
-        assert_eq!((unknown.store_bytes(), unknown.segment_bytes(None)), (8025 << 20, 64 << 20));
+        assert_eq!((unknown.store_bytes(), unknown.segment_bytes(None)), (8025 << 20, 16 << 20));
         let of_disk = |bytes| unknown.segment_bytes(Some(bytes));
-        assert_eq!([400 << 20, 1 << 40].map(of_disk), [4 << 20, 64 << 20]);
+        assert_eq!([400 << 20, 1 << 40].map(of_disk), [4 << 20, 16 << 20]);
     }
 
     #[test]

@@ -3,11 +3,12 @@
 //! A *round* compacts, one at a time, the shards that have enough dead data, and then writes a
 //! snapshot if one is needed. [`Node::should_compact`] lists all triggers for memory compaction.
 //!
-//! The next two snapshots must rewrite whatever a compaction has moved. While memory and disk space
+//! Later snapshots must rewrite whatever a compaction has moved. While memory and disk space
 //! are plentiful, a round is therefore *selective*: it makes only the compactions that free enough
 //! to justify those writes ([`Node::may_be_selective`]).
 
 mod memory;
+mod retention;
 
 use self::memory::Backpressure;
 use super::{
@@ -16,7 +17,9 @@ use super::{
 };
 use crate::proto::client::Refusal;
 use crate::proto::command::Revision;
+use crate::proto::level;
 use crate::raft::{Event, Index};
+use crate::store::snapshot::Copies;
 use crate::store::{Adoption, CompactedShards, Store};
 use crate::wal::DiskSpace;
 
@@ -27,6 +30,10 @@ use crate::wal::DiskSpace;
 #[derive(Default)]
 pub(super) struct Snapshots {
     pub(super) newest: Option<SnapshotAt>,
+    /// The index of the snapshot before `newest`; 0 until this process has taken a snapshot.
+    older: Index,
+    /// Ticks until the retention of the log is reevaluated.
+    purge_ticks: u32,
     /// Whether the newest snapshot was found corrupt, and must be rewritten from the store.
     pub(super) is_corrupt: bool,
     round: Option<CompactionRound>,
@@ -38,6 +45,10 @@ pub(super) struct Snapshots {
     requests: SnapshotRequests,
     /// Bytes appended to the log since the last checkpoint started.
     pub(super) log_bytes: u64,
+    /// The store's count of changed keys when the last checkpoint started.
+    changes: u64,
+    /// The store size at the start of the latest round, minus the bytes freed since.
+    start_bytes: u64,
     /// Ticks since the last appended entry or client read.
     quiet_ticks: u32,
     /// The index of the last snapshot delivered to a follower, and the ticks since then.
@@ -51,6 +62,9 @@ struct CompactionRound {
     is_for_growth: bool,
     needs_file: bool,
     is_selective: bool,
+    /// Whether only the cost of replay triggered this round. Such rounds are frequent, so they are
+    /// always selective, and do not postpone the next regular round.
+    is_minor: bool,
     /// The maximum number of compactions that this round may still start.
     left: usize,
     /// The number of compactions that the store had completed when this round started.
@@ -120,7 +134,13 @@ struct SnapshotRequests {
 impl Snapshots {
     /// Starts from a newly loaded store, with `log_bytes` of log after the `newest` snapshot.
     pub(super) fn new(newest: Option<SnapshotAt>, log_bytes: u64, store: &Store) -> Snapshots {
-        Snapshots { newest, log_bytes, last_round: LastRound::new(store), ..Snapshots::default() }
+        Snapshots {
+            newest,
+            log_bytes,
+            start_bytes: store.bytes(),
+            last_round: LastRound::new(store),
+            ..Snapshots::default()
+        }
     }
 
     /// Assumes that the store still holds the versions of all compacted revisions, as it may if its
@@ -199,7 +219,10 @@ impl Node {
         if !self.snapshots.is_running() {
             self.settle_forced_round();
             self.snapshots.round = self.due_round();
-            if let Some(round) = self.snapshots.round {
+            if self.snapshots.round.is_some() {
+                self.snapshots.start_bytes = self.store.bytes();
+            }
+            if let Some(round) = self.snapshots.round.filter(|round| !round.is_minor) {
                 self.note_forced_round();
                 let before = self.snapshots.last_round.oldest;
                 let oldest = if round.is_selective { before } else { self.store.oldest() };
@@ -234,13 +257,16 @@ impl Node {
             !self.snapshots.last_round.has_failed && self.store.needs_resharding();
         let should_compact =
             needs_resharding || self.must_compact() || self.should_compact() && self.may_compact();
-        let is_for_growth = is_long || should_compact || self.is_store_full();
+        let is_slow = self.is_replay_slow() && self.needs_snapshot();
+        let is_minor = !needs_file && !should_compact;
+        let needs_file = needs_file || is_slow;
+        let is_for_growth = is_long || is_slow || should_compact || self.is_store_full();
         // Each shard may be compacted, and then merged with a neighbor.
         let left = 2 * self.store.shards() - 1;
         let compactions = self.store.compactions();
         (needs_file || should_compact).then(|| {
             let is_selective = self.may_be_selective() && !self.has_compacted_history();
-            CompactionRound { is_for_growth, needs_file, is_selective, left, compactions }
+            CompactionRound { is_for_growth, needs_file, is_selective, is_minor, left, compactions }
         })
     }
 
@@ -264,8 +290,8 @@ impl Node {
         let may_be_selective = self.may_be_selective();
         let round = self.snapshots.round.as_mut()?;
         round.left = round.left.checked_sub(1)?;
-        let CompactionRound { is_for_growth, is_selective, compactions, .. } = *round;
-        let compaction = if is_selective && may_be_selective {
+        let CompactionRound { is_for_growth, is_selective, is_minor, compactions, .. } = *round;
+        let compaction = if is_minor || is_selective && may_be_selective {
             self.store.next_profitable_compaction(compactions)?
         } else {
             self.store.next_compaction(is_full, is_aggressive, compactions)?
@@ -317,7 +343,9 @@ impl Node {
             CheckpointState::Writing
         };
         self.snapshots.log_bytes = 0;
+        self.snapshots.changes = self.changes();
         let mut checkpoint = self.store.checkpoint();
+        checkpoint.copies = self.snapshot_copies();
         checkpoint.verify_all = self.snapshots.is_corrupt;
         Some(CheckpointJob {
             checkpoint,
@@ -336,7 +364,7 @@ impl Node {
         if !self.snapshots.is_running() {
             return false;
         }
-        let start_bytes = self.snapshots.last_round.store_bytes;
+        let start_bytes = self.snapshots.start_bytes;
         let free = self.arena_bytes_max().saturating_sub(start_bytes);
         let allowance = (start_bytes / 2 + COMPACT_BYTES_MIN).min(free / 2);
         let bytes = self.store.bytes() + self.growth.store_bytes + own_bytes;
@@ -358,6 +386,40 @@ impl Node {
         let least = self.settings.snapshot_log_bytes;
         let store_bytes = self.snapshots.last_round.store_bytes;
         store_bytes.saturating_mul(2).clamp(least, least.saturating_mul(SNAPSHOT_LOG_MAX))
+    }
+
+    /// Whether replaying the log after a crash would cost more than a snapshot does now. Replay
+    /// takes time per byte and per changed key.
+    fn is_replay_slow(&self) -> bool {
+        let Some(least) = self.settings.replay_bytes else { return false };
+        let changes = self.changes().saturating_sub(self.snapshots.changes);
+        let changed_bytes = changes * CHANGE_BYTES;
+        let log_bytes = self.snapshots.log_bytes;
+        log_bytes >= least && log_bytes >= self.replay_bytes_max()
+            || changed_bytes >= least && changed_bytes >= self.store.mutable_bytes() / 4
+    }
+
+    /// The amount of log that justifies a snapshot. A restart loads the whole store, so replaying
+    /// 1/16 of its size adds little.
+    fn replay_bytes_max(&self) -> u64 {
+        let least = self.settings.replay_bytes.unwrap_or(u64::MAX);
+        least.max(2 * self.store.mutable_bytes()).max(self.store.bytes() / 16)
+    }
+
+    fn changes(&self) -> u64 {
+        let operations = self.store.operations();
+        operations.puts + operations.deletes
+    }
+
+    /// A node needs no second copy of its snapshot files if another voter can repair them.
+    pub(super) fn snapshot_copies(&self) -> Copies {
+        let has_peers = self.raft.membership().voters.iter().any(|id| *id != self.raft.id());
+        match self.settings.snapshot_copies {
+            _ if self.store.level() < level::PARITY => Copies::Two,
+            Some(copies) => copies,
+            None if has_peers => Copies::One,
+            None => Copies::Two,
+        }
     }
 
     /// Responds to the snapshot requests that are satisfied or have failed.
@@ -397,6 +459,7 @@ impl Node {
         let freed = compacted.freed_bytes();
         match self.store.adopt(compacted) {
             Adoption::Adopted => {
+                self.snapshots.start_bytes = self.snapshots.start_bytes.saturating_sub(freed);
                 self.snapshots.last_round.store_bytes =
                     self.snapshots.last_round.store_bytes.saturating_sub(freed);
             }
@@ -408,8 +471,7 @@ impl Node {
         }
     }
 
-    /// Handles a finished checkpoint. The log is purged only up to the previous snapshot, so that
-    /// the node can recover from either snapshot.
+    /// Handles a finished checkpoint.
     pub(super) fn on_checkpoint(&mut self, done: Option<SnapshotAt>, output: &mut Output) {
         let was_rewrite =
             std::mem::take(&mut self.snapshots.checkpoint) == CheckpointState::Rewriting;
@@ -429,37 +491,8 @@ impl Node {
         }
         self.log.snapshot_saved(at.index, at.term);
         self.snapshots.newest = Some(at);
-        self.purge_log(newest.min(self.retain_log_after()), output);
-    }
-
-    /// On a full disk, purges the log up to the newest snapshot instead of the previous one.
-    pub(super) fn purge_if_disk_full(&mut self, output: &mut Output) {
-        let newest = self.snapshots.newest.as_ref().filter(|_| !self.snapshots.is_corrupt);
-        if let (DiskSpace::Low | DiskSpace::Exhausted, Some(newest)) = (self.disk_space, newest) {
-            self.purge_log(newest.index, output);
-        }
-    }
-
-    pub(super) fn purge_log(&mut self, cut: Index, output: &mut Output) {
-        if cut > self.log.base().0 {
-            self.step(Event::Compact(cut), None, output);
-            self.log.purge(cut.next());
-        }
-    }
-
-    /// The index after which the log is kept, up to a size limit, so that lagging followers need no
-    /// snapshot. Counts live followers, a follower that is still loading a snapshot, and the backup
-    /// archive.
-    fn retain_log_after(&self) -> Index {
-        let entries = self.log.last_index().0 - self.log.base().0.0;
-        let is_long = entries / LAGGING_LOG_MAX > self.settings.memory.snapshot_entries
-            || self.raft.log_bytes() > self.snapshot_interval().saturating_mul(LAGGING_LOG_MAX);
-        let followers = self.raft.followers().into_iter();
-        let followers = followers.filter(|it| it.is_alive).map(|it| it.match_index);
-        let starting = self.snapshots.sent.map(|(index, _)| index);
-        let archive = self.archive_needs_after(self.snapshot_interval());
-        let needed = followers.chain(starting).chain(archive).filter(|_| !is_long).min();
-        needed.unwrap_or(Index(u64::MAX))
+        self.snapshots.older = newest;
+        self.purge_unneeded(output);
     }
 
     /// Handles a snapshot from the leader. The Raft core decides whether to install it.
@@ -617,8 +650,8 @@ const QUIET_LOG_BYTES: u64 = 16 << 20;
 const LAST_BYTES_MAX: u64 = 512 << 20;
 /// The maximum snapshot interval, as a multiple of the configured `snapshot_log_bytes`.
 const SNAPSHOT_LOG_MAX: u64 = 4;
-/// The maximum log retained for lagging followers, as a multiple of the snapshot interval.
-const LAGGING_LOG_MAX: u64 = 4;
+/// The typical memory of a small key, which converts a number of changed keys to a size.
+const CHANGE_BYTES: u64 = 128;
 /// The minimum dead bytes that trigger a compaction of a store that is not growing, at most once
 /// per 30 seconds. Under load, growth of the store triggers compactions sooner.
 const RECLAIM_BYTES_MIN: u64 = 4 << 20;

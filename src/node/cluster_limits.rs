@@ -273,8 +273,12 @@ impl Node {
 
     /// The last entry that a follower has. A new leader knows it only from the follower's report.
     fn position(&self, follower: &FollowerStatus) -> Index {
-        let reported = self.report_of(follower.id).map_or(Index(0), |it| it.durable_index);
-        follower.match_index.max(reported)
+        follower.match_index.max(self.reported_index(follower.id).unwrap_or_default())
+    }
+
+    /// The last entry that a member has reported as durable.
+    pub(super) fn reported_index(&self, id: NodeId) -> Option<Index> {
+        self.report_of(id).map(|report| report.durable_index)
     }
 
     /// Pauses the members that are too small, and marks those with a full disk as unfit.

@@ -7,6 +7,7 @@
 
 use super::Node;
 use crate::raft::Index;
+use crate::store::snapshot::Copies;
 use crate::wal::{DiskSpace, Persisted};
 
 /// What the node knows about the use of its disk.
@@ -47,6 +48,7 @@ impl Node {
 
     /// Reevaluates the disk space after the WAL, the store or the snapshots have changed.
     pub(super) fn update_disk_space(&mut self) {
+        let copies = self.snapshot_copies();
         let usage = &mut self.disk_usage;
         let index = self.snapshots.newest_index();
         if usage.snapshot_index != Some(index) {
@@ -59,9 +61,11 @@ impl Node {
             // The snapshot has taken an unknown part of the space that was set aside for it.
             wal_bytes.min(usage.before_snapshot_bytes.saturating_sub(self.snapshots.log_bytes))
         } else {
-            // The next snapshot replaces the older one if necessary.
+            // After a compaction, the next snapshot may reuse no file. It replaces the older
+            // snapshot if necessary, which frees space only if that one has separate files.
+            let older = if copies == Copies::Two { usage.snapshot_bytes[0] } else { 0 };
             let next = self.store.live_bytes() + self.store.keys() * KEY_OVERHEAD_BYTES;
-            wal_bytes.saturating_sub(next.saturating_sub(usage.snapshot_bytes[0]))
+            wal_bytes.saturating_sub(next.saturating_sub(older))
         };
         // `snapshot_log_bytes` scales with the disk, so a small disk is not full from the start.
         let least = (self.settings.value_bytes_max as u64).min(self.settings.snapshot_log_bytes);

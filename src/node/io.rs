@@ -60,7 +60,7 @@ pub struct Input {
     pub checkpoints: Vec<Option<SnapshotAt>>,
     /// Results of snapshots that were sent to peers.
     pub snapshots_sent: Vec<(NodeId, SendResult)>,
-    /// Whether the newest snapshot was found corrupt while it was being read for a client.
+    /// Whether the newest snapshot was found corrupt while it was being read.
     pub snapshot_is_corrupt: bool,
     /// A change to the part of the log that the backup archive still needs.
     pub archive_hold: Option<ArchiveHold>,

@@ -182,6 +182,7 @@ impl Node {
         }
         if ticks > 0 {
             self.follow_addresses(ticks, output);
+            self.maybe_purge(ticks, output);
         }
         self.maybe_transfer_leadership(input.clock_ms, output);
         if std::mem::take(&mut input.transfer) {

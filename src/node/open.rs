@@ -93,9 +93,12 @@ pub fn open(mut options: OpenOptions) -> Result<Opening, Error> {
         Err(store::Error::Disk(error)) if error.is_not_found() => Vec::new(),
         listed => listed?,
     };
-    // The backup archive may still need entries that the snapshot covers.
+    // Other members and the backup archive may still need entries that the snapshot covers.
+    let recorded = Recorded::read(&*options.disk, &options.dir, options.identity).ok().flatten();
+    let is_retained = options.settings.replay_bytes.is_some()
+        && recorded.is_some_and(|(it, _)| it.latest.membership.members().len() > 1);
     let is_archived = |path: &Path| dir.has_backup_schedule(path).unwrap_or(false);
-    let skippable = snapshots.first().filter(|(_, path)| !is_archived(path));
+    let skippable = snapshots.first().filter(|(_, path)| !is_retained && !is_archived(path));
     let covered = skippable.map_or(Index(0), |(index, _)| *index);
     if let Some((_, newest)) = snapshots.first() {
         // Ignore errors here: they are reported when the snapshot is loaded.

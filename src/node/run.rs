@@ -5,6 +5,7 @@
 //! which collects them in its next turn. A slow disk therefore never delays a heartbeat, read or
 //! tick.
 
+mod scrubber;
 mod spare_memory;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,13 +13,14 @@ use std::sync::{Arc, Condvar, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use self::scrubber::Scrubber;
 use self::spare_memory::{SPARE_RETENTION, SpareMemory};
 use super::{CheckpointJob, CompactionJob, SnapshotAt};
 use crate::lock::Mutex;
 use crate::metrics::{Metrics, WalMetrics};
 use crate::proto;
 use crate::store;
-use crate::store::snapshot::{self, SnapshotMeta};
+use crate::store::snapshot::{self, Copies, SnapshotMeta};
 use crate::store::{CatchUp, CompactedShards, Pace, UnusedArena};
 use crate::wal::{self, DiskSpace, Ordinal, Persisted, Record, Writer};
 
@@ -42,6 +44,8 @@ pub struct Reports {
     pub compacted: Vec<Option<CompactedShards>>,
     /// Finished checkpoints; `None` for one that failed.
     pub checkpoints: Vec<Option<SnapshotAt>>,
+    /// Whether a file of the newest snapshot was found corrupt.
+    pub snapshot_is_corrupt: bool,
     /// A fatal WAL error, after which nothing may be acknowledged.
     pub failure: Option<wal::Error>,
     /// Whether the sync thread sends no notification for `persisted`; see [`Threads::await_sync`].
@@ -284,11 +288,19 @@ impl Checkpointer {
         if let Err(error) = rustix::process::setpriority_process(None, CHECKPOINT_NICENESS) {
             tracing::debug!(%error, "cannot lower the priority of the checkpoint thread");
         }
-        while let Some(jobs) = queue.take(SPARE_RETENTION) {
-            if jobs.is_empty() {
+        let mut worked_ns = clock_ns();
+        let mut scrubber = Scrubber::new(worked_ns);
+        while let Some(jobs) = queue.take(SPARE_RETENTION.min(scrubber.due_in(clock_ns()))) {
+            for job in jobs {
+                self.work(job, queue);
+                worked_ns = clock_ns();
+            }
+            if Duration::from_nanos(clock_ns() - worked_ns) >= SPARE_RETENTION {
                 self.spare_memory.release();
             }
-            jobs.into_iter().for_each(|job| self.work(job, queue));
+            if scrubber.step(&self.dir, clock_ns()) {
+                self.report(|reports| reports.snapshot_is_corrupt = true);
+            }
         }
     }
 
@@ -333,7 +345,11 @@ impl Checkpointer {
             tracing::warn!(%error, "an unused snapshot file could not be removed");
         }
         let needed = job.checkpoint.live_bytes();
-        if !job.is_for_growth && needed > self.dir.available_bytes() {
+        let reusable = || match job.checkpoint.copies {
+            Copies::One => self.dir.sizes().first().copied().unwrap_or(0),
+            Copies::Two => 0,
+        };
+        if !job.is_for_growth && needed.saturating_sub(reusable()) > self.dir.available_bytes() {
             let why = format!("not enough disk space for a snapshot of {needed} bytes");
             tracing::error!("{why}");
             self.metrics.checkpoints.end(clock_ns(), Some((why, needed)));
@@ -386,10 +402,13 @@ pub fn write(
     let mut encoded = Vec::new();
     proto::encode(&membership, &mut encoded);
     let meta = SnapshotMeta { cluster, index: at.index, term: at.term, membership: encoded };
+    let copies = checkpoint.copies;
     let info = checkpoint.write(dir, &meta, pace, while_waiting)?;
     let snapshot::SnapshotInfo { bytes, new_bytes, .. } = info;
     tracing::info!("snapshot at index {} written, {bytes} bytes, {new_bytes} new", at.index);
-    if let Err(error) = dir.retain(SNAPSHOTS_KEPT) {
+    // With one copy, the node does not count the older snapshot as available disk space.
+    let is_short = copies == Copies::One && dir.free_bytes() / 2 < dir.sizes().iter().sum();
+    if let Err(error) = dir.retain(if is_short { 1 } else { SNAPSHOTS_KEPT }) {
         tracing::warn!(%error, "an old snapshot could not be removed");
     }
     Ok(at)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::proto::level::Levels;
 use crate::raft::Contact;
+use crate::store::snapshot::Copies;
 
 /// The names that the node reports to clients, and its limits.
 #[derive(Clone, Debug)]
@@ -23,6 +24,11 @@ pub struct Settings {
     pub memory: MemoryLimits,
     /// The minimum amount of log, in bytes, that triggers a snapshot.
     pub snapshot_log_bytes: u64,
+    /// If set, a snapshot is taken as soon as it is cheaper than replaying the log, but after no
+    /// less log than this. The log is then also retained for members that are down.
+    pub replay_bytes: Option<u64>,
+    /// `None` keeps two copies of the snapshot files on a sole voter, and otherwise one.
+    pub snapshot_copies: Option<Copies>,
     /// How much history is retained.
     pub retention: Retention,
     /// The feature levels that this node knows.

@@ -52,6 +52,8 @@ pub const AUTHORITIES: Level = Level(10);
 pub const DEFAULT_ROLES: Level = Level(11);
 /// The first level at which a log entry can record etcd's cluster and member IDs.
 pub const ETCD_IDS: Level = Level(11);
+/// The first level at which shared snapshot files have parity, so that a node may keep one copy.
+pub const PARITY: Level = Level(11);
 /// The first level with a replicated audit log.
 pub const AUDIT: Level = Level(9);
 /// The first level at which log entries and snapshots record the author and time of each revision.

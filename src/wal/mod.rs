@@ -141,7 +141,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The default options: 64 MiB segments, preallocated in the background.
+    /// The default options: 16 MiB segments, preallocated in the background.
     pub fn new(io: LogIo) -> Options {
         let mut seed = [0; 8];
         // If the system RNG fails, the salts still differ by incarnation and segment number.
@@ -405,7 +405,7 @@ impl fmt::Display for Corruption {
 /// The default number of entries recovered despite a snapshot, for followers that briefly lag.
 const ENTRIES_RETAINED: u64 = 4096;
 /// The default segment size.
-pub const SEGMENT_BYTES: u64 = 64 << 20;
+pub const SEGMENT_BYTES: u64 = 16 << 20;
 /// The minimum segment size: enough for the header, the initial state records and a few entries.
 pub const SEGMENT_BYTES_MIN: u64 = 16 << 10;
 /// The maximum configurable segment size. Recovery loads an entire segment into memory.

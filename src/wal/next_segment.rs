@@ -1,4 +1,4 @@
-//! Prepares the next WAL segment while the active one fills, because zeroing 64 MiB takes far too
+//! Prepares the next WAL segment while the active one fills, because zeroing 16 MiB takes far too
 //! long for the write path.
 //!
 //! The disk space is allocated immediately, so that a full disk is detected early. The zeros are

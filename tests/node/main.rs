@@ -6,6 +6,7 @@ mod capacity;
 mod cluster;
 mod commit_notices;
 mod disks;
+mod footprint;
 mod golden;
 mod joining;
 mod leases;

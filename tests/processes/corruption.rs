@@ -336,12 +336,12 @@ async fn with_purged_wal(bootstrap: Bootstrap, nodes: usize, extra: &str) -> (Cl
     (cluster, client)
 }
 
-/// Corrupts all shared snapshot files (`*.values`) of a node.
+/// Corrupts all shared snapshot files (`*.values`) of a node, beyond what parity corrects.
 fn corrupt_keys(cluster: &Cluster, name: &str) {
     let all = fs::read_dir(cluster.path(&format!("data/{name}/snapshots"))).unwrap();
     let all = all.map(|entry| entry.unwrap().path());
     all.filter(|path| path.extension().is_some_and(|it| it == "values"))
-        .for_each(|path| corrupt(&path, 0, 8));
+        .for_each(|path| corrupt(&path, 0, fs::metadata(&path).unwrap().len() as usize));
 }
 
 async fn a_shard_that_is_corrupt_in_all_snapshots_is_fetched_from_a_peer(bootstrap: Bootstrap) {

@@ -323,6 +323,9 @@ impl Host {
                 store_bytes_max: options.machine(self.id).store_bytes_max,
                 memory: node::MemoryLimits::default(),
                 snapshot_log_bytes: protocol.snapshot_log_bytes,
+                // Nodes with different policies must work together.
+                replay_bytes: (self.id % 3 == 2).then_some(protocol.snapshot_log_bytes / 2),
+                snapshot_copies: None,
                 retention: node::Retention {
                     revisions: protocol.history_revisions,
                     interval_ms: 0,

@@ -238,7 +238,7 @@ fn as_millis(time: Duration) -> i128 {
 }
 
 /// Settings without a counterpart in etcd, which are read from their `QUICRAFT_*` variables.
-const NATIVE_KEYS: [&str; 9] = [
+const NATIVE_KEYS: [&str; 10] = [
     "api_threads",
     "backup_target",
     "etcd_role",
@@ -247,6 +247,7 @@ const NATIVE_KEYS: [&str; 9] = [
     "memory_max",
     "segment",
     "snapshot_after",
+    "snapshot_copies",
     "transfer_rate",
 ];
 const LOG_LEVELS: [(&str, &str); 7] = [

@@ -160,6 +160,7 @@ impl Driver {
         self.syncs.ended_ns = self.syncs.ended_ns.max(reports.persisted_ns);
         input.compacted = reports.compacted;
         input.checkpoints = reports.checkpoints;
+        input.snapshot_is_corrupt |= reports.snapshot_is_corrupt;
         input.now_ms = wall_clock_ms();
         if input.checkpoints.iter().any(Option::is_some) {
             self.service.metrics.checkpoints.succeeded_s.set(input.now_ms / 1000);

@@ -157,6 +157,8 @@ pub struct Settings {
     pub segment_bytes: u64,
     /// WAL growth after which a snapshot is taken and the log is truncated.
     pub snapshot_log_bytes: u64,
+    /// Copies of the snapshot files; `None` to decide by the number of voters.
+    pub snapshot_copies: Option<usize>,
     /// Number of most recent revisions that stay readable, subject to `history_age`; `None` for no
     /// limit.
     pub history_revisions: Option<u64>,
@@ -189,6 +191,9 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The default of `snapshot_after`, with which the cost of replay also triggers snapshots.
+    pub(crate) const SNAPSHOT_LOG_BYTES: u64 = 256 << 20;
+
     /// The UDP listen addresses.
     pub fn quic_addresses(&self) -> impl Iterator<Item = SocketAddr> + use<> {
         self.client_listen.into_iter().chain([self.peer_listen])

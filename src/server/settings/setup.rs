@@ -15,6 +15,7 @@ use crate::proto::level::Levels;
 use crate::quic::EtcdPeers;
 use crate::raft::{Config, Contact, DataId, MemberKey, NodeId, TICK_MS};
 use crate::server::{Error, Member, Settings};
+use crate::store::snapshot::Copies;
 use crate::tls::PeerTls;
 use crate::unix_time::unix_time;
 use crate::{store, wal};
@@ -212,6 +213,11 @@ fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) ->
         snapshot_log_bytes: settings
             .snapshot_log_bytes
             .min(disk::disk_bytes(&settings.data).unwrap_or(u64::MAX) / SNAPSHOT_DISK_DIVISOR),
+        replay_bytes: (settings.snapshot_log_bytes == Settings::SNAPSHOT_LOG_BYTES)
+            .then_some(REPLAY_BYTES),
+        snapshot_copies: settings
+            .snapshot_copies
+            .map(|n| if n == 1 { Copies::One } else { Copies::Two }),
         retention: crate::node::Retention {
             revisions: settings.history_revisions.unwrap_or(u64::MAX),
             age_ms: settings.history_age.map_or(u64::MAX, millis),
@@ -252,6 +258,8 @@ pub(crate) const TICK: Duration = Duration::from_millis(TICK_MS);
 /// A snapshot is taken at the latest when the WAL has grown by 1/32 of the disk size. The disk must
 /// hold up to 8 times that much WAL, plus two snapshots and a third being written.
 const SNAPSHOT_DISK_DIVISOR: u64 = 32;
+/// The amount of log that a restart replays so quickly that it justifies no snapshot.
+const REPLAY_BYTES: u64 = 32 << 20;
 /// Maximum size of the entries in one `AppendEntries` message.
 const APPEND_BYTES_MAX: u64 = 256 << 10;
 /// Maximum number of entries in one `AppendEntries` message.

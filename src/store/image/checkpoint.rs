@@ -13,11 +13,12 @@ use super::content::{self, Image};
 use super::files::Pace;
 use super::header::Header;
 use super::sections::Tag;
-use super::snapshot::{Dir, SnapshotInfo, SnapshotMeta};
+use super::snapshot::{Copies, Dir, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::{Level, Revision};
 use crate::raft::Index;
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::frozen::FrozenKeys;
+use crate::store::keys::tree::Tree;
 use crate::store::state::authors::FrozenStamps;
 use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
@@ -44,14 +45,24 @@ pub struct Checkpoint {
     chunk_bytes: u32,
     /// Whether to verify all files reused from earlier snapshots. Set after corruption is found.
     pub verify_all: bool,
+    pub copies: Copies,
 }
 
 impl Store {
+    /// The size of everything except the long values, which a snapshot may have to write again.
+    pub fn mutable_bytes(&self) -> u64 {
+        self.space.sum(|tree| tree.arena().used_bytes()) + self.metadata_bytes()
+    }
+
     /// Freezes the store. The sessions and the lease table are copied, but the keys are shared.
     ///
     /// # Panics
     /// If an earlier checkpoint has not been written or dropped yet.
     pub fn checkpoint(&mut self) -> Checkpoint {
+        // A sealed extent keeps its unused address space, which is scarce if sharding is disabled.
+        if self.options.shard_bytes < u64::MAX {
+            self.space.trees_mut().iter_mut().for_each(Tree::seal_extent);
+        }
         Checkpoint {
             frozen: self.space.freeze(),
             sessions: self.sessions.clone(),
@@ -68,6 +79,7 @@ impl Store {
             retained_from: Revision(self.space.shards().retained_from()),
             chunk_bytes: self.options.chunk_bytes,
             verify_all: false,
+            copies: Copies::Two,
         }
     }
 }
@@ -115,10 +127,10 @@ impl Checkpoint {
             sections: Vec::new(),
             has_files: false,
         };
-        let Checkpoint { frozen, level, chunk_bytes, verify_all, stamps, .. } = self;
+        let Checkpoint { frozen, level, chunk_bytes, verify_all, copies, stamps, .. } = self;
         // Let a history compaction free the chunks while the snapshot is written.
         drop(stamps);
-        Image { header, small, frozen, level, chunk_bytes, verify_all }.write(
+        Image { header, small, frozen, level, chunk_bytes, verify_all, copies }.write(
             dir,
             pace,
             on_progress,

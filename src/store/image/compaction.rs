@@ -53,7 +53,7 @@ pub struct Compaction {
     arena_bytes: u64,
     uses_extents: bool,
     effort: Effort,
-    /// The most bytes of long values to copy. A split or merge copies all of them regardless.
+    /// The most bytes of long values to copy. A split may copy all of them regardless.
     value_bytes_max: u64,
     /// The bytes that may be written during the compaction.
     growth_bytes_max: u64,
@@ -127,6 +127,7 @@ impl Compaction {
             keys: self.counts.keys.div_ceil(outputs),
             bytes: used.div_ceil(outputs),
             split_bytes: split_bytes.unwrap_or(u64::MAX),
+            shards_max: outputs as usize,
             hash_seed: records::seed(&old[0].arena),
             uses_extents: self.uses_extents,
             spare: spare.and_then(|UnusedArena { arena }| Arena::recycle(arena)),

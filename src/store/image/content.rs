@@ -11,10 +11,10 @@ use super::files::{NewFile, Pace};
 use super::format::ImageWriter;
 use super::header::Header;
 use super::sections::{BLOCK_BYTES, Section, Tag};
-use super::shared::FileList;
 use super::shared::chunks::{self, ChunkLayout};
 use super::shared::file::FileId;
-use super::shared::writer::{Verify, Writer};
+use super::shared::writer::Writer;
+use super::shared::{Copies, FileList};
 use super::snapshot::{self, Dir, SnapshotInfo};
 use crate::proto::command::Level;
 use crate::proto::level;
@@ -36,6 +36,7 @@ pub(super) struct Image {
     pub(super) level: Level,
     pub(super) chunk_bytes: u32,
     pub(super) verify_all: bool,
+    pub(super) copies: Copies,
 }
 
 impl Image {
@@ -98,10 +99,10 @@ impl Image {
         let bases = self.frozen.shards.iter().flat_map(|it| chunks::bases(it, self.chunk_bytes));
         let known: Vec<FileId> = bases.chain(extents).collect();
         let group = main.group.clone();
-        let index = self.header.meta.index;
-        let set = group.dir.next_set(index)?;
-        let verify = if self.verify_all { Verify::All } else { Verify::Sample(index) };
-        Writer::new(group, set, "checkpoint.values", verify, &known)
+        let set = group.dir.next_set(self.header.meta.index, self.copies)?;
+        let mut writer = Writer::new(group, set, "checkpoint.values", self.level, &known)?;
+        writer.verify_all = self.verify_all;
+        Ok(writer)
     }
 
     /// Writes the main snapshot file and the long values. If the snapshot uses separate data files,

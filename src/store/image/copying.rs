@@ -29,8 +29,9 @@ pub(crate) struct ShardBuilder {
     /// The expected number of keys per new shard. `bytes` is the expected arena size.
     pub(crate) keys: u64,
     pub(crate) bytes: u64,
-    /// The size at which a shard is closed and the next one is started.
+    /// The size at which a shard is closed and the next one is started, up to `shards_max` shards.
     pub(crate) split_bytes: u64,
+    pub(crate) shards_max: usize,
     pub(crate) hash_seed: u64,
     pub(crate) uses_extents: bool,
     /// The memory of a replaced shard, to be reused for the first new shard.
@@ -41,16 +42,52 @@ pub(crate) struct ShardBuilder {
 }
 
 impl ShardBuilder {
-    /// Returns the index of the shard to add `key` to, starting a new shard if the last is full.
-    fn shard_index(&mut self, key: &[u8]) -> Result<usize, Error> {
-        if self.shards.last().is_none_or(|(_, tree)| tree.bytes() >= self.split_bytes) {
-            let writer = self.spare.take();
-            let writer = writer.map_or_else(|| Arena::reserve(self.arena_bytes), Ok)?;
-            let mut tree = Tree::with_capacity(writer, self.hash_seed, self.keys, self.bytes);
-            tree.use_extents(self.uses_extents);
-            self.shards.push((key.into(), tree));
+    fn start_shard(&mut self, from: &[u8]) -> Result<(), Error> {
+        let writer = self.spare.take().map_or_else(|| Arena::reserve(self.arena_bytes), Ok)?;
+        let mut tree = Tree::with_capacity(writer, self.hash_seed, self.keys, self.bytes);
+        tree.use_extents(self.uses_extents);
+        self.shards.push((from.into(), tree));
+        Ok(())
+    }
+
+    fn shard_index(&self, key: &[u8]) -> usize {
+        self.shards[1..].partition_point(|(from, _)| **from <= *key)
+    }
+
+    /// Starts the further shards that the keys of `arena` need. Returns, for each new shard, the
+    /// bytes of its readable values in each of the arena's extents.
+    fn divide(
+        &mut self,
+        arena: &Arena,
+        readable: &RangeInclusive<u64>,
+        pace: &Pace,
+    ) -> Result<Vec<Vec<u64>>, Error> {
+        let extents = arena.extents().iter().count();
+        let mut usage = vec![vec![0; extents]];
+        if extents == 0 && self.shards_max == 1 {
+            return Ok(usage);
         }
-        Ok(self.shards.len() - 1)
+        let mut shard_bytes = 0;
+        walk(arena, readable, pace, |walkers| {
+            for walker in walkers.iter().filter(|walker| !walker.kept.is_empty()) {
+                if shard_bytes >= self.split_bytes && self.shards.len() < self.shards_max {
+                    self.start_shard(walker.key)?;
+                    usage.push(vec![0; extents]);
+                    shard_bytes = 0;
+                }
+                shard_bytes += NODE_BYTES + walker.key.len() as u64;
+                let usage = &mut usage[self.shards.len() - 1];
+                for version in &walker.kept {
+                    let bytes = version.value_bytes() as u64;
+                    shard_bytes += VERSION_BYTES + bytes;
+                    let extent =
+                        version.value_at().and_then(|at| usage.get_mut(at.extent as usize));
+                    extent.into_iter().for_each(|used| *used += bytes);
+                }
+            }
+            Ok(())
+        })?;
+        Ok(usage)
     }
 }
 
@@ -87,27 +124,25 @@ pub(crate) fn copy(
     effort: Effort,
     pace: &Pace,
 ) -> Result<(), Error> {
-    new.shard_index(&old[0].from)?;
+    new.start_shard(&old[0].from)?;
     // Allocate for the worst case: growing would copy the list, and unused pages cost nothing.
     let old_bytes: u64 = old.iter().map(|shard| shard.arena.used_bytes()).sum();
     let mut copied = Vec::with_capacity((old_bytes / CHANGE_BYTES_MIN) as usize);
     for Shard { arena, .. } in old {
-        // Splits and merges copy all long values, so that each extent belongs to one shard.
-        let sharing = match (old, new.split_bytes) {
-            ([_], u64::MAX) => {
-                let readable_bytes = readable_bytes(arena, readable, pace)?;
-                let tree = &mut new.shards[0].1;
-                Sharing::choose(arena, &readable_bytes, tree, effort, new.value_bytes_max)
-            }
-            _ => Sharing::default(),
-        };
+        let usage = new.divide(arena, readable, pace)?;
+        let shards = new.shards.iter_mut().zip(&usage);
+        let sharing = shards.map(|((_, tree), readable)| match usage.len() {
+            1 => Sharing::choose(arena, readable, tree, effort, new.value_bytes_max),
+            _ => Sharing::inherit(arena, readable, tree),
+        });
+        let sharing: Vec<Sharing> = sharing.collect();
         let start = copied.len();
         walk(arena, readable, pace, |walkers| {
-            let number = new.shard_index(walkers[0].key)?;
+            let number = new.shard_index(walkers[0].key);
             walkers.iter().for_each(|walker| new.shards[number].1.prefetch(walker.key));
             for walker in walkers {
-                let number = new.shard_index(walker.key)?;
-                walker.finish(&mut new.shards[number].1, &sharing, |revision, change| {
+                let number = new.shard_index(walker.key);
+                walker.finish(&mut new.shards[number].1, &sharing[number], |revision, change| {
                     if revision >= *readable.start() {
                         let sub = copied.len() as u32;
                         copied.push(CopiedChange { revision, sub, shard: number as u32, change });
@@ -125,26 +160,6 @@ pub(crate) fn copy(
         new.shards[changes[0].shard as usize].1.add_changes(changes.iter().map(logged));
     }
     Ok(())
-}
-
-/// For each extent (region of long values), the value bytes visible at a `readable` revision.
-fn readable_bytes(
-    arena: &Arena,
-    readable: &RangeInclusive<u64>,
-    pace: &Pace,
-) -> Result<Vec<u64>, Error> {
-    let mut bytes = vec![0; arena.extents().iter().count()];
-    if !bytes.is_empty() {
-        walk(arena, readable, pace, |walkers| {
-            for version in walkers.iter().flat_map(|walker| &walker.kept) {
-                let at = version.value_at();
-                let extent = at.and_then(|at| bytes.get_mut(at.extent as usize));
-                extent.into_iter().for_each(|bytes| *bytes += version.value_bytes() as u64);
-            }
-            Ok(())
-        })?;
-    }
-    Ok(bytes)
 }
 
 /// Passes the keys and their readable versions to `each` in batches, in key order.
@@ -268,7 +283,7 @@ impl<'a> VersionCollector<'a> {
     }
 }
 
-/// Maps an arena's extents to those of its compacted copy. The default shares no extents.
+/// Maps an arena's extents to those of its compacted copy.
 ///
 /// [`Sharing::choose`] decides from the number of readable bytes in each extent.
 /// [`Sharing::content`] then maps a version's value to a shared location or to bytes to copy.
@@ -276,7 +291,6 @@ impl<'a> VersionCollector<'a> {
 /// At most 1/8 of the long values is copied, or 1/2 if the store is nearly full, starting with the
 /// sparsest extents. The remaining extents are shared along with their dead values, which later
 /// compactions reclaim.
-#[derive(Default)]
 pub(crate) struct Sharing {
     /// For each old extent (region of long values), its number in the new shard if it is kept.
     numbers: Vec<Option<u32>>,
@@ -336,6 +350,17 @@ impl Sharing {
         Sharing { numbers }
     }
 
+    /// Gives one shard of a split the extents that consist mostly of its values. An extent belongs
+    /// to only one shard, so the values in extents that mix several shards are copied.
+    fn inherit(arena: &Arena, readable: &[u64], tree: &mut Tree) -> Sharing {
+        let numbers = arena.extents().iter().zip(readable).map(|(extent, &readable)| {
+            let bytes = extent.bytes().len() as u64;
+            let is_full = readable * 1000 > bytes * FULL_PERMILLE;
+            is_full.then(|| tree.share(extent, bytes.saturating_sub(readable), true)).flatten()
+        });
+        Sharing { numbers: numbers.collect() }
+    }
+
     /// The value to give a copied version: a reference into a retained extent, or bytes to copy.
     pub(crate) fn content<'a>(&self, version: Version<'a>) -> Content<'a> {
         let shared = version.value_at().and_then(|at| {
@@ -357,6 +382,9 @@ pub(crate) fn copied_bytes(bytes: u64, aggressive: bool) -> u64 {
 
 /// The least memory of a change in an arena: its version record and its change log entry.
 const CHANGE_BYTES_MIN: u64 = 24;
+/// The typical memory of a key and of a version in an arena, without the key and the value.
+const NODE_BYTES: u64 = 48;
+const VERSION_BYTES: u64 = 40;
 /// The number of keys processed together: about as many cache misses as a CPU core can overlap.
 const WALKERS: usize = 16;
 /// The number of versions visited between checks of the cancel flag.
@@ -366,7 +394,7 @@ const COPIED_DIVISOR: u64 = 8;
 /// A memory compaction may always copy this many bytes of long values, since that is quick.
 const COPIED_BYTES_MIN: u64 = 2 * EXTENT_BYTES as u64;
 /// The utilization, in per mille, up to which copying an extent frees twice as much as it copies.
-/// Each copied byte is later written to both sets of snapshot files.
+/// Each copied byte is later written to the snapshot files again.
 const SPARSE_PERMILLE: u64 = 333;
 /// The utilization, in per mille, above which an extent is considered full and not worth copying.
 const FULL_PERMILLE: u64 = 875;

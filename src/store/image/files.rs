@@ -110,12 +110,20 @@ impl Dir {
 
     /// Estimates the space for a new snapshot: free space, reserved space and older snapshots.
     pub fn available_bytes(&self) -> u64 {
-        let disk_space = self.path.ancestors().find_map(|path| self.disk.space(path).ok());
-        let older = self.list().unwrap_or_default().into_iter().skip(1);
-        let older = older.filter_map(|(_, path)| self.total_bytes(&path).ok());
+        let older = self.sizes().iter().skip(1).sum::<u64>().saturating_sub(self.common_bytes());
         let reserved = self.reserve.as_ref().map_or(0, |reserve| reserve.reserved_bytes());
-        let free = disk_space.map_or(u64::MAX, |space| space.free_bytes);
-        free.saturating_add(reserved).saturating_add(older.sum())
+        self.free_bytes().saturating_add(reserved).saturating_add(older)
+    }
+
+    pub(crate) fn free_bytes(&self) -> u64 {
+        let disk_space = self.path.ancestors().find_map(|path| self.disk.space(path).ok());
+        disk_space.map_or(u64::MAX, |space| space.free_bytes)
+    }
+
+    /// The size of each snapshot with its shared files, newest first; 0 if it is unreadable.
+    pub(crate) fn sizes(&self) -> Vec<u64> {
+        let all = self.list().unwrap_or_default();
+        all.iter().map(|(_, path)| self.total_bytes(path).unwrap_or(0)).collect()
     }
 
     /// Removes all but the newest snapshot, if that one is intact. Returns whether any was removed.

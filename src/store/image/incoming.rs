@@ -18,8 +18,10 @@ use super::format::ImageReader;
 use super::header::{END_BYTES, Header};
 use super::sections::Tag;
 use super::shared::file::FileId;
-use super::shared::writer::{Verify, Writer};
+use super::shared::parity::Parity;
+use super::shared::writer::Writer;
 use super::snapshot::{self, SnapshotMeta};
+use crate::proto::command::Level;
 use crate::store::{Error, Options, Store};
 
 /// A snapshot being received. Dropping it before [`Incoming::finish`] leaves only complete shared
@@ -47,7 +49,7 @@ struct IncomingFiles {
     /// The data files still to come, each with its end offset and whether a local copy exists.
     next: VecDeque<(FileId, u64, bool)>,
     /// The partially received shared file. `hasher` covers its contents so far.
-    current: Option<NewFile>,
+    current: Option<(NewFile, Parity)>,
     hasher: blake3::Hasher,
     /// The files that the directory already had. `arrived` lists those received in this transfer.
     existing: Vec<FileId>,
@@ -183,7 +185,7 @@ impl Incoming {
             Stage::Header(header) => header.extend_from_slice(bytes),
             Stage::IncomingFiles(files) => match files.next.front() {
                 Some((.., true)) => return Ok(()),
-                Some((.., false)) => return files.add(bytes),
+                Some(&(file_id, _, false)) => return files.add(&file_id, bytes),
                 None => {}
             },
             Stage::Sections(_) | Stage::SingleFile => {}
@@ -208,14 +210,18 @@ impl Incoming {
 
     /// Parses the file list, which has just arrived, and returns the next stage.
     fn start_files(&mut self) -> Result<Stage, Error> {
-        let input = ImageReader::from(self.main.open_prefix(self.offset + END_BYTES)?);
-        let list = match input.external_files() {
+        let source = self.main.open_prefix(self.offset + END_BYTES)?;
+        let list = match ImageReader::from(source.clone()).external_files() {
             Ok(Some(list)) => list,
             Err(error @ Error::Disk(_)) => return Err(error),
             Ok(None) | Err(_) => return Ok(Stage::SingleFile),
         };
+        let mut input = ImageReader::from(source);
+        // An invalid level is reported when the complete snapshot is verified.
+        let level = input.header().and_then(|header| input.read_level(&header));
+        let level = level.ok().flatten().unwrap_or(Level::FIRST);
         let group = self.main.group.clone();
-        let writer = Writer::new(group, list.set, "incoming.values", Verify::None, &list.files)?;
+        let writer = Writer::new(group, list.set, "incoming.values", level, &list.files)?;
         // Remove the files left by earlier transfers that this transfer does not need.
         self.main.group.dir.remove_unused()?;
         Ok(Stage::IncomingFiles(Box::new(IncomingFiles::new(writer, list.files, self.offset))))
@@ -254,25 +260,28 @@ impl IncomingFiles {
     }
 
     /// Appends to the shared file that is being received.
-    fn add(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        let file = self.take_current()?;
+    fn add(&mut self, file_id: &FileId, bytes: &[u8]) -> Result<(), Error> {
+        let current = self.take_current(file_id)?;
+        let (file, parity) = self.current.insert(current);
         self.hasher.update(bytes);
-        self.current.insert(file).write(bytes)
+        parity.update(bytes);
+        file.write(bytes)
     }
 
-    fn take_current(&mut self) -> Result<NewFile, Error> {
-        self.current.take().map_or_else(|| self.writer.create(), Ok)
+    fn take_current(&mut self, file_id: &FileId) -> Result<(NewFile, Parity), Error> {
+        let create = || Ok((self.writer.create()?, Parity::new(file_id.bytes as usize)));
+        self.current.take().map_or_else(create, Ok)
     }
 
     /// Completes the current file. On a hash mismatch it is discarded, and verification fails.
     fn end_file(&mut self) -> Result<(), Error> {
         let Some((file_id, _, false)) = self.next.pop_front() else { return Ok(()) };
-        let mut file = self.take_current()?;
+        let (mut file, parity) = self.take_current(&file_id)?;
         self.received.push(file_id);
         if std::mem::take(&mut self.hasher).finalize() != file_id.hash {
             return Ok(());
         }
-        file.sync()?;
+        self.writer.complete(&mut file, parity)?;
         self.writer.publish(file, &file_id)
     }
 

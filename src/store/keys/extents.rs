@@ -266,6 +266,12 @@ impl ValueWriter {
         Some(at)
     }
 
+    /// Stops appending to the last extent unless it is short, so that the next snapshot does not
+    /// write its values again.
+    pub(crate) fn seal(&mut self) {
+        self.last.take_if(|(_, extent)| extent.bytes().len() > DEDICATED_BYTES_MIN);
+    }
+
     fn add_to_last(&mut self, value: [&[u8]; 2]) -> Option<ValueAt> {
         let (number, extent) = self.last.as_ref()?;
         // SAFETY: only this writer, which is mutably borrowed, appends to its last extent.

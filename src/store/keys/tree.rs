@@ -134,6 +134,11 @@ impl Tree {
         self.writer.image()
     }
 
+    /// See [`ValueWriter::seal`].
+    pub(crate) fn seal_extent(&mut self) {
+        self.values.seal();
+    }
+
     /// Takes a point-in-time image of the shard for another thread to read.
     pub(crate) fn freeze(&mut self) -> FrozenShard {
         self.changes.end_chunk(&mut self.writer);

@@ -11,7 +11,7 @@ use crate::raft::{Index, Term};
 use crate::store::image::format::ImageReader;
 use crate::store::image::snapshot::{Dir, SnapshotInfo, SnapshotMeta};
 use crate::store::keys::extents::EXTENT_BYTES;
-use crate::store::{Error, Incoming, Outgoing, Pace, Store};
+use crate::store::{Error, Incoming, Options, Outgoing, Pace, Store};
 
 pub(super) const CLUSTER: [u8; 16] = [7; 16];
 const KEYS: u64 = 1000;
@@ -82,8 +82,9 @@ impl Fixture {
         names.into_iter().filter(|name| name.ends_with(".values")).collect()
     }
 
+    /// Corrupts a file beyond what its parity corrects.
     pub(super) fn corrupt(&self, name: &str) {
-        self.disk.tamper(&Path::new("/snapshots").join(name), |bytes| bytes[0] ^= 1);
+        self.disk.tamper(&Path::new("/snapshots").join(name), |bytes| bytes.fill(0xA5));
     }
 
     pub(super) fn assert_loads(&self, dir: &Dir, path: &Path) -> Store {
@@ -241,19 +242,66 @@ fn no_changed_shortened_or_lengthened_file_is_loaded() {
 }
 
 #[test]
-fn a_snapshot_verifies_a_sample_of_the_reused_files() {
+fn a_scrub_keeps_corrupt_files_from_being_reused() {
     let mut fixture = Fixture::new();
     fixture.save();
     fixture.put(0);
     fixture.save();
+    assert!(fixture.dir.scrub().all(|step| !step.needs_snapshot));
     let names = fixture.names();
     names.iter().for_each(|name| fixture.corrupt(name));
-    for key in 0..40 {
-        fixture.put(key);
-        fixture.save();
-    }
+    let of_newest = names.iter().filter(|name| name.ends_with(".b.values")).count();
+    assert_eq!(fixture.dir.scrub().filter(|step| step.needs_snapshot).count(), of_newest);
+    fixture.put(1);
     let (newest, ..) = fixture.save();
     fixture.assert_loads(&fixture.dir, &newest.path);
+}
+
+#[test]
+fn a_load_or_a_scrub_corrects_any_sector_of_a_file() {
+    let mut fixture = Fixture::of(Client::new());
+    (0..40).for_each(|key| fixture.put(key));
+    let (info, names) = fixture.save();
+    for path in names.iter().map(|name| fixture.dir.path().join(name)) {
+        let good = fixture.disk.dump(&path).unwrap();
+        let flips = (0..good.len()).step_by(509).map(|at| at..at + 1);
+        let sectors = (0..8).map(|it| it * 4096..(it + 1) * 4096).filter(|_| good.len() > 36_000);
+        for (number, range) in flips.chain(sectors).enumerate() {
+            fixture.disk.tamper(&path, |bytes| bytes[range].iter_mut().for_each(|it| *it ^= 0x5A));
+            if number % 2 == 0 {
+                fixture.assert_loads(&fixture.dir, &info.path);
+            }
+            assert!(fixture.dir.scrub().all(|step| !step.needs_snapshot));
+            assert!(fixture.disk.dump(&path).unwrap() == good, "case {number}");
+        }
+    }
+}
+
+#[test]
+fn a_file_without_parity_is_loaded_but_not_reused() {
+    let mut fixture = Fixture::of(Client::new());
+    fixture.put(0);
+    let (info, names) = fixture.save();
+    let paths = names.iter().map(|name| fixture.dir.path().join(name));
+    let extent = paths.min_by_key(|path| fixture.disk.dump(path).unwrap().len()).unwrap();
+    fixture.disk.tamper(&extent, |bytes| bytes.truncate(900));
+    fixture.assert_loads(&fixture.dir, &info.path);
+    assert!(fixture.dir.scrub().all(|step| !step.needs_snapshot));
+    fixture.save();
+    assert_eq!(fixture.disk.dump(&extent).unwrap().len(), 900 + 2 * 4 + 512);
+}
+
+#[test]
+fn a_split_keeps_the_extents_whose_values_stay_together() {
+    let options = Options { shard_bytes: 2 << 20, ..OPTIONS };
+    let mut fixture = Fixture::of(Client::of(super::newest(options)));
+    (0..3 * KEYS).for_each(|key| fixture.put(key));
+    fixture.save();
+    compact_round(&mut fixture.client.store);
+    assert!(fixture.client.store.shards() > 2);
+    let (info, _) = fixture.save();
+    assert!(info.new_bytes < info.bytes / 4, "{info:?}");
+    fixture.assert_loads(&fixture.dir, &info.path);
 }
 
 #[test]
@@ -281,6 +329,9 @@ fn a_snapshot_is_sent_and_restored_as_one_file() {
     }
     assert!(outgoing.read(outgoing.bytes(), 10).unwrap().is_empty());
     let path = incoming.finish(&CLUSTER).unwrap();
+    assert!(to.scrub().all(|step| !step.needs_snapshot));
+    let shared = target.files().into_iter().filter(|it| *it != path);
+    shared.for_each(|it| target.tamper(&it, |bytes| bytes[0] ^= 1));
     let (received, _) = Store::load(&to, &path, OPTIONS).unwrap();
     assert!(received.state_hash() != before && received.keys() == KEYS);
     let pinned = fixture.names().len();

@@ -6,20 +6,22 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::parity::{self, Parity};
+use crate::disk;
 use crate::lock::Mutex;
 use crate::store::Error;
 use crate::store::image::files::{Dir, SequentialReader};
 use crate::store::image::sections::BLOCK_BYTES;
 
-/// One of two independent sets of snapshot data files. Consecutive snapshots use different sets.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// One of two independent sets of snapshot data files. Each holds one copy of the data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Set {
     A,
     B,
 }
 
 /// The identity of a shared file: its length and BLAKE3 hash.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct FileId {
     pub(crate) bytes: u32,
     pub(crate) hash: [u8; 32],
@@ -53,6 +55,15 @@ impl FileId {
         format!("{hash}{}", if set == Set::A { SUFFIXES[0] } else { SUFFIXES[1] })
     }
 
+    pub(super) fn path(&self, dir: &Dir, set: Set) -> PathBuf {
+        dir.path.join(self.name(set))
+    }
+
+    /// The length of this file with its parity trailer.
+    pub(super) fn bytes_with_parity(&self) -> u64 {
+        u64::from(self.bytes) + parity::trailer_bytes(self.bytes as usize) as u64
+    }
+
     /// Reads this file's contents from `source` into `to`, and verifies the hash.
     fn fill(&self, source: &mut SequentialReader, to: &mut [u8]) -> Result<(), Error> {
         let mut hasher = blake3::Hasher::new();
@@ -78,7 +89,7 @@ impl FileId {
     fn for_each_block(
         &self,
         source: &mut SequentialReader,
-        each: impl Fn(u64, &[u8]) -> Result<(), Error>,
+        mut each: impl FnMut(u64, &[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut hasher = blake3::Hasher::new();
         let mut block = vec![0; BLOCK_BYTES];
@@ -93,55 +104,113 @@ impl FileId {
     }
 
     fn compare(&self, source: &SequentialReader, hasher: &blake3::Hasher) -> Result<(), Error> {
-        if hasher.finalize() == self.hash && source.offset == source.len {
+        let is_complete = source.len == source.offset || source.len == self.bytes_with_parity();
+        if hasher.finalize() == self.hash && is_complete {
             Ok(())
         } else {
             Err(source.corrupt(source.offset, "shared file hash mismatch"))
         }
     }
 
-    /// Whether this file is missing or corrupt in the given set.
+    /// Reads this file from the device, and verifies its contents and its trailer, if it has one.
+    pub(super) fn verify(&self, dir: &Dir, set: Set) -> Result<(), Error> {
+        let mut source = self.open(dir, set)?.uncached()?;
+        let mut parity = Parity::new(self.bytes as usize);
+        self.for_each_block(&mut source, |_, block| {
+            parity.update(block);
+            Ok(())
+        })?;
+        let mut trailer = vec![0; (source.len - source.offset) as usize];
+        source.read(&mut trailer)?;
+        let is_valid = trailer.is_empty() || trailer == parity.trailer();
+        if is_valid { Ok(()) } else { Err(source.corrupt(self.bytes.into(), "parity mismatch")) }
+    }
+
+    /// Recovers the contents of a corrupt file from its parity, and corrects the file in place.
+    pub(super) fn correct(&self, dir: &Dir, set: Set) -> Result<Vec<u8>, Error> {
+        let path = self.path(dir, set);
+        let file = dir.disk.open(&path)?;
+        let reason = "shared file hash mismatch";
+        if file.bytes()? != self.bytes_with_parity() {
+            return Err(Error::Corrupt { path, offset: 0, reason });
+        }
+        let offsets = || (0..).step_by(disk::BLOCK_BYTES);
+        let mut stored = vec![0; self.bytes_with_parity() as usize];
+        for (offset, page) in offsets().zip(stored.chunks_mut(disk::BLOCK_BYTES)) {
+            match file.read_at(offset, page) {
+                Err(error) if error.is_data_loss() => page.fill(0),
+                read => read?,
+            }
+        }
+        let (contents, trailer) = stored.split_at_mut(self.bytes as usize);
+        if blake3::hash(contents) != self.hash {
+            parity::correct(contents, trailer);
+        }
+        if blake3::hash(contents) != self.hash {
+            return Err(Error::Corrupt { path, offset: 0, reason });
+        }
+        trailer.copy_from_slice(&Parity::of(contents).trailer());
+        tracing::warn!("corrected {} with its parity: check the disk", path.display());
+        // Only corrupt pages are written, so that a power failure cannot make the file worse.
+        let written = offsets().zip(stored.chunks(disk::BLOCK_BYTES)).try_for_each(|(at, page)| {
+            let found = &mut [0; disk::BLOCK_BYTES][..page.len()];
+            let is_intact = file.read_at(at, found).is_ok() && found == page;
+            if is_intact { Ok(()) } else { file.write_at(at, page) }
+        });
+        // Ignore errors: the disk may be read-only.
+        let _ = written.and_then(|()| file.sync());
+        stored.truncate(self.bytes as usize);
+        Ok(stored)
+    }
+
+    /// Whether this file is missing in the given set, or corrupt beyond correction.
     pub(super) fn is_lost(&self, dir: &Dir, set: Set) -> bool {
         let checked = self.open(dir, set).and_then(|mut source| self.check(&mut source));
         checked.is_err_and(|error| error.is_lost())
+            && self.correct(dir, set).is_err_and(|error| error.is_lost())
     }
 
     /// Removes this file from the given set, if it exists.
     pub(super) fn remove(&self, dir: &Dir, set: Set) -> Result<(), Error> {
-        match dir.disk.remove(&dir.path.join(self.name(set))) {
+        match dir.disk.remove(&self.path(dir, set)) {
             Err(error) if !error.is_not_found() => Err(error.into()),
             Ok(()) | Err(_) => Ok(()),
         }
     }
 
     pub(super) fn open(&self, dir: &Dir, set: Set) -> Result<SequentialReader, Error> {
-        SequentialReader::open(dir, &dir.path.join(self.name(set)))
+        SequentialReader::open(dir, &self.path(dir, set))
     }
 }
 
 impl FileSource {
     /// Reads and verifies the whole file.
     pub(crate) fn bytes(&self) -> Result<Vec<u8>, Error> {
-        self.read(|source| self.file_id.read(source))
+        let mut bytes = vec![0; self.file_id.bytes as usize];
+        self.fill(&mut bytes).map(|()| bytes)
     }
 
     /// Verifies the file without keeping its contents.
     pub(crate) fn check(&self) -> Result<(), Error> {
-        self.read(|source| self.file_id.check(source))
+        self.for_each_block(|_, _| Ok(()))
     }
 
     /// Passes each block to `each` with its offset. The blocks are intact only if this succeeds,
-    /// and are passed again if the file's second copy is used.
+    /// and are passed again if the file turns out to be corrupt.
     pub(crate) fn for_each_block(
         &self,
         each: impl Fn(u64, &[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        self.read(|source| self.file_id.for_each_block(source, &each))
+        let recovered = self.read(|source| self.file_id.for_each_block(source, &each))?;
+        recovered.map_or(Ok(()), |contents| each(0, &contents))
     }
 
     /// Reads and verifies the file into `to`, which must have the file's length.
     pub(super) fn fill(&self, to: &mut [u8]) -> Result<(), Error> {
-        self.read(|source| self.file_id.fill(source, to))
+        if let Some(recovered) = self.read(|source| self.file_id.fill(source, to))? {
+            to.copy_from_slice(&recovered);
+        }
+        Ok(())
     }
 
     /// Returns a corruption error for the snapshot that depends on this file.
@@ -154,35 +223,34 @@ impl FileSource {
         }
     }
 
-    /// Calls `read` on the file. If the file is corrupt, reads its copy in the other file set
-    /// instead, and removes the corrupt file so that a later snapshot rewrites it.
-    fn read<T>(
+    /// Calls `read` on the file. If the file is corrupt, returns its contents instead, as recovered
+    /// from its parity or from its copy in the other file set.
+    fn read(
         &self,
-        mut read: impl FnMut(&mut SequentialReader) -> Result<T, Error>,
-    ) -> Result<T, Error> {
+        read: impl FnOnce(&mut SequentialReader) -> Result<(), Error>,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        let file_id = &self.file_id;
         let (dir, set) = match &self.location {
-            Location::Inline(source) => return read(&mut source.clone()),
+            Location::Inline(source) => return read(&mut source.clone()).map(|()| None),
             Location::External(dir, set, _) => (dir, *set),
         };
-        let mut read = |set| self.file_id.open(dir, set).and_then(|mut source| read(&mut source));
-        let error = match read(set) {
+        let error = match file_id.open(dir, set).and_then(|mut source| read(&mut source)) {
             Err(error) if error.is_lost() => error,
-            done => return done,
+            done => return done.map(|()| None),
         };
-        match read(set.other()) {
-            Ok(done) => {
-                tracing::warn!(
-                    %error,
-                    "using the second copy of a snapshot file: check the disk"
-                );
+        match file_id.correct(dir, set) {
+            Err(error) if error.is_lost() => {}
+            corrected => return corrected.map(Some),
+        }
+        match file_id.open(dir, set.other()).and_then(|mut source| file_id.read(&mut source)) {
+            Ok(contents) => {
+                tracing::warn!(%error, "using the second copy of a snapshot file: check the disk");
                 // Check again, because the file may have been rewritten in the meantime.
-                let again =
-                    self.file_id.open(dir, set).and_then(|mut it| self.file_id.check(&mut it));
-                if again.is_err() {
-                    // Ignore errors: the disk may be read-only.
-                    let _ = dir.remove(&dir.path.join(self.file_id.name(set)));
+                if file_id.is_lost(dir, set) {
+                    // A later snapshot rewrites it. Ignore errors: the disk may be read-only.
+                    let _ = dir.remove(&file_id.path(dir, set));
                 }
-                Ok(done)
+                Ok(Some(contents))
             }
             Err(other_copy) if other_copy.is_lost() => {
                 Err(self.corrupt("one of its shared key or value files is missing or corrupt"))

@@ -9,16 +9,18 @@
 //!
 //! - A file is named after the BLAKE3 hash of its contents, so a file with the right name either
 //!   has the right contents or is corrupt.
-//! - There are two file sets, and consecutive snapshots alternate between them. The two retained
-//!   snapshots therefore have no file in common, and a corrupt file can often be replaced by its
-//!   second copy in the other set. A received snapshot keeps the sender's set.
+//! - There are two file sets. With [`Copies::Two`], consecutive snapshots alternate between them,
+//!   and a corrupt file can often be replaced by its second copy. With [`Copies::One`], they use
+//!   the same set. A received snapshot keeps the sender's set.
 
 pub(super) mod chunks;
 pub(super) mod file;
+pub(super) mod parity;
+pub(super) mod scrub;
 pub(super) mod writer;
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +32,13 @@ use super::in_use::PinGuard;
 use super::sections::Tag;
 use crate::raft::Index;
 use crate::store::Error;
+
+/// How many copies of each shared file a directory keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Copies {
+    One,
+    Two,
+}
 
 /// The list of a snapshot's shared files: the contents of the `EXTE` section in format version 6.
 #[derive(Debug, Serialize, Deserialize)]
@@ -107,15 +116,33 @@ impl Dir {
         self.in_use.clone().unwrap_or_default().pin(names.collect())
     }
 
-    /// Chooses which of the two sets of data files a new snapshot at `index` uses: the one that the
-    /// newest other intact snapshot does not use. A sole snapshot being rewritten keeps its set.
-    pub(super) fn next_set(&self, index: Index) -> Result<Set, Error> {
+    /// The shared files of each snapshot, newest first. An unreadable snapshot has none.
+    pub(super) fn referenced_files(&self) -> Vec<Vec<(FileId, Set)>> {
+        let files = |(_, path): (Index, PathBuf)| match self.file_list(&path) {
+            Ok(Some(FileList { set, files, .. })) => files.iter().map(|it| (*it, set)).collect(),
+            Ok(None) | Err(_) => Vec::new(),
+        };
+        self.list().unwrap_or_default().into_iter().map(files).collect()
+    }
+
+    /// The size of the files that the older snapshots have in common with the newest one.
+    pub(super) fn common_bytes(&self) -> u64 {
+        let mut all = self.referenced_files().into_iter();
+        let newest: BTreeSet<_> = all.next().into_iter().flatten().collect();
+        all.flatten().filter(|it| newest.contains(it)).map(|(it, _)| u64::from(it.bytes)).sum()
+    }
+
+    /// Chooses the file set of a new snapshot at `index`, from the set of the newest intact
+    /// snapshot. A snapshot that is being rewritten keeps its set.
+    pub(super) fn next_set(&self, index: Index, copies: Copies) -> Result<Set, Error> {
         let mut all = self.list()?;
-        all.sort_by_key(|(other, _)| *other == index);
+        all.sort_by_key(|(other, _)| *other != index);
         for (other, path) in all {
             match self.file_list(&path) {
                 Err(error) if error.is_lost() => {}
-                list if other == index => return Ok(list?.map_or(Set::A, |list| list.set)),
+                list if other == index || copies == Copies::One => {
+                    return Ok(list?.map_or(Set::A, |list| list.set));
+                }
                 list => return Ok(list?.map_or(Set::A, |list| list.set.other())),
             }
         }

@@ -1,13 +1,15 @@
 //! Writes the shared files of a new snapshot that are not in its directory yet.
 //!
 //! A file is fsynced before it gets its final name, and read back before its snapshot is published.
-//! Each snapshot also verifies a sample of the files that it reuses, and rewrites corrupt ones.
+//! Reused files are verified by `scrub` instead.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use super::file::{FileId, Set};
-use crate::raft::Index;
+use super::parity::Parity;
+use crate::proto::command::Level;
+use crate::proto::level;
 use crate::store::Error;
 use crate::store::image::files::{FileGroup, NewFile, SequentialReader};
 use crate::store::image::in_use::PinGuard;
@@ -19,22 +21,14 @@ pub(crate) struct Writer {
     /// The temporary name of the file being written. A checkpoint and a transfer may write the same
     /// file concurrently, so they use different temporary names.
     unfinished: &'static str,
-    verify: Verify,
+    has_parity: bool,
+    /// Whether reused files are read, and rewritten if they are corrupt.
+    pub(crate) verify_all: bool,
     /// The names of the files in the directory.
     existing: BTreeSet<String>,
     used: Vec<PinGuard>,
     /// The total size of the files that this writer has created.
     pub(crate) new_bytes: u64,
-}
-
-/// Which of the reused shared files a writer verifies.
-#[derive(Clone, Copy)]
-pub(crate) enum Verify {
-    /// Verify a fraction of the reused files, selected by the snapshot's log index.
-    Sample(Index),
-    All,
-    /// None of the files, because the caller verifies the whole snapshot afterward.
-    None,
 }
 
 impl Writer {
@@ -43,12 +37,22 @@ impl Writer {
         group: FileGroup,
         set: Set,
         unfinished: &'static str,
-        verify: Verify,
+        level: Level,
         known: &[FileId],
     ) -> Result<Writer, Error> {
         let used = vec![group.dir.pin(known)];
         let existing = group.dir.names()?.into_iter().collect();
-        Ok(Writer { group, set, unfinished, verify, existing, used, new_bytes: 0 })
+        let has_parity = level >= level::PARITY;
+        Ok(Writer {
+            group,
+            set,
+            unfinished,
+            has_parity,
+            verify_all: false,
+            existing,
+            used,
+            new_bytes: 0,
+        })
     }
 
     /// Whether the directory has either of the file's two copies. The contents are not verified.
@@ -82,6 +86,18 @@ impl Writer {
         self.group.create(self.unfinished)
     }
 
+    /// Appends the parity trailer if the feature level allows it, and fsyncs the file.
+    pub(crate) fn complete(
+        &self,
+        file: &mut NewFile,
+        parity: Parity,
+    ) -> Result<SequentialReader, Error> {
+        if self.has_parity {
+            file.write(&parity.trailer())?;
+        }
+        file.sync()
+    }
+
     /// Renames a completely written and fsynced file to its content-addressed name.
     pub(crate) fn publish(&mut self, file: NewFile, file_id: &FileId) -> Result<(), Error> {
         let name = file_id.name(self.set);
@@ -99,7 +115,7 @@ impl Writer {
             return Ok(None);
         }
         sets.iter().try_for_each(|&set| file_id.remove(dir, set))?;
-        Ok(Some(dir.path.join(file_id.name(self.set))))
+        Ok(Some(file_id.path(dir, self.set)))
     }
 
     /// Fsyncs the directory, which makes all renames durable.
@@ -111,45 +127,36 @@ impl Writer {
     fn write(&mut self, file_id: &FileId, bytes: &[u8]) -> Result<(), Error> {
         let mut file = self.create()?;
         file.write(bytes)?;
-        file_id.check(&mut file.sync()?).map_err(|error| match error {
+        let mut source = self.complete(&mut file, Parity::of(bytes))?;
+        file_id.check(&mut source).map_err(|error| match error {
             Error::Corrupt { path, .. } if blake3::hash(bytes) != file_id.hash => {
                 let reason = "the data was corrupted in this machine's memory: restart the node";
                 Error::Corrupt { path, offset: 0, reason }
             }
             other => other,
         })?;
+        // The store has the same bytes in memory, so caching the file would double their cost.
+        source.uncached()?;
         self.publish(file, file_id)
     }
 
-    /// Whether this writer's set has the file. Verifies its contents if [`Verify`] selects it.
+    /// Whether this writer's set has the file. It must have parity if new files do.
     fn is_intact(&self, file_id: &FileId) -> Result<bool, Error> {
         self.group.pace.check()?;
         let dir = &self.group.dir;
-        let name = file_id.name(self.set);
         // Check the disk too: unpinned files may have been removed to free space on a full disk.
-        if !self.existing.contains(&name) || dir.disk.open(&dir.path.join(name)).is_err() {
-            return Ok(false);
-        }
-        let is_sampled = |index: Index| {
-            (u64::from(file_id.hash[0]) + index.0).is_multiple_of(SNAPSHOTS_PER_CHECK)
-        };
-        let is_read = match self.verify {
-            Verify::Sample(index) => is_sampled(index),
-            Verify::All => true,
-            Verify::None => false,
-        };
-        if !is_read {
-            return Ok(true);
+        let exists = self.existing.contains(&file_id.name(self.set))
+            && file_id
+                .open(dir, self.set)
+                .is_ok_and(|file| !self.has_parity || file.len == file_id.bytes_with_parity());
+        if !exists || !self.verify_all {
+            return Ok(exists);
         }
         self.group.throttle(file_id.bytes as usize)?;
-        let source = file_id.open(dir, self.set).and_then(SequentialReader::uncached);
-        let checked = source.and_then(|mut source| file_id.check(&mut source));
+        let checked = file_id.verify(dir, self.set);
         if let Err(error) = &checked {
             tracing::warn!(%error, "rewriting a corrupt snapshot file: check the disk");
         }
         Ok(checked.is_ok())
     }
 }
-
-/// Each snapshot verifies 1 in this many of the shared files that it reuses.
-const SNAPSHOTS_PER_CHECK: u64 = 8;

@@ -1,0 +1,93 @@
+//! Decides how much of the Raft log is retained although the snapshots cover it.
+//!
+//! The log is always kept back to the older snapshot, so that the node can recover from either
+//! snapshot. Earlier entries are kept for the members and the backup archive that still need them.
+//! Followers do the same, from the members' reports, because any of them may become the leader.
+//!
+//! # Invariants
+//!
+//! - Retention is bounded by the memory of the log's index, and by the free disk space.
+//! - A member that exceeds the bound loses only its own claim, and later receives a snapshot.
+
+use crate::node::{Node, Output};
+use crate::raft::{Event, Index};
+use crate::wal::DiskSpace;
+
+/// The most log that is retained for one member or for the archive.
+#[derive(Clone, Copy)]
+struct Bound {
+    entries: u64,
+    bytes: u64,
+}
+
+impl Node {
+    /// Releases retained entries between snapshots, once a member has caught up or been removed.
+    pub(in crate::node) fn maybe_purge(&mut self, ticks: u32, output: &mut Output) {
+        self.snapshots.purge_ticks = self.snapshots.purge_ticks.saturating_sub(ticks);
+        if self.snapshots.purge_ticks == 0 && self.snapshots.older > self.log.base().0 {
+            self.purge_unneeded(output);
+        }
+    }
+
+    pub(super) fn purge_unneeded(&mut self, output: &mut Output) {
+        self.snapshots.purge_ticks = PURGE_TICKS;
+        self.purge_log(self.snapshots.older.min(self.retain_log_after()), output);
+    }
+
+    /// On a full disk, purges the log up to the newest snapshot instead of the older one.
+    pub(in crate::node) fn purge_if_disk_full(&mut self, output: &mut Output) {
+        let newest = self.snapshots.newest.as_ref().filter(|_| !self.snapshots.is_corrupt);
+        if let (DiskSpace::Low | DiskSpace::Exhausted, Some(newest)) = (self.disk_space, newest) {
+            self.purge_log(newest.index, output);
+        }
+    }
+
+    pub(in crate::node) fn purge_log(&mut self, cut: Index, output: &mut Output) {
+        if cut > self.log.base().0 {
+            self.step(Event::Compact(cut), None, output);
+            self.log.purge(cut.next());
+        }
+    }
+
+    /// The index after which a member or the archive needs the log.
+    fn retain_log_after(&self) -> Index {
+        let base = self.log.base().0;
+        let interval = self.snapshot_interval();
+        let is_automatic = self.settings.replay_bytes.is_some();
+        // Beyond the size of the store, sending a snapshot is cheaper than sending the log.
+        let store_bytes = if is_automatic { self.store.bytes() } else { 0 };
+        let bound = Bound {
+            entries: self.settings.memory.snapshot_entries.saturating_mul(INTERVALS_MAX),
+            bytes: interval.saturating_mul(INTERVALS_MAX).max(store_bytes),
+        };
+        let followers = self.raft.followers().into_iter().filter(|it| it.is_alive);
+        // A follower that is behind the log is receiving a snapshot, and needs the log after it.
+        let active = followers.map(|it| it.match_index.max(base));
+        let active = active.chain(self.snapshots.sent.map(|(index, _)| index));
+        let active = active.chain(self.archive_needs_after(interval.min(self.replay_bytes_max())));
+        // A member may stay down for long, so it gets at most half of the available disk space.
+        let lasting = Bound {
+            entries: bound.entries / 2,
+            bytes: bound.bytes.min(self.disk_usage.headroom_bytes),
+        };
+        let members = self.raft.membership().members().into_iter();
+        let members = members.filter(|id| is_automatic && *id != self.raft.id());
+        let reported = members.map(|id| self.reported_index(id).unwrap_or(base));
+        let claims = active.map(|it| (it, bound)).chain(reported.map(|it| (it, lasting)));
+        let granted = claims.filter(|&(after, bound)| self.can_retain(after, bound));
+        granted.map(|(after, _)| after).min().unwrap_or(Index(u64::MAX))
+    }
+
+    /// Whether the log has all entries after an index, and they are within the bound.
+    fn can_retain(&self, after: Index, bound: Bound) -> bool {
+        after >= self.log.base().0
+            && self.log.last_index().0.saturating_sub(after.0) <= bound.entries
+            && (self.raft.log_bytes() <= bound.bytes
+                || self.raft.committed_bytes_after(after, bound.bytes) < bound.bytes)
+    }
+}
+
+/// The most log that is retained, as a multiple of the longest snapshot interval.
+const INTERVALS_MAX: u64 = 4;
+/// The interval at which retention is reevaluated: 5 seconds.
+const PURGE_TICKS: u32 = 500;

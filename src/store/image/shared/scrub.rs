@@ -1,0 +1,58 @@
+//! Verifies the shared files of a running node, which snapshots reuse without reading them.
+
+use super::file::{FileId, Set};
+use crate::store::Error;
+use crate::store::image::files::Dir;
+
+/// One pass over the shared files of all snapshots. The caller sets the pace.
+pub struct Scrub {
+    dir: Dir,
+    left: Vec<(FileId, Set)>,
+}
+
+/// The result of verifying one file.
+pub struct ScrubStep {
+    pub bytes: u64,
+    /// Whether the newest snapshot has lost the file, and must be rewritten from memory.
+    pub needs_snapshot: bool,
+}
+
+impl Dir {
+    /// Starts a pass over the files that the snapshots reference now.
+    pub fn scrub(&self) -> Scrub {
+        let mut left = self.referenced_files().concat();
+        left.sort_unstable();
+        left.dedup();
+        Scrub { dir: self.with_low_priority(), left }
+    }
+}
+
+impl Iterator for Scrub {
+    type Item = ScrubStep;
+
+    fn next(&mut self) -> Option<ScrubStep> {
+        let (file_id, set) = self.left.pop()?;
+        let needs_snapshot = self.is_lost(&file_id, set)
+            && self.dir.referenced_files().first().is_some_and(|it| it.contains(&(file_id, set)));
+        if needs_snapshot {
+            let path = file_id.path(&self.dir, set);
+            tracing::warn!(path = %path.display(), "rewriting a corrupt snapshot file: check the disk");
+        }
+        Some(ScrubStep { bytes: file_id.bytes.into(), needs_snapshot })
+    }
+}
+
+impl Scrub {
+    /// Verifies a file, and corrects it if necessary. Returns true if it remains corrupt.
+    fn is_lost(&self, file_id: &FileId, set: Set) -> bool {
+        let is_corrupt = || file_id.verify(&self.dir, set).is_err_and(|error| error.is_lost());
+        if !is_corrupt() {
+            return false;
+        }
+        if let Err(Error::Corrupt { .. }) = file_id.correct(&self.dir, set) {
+            // A later snapshot would reuse the file. If this fails, the next pass tries again.
+            let _ = file_id.remove(&self.dir, set);
+        }
+        is_corrupt()
+    }
+}
