@@ -1,5 +1,8 @@
 //! A block-aligned write buffer, as direct I/O requires.
 
+use std::hint::black_box;
+use std::sync::LazyLock;
+
 use super::BLOCK_BYTES;
 
 /// A buffer of bytes to be written at a block boundary of a file. The last, partial block is
@@ -47,6 +50,20 @@ impl AlignedBuffer {
         (self.memory, self.skip) = (memory, skip);
     }
 }
+
+/// Up to [`ZEROS_BYTES_MAX`] zeros at a block-aligned address. The buffer is shared, because
+/// faulting in a new one costs more than writing it.
+pub(super) fn aligned_zeros(bytes: usize) -> &'static [u8] {
+    static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| {
+        let zeros = vec![0; ZEROS_BYTES_MAX + BLOCK_BYTES];
+        // Reading faults the pages in, so that no direct write has to.
+        black_box(black_box(&zeros).iter().step_by(BLOCK_BYTES / 2).chain(zeros.last()).max());
+        zeros
+    });
+    &ZEROS[ZEROS.as_ptr().align_offset(BLOCK_BYTES)..][..bytes]
+}
+
+pub(super) const ZEROS_BYTES_MAX: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {

@@ -13,11 +13,14 @@
 //! count as resident memory of the process.
 
 use std::fs;
+use std::io::{self, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
 
+use super::aligned_buffer::{ZEROS_BYTES_MAX, aligned_zeros};
 use super::file_system::overwrites_in_place;
 use super::handle::Handle;
 use super::{Access, Error, Map, Result};
@@ -67,9 +70,31 @@ impl OsMap {
         }
     }
 
-    /// Whether the file is still as long as the map.
-    fn has_full_length(&self, file: &fs::File) -> bool {
-        file.metadata().is_ok_and(|meta| meta.len() >= self.memory.len() as u64)
+    /// Whether the file is still as long as the map. A `stat` would make the next write update the
+    /// file's timestamps.
+    fn has_full_length(&self, mut file: &fs::File) -> bool {
+        file.seek(SeekFrom::End(0)).is_ok_and(|length| length >= self.memory.len() as u64)
+    }
+
+    /// Puts the blank pages that start in `offset..end` into the page cache, by writing zeros.
+    /// Faults would read them from the device, and create one folio per page. The kernel's cost of
+    /// an append is mostly per folio, and a write creates folios as large as its range allows.
+    fn create_pages(&self, file: &fs::File, offset: usize, end: usize) -> io::Result<()> {
+        let mut from = offset.next_multiple_of(PAGE_BYTES);
+        // A write would extend a truncated file, and hide the loss.
+        if from >= end || !self.has_full_length(file) {
+            return Ok(());
+        }
+        // The last page gets a separate folio, because the next append writes it out again.
+        let ends = [end / PAGE_BYTES * PAGE_BYTES, end.next_multiple_of(PAGE_BYTES)];
+        for to in ends.map(|to| to.min(self.memory.len())) {
+            while from < to {
+                let zeros = aligned_zeros((to - from).min(ZEROS_BYTES_MAX));
+                file.write_all_at(zeros, from as u64)?;
+                from += zeros.len();
+            }
+        }
+        Ok(())
     }
 
     /// Panics unless the range is within the map.
@@ -113,9 +138,8 @@ impl Map for OsMap {
         self.release_below(offset);
         let page = offset / PAGE_BYTES * PAGE_BYTES;
         let length = offset + bytes.len() - page;
-        if length > 2 * PAGE_BYTES {
-            // Without readahead, evicted pages would be read from the device one at a time.
-            let _ = self.memory.advise_range(Advice::WillNeed, page, length);
+        if self.create_pages(file, offset, offset + bytes.len()).is_err() {
+            return false;
         }
         // Prefault the entire range in one call instead of page by page. Blocks shared with a
         // reflink copy (`cp --reflink`) are unshared here, if there is space.

@@ -256,7 +256,7 @@ impl File for MemFile {
         Ok(lock(&self.state).content(self.id).current.len() as u64)
     }
 
-    fn allocate(&self, bytes: u64, _access: Access) -> Result<u64> {
+    fn allocate(&self, bytes: u64) -> Result<u64> {
         lock(&self.state).grow(&self.path, self.id, bytes)?;
         File::sync(self).map(|()| bytes)
     }

@@ -195,16 +195,14 @@ pub trait File: Debug + Send + Sync {
     fn disable_readahead(&self) {}
     /// The file length in bytes.
     fn bytes(&self) -> Result<u64>;
-    /// Grows an empty file to `bytes` zeros backed by real blocks, and syncs it. `access` is how it
-    /// will be mapped: a writable map benefits from having the pages in the page cache, whereas
-    /// [`File::write_durable`] does not need them there.
+    /// Grows an empty file to `bytes` zeros backed by real blocks, and syncs it.
     ///
     /// Returns the number of leading bytes that were written. The remaining blocks read as zeros
     /// too, but the first write to each also changes file system metadata, and is slower.
     ///
     /// # Errors
     /// [`Error::NoSpace`] if the disk is full. The caller removes the file.
-    fn allocate(&self, bytes: u64, access: Access) -> Result<u64>;
+    fn allocate(&self, bytes: u64) -> Result<u64>;
     /// Durably writes zeros to a block-aligned range of an allocated file, so that later writes
     /// there change no metadata. After a failure the file must not be written.
     fn write_zeros(&self, range: Range<u64>) -> Result<()> {
@@ -258,7 +256,7 @@ pub trait Map: Debug + Send + Sync {
     fn read_at(&self, offset: usize, buffer: &mut [u8]);
     /// Copies `bytes` to `offset`, last word first, so a reader that sees the first 8 bytes sees
     /// all of them even if this process is killed midway. `offset` and the length must be multiples
-    /// of 8.
+    /// of 8, and the file must contain only zeros from `offset` onward.
     ///
     /// Returns false without writing if a store could raise SIGBUS, because it needs disk space or
     /// the device has failed. The caller falls back to [`File::write_at`], which can report errors.

@@ -3,17 +3,17 @@
 
 use std::fmt::Debug;
 use std::fs;
-use std::hint::black_box;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, OnceLock};
 
 use rustix::fs::{Advice, FallocateFlags, IFlags, OFlags};
 
+use super::aligned_buffer::{ZEROS_BYTES_MAX, aligned_zeros};
 use super::counted::{CountedDisk, IoCounters};
-use super::file_system::{allows_direct_io, overwrites_in_place};
+use super::file_system::allows_direct_io;
 use super::handle::{Handle, LARGE_BYTES, UnlinkedFile, may_defer};
 use super::map::OsMap;
 use super::process::{self, Space};
@@ -229,7 +229,7 @@ impl File for OsFile {
         Ok(self.done("stat", self.file.metadata())?.len())
     }
 
-    fn allocate(&self, bytes: u64, access: Access) -> Result<u64> {
+    fn allocate(&self, bytes: u64) -> Result<u64> {
         assert!(bytes > 0, "cannot allocate a file of zero bytes");
         let first = bytes.min(BLOCK_BYTES as u64);
         let zeroed = match rustix::fs::fallocate(&*self.file, FallocateFlags::empty(), 0, bytes) {
@@ -239,9 +239,7 @@ impl File for OsFile {
             Err(e) => return self.done("allocate", Err(e.into())),
         };
         let is_aligned = bytes.is_multiple_of(BLOCK_BYTES as u64);
-        let is_mapped = access == Access::ReadWrite && overwrites_in_place(&self.file);
-        let is_direct =
-            !is_mapped && is_aligned && allows_direct_io(&self.file) && self.open_direct()?;
+        let is_direct = is_aligned && allows_direct_io(&self.file) && self.open_direct()?;
         self.zero(if is_direct { first } else { 0 }, zeroed)?;
         self.done("sync", self.file.sync_all())?;
         Ok(zeroed)
@@ -333,20 +331,8 @@ impl OsFile {
     }
 }
 
-/// Up to [`ALLOCATE_STEP_BYTES`] zeros at a block-aligned address. The buffer is shared, because
-/// faulting in a new one costs more than writing it.
-fn aligned_zeros(bytes: usize) -> &'static [u8] {
-    static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| {
-        let zeros = vec![0; ALLOCATE_STEP_BYTES as usize + BLOCK_BYTES];
-        // Reading faults the pages in, so that no direct write has to.
-        black_box(black_box(&zeros).iter().step_by(BLOCK_BYTES / 2).chain(zeros.last()).max());
-        zeros
-    });
-    &ZEROS[ZEROS.as_ptr().align_offset(BLOCK_BYTES)..][..bytes]
-}
-
 /// The number of bytes zeroed between two fsyncs while a file is allocated.
-const ALLOCATE_STEP_BYTES: u64 = 1 << 20;
+const ALLOCATE_STEP_BYTES: u64 = ZEROS_BYTES_MAX as u64;
 
 fn system_open(path: &Path, options: &mut fs::OpenOptions) -> io::Result<fs::File> {
     let flags = (OFlags::CLOEXEC | OFlags::NOFOLLOW).bits() as i32;
@@ -364,7 +350,7 @@ mod tests {
         let path = dir.path().join("file");
         let file = OsDisk.create(&path).expect("create");
         let length = 64 * BLOCK_BYTES;
-        file.allocate(length as u64, access).expect("allocate");
+        file.allocate(length as u64).expect("allocate");
         assert_eq!(file.bytes().expect("stat"), length as u64);
         let map = file.map(access).expect("map");
         let mut mapped = vec![1; length];

@@ -60,7 +60,7 @@ impl SegmentSpec {
             LogIo::Write => Access::Read,
             LogIo::Map => Access::ReadWrite,
         };
-        let zeroed = file.allocate(self.bytes, access)?;
+        let zeroed = file.allocate(self.bytes)?;
         let map = file.map(access)?;
         if self.io == LogIo::Map && !map.is_writable() {
             static REPORT: Once = Once::new();

@@ -67,7 +67,7 @@ impl File for SnapshotFile {
         self.reject("sync")
     }
 
-    fn allocate(&self, _: u64, _: Access) -> Result<u64> {
+    fn allocate(&self, _: u64) -> Result<u64> {
         self.reject("allocate")
     }
 

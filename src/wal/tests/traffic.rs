@@ -63,3 +63,13 @@ fn a_mapped_append_writes_only_its_own_pages_after_they_were_evicted() {
     let before = rig.contents();
     assert!(rig.reopen().contents() == before);
 }
+
+#[test]
+fn a_small_mapped_append_does_not_rewrite_the_large_one_before_it() {
+    let Some((_dir, mut rig)) = open_counted(LogIo::Map) else { return };
+    // The record ends in the last page of an aligned range of 512 KiB.
+    traffic(&mut rig, 1, (1 << 20) - 8000);
+    traffic(&mut rig, 1, 100);
+    let small = traffic(&mut rig, 10, 100);
+    assert!(small < 10 * 8192, "{small} bytes for 10 small appends");
+}
