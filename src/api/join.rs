@@ -45,6 +45,7 @@ pub(super) fn open(native: &Endpoint, service: Arc<Service>) -> io::Result<PortG
         while let Some(stream) = streams.recv().await {
             let Ok(stream) = TcpStream::from_std(stream) else { continue };
             let Some(permit) = limiter.acquire() else { continue };
+            permit.limit_buffers(&stream);
             let acceptors = Arc::clone(&acceptors);
             let service = Arc::clone(&service);
             let refusals = Arc::clone(&refusals);

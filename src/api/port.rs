@@ -149,6 +149,7 @@ async fn accept<F: Future<Output = io::Result<()>> + Send + 'static>(
             }
         };
         let Some(permit) = acquire().map(Arc::new) else { continue };
+        permit.limit_buffers(&stream);
         let served = handler(stream, Arc::clone(&permit));
         task::spawn(async move {
             let served = tokio::select! {

@@ -7,6 +7,8 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
+use socket2::SockRef;
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -20,6 +22,8 @@ pub struct TcpLimiter {
     /// The connections beyond the limit, oldest first.
     for_probes: Mutex<VecDeque<Arc<State>>>,
     max: usize,
+    /// The receive buffer of the first connection.
+    socket_bytes: usize,
 }
 
 /// The permit for one TCP connection, released on drop.
@@ -48,16 +52,21 @@ pub struct RequestGuard(Arc<State>);
 impl TcpLimiter {
     /// The limiter for the HTTP port.
     pub fn for_http() -> Arc<TcpLimiter> {
-        TcpLimiter::new(HTTP_MAX)
+        TcpLimiter::new(HTTP_MAX, RECEIVE_BYTES_MIN)
     }
 
     /// The limiter for the etcd port.
     pub fn for_etcd(memory: MemoryBudget) -> Arc<TcpLimiter> {
-        TcpLimiter::new(memory.connections())
+        TcpLimiter::new(memory.connections(), memory.socket_bytes())
     }
 
-    fn new(max: usize) -> Arc<TcpLimiter> {
-        Arc::new(TcpLimiter { connections: Mutex::default(), for_probes: Mutex::default(), max })
+    fn new(max: usize, socket_bytes: usize) -> Arc<TcpLimiter> {
+        Arc::new(TcpLimiter {
+            connections: Mutex::default(),
+            for_probes: Mutex::default(),
+            max,
+            socket_bytes,
+        })
     }
 
     /// Acquires a permit for a new connection. Returns `None` at the limit if none can be evicted.
@@ -88,6 +97,23 @@ impl TcpLimiter {
 }
 
 impl TcpPermit {
+    /// Limits the kernel's buffers, which count against a container's memory limit, and would
+    /// otherwise grow to several MiB for each client that does not read.
+    ///
+    /// Limiting only the unsent bytes costs no throughput. The receive buffer does limit uploads on
+    /// long links, so the nth open connection gets 1/n of the first one's. Above the minimum size,
+    /// the sum is less than 9 times the first buffer.
+    pub fn limit_buffers(&self, stream: &TcpStream) {
+        let share = self.limiter.socket_bytes / self.limiter.connections.lock().len().max(1);
+        let socket = SockRef::from(stream);
+        // Ignore errors: a Unix socket has fixed buffers, and some sandboxes lack the options.
+        let _ = socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+        if share < AUTOTUNED_BYTES {
+            // The kernel doubles the value.
+            let _ = socket.set_recv_buffer_size(share.max(RECEIVE_BYTES_MIN) / 2);
+        }
+    }
+
     /// Marks the connection as busy with a request.
     pub fn start_request(&self) -> RequestGuard {
         self.state.usage.lock().open += 1;
@@ -175,6 +201,12 @@ fn evict_longest_idle(
     true
 }
 
+/// The unsent bytes from which a socket accepts no further packet.
+const UNSENT_BYTES_MAX: u32 = 16 << 10;
+/// Linux's initial receive buffer, whose window the handshake has already advertised.
+const RECEIVE_BYTES_MIN: usize = 128 << 10;
+/// The usual limit of the kernel's autotuning, which a connection with a larger share keeps.
+const AUTOTUNED_BYTES: usize = 6 << 20;
 /// Maximum connections beyond the limit, which serve only health probes.
 const FOR_PROBES_MAX: usize = 32;
 /// Maximum connections on the HTTP port. A browser opens up to six per page.
@@ -188,6 +220,23 @@ mod tests {
 
     use super::*;
     use crate::server::limits::budget::Accounts;
+
+    #[tokio::test]
+    async fn the_kernel_buffers_little_for_a_client_that_does_not_read() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let limiter = TcpLimiter::for_etcd(MemoryBudget::new(96 << 20, 1));
+        let mut permits = Vec::new();
+        for receive_kib in [384, 192, 128, 128] {
+            let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+            let (stream, _) = listener.accept().await.unwrap();
+            permits.extend(limiter.acquire().inspect(|permit| permit.limit_buffers(&stream)));
+            let socket = SockRef::from(&stream);
+            assert_eq!(socket.recv_buffer_size().unwrap(), receive_kib << 10);
+            let sent: usize = std::iter::from_fn(|| socket.send(&[0; 16 << 10]).ok()).sum();
+            let received = SockRef::from(&client).recv_buffer_size().unwrap();
+            assert!(sent < received + (128 << 10), "{sent} bytes");
+        }
+    }
 
     #[tokio::test]
     async fn the_longest_idle_connection_is_evicted_and_a_busy_one_stays() {
@@ -210,7 +259,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_bounded_number_of_probes_is_accepted_beyond_the_limit() {
-        let limiter = TcpLimiter::new(1);
+        let limiter = TcpLimiter::new(1, 0);
         let first = limiter.acquire_or_restrict();
         let _busy = first.start_request();
         let more: Vec<_> = (0..=FOR_PROBES_MAX).map(|_| limiter.acquire_or_restrict()).collect();

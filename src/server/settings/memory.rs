@@ -52,6 +52,11 @@ impl MemoryBudget {
         (self.total >> 20).clamp(128, 4096) as usize
     }
 
+    /// The kernel's receive buffer for a port's first TCP connection. Later ones get less.
+    pub fn socket_bytes(&self) -> usize {
+        (self.total / 256) as usize
+    }
+
     /// Raft log entries after which a snapshot is taken, because each entry has an index in memory.
     pub fn log_entries(&self) -> u64 {
         self.log_index_bytes() / LOG_ENTRY_BYTES

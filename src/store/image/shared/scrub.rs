@@ -36,7 +36,7 @@ impl Iterator for Scrub {
             && self.dir.referenced_files().first().is_some_and(|it| it.contains(&(file_id, set)));
         if needs_snapshot {
             let path = file_id.path(&self.dir, set);
-            tracing::warn!(path = %path.display(), "rewriting a corrupt snapshot file: check the disk");
+            tracing::warn!(?path, "rewriting a corrupt snapshot file: check the disk");
         }
         Some(ScrubStep { bytes: file_id.bytes.into(), needs_snapshot })
     }
