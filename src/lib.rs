@@ -32,8 +32,8 @@
 //! The server's modules are public only for the project's tests. They are hidden here and may
 //! change in any release. `ARCHITECTURE.md` explains them. From the lowest layer up, they are
 //! `raft`, `disk`, `bolt`, `metrics`, `diagnostics`, `proto`, `health`, `auth`, `wal`, `datadir`,
-//! `store`, `backup`, `migration`, `watch`, `tls`, `enrollment`, `node`, `server`, `api`, `config`,
-//! `startup` and `cli`. To include them in the documentation, run:
+//! `store`, `compression`, `backup`, `migration`, `watch`, `tls`, `enrollment`, `node`, `server`,
+//! `api`, `config`, `startup` and `cli`. To include them in the documentation, run:
 //!
 //! ```sh
 //! RUSTDOCFLAGS="--cfg interior" cargo doc --no-deps --document-private-items --open
@@ -64,6 +64,9 @@ pub mod bolt;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod cli;
+#[cfg(feature = "server")]
+#[cfg_attr(not(interior), doc(hidden))]
+pub mod compression;
 #[cfg(feature = "server")]
 #[cfg_attr(not(interior), doc(hidden))]
 pub mod config;

@@ -26,7 +26,10 @@ pub fn of_command<'a>(command: &Command<'a>) -> Vec<Access<'a>> {
 
 fn of_op<'a>(op: &Op<'a>) -> Vec<Access<'a>> {
     match op {
-        Op::Put { key, .. } | Op::Append { key, .. } | Op::Delete { key } => {
+        Op::Put { key, .. }
+        | Op::PutCompressed { key, .. }
+        | Op::Append { key, .. }
+        | Op::Delete { key } => {
             vec![Access::key(Verb::Write, key)]
         }
         Op::Transact(txn) => of_txn(txn),
@@ -34,7 +37,9 @@ fn of_op<'a>(op: &Op<'a>) -> Vec<Access<'a>> {
             vec![Access::all(Verb::Session)]
         }
         Op::Compact { .. } => vec![Access::all(Verb::Compact)],
-        Op::Users(_) | Op::Migrate { .. } => vec![Access::all(Verb::Manage)],
+        Op::Users(_) | Op::Migrate { .. } | Op::AddDictionary { .. } => {
+            vec![Access::all(Verb::Manage)]
+        }
     }
 }
 

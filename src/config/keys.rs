@@ -109,7 +109,7 @@ macro_rules! keys {
 }
 
 /// All scalar keys, in the order of the sample file.
-pub static KEYS: [Key; 48] = keys! {
+pub static KEYS: [Key; 49] = keys! {
     "name" "NAME" => settings.name: NAME,
         "Name of this node in the member list";
     "data" "DIR" => settings.data: DIRECTORY,
@@ -196,6 +196,8 @@ pub static KEYS: [Key; 48] = keys! {
         "Memory budget of the process, from which all other memory limits are derived";
     "store_max" "SIZE" => store_max: Optional("auto", size(1 << 20, STORE_BYTES_CEILING)),
         "Store size above which writes that add data are rejected";
+    "compression" "METHOD" => settings.compresses: COMPRESSION,
+        "Compression of new values: zstd or off";
     "log_io" "MODE" => settings.log_io: LOG_IO,
         "I/O method for the WAL: write or map";
     "lease_reads" "BOOL" => settings.lease_reads: BOOLEAN,
@@ -212,6 +214,11 @@ pub(super) const NAME: CustomFormat<String> = CustomFormat {
     allowed: "1 to 32 characters of a-z, 0-9 and -, not starting or ending with -, such as \"n1\"",
     read: |text| is_name(text).then(|| text.to_owned()),
     show: String::clone,
+};
+const COMPRESSION: CustomFormat<bool> = CustomFormat {
+    allowed: "\"zstd\" or \"off\"",
+    read: |text| ["zstd", "off"].contains(&text).then_some(text == "zstd"),
+    show: |&is_on| if is_on { "zstd" } else { "off" }.to_owned(),
 };
 const DIRECTORY: CustomFormat<PathBuf> = CustomFormat {
     allowed: "a directory path",

@@ -177,6 +177,8 @@ impl Config {
                 backup_target: None,
                 memory: MemoryBudget::AMPLE,
                 store_bytes_max: 0,
+                quota_bytes: None,
+                compresses: true,
                 snapshot_store_bytes_max: 0,
                 store_address_bytes: 0,
                 store_shard_bytes: 0,

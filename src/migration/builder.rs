@@ -10,7 +10,7 @@ use super::error::Error;
 use super::records::KeyValue;
 use crate::proto::command::Revision;
 use crate::proto::limits::VALUE_BYTES_CEILING;
-use crate::store::{Import, Row};
+use crate::store::{Import, Row, Value};
 
 pub(super) struct Builder {
     pub(super) import: Import,
@@ -64,7 +64,7 @@ impl Builder {
             } else {
                 self.import.put(&Row {
                     key: &record.key,
-                    value: &record.value,
+                    value: Value::plain(&record.value),
                     revision,
                     create_revision: Revision(record.create_revision.cast_unsigned()),
                     version: record.version.cast_unsigned(),

@@ -211,7 +211,7 @@ fn a_real_etcd_snapshot_is_fully_imported() {
     let seen = |key: &[u8], at| {
         reader.get(key, Revision(at)).map(|seen| {
             let numbers = [seen.revision.0, seen.create_revision.0, seen.version, seen.lease];
-            (seen.value, numbers)
+            (&*seen.value.to_vec().leak(), numbers)
         })
     };
     assert_eq!(seen(b"count", 15), Some((&b"4"[..], [15, 2, 4, 0])));

@@ -365,7 +365,7 @@ impl Node {
             return false;
         }
         let start_bytes = self.snapshots.start_bytes;
-        let free = self.arena_bytes_max().saturating_sub(start_bytes);
+        let free = self.arena_bytes_max_at(self.store.saved_bytes()).saturating_sub(start_bytes);
         let allowance = (start_bytes / 2 + COMPACT_BYTES_MIN).min(free / 2);
         let bytes = self.store.bytes() + self.growth.store_bytes + own_bytes;
         let excess = bytes.saturating_sub(start_bytes + allowance).min(allowance);
@@ -571,7 +571,8 @@ impl Node {
     /// Estimates how much the store can grow if it discards as much history as it may.
     pub(super) fn store_available_bytes(&self) -> u64 {
         let freed = self.discardable(self.store.reclaimable_bytes());
-        self.arena_bytes_max().saturating_add(freed).saturating_sub(self.store.bytes())
+        let max = self.arena_bytes_max_at(self.store.saved_bytes());
+        max.saturating_add(freed).saturating_sub(self.store.bytes())
     }
 
     /// Estimates how much of `history_bytes` may be freed. With a strict retention, that is the
@@ -621,8 +622,28 @@ impl Node {
     }
 
     /// The size limit for the store's arenas (the shards' memory regions): the store limit minus
-    /// everything else that [`Store::counted_bytes`] includes.
+    /// everything else that [`Store::counted_bytes`] includes. The quota is converted at the
+    /// store's compression ratio.
     pub(super) fn arena_bytes_max(&self) -> u64 {
+        let stored = u128::from(self.store.bytes());
+        let plain = stored + u128::from(self.store.saved_bytes());
+        let converted = |quota: u64| (u128::from(quota) * stored / plain) as u64;
+        self.arena_memory_max().min(self.arena_quota().map_or(u64::MAX, converted))
+    }
+
+    /// The share of the quota that is left for the arenas, in plain bytes.
+    fn arena_quota(&self) -> Option<u64> {
+        let others = || self.store.counted_bytes() - self.store.bytes();
+        self.settings.quota_bytes.map(|quota| quota.saturating_sub(others()))
+    }
+
+    /// The limit for the arenas if they save this much, and further values are not compressed.
+    fn arena_bytes_max_at(&self, saved_bytes: u64) -> u64 {
+        let quota = self.arena_quota().map_or(u64::MAX, |quota| quota.saturating_sub(saved_bytes));
+        self.arena_memory_max().min(quota)
+    }
+
+    fn arena_memory_max(&self) -> u64 {
         let others = self.store.counted_bytes() - self.store.bytes();
         self.store_bytes_max().saturating_sub(others)
     }

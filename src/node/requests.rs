@@ -56,15 +56,19 @@ struct PendingWrite {
 /// An upper bound on what writes may add to the store. Even a short append copies the whole value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Growth {
+    /// The plain length of the values.
     value_bytes: u64,
     /// Bytes of store memory, including keys and overhead.
     pub(super) store_bytes: u64,
+    /// How much more memory the values would take without compression.
+    pub(super) saved_bytes: u64,
 }
 
 impl Growth {
     pub(super) fn add(&mut self, other: Growth) {
         self.value_bytes += other.value_bytes;
         self.store_bytes += other.store_bytes;
+        self.saved_bytes += other.saved_bytes;
     }
 
     /// Whether no capacity is reserved.
@@ -75,6 +79,7 @@ impl Growth {
     pub(super) fn remove(&mut self, other: Growth) {
         self.value_bytes -= other.value_bytes;
         self.store_bytes -= other.store_bytes;
+        self.saved_bytes -= other.saved_bytes;
     }
 }
 
@@ -106,7 +111,7 @@ impl RequiredCapacity {
         let overhead = u64::from(records) * WRITE_OVERHEAD_BYTES;
         let store_bytes = staged.min(MIGRATION_BATCH_BYTES_MAX) + value_bytes + overhead;
         RequiredCapacity {
-            growth: Growth { value_bytes, store_bytes },
+            growth: Growth { value_bytes, store_bytes, saved_bytes: 0 },
             adds: true,
             deleted_keys: 0,
         }
@@ -116,7 +121,7 @@ impl RequiredCapacity {
     fn of_removing(keys: u64) -> RequiredCapacity {
         let store_bytes = WRITE_OVERHEAD_BYTES + keys * DELETION_BYTES;
         RequiredCapacity {
-            growth: Growth { value_bytes: 0, store_bytes },
+            growth: Growth { store_bytes, ..Growth::default() },
             adds: false,
             deleted_keys: keys,
         }
@@ -473,6 +478,7 @@ impl Node {
     fn need_of(&self, op: &Op<'_>) -> Result<RequiredCapacity, Refusal> {
         match *op {
             Op::Put { key, value } => self.need_of_put(key, NewValue::Set(value)),
+            Op::PutCompressed { key, value } => self.need_of_put(key, NewValue::Compressed(value)),
             Op::Append { key, value } => self.need_of_put(key, NewValue::Append(value)),
             Op::Delete { key } => check_key(key).map(|()| RequiredCapacity::of_removing(1)),
             Op::Transact(ref txn) => self.need_of_txn(txn),
@@ -483,7 +489,9 @@ impl Node {
             Op::RevokeUnused { .. } => Ok(RequiredCapacity::of_removing(0)),
             Op::RevokeLease { id } => Ok(RequiredCapacity::of_removing(self.keys_of(id))),
             Op::Migrate { ref op, .. } => Ok(RequiredCapacity::of_migration(op)),
-            Op::Compact { .. } | Op::Users(_) => Ok(RequiredCapacity::default()),
+            Op::Compact { .. } | Op::Users(_) | Op::AddDictionary { .. } => {
+                Ok(RequiredCapacity::default())
+            }
         }
     }
 
@@ -532,11 +540,7 @@ impl Node {
 
     fn need_of_put(&self, key: &[u8], value: NewValue<'_>) -> Result<RequiredCapacity, Refusal> {
         check_key(key)?;
-        let (kept, added) = match value {
-            NewValue::Set(value) => (false, value.len()),
-            NewValue::Append(value) => (true, value.len()),
-            NewValue::Keep => (true, 0),
-        };
+        let (kept, added) = (!value.replaces(), value.plain_bytes());
         let before = if kept { self.store.value_bytes(key) } else { 0 };
         if before + added > self.settings.value_bytes_max {
             return Err(Refusal::TooLarge { limit: self.settings.value_bytes_max as u64 });
@@ -544,9 +548,10 @@ impl Node {
         // Worst case: all pending proposals append to the same key.
         let before = if kept { before as u64 + self.growth.value_bytes } else { 0 };
         let value_bytes = added as u64;
-        let store_bytes = before + value_bytes + key.len() as u64 + WRITE_OVERHEAD_BYTES;
+        let store_bytes = before + (value.stored_bytes() + key.len()) as u64 + WRITE_OVERHEAD_BYTES;
+        let saved_bytes = added.saturating_sub(value.stored_bytes()) as u64;
         Ok(RequiredCapacity {
-            growth: Growth { value_bytes, store_bytes },
+            growth: Growth { value_bytes, store_bytes, saved_bytes },
             adds: true,
             deleted_keys: 0,
         })

@@ -21,6 +21,8 @@ pub struct Settings {
     pub txn_operations_max: usize,
     /// The store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
+    /// The same limit for the size that the store would have without compression.
+    pub quota_bytes: Option<u64>,
     pub memory: MemoryLimits,
     /// The minimum amount of log, in bytes, that triggers a snapshot.
     pub snapshot_log_bytes: u64,

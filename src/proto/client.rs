@@ -5,6 +5,8 @@
 //! in any order and carry their request ID. Scans, snapshots and requests larger than
 //! [`super::limits::LARGE_BYTES`] each use a separate stream.
 
+use std::borrow::Cow;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -138,14 +140,14 @@ impl ChangeKinds {
 }
 
 /// One key with its value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Row<'a> {
     /// The key.
     #[serde(borrow, with = "serde_bytes")]
     pub key: &'a [u8],
     /// The value; empty in a keys-only scan.
     #[serde(borrow, with = "serde_bytes")]
-    pub value: &'a [u8],
+    pub value: Cow<'a, [u8]>,
     /// The key's revisions, version and lease.
     pub meta: Meta,
 }
@@ -164,7 +166,7 @@ pub struct Meta {
 }
 
 /// A change of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change<'a> {
     /// The key that changed.
     #[serde(borrow, with = "serde_bytes")]

@@ -14,9 +14,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::author::{AUTHOR_BYTES_MAX, EntryStamp};
+use super::compression::CompressedValue;
 use super::lease::LeaseId;
 use super::migration::{MigrationOp, MigrationRefusal, Runner};
-use super::txn::Txn;
+use super::txn::{NewValue, Step, Txn};
 use super::users::{MetadataOp, UsersRefusal};
 use super::{Malformed, decode};
 
@@ -277,6 +278,24 @@ pub enum Op<'a> {
         #[serde(borrow)]
         op: MigrationOp<'a>,
     },
+    /// Like [`Op::Put`], with a value that a node has compressed.
+    PutCompressed {
+        /// The key, 1 to `KEY_BYTES_MAX` bytes long.
+        #[serde(borrow, with = "serde_bytes")]
+        key: &'a [u8],
+        /// The value.
+        #[serde(borrow)]
+        value: CompressedValue<'a>,
+    },
+    /// Adds a compression dictionary. The outcome is [`Outcome::TxnInvalid`] if its number is
+    /// taken.
+    AddDictionary {
+        /// The number of dictionaries so far.
+        number: u8,
+        /// The zstd dictionary.
+        #[serde(borrow, with = "serde_bytes")]
+        content: &'a [u8],
+    },
 }
 
 impl<'a> Op<'a> {
@@ -293,15 +312,59 @@ impl<'a> Op<'a> {
     /// The key that a single-key operation changes.
     pub fn key(&self) -> Option<&'a [u8]> {
         match self {
-            Op::Put { key, .. } | Op::Delete { key } | Op::Append { key, .. } => Some(key),
+            Op::Put { key, .. }
+            | Op::PutCompressed { key, .. }
+            | Op::Delete { key }
+            | Op::Append { key, .. } => Some(key),
             Op::Transact(_)
             | Op::GrantLease { .. }
             | Op::RevokeLease { .. }
             | Op::Compact { .. }
             | Op::Users(_)
             | Op::RevokeUnused { .. }
+            | Op::AddDictionary { .. }
             | Op::Migrate { .. } => None,
         }
+    }
+
+    /// The key and value of each put, whether or not its branch is executed.
+    pub fn puts(&self) -> impl Iterator<Item = (&'a [u8], NewValue<'a>)> {
+        let (single, steps) = match *self {
+            Op::Put { key, value } => (Some((key, NewValue::Set(value))), &[][..]),
+            Op::PutCompressed { key, value } => (Some((key, NewValue::Compressed(value))), &[][..]),
+            Op::Transact(ref txn) => (None, &txn.steps[..]),
+            _ => (None, &[][..]),
+        };
+        single.into_iter().chain(steps.iter().filter_map(|step| match *step {
+            Step::Put { key, value, .. } => Some((key, value)),
+            _ => None,
+        }))
+    }
+
+    /// Replaces the values of [`Op::puts`] with their compressed forms. `None` keeps a value.
+    pub fn replace_values(
+        &mut self,
+        mut values: impl Iterator<Item = Option<CompressedValue<'a>>>,
+    ) {
+        match *self {
+            Op::Put { key, .. } if let Some(value) = values.next().flatten() => {
+                *self = Op::PutCompressed { key, value };
+            }
+            Op::Transact(ref mut txn) => {
+                for step in &mut txn.steps {
+                    if let Step::Put { value, .. } = step {
+                        *value = values.next().flatten().map_or(*value, NewValue::Compressed);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether the operation has a compressed value or a dictionary, which no client may send.
+    pub fn uses_compression(&self) -> bool {
+        matches!(self, Op::AddDictionary { .. })
+            || self.puts().any(|(_, value)| matches!(value, NewValue::Compressed(_)))
     }
 }
 

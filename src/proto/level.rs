@@ -68,6 +68,8 @@ pub const CHANGE_CAUSES: Level = Level(10);
 pub const PAGES: Level = Level(11);
 /// The first level at which the leader rejects the writes that an alarm forbids.
 pub const ALARMS: Level = Level(11);
+/// The first level with compressed values and their dictionaries.
+pub const COMPRESSION: Level = Level(11);
 
 /// The feature levels that one version of the binary knows.
 #[derive(Clone, Copy, Debug)]
@@ -124,6 +126,8 @@ pub fn needed(command: &Command<'_>) -> Level {
             }
             Op::Users(MetadataOp::SetEtcdIds(_)) => ETCD_IDS,
             Op::Users(_) => Level(1),
+            Op::PutCompressed { .. } | Op::AddDictionary { .. } => COMPRESSION,
+            Op::Transact(_) if op.uses_compression() => COMPRESSION,
             Op::Transact(txn) if txn.creates_leases() => Level(2),
             Op::Transact(_) => Level(1),
             Op::RevokeUnused { .. } => Level(2),

@@ -33,6 +33,7 @@ pub mod certificates;
 pub mod client;
 pub mod closing;
 pub mod command;
+pub mod compression;
 pub mod etcd_ids;
 pub mod frame;
 pub mod handshake;

@@ -29,6 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Malformed;
 use super::command::Level;
+use super::compression::Compression;
 use super::handshake::{TailWith, Versions};
 use super::users::Login;
 use crate::raft::{Bootstrap, Contact, DataId, Index, Message, NodeId, Term};
@@ -253,6 +254,8 @@ pub enum FetchedKeys<'a> {
         #[serde(borrow, with = "serde_bytes")]
         before: &'a [u8],
     },
+    /// Like [`FetchedKeys::Versions`], if some of the values are compressed.
+    CompressedVersions(#[serde(borrow)] Vec<(KeyVersion<'a>, Option<Compression>)>),
 }
 
 /// A version of a key.

@@ -18,6 +18,7 @@ use std::ops::Range;
 use serde::de::{Deserializer, Error, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 
+use super::compression::CompressedValue;
 use super::lease::LeaseId;
 use super::limits::{TXN_DEPTH_MAX, TXN_OPERATIONS_TOTAL_MAX, TXN_TOTAL_FACTOR, key_is_valid};
 use super::range::{End, KeyRange};
@@ -79,6 +80,32 @@ pub enum NewValue<'a> {
     Append(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
     /// Keeps the current value. The key must exist before the transaction.
     Keep,
+    /// Like [`NewValue::Set`], with a value that a node has compressed.
+    Compressed(#[serde(borrow)] CompressedValue<'a>),
+}
+
+impl NewValue<'_> {
+    /// Whether the result is independent of the current value.
+    pub fn replaces(&self) -> bool {
+        matches!(self, NewValue::Set(_) | NewValue::Compressed(_))
+    }
+
+    /// The length of the bytes that the client has sent.
+    pub fn plain_bytes(&self) -> usize {
+        match self {
+            NewValue::Compressed(value) => value.compression.plain_bytes as usize,
+            _ => self.stored_bytes(),
+        }
+    }
+
+    /// The length of the bytes in the log entry.
+    pub fn stored_bytes(&self) -> usize {
+        match self {
+            NewValue::Set(value) | NewValue::Append(value) => value.len(),
+            NewValue::Compressed(value) => value.frame.len(),
+            NewValue::Keep => 0,
+        }
+    }
 }
 
 /// The lease that a put attaches to its key.

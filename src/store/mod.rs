@@ -42,6 +42,7 @@ pub use self::image::repair::SnapshotRepair;
 pub use self::image::snapshot;
 use self::keys::arena::Arena;
 pub use self::keys::changes::{Change, Changes};
+pub use self::keys::dictionaries::Dictionaries;
 pub use self::keys::key_history::HistoryCursor;
 use self::keys::keyspace::Keyspace;
 pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
@@ -49,6 +50,7 @@ pub use self::keys::sizes::SizeCursor;
 use self::keys::stamps::RawStamp;
 pub(crate) use self::keys::stamps::RevisionAtTime;
 use self::keys::tree::Tree;
+pub use self::keys::value::Value;
 pub use self::state::audit::{AuditLog, Recovery};
 use self::state::authors::{FrozenStamps, LastStamp};
 pub use self::state::certificates::CertificateTable;
@@ -394,7 +396,7 @@ impl Store {
     }
 
     /// An upper bound on the memory outside the arenas: sessions, cached outcomes, leases, the
-    /// audit log, and the stamps of the revisions.
+    /// audit log, the dictionaries, and the stamps of the revisions.
     pub fn metadata_bytes(&self) -> u64 {
         let staged = self.users.migration.as_ref().map_or(0, Migration::staged_bytes);
         self.sessions.bytes()
@@ -403,6 +405,7 @@ impl Store {
             + staged
             + self.users.confinements.bytes()
             + self.users.audit.bytes()
+            + self.space.dictionaries().bytes()
             + self.space.stamps.bytes()
     }
 
@@ -433,11 +436,16 @@ impl Store {
         self.bytes() + self.metadata_bytes() + reserved
     }
 
+    /// How much larger [`Store::bytes`] would be without compression.
+    pub fn saved_bytes(&self) -> u64 {
+        self.space.saved_bytes()
+    }
+
     pub fn operations(&self) -> OperationCounts {
         self.operations
     }
 
-    /// The total size of the keys and values at the current revision.
+    /// The total size of the keys and stored values at the current revision.
     pub fn live_bytes(&self) -> u64 {
         self.space.counts().live_bytes
     }
@@ -449,7 +457,7 @@ impl Store {
         (self.space.bytes() + self.space.free_bytes()).min(self.options.arena_bytes / 16 * 15)
     }
 
-    /// The length of the key's current value; 0 if the key does not exist.
+    /// The plain length of the key's current value; 0 if the key does not exist.
     pub fn value_bytes(&self, key: &[u8]) -> usize {
         self.space.value_bytes(key)
     }

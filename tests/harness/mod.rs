@@ -226,6 +226,9 @@ impl Cluster {
         }
         command.current_dir(self.dir.path()).stdin(Stdio::null()).stdout(Stdio::null());
         clear_env(&mut command);
+        if self.extra.contains("compression =") {
+            command.env_remove("QUICRAFT_COMPRESSION");
+        }
         command
     }
 
@@ -490,6 +493,8 @@ pub fn clear_env(command: &mut Command) {
             command.env_remove(name);
         }
     }
+    // Tests fill disks, memory and links with repeated bytes, which must keep their size.
+    command.env("QUICRAFT_COMPRESSION", "off");
 }
 
 /// Replaces `SIG_IGN`, which a child process inherits, with an empty handler, which it does not.

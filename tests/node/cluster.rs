@@ -174,6 +174,7 @@ impl Cluster {
                 has_leases: false,
             },
             settings: Settings {
+                quota_bytes: None,
                 name: format!("n{}", node + 1),
                 cluster: "test".to_owned(),
                 configured: std::collections::BTreeMap::new(),

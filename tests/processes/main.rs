@@ -18,6 +18,7 @@ mod certificates;
 mod cli_fuzz;
 #[cfg(feature = "etcd")]
 mod client_certificates;
+mod compression;
 mod corruption;
 mod deployment;
 mod diagnostics;

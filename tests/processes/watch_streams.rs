@@ -80,9 +80,11 @@ impl WatchStream {
             };
             for change in &changes {
                 let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
-                let now = change.now.map_or("-".to_owned(), |row| text(row.value));
-                let before =
-                    change.before.map_or(String::new(), |row| format!("<{}", text(row.value)));
+                let now = change.now.as_ref().map_or("-".to_owned(), |row| text(&row.value));
+                let before = change
+                    .before
+                    .as_ref()
+                    .map_or(String::new(), |row| format!("<{}", text(&row.value)));
                 lines += &format!("{}:{}={now}{before} ", change.revision, text(change.key));
             }
             if !changes.is_empty() && !has_more {

@@ -60,6 +60,8 @@ pub(crate) const REQUIRED: &[&str] = &[
     "clock: log clock advanced at the true rate",
     "clock: paused",
     "compaction",
+    "compression: dictionary number was taken",
+    "compression: value with a replaced dictionary",
     "crash: all nodes",
     "crash: between two disk operations",
     "crash: leader",

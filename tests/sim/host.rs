@@ -314,6 +314,7 @@ impl Host {
                 has_leases: self.tuning.has_leases,
             },
             settings: Settings {
+                quota_bytes: None,
                 name: format!("n{}", self.id + 1),
                 cluster: "simulated".to_owned(),
                 configured: self.location.configure(configured(options, self.id)),

@@ -18,6 +18,7 @@ mod clock;
 mod clones;
 mod commit_recovery;
 mod compose;
+mod compression;
 mod coverage;
 mod event;
 mod exit_hints;

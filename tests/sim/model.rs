@@ -115,6 +115,16 @@ impl Model {
         op: &Op<'_>,
         coverage: &mut Coverage,
     ) {
+        let next = self.state.dictionaries.next_number();
+        match op {
+            Op::AddDictionary { number, .. } if *number < next => {
+                coverage.count("compression: dictionary number was taken");
+            }
+            Op::PutCompressed { value, .. } if value.compression.dictionary + 1 < next => {
+                coverage.count("compression: value with a replaced dictionary");
+            }
+            _ => {}
+        }
         let own_leases = self.state.own_leases();
         let (outcome, results) = self.state.apply(by, op);
         if self.state.own_leases() < own_leases {

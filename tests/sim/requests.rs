@@ -42,9 +42,11 @@ impl World {
         }
         let keys = &self.keys;
         let records = &mut self.records;
-        let body = client.next_request(self.oracle.now(), number, keys, records, &mut self.rng);
+        let mut body = client.next_request(self.oracle.now(), number, keys, records, &mut self.rng);
         let target = client.target;
         let is_local = client.is_local(records);
+        self.maybe_add_dictionary(target);
+        self.compress(target, &mut body);
         let body = self.anywhere(number, body);
         let request = self.new_request(number);
         if is_local {

@@ -94,7 +94,7 @@ impl World {
     }
 
     /// Sends a write to a node, and ignores the response.
-    fn write_through(&mut self, at: usize, client: Arc<ClientIdentity>, op: Op<'_>) {
+    pub(crate) fn write_through(&mut self, at: usize, client: Arc<ClientIdentity>, op: Op<'_>) {
         let id = self.rng.next() | 1 << 63;
         let mut command = Vec::new();
         let since_index = self.oracle.committed();
@@ -114,4 +114,4 @@ fn owner() -> CertificateOwner {
 
 /// The principal of certificate 0. All other clients have lower ones.
 pub(crate) const FIRST_CERTIFICATE: u64 = 1 << 32;
-const ADMINISTRATOR: Principal = Principal(FIRST_CERTIFICATE - 1);
+pub(crate) const ADMINISTRATOR: Principal = Principal(FIRST_CERTIFICATE - 1);

@@ -15,6 +15,7 @@ use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{NewLease, NewValue, Step};
 use quicraft::proto::users::{Joiner, MetadataOp, UsersRefusal};
 use quicraft::store;
+use quicraft::store::Dictionaries;
 
 use crate::steps::StepOutput;
 
@@ -67,6 +68,7 @@ pub(crate) struct Committed {
 
 #[derive(Default)]
 pub(crate) struct State {
+    pub(crate) dictionaries: Dictionaries,
     keys: BTreeMap<Vec<u8>, Vec<Version>>,
     /// All revisions, starting with revision 2.
     revisions: Vec<RevisionInfo>,
@@ -90,6 +92,17 @@ impl State {
                 let value = NewValue::Set(value);
                 let lease = NewLease::None;
                 self.one(by, key, &Step::Put { key, value, lease, previous: false })
+            }
+            Op::PutCompressed { key, value } => {
+                let value = &self.dictionaries.decompress(value).expect("the dictionary exists");
+                return self.apply(by, &Op::Put { key, value });
+            }
+            Op::AddDictionary { number, content } => {
+                if self.dictionaries.add(number, content) {
+                    Outcome::Done
+                } else {
+                    Outcome::TxnInvalid
+                }
             }
             Op::Append { key, value } => {
                 let value = NewValue::Append(value);

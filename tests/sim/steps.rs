@@ -176,6 +176,7 @@ impl State {
                 NewValue::Set(value) => value.to_vec(),
                 NewValue::Append(value) => [old_value, value].concat(),
                 NewValue::Keep => old_value.to_vec(),
+                NewValue::Compressed(_) => unreachable!("the values in transactions are short"),
             },
             revision,
             create_revision: old.map_or(revision, |old| old.create_revision),

@@ -90,7 +90,7 @@ impl Workload {
 pub(crate) fn clients(options: &Options, rng: &mut Rng) -> Vec<Client> {
     let workload = |number: usize| {
         let has_leases = options.has_leases;
-        let padding = options.protocol.padding;
+        let padding = options.protocol.padding + crate::compression::padding(options);
         let plain = RandomWorkload { has_leases, padding, ..RandomWorkload::default() };
         match number.checked_sub(options.clients) {
             None => Workload::RandomWorkload(plain),

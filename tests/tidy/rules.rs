@@ -25,6 +25,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
     ("quic", &["text.rs", "proto", "pki", "tls"]),
     ("enrollment", &["text.rs", "proto", "pki", "tls"]),
     ("node", &["metrics", "raft", "disk", "proto", "auth", "pki", "wal", "datadir", "store"]),
+    ("compression", &["proto", "store"]),
     ("watch", &["proto", "store"]),
     ("client", &["text.rs", "proto", "pki", "tls", "quic"]),
     (
@@ -42,6 +43,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "wal",
             "datadir",
             "store",
+            "compression",
             "backup",
             "tls",
             "quic",

@@ -57,7 +57,7 @@ pub(super) fn key_value(key: Bytes, found: Versioned<'_>) -> KeyValue {
         create_revision: found.create_revision.0 as i64,
         mod_revision: found.revision.0 as i64,
         version: found.version as i64,
-        value: Bytes::copy_from_slice(found.value),
+        value: found.value.to_vec().into(),
         lease: found.lease as i64,
     }
 }

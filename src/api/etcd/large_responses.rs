@@ -79,7 +79,8 @@ impl Output {
         let (mut chunks, response) = chunked::start(message.bytes(), service, stall_timeout)?;
         call.caller.load.add(Load::response(message.bytes()));
         // One chunk is being filled and one is queued. The connection counts the one that it sends.
-        let _memory_charge = call.budget.replies.track(2 * CHUNK_BYTES + self.request_bytes);
+        let held_bytes = 2 * CHUNK_BYTES + message.read_bytes() + self.request_bytes;
+        let _memory_charge = call.budget.replies.track(held_bytes);
         self.started.send(response).map_err(|_| errors::STOPPED)?;
         // Let `run` pick up the response before this future can complete.
         tokio::task::yield_now().await;

@@ -63,10 +63,11 @@ fn add_server(families: &mut Families, service: &Service, status: &Status) {
 }
 
 fn add_store(families: &mut Families, service: &Service, status: &Status) {
-    families.set("etcd_server_quota_backend_bytes", service.limits.store_bytes_max);
-    families.set("etcd_mvcc_db_total_size_in_bytes", status.store_bytes);
+    let size = service.store_size();
+    families.set("etcd_server_quota_backend_bytes", size.plain_bytes_max);
+    families.set("etcd_mvcc_db_total_size_in_bytes", size.plain_bytes);
     // Report no fragmentation: memory is reclaimed automatically, so defrag alerts must not fire.
-    families.set("etcd_mvcc_db_total_size_in_use_in_bytes", status.store_bytes);
+    families.set("etcd_mvcc_db_total_size_in_use_in_bytes", size.plain_bytes);
     families.set("etcd_debugging_mvcc_keys_total", status.keys);
     families.set("etcd_debugging_mvcc_watcher_total", status.watches);
     families.set("etcd_debugging_mvcc_current_revision", status.revision);

@@ -190,7 +190,9 @@ fn add_store(families: &mut Families, service: &Service, status: &Status) {
     families.set("quicraft_store_keys", status.keys);
     families.set("quicraft_store_bytes", status.store_bytes);
     families.set("quicraft_store_dead_bytes", numbers.dead_bytes);
-    families.set("quicraft_store_max_bytes", service.limits.store_bytes_max);
+    let size = service.store_size();
+    families.set("quicraft_store_max_bytes", size.stored_bytes_max);
+    families.set("quicraft_store_plain_bytes", size.plain_bytes);
     families.set("quicraft_revision", status.revision);
     families.set("quicraft_oldest_revision", status.oldest_revision);
     families.set("quicraft_sessions", numbers.sessions);

@@ -85,9 +85,13 @@ impl Gets {
                 Some(Err(refusal)) => Err(refusal),
                 _ => view.at(request.revision).map(|at| view.reader.get(key, at)),
             };
+            let value;
             let response = match found {
                 Ok(Some(found)) if is_shared && found.value.len() > LARGE_BYTES => Reply::Large,
-                Ok(Some(found)) => Reply::Value { meta: rows::meta(&found), value: found.value },
+                Ok(Some(found)) => {
+                    value = found.value.read();
+                    Reply::Value { meta: rows::meta(&found), value: &value }
+                }
                 Ok(None) => Reply::NotFound,
                 Err(refusal) => Reply::Refused(refusal),
             };

@@ -145,7 +145,7 @@ impl Dispatcher {
                     caller,
                     responder,
                     frame.body,
-                    Encoder::Client,
+                    Encoder::Client(&service.compressor),
                     is_anywhere,
                 );
             }

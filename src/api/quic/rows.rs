@@ -16,7 +16,7 @@ pub(super) fn meta(found: &Versioned<'_>) -> Meta {
 
 /// Converts a store row to a wire row.
 pub(super) fn row<'a>(row: &store::Row<'a>) -> client::Row<'a> {
-    client::Row { key: row.key, value: row.value, meta: meta(&row.versioned()) }
+    client::Row { key: row.key, value: row.value.read(), meta: meta(&row.versioned()) }
 }
 
 pub(super) fn result(result: store::StepResult<'_>) -> StepResult<'_> {

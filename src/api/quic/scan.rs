@@ -20,7 +20,7 @@ use crate::proto::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS_MAX};
 use crate::proto::range::KeyRange;
 use crate::proto::txn::Filter;
 use crate::server::Service;
-use crate::store::{Range, Reader};
+use crate::store::{self, Range, Reader, Value};
 
 /// The position of a scan between two pages.
 struct Cursor {
@@ -182,10 +182,10 @@ fn page<'r>(
         cursor.rows += 1;
         scanned += 1;
         cursor.after = Some(row.key.to_vec());
-        let value = if scan.mode == ScanMode::Rows { row.value } else { &[] };
+        let value = if scan.mode == ScanMode::Rows { row.value } else { Value::default() };
         if scan.mode != ScanMode::Count {
             bytes += row.key.len() + value.len() + 16;
-            page.push(Row { value, ..rows::row(&row) });
+            page.push(rows::row(&store::Row { value, ..row }));
         }
     }
     page

@@ -17,14 +17,14 @@ use crate::api::blocking::spawn_blocking_with;
 use crate::auth::accesses;
 use crate::metrics;
 use crate::node::{ReadView, Response};
-use crate::proto::client::{Consistency, Query, Refusal, Reply, ScanMode, StepResult};
+use crate::proto::client::{Consistency, Query, Refusal, Reply, ScanMode};
 use crate::proto::command::{Command, Op, Outcome, Revision};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::limits::LARGE_BYTES;
 use crate::proto::txn::{Select, Sort, Step, Txn};
 use crate::proto::{self, Malformed};
 use crate::server::{Caller, Reservation, Service};
-use crate::store::{self, TxnOutcome};
+use crate::store::{StepResult, TxnOutcome};
 
 /// Handles a transaction request, which is an encoded command or a read-only [`Query`].
 pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
@@ -230,16 +230,15 @@ fn check_query(query: &[u8], caller: &Caller, service: &Service) -> Result<Consi
 fn reply<'a>(
     done: TxnOutcome,
     succeeded: bool,
-    results: Option<Vec<store::StepResult<'a>>>,
+    results: Option<Vec<StepResult<'a>>>,
     is_shared: bool,
 ) -> Reply<'a> {
-    let results: Option<Vec<_>> =
-        results.map(|results| results.into_iter().map(rows::result).collect());
     let bytes = results.iter().flatten().map(bytes_of).sum::<usize>();
     if is_shared && bytes > LARGE_BYTES {
         return Reply::Large;
     }
     let results = results.filter(|_| bytes <= RESULTS_BYTES_MAX);
+    let results = results.map(|results| results.into_iter().map(rows::result).collect());
     Reply::Transacted { revision: done.revision.0, succeeded, results }
 }
 
@@ -247,9 +246,9 @@ fn reply<'a>(
 fn bytes_of(result: &StepResult<'_>) -> usize {
     let rows = match result {
         StepResult::If(_) => &[][..],
-        StepResult::Put { previous } => previous.as_slice(),
-        StepResult::Deleted { previous, .. } => previous,
-        StepResult::Rows { rows, .. } => rows,
+        StepResult::Put(previous) => previous.as_slice(),
+        StepResult::Deleted(_, previous) => previous,
+        StepResult::Rows(found) => &found.rows,
     };
     rows.iter().map(|row| row.key.len() + row.value.len() + ROW_OVERHEAD_BYTES).sum()
 }

@@ -118,10 +118,13 @@ fn changes_reply<'a>(
 /// Converts a change to its wire type, with the previous value if `previous` is set.
 pub(super) fn change<'a>(change: &store::Change<'a>, previous: bool) -> Change<'a> {
     let key = change.key();
-    let row =
-        |found: store::Versioned<'a>| Row { key, value: found.value, meta: rows::meta(&found) };
+    let row = |found: store::Versioned<'a>| Row {
+        key,
+        value: found.value.read(),
+        meta: rows::meta(&found),
+    };
     let now = change.value().map(row);
-    let now_bytes = now.map_or(0, |now| now.value.len());
+    let now_bytes = now.as_ref().map_or(0, |now| now.value.len());
     let before = if previous { change.prev_value().map(row) } else { None };
     // Omit the previous value unless both values fit into one frame.
     let before = before.filter(|before| now_bytes + before.value.len() <= VALUE_BYTES_CEILING);

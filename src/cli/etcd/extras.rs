@@ -15,8 +15,8 @@ pub(super) struct Extras {
     has_gateway: bool,
     has_strict_reconfig: bool,
     logging: EtcdLogging,
-    /// A quota below the minimum of `store_max`, from which the other limits are still derived.
-    pub(super) small_quota: Option<u64>,
+    /// The limit on plain bytes. Unlike `store_max`, it may exceed the memory or be very small.
+    pub(super) quota: Option<u64>,
 }
 
 impl Extras {
@@ -27,7 +27,7 @@ impl Extras {
             has_gateway: values.is_not_false("enable-grpc-gateway"),
             has_strict_reconfig: values.is_not_false("strict-reconfig-check"),
             logging: logging(values)?,
-            small_quota: None,
+            quota: None,
         })
     }
 
@@ -36,7 +36,8 @@ impl Extras {
         settings.etcd.jwt = self.jwt;
         settings.etcd.has_gateway = self.has_gateway;
         settings.etcd.has_strict_reconfig = self.has_strict_reconfig;
-        settings.store_bytes_max = self.small_quota.unwrap_or(settings.store_bytes_max);
+        settings.quota_bytes = self.quota;
+        settings.store_bytes_max = settings.store_bytes_max.min(self.quota.unwrap_or(u64::MAX));
         config.etcd_logging = Some(self.logging);
     }
 }

@@ -147,8 +147,8 @@ pub(super) static TABLE: &[Row] = &[
     ),
     honored(
         "quota-backend-bytes N",
-        "Limits the store, which is held in memory. The default is 2 GiB, the minimum 32 KiB. A \
-         quota that does not fit in memory is lowered",
+        "Limits the store before compression. The default is 2 GiB, the minimum 32 KiB. The \
+         compressed data must also fit in memory",
     ),
     honored(
         "auto-compaction-mode MODE, auto-compaction-retention AMOUNT",

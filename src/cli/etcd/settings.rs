@@ -214,20 +214,24 @@ impl Translation {
     /// Sets `store_max` to the quota, unless `fitting`, which is what fits in memory, is lower.
     fn store_quota(&mut self, values: &Values, fitting: u64) {
         let given = values.integer("quota-backend-bytes").filter(|bytes| *bytes != 0);
-        match given.unwrap_or(QUOTA_BYTES) {
+        let quota = given.unwrap_or(QUOTA_BYTES);
+        self.extras.quota = u64::try_from(quota.max(QUOTA_BYTES_MIN)).ok().filter(|_| quota > 0);
+        match quota {
             // A negative quota disables it.
             ..0 => {}
             quota @ ..STORE_BYTES_MIN => {
                 if quota < QUOTA_BYTES_MIN {
                     self.warnings.push(format!("raising store_max to {QUOTA_BYTES_MIN} bytes"));
                 }
-                self.extras.small_quota = u64::try_from(quota.max(QUOTA_BYTES_MIN)).ok();
                 self.set("store_max", STORE_BYTES_MIN);
             }
             quota if quota < i128::from(fitting) => self.set("store_max", quota),
             _ => self.warnings.extend(given.map(|quota| {
                 let fitting = show_size(fitting);
-                format!("--quota-backend-bytes={quota} does not fit in memory: using {fitting}")
+                format!(
+                    "--quota-backend-bytes={quota} does not fit in memory: using {fitting} \
+                     after compression"
+                )
             })),
         }
     }
@@ -238,9 +242,10 @@ fn as_millis(time: Duration) -> i128 {
 }
 
 /// Settings without a counterpart in etcd, which are read from their `QUICRAFT_*` variables.
-const NATIVE_KEYS: [&str; 10] = [
+const NATIVE_KEYS: [&str; 11] = [
     "api_threads",
     "backup_target",
+    "compression",
     "etcd_role",
     "lease_reads",
     "log_io",

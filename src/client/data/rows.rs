@@ -118,6 +118,7 @@ impl Change {
 pub(in crate::client) fn owned_row(body: &Bytes, row: &WireRow<'_>) -> Row {
     let Meta { revision, create_revision, version, lease } = row.meta;
     let key = body.slice_ref(row.key);
-    let value = body.slice_ref(row.value);
+    // A decoded row borrows its value from the frame.
+    let value = body.slice_ref(&row.value);
     Row { key, value, revision, create_revision, version, lease }
 }

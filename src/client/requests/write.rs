@@ -31,7 +31,7 @@ use crate::proto::command::{Command, Op, Outcome, SessionId};
 use crate::proto::frame::FrameKind;
 use crate::proto::limits::{FRAME_OVERHEAD_BYTES_MAX, VALUE_BYTES_CEILING};
 use crate::proto::migration::MigrationOp;
-use crate::proto::txn::{self, Compare, NewLease, NewValue, Operand, Step};
+use crate::proto::txn::{self, Compare, NewLease, Operand, Step};
 use crate::task::Boxed;
 
 const SESSION_FULL_WAIT: Duration = Duration::from_millis(20);
@@ -336,6 +336,8 @@ impl Size {
             | Op::RevokeUnused { .. }
             | Op::Compact { .. }
             | Op::Migrate { .. }
+            | Op::PutCompressed { .. }
+            | Op::AddDictionary { .. }
             | Op::Users(_) => Size { value: 0, all: 0 },
         }
     }
@@ -350,15 +352,10 @@ impl Size {
             size.all += STEP_BYTES
                 + match step {
                     Step::If { compares, .. } => compares.iter().map(of_compare).sum(),
-                    Step::Put {
-                        key,
-                        value: NewValue::Set(value) | NewValue::Append(value),
-                        ..
-                    } => {
-                        size.value = size.value.max(value.len());
-                        key.len() + value.len()
+                    Step::Put { key, value, .. } => {
+                        size.value = size.value.max(value.plain_bytes());
+                        key.len() + value.plain_bytes()
                     }
-                    Step::Put { key, value: NewValue::Keep, .. } => key.len(),
                     Step::Delete { keys, .. } => keys.from.len(),
                     Step::Select(select) => select.keys.from.len(),
                 };
@@ -370,7 +367,8 @@ impl Size {
 /// The name of an operation in traces.
 fn name_of(op: &Op<'_>) -> &'static str {
     match op {
-        Op::Put { .. } => "put",
+        Op::Put { .. } | Op::PutCompressed { .. } => "put",
+        Op::AddDictionary { .. } => "dictionary",
         Op::Delete { .. } => "delete",
         Op::Append { .. } => "append",
         Op::Transact(_) => "transact",

@@ -383,7 +383,7 @@ fn scan(shared: &Shared, scan: &Scan<'_>, id: u64, out: &mut Vec<u8>) {
         }
         let rows = page.iter().map(|(key, (value, revision))| Row {
             key,
-            value: if scan.mode == ScanMode::Keys { &[] } else { value },
+            value: if scan.mode == ScanMode::Keys { Default::default() } else { value.into() },
             meta: Meta { revision: *revision, ..Meta::default() },
         });
         if scan.mode != ScanMode::Count {

@@ -41,7 +41,7 @@ struct Pin {
 impl Node {
     /// Checks that a write that adds `own_bytes` fits in memory, after all pending proposals.
     pub(in crate::node) fn check_memory(&self, own_bytes: u64) -> Result<(), Refusal> {
-        let max = self.arena_bytes_max();
+        let max = self.arena_bytes_max_at(self.store.saved_bytes() + self.growth.saved_bytes);
         let bytes = self.store.bytes() + self.growth.store_bytes;
         // The write that fills the store may exceed the limit by one value.
         let excess_max = self.settings.value_bytes_max as u64 + EXCESS_BYTES;

@@ -16,7 +16,7 @@ use crate::node::{Error, recorded};
 use crate::proto::command::{Command, Op, Revision};
 use crate::proto::level::Levels;
 use crate::proto::range::KeyRange;
-use crate::proto::txn::{NewLease, NewValue, Step};
+use crate::proto::txn::{NewLease, Step};
 use crate::raft::{DataId, Index, Membership, Term};
 use crate::store::snapshot::SnapshotMeta;
 use crate::store::{self, IntactKeys, SnapshotRepair, Store};
@@ -90,7 +90,7 @@ fn is_independent(command: &Command<'_>, intact: &IntactKeys) -> bool {
     let is_known = |step: &Step<'_>| match step {
         Step::If { compares, .. } => compares.iter().all(|compare| intact.covers(&compare.keys)),
         Step::Put { key, value, lease, .. } => {
-            has(key) || matches!(value, NewValue::Set(_)) && !matches!(lease, NewLease::Keep)
+            has(key) || value.replaces() && !matches!(lease, NewLease::Keep)
         }
         Step::Delete { keys, .. } => intact.covers(keys),
         Step::Select(_) => true,

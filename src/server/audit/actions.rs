@@ -94,6 +94,8 @@ impl Action {
             // Always rejected: only nodes encode these operations.
             Op::Users(_) => Some(Action::change("users.write", "")),
             Op::Put { .. }
+            | Op::PutCompressed { .. }
+            | Op::AddDictionary { .. }
             | Op::Delete { .. }
             | Op::Append { .. }
             | Op::Transact(_)

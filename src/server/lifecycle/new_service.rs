@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use quinn::Endpoint;
 
+use crate::compression::Compressor;
 use crate::enrollment::Issuer;
 use crate::lock::Mutex;
 use crate::node::Admission;
@@ -57,6 +58,7 @@ impl Service {
             value_bytes_max: settings.value_bytes_max,
             txn_operations_max: settings.txn_operations_max,
             store_bytes_max: settings.store_bytes_max,
+            quota_bytes: settings.quota_bytes,
         };
         let monitoring = Monitoring {
             traffic: Traffic::default(),
@@ -91,6 +93,7 @@ impl Service {
             access_rules,
             session_pool: SessionPool::default(),
             watches: Watches::new(state.hash_seed),
+            compressor: Compressor::default(),
             snapshots: SnapshotSource { dir: state.snapshot_dir, rate: settings.transfer_rate },
             etcd_urls: urls::advertised(settings),
             id_sources: IdSources::new(settings),

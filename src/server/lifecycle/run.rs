@@ -30,7 +30,7 @@ use crate::server::peers::forward::Forwarder;
 use crate::server::peers::intake::Receiver;
 use crate::server::peers::links::Links;
 use crate::server::peers::{accept, addresses, intake};
-use crate::server::service::{audit, seen_writer, urls};
+use crate::server::service::{audit, dictionaries, seen_writer, urls};
 use crate::server::settings::setup::{move_wal, open_options, own_member};
 use crate::server::{Error, Gates, JoinFn, Overview, Phase, Published, Service, Settings};
 use crate::store::snapshot;
@@ -185,7 +185,11 @@ fn spawn_background(
         Box::pin(backups::configured::enable(Arc::clone(service), settings.backup_target.clone())),
         Box::pin(evaluation::run(Arc::clone(service), Arc::clone(&overview.finding_log))),
     ];
-    Ok(work.into_iter().collect())
+    let mut tasks = JoinSet::from_iter(work);
+    if settings.compresses {
+        tasks.spawn(dictionaries::run(Arc::clone(service)));
+    }
+    Ok(tasks)
 }
 
 /// Turns two errors into restarts: corruption found at runtime, which startup repairs, and a

@@ -37,4 +37,6 @@ pub struct Limits {
     pub txn_operations_max: usize,
     /// Store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
+    /// The limit on the size that the store would have without compression.
+    pub quota_bytes: Option<u64>,
 }

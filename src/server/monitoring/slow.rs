@@ -145,7 +145,8 @@ impl LineLimiter {
 fn name(command: &Command<'_>) -> &'static str {
     match command {
         Command::Write { op, .. } | Command::WriteOnce { op, .. } => match op {
-            Op::Put { .. } => "put",
+            Op::Put { .. } | Op::PutCompressed { .. } => "put",
+            Op::AddDictionary { .. } => "dictionary",
             Op::Append { .. } => "append",
             Op::Delete { .. } => "del",
             Op::Transact(_) => "txn",

@@ -107,7 +107,7 @@ impl Service {
         Report {
             now_ms,
             status,
-            store_bytes_max: self.limits.store_bytes_max,
+            store_bytes_max: self.store_size().stored_bytes_max,
             disk_free_bytes: space.as_ref().map(|space| space.free_bytes),
             disk_bytes: space.as_ref().map(|space| space.size_bytes),
             samples,

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::confinement::{AccessRules, Confinement, Ranges};
 use super::login_state::ConnectionLogin;
 use crate::auth::{self, Access, Permissions, Verb, accesses, authorize};
+use crate::compression::Compressor;
 use crate::node::{ClientIdentity, Origin, ReadView, Request, RequestBody, Responder};
 use crate::pki::{Certificate, Identity, IdentityKind, Role};
 use crate::proto::author::ANONYMOUS;
@@ -202,6 +203,12 @@ impl Caller {
         !matches!(self.confinement.ranges(), Ranges::All)
     }
 
+    /// Whether the caller may learn how well values compress. Otherwise, it could guess parts of
+    /// the dictionary, which is made of values that it may not read.
+    pub fn may_know_stored_sizes(&self) -> bool {
+        !self.is_confined() && (self.user().is_none() || self.allows(&[Access::all(Verb::Read)]))
+    }
+
     /// The key ranges that the caller may read; `None` if it may read all keys.
     pub(crate) fn readable_spans(&self) -> Option<Vec<auth::Span>> {
         let confinement = match self.confinement.ranges() {
@@ -264,11 +271,12 @@ pub(crate) fn invalid(reason: impl Into<String>) -> Refusal {
 }
 
 /// Who has encoded a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Encoder {
+#[derive(Clone, Copy)]
+pub enum Encoder<'a> {
     /// The client. It may not write access control state, or an administrator could forge a join
-    /// token that never expires and that survives its own revocation.
-    Client,
+    /// token that never expires and that survives its own revocation. Once the write is
+    /// authorized, its values are compressed.
+    Client(&'a Compressor),
     /// This node, or the follower that has checked and forwarded the write.
     Node,
 }
@@ -294,10 +302,14 @@ impl RequestBatch {
         caller: &Caller,
         mut responder: Responder,
         command: Bytes,
-        encoder: Encoder,
+        encoder: Encoder<'_>,
         anywhere: bool,
     ) {
         let authorized = authorize_command(caller, &command, encoder, &mut responder);
+        let command = match encoder {
+            Encoder::Client(compressor) if authorized.is_ok() => compressor.compress(command),
+            _ => command,
+        };
         let client = caller.client();
         let bytes = command.len();
         let body = if anywhere {
@@ -333,24 +345,30 @@ impl RequestBatch {
 fn authorize_command(
     caller: &Caller,
     command: &[u8],
-    encoder: Encoder,
+    encoder: Encoder<'_>,
     responder: &mut Responder,
 ) -> Result<(), Refusal> {
     let decoded: Command<'_> = crate::proto::decode(command, "command")
         .map_err(|error| Refusal::Invalid { reason: error.to_string() })?;
+    let is_from_client = matches!(encoder, Encoder::Client(_));
     match decoded {
+        Command::Write { op, .. } | Command::WriteOnce { op, .. }
+            if is_from_client && op.uses_compression() =>
+        {
+            Err(invalid("only nodes can write compressed values and dictionaries"))
+        }
         // Fast path for single-key writes, which avoids allocating a list of accesses.
         Command::Write { ref op, .. } if let Some(key) = op.key() => {
             caller.authorize(&[Access::key(Verb::Write, key)])
         }
         Command::Write { op: Op::Users(_), .. } | Command::WriteOnce { op: Op::Users(_), .. }
-            if encoder == Encoder::Client =>
+            if is_from_client =>
         {
             caller.audit_command(&decoded, responder);
             Err(invalid("users, tokens and revocations cannot be written directly"))
         }
         _ => {
-            if encoder == Encoder::Client {
+            if is_from_client {
                 caller.audit_command(&decoded, responder);
             }
             caller.authorize(&accesses::of_command(&decoded))

@@ -12,11 +12,12 @@
 //! and `inbox` queues the requests for the next turn. `session_pool` serves clients whose protocol
 //! has no sessions, and `watches` has the state that watches share. `seen` records the use of
 //! certificates, and `seen_writer` replicates the records. `retry` retries a request while the
-//! cluster has no leader.
+//! cluster has no leader. `dictionaries` keeps compression up to date.
 
 pub(super) mod audit;
 pub(super) mod caller;
 pub(super) mod confinement;
+pub(super) mod dictionaries;
 pub(super) mod etcd_ids;
 pub(super) mod inbox;
 pub(super) mod login;
@@ -27,6 +28,7 @@ pub(super) mod seen;
 pub(super) mod seen_writer;
 pub(super) mod session_pool;
 pub(super) mod snapshot_source;
+mod store_size;
 pub(super) mod urls;
 pub(super) mod watches;
 
@@ -47,6 +49,7 @@ use self::session_pool::{SequenceGuard, SessionPool};
 use self::snapshot_source::SnapshotSource;
 use self::watches::{ActiveWatch, Watches};
 use crate::auth::{Access, Verb};
+use crate::compression::Compressor;
 use crate::disk::{Disk, OsDisk, Space};
 use crate::enrollment::{Issuer, Listeners};
 use crate::lock::Mutex;
@@ -91,6 +94,7 @@ pub struct Service {
     /// Shared sessions for clients whose protocol has none.
     pub(crate) session_pool: SessionPool,
     pub(crate) watches: Watches,
+    pub(crate) compressor: Compressor,
     /// Reads snapshot files for sending to clients and peers.
     pub snapshots: SnapshotSource,
     /// The URLs that this node advertises to etcd clients.
@@ -232,7 +236,7 @@ impl Service {
     /// set, a follower forwards it.
     pub async fn write(&self, caller: &Caller, command: Bytes, anywhere: bool) -> Response {
         self.request_with(caller, |batch, responder| {
-            batch.add_write(caller, responder, command, Encoder::Client, anywhere)
+            batch.add_write(caller, responder, command, Encoder::Client(&self.compressor), anywhere)
         })
         .await
     }
@@ -398,7 +402,15 @@ impl Service {
     pub fn status_for(&self, caller: &Caller) -> Status {
         let status = self.status();
         if !caller.is_confined() {
-            return status;
+            let saved_bytes = self.stats().saved_bytes;
+            if saved_bytes == 0 || caller.may_know_stored_sizes() {
+                return status;
+            }
+            return Status {
+                store_bytes: status.store_bytes + saved_bytes,
+                log_bytes: 0,
+                ..status
+            };
         }
         Status {
             keys: 0,
@@ -438,7 +450,8 @@ impl Service {
                 timeout_at(until, shared.next_sequence()).await.map_err(|_| Refusal::BUSY)?;
             let SequenceGuard { seq, acked_below, .. } = number;
             let command = Command::Write { session, seq, acked_below, op: op.clone() };
-            match self.write_with_retry(caller, encode(&command), until).await? {
+            let command = self.compressor.compress(encode(&command));
+            match self.write_with_retry(caller, command, until).await? {
                 Some(outcome) => return Ok(outcome),
                 None => self.session_pool.forget(caller.owner(), &shared),
             }

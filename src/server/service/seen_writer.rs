@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Service;
-use crate::proto::command::{Op, Outcome};
+use crate::proto::command::{Level, Op, Outcome};
 use crate::proto::level;
 use crate::proto::users::MetadataOp;
 use crate::server::activity::wall_clock_ms;
@@ -39,28 +39,32 @@ impl Service {
         } else {
             MetadataOp::RecordCertificates { records: records.clone(), now_ms }
         };
-        if !records.is_empty() && self.write_own(op).await {
+        if !records.is_empty() && self.write_own(&Op::Users(op)).await {
             seen.mark_written(records);
         }
     }
 
     /// Has the leader record a change to its CAs, whether by `quicraft ca` or to its files.
     pub(crate) async fn replicate_authorities(&self) {
-        let can_write = {
-            let status = &self.published().status;
-            status.leader == Some(status.node_id) && status.level >= level::AUTHORITIES
-        };
+        let can_write = self.leads_at(level::AUTHORITIES);
         let Some(users) = self.users().filter(|_| can_write) else { return };
         let trusted = self.credentials().authority_ids();
         if users.authorities.is_outdated(&trusted) {
-            self.write_own(MetadataOp::SetAuthorities(trusted.into_iter().collect())).await;
+            let op = MetadataOp::SetAuthorities(trusted.into_iter().collect());
+            self.write_own(&Op::Users(op)).await;
         }
+    }
+
+    /// Whether this node is the leader, and the cluster has reached this feature level.
+    pub(super) fn leads_at(&self, level: Level) -> bool {
+        let status = &self.published().status;
+        status.leader == Some(status.node_id) && status.level >= level
     }
 
     /// Returns whether the operation was applied. Uses no session, because that would make an idle
     /// leader write clock entries for an hour.
-    async fn write_own(&self, op: MetadataOp) -> bool {
-        let (registrar, command) = (self.registrar(), self.encode_once(&Op::Users(op)));
+    pub(super) async fn write_own(&self, op: &Op<'_>) -> bool {
+        let (registrar, command) = (self.registrar(), self.encode_once(op));
         let written = self.write_with_retry(&registrar, command, Instant::now() + TIMEOUT).await;
         written == Ok(Some(Outcome::Done))
     }

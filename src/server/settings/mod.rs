@@ -174,6 +174,10 @@ pub struct Settings {
     pub memory: MemoryBudget,
     /// Store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
+    /// etcd's quota: the same limit for the size that the store would have without compression.
+    pub quota_bytes: Option<u64>,
+    /// Whether this node compresses the values that it receives from clients.
+    pub compresses: bool,
     /// Maximum size of a store that is received from another node as a snapshot.
     pub snapshot_store_bytes_max: u64,
     /// Virtual address space reserved for each arena (the memory region of one store shard).

@@ -205,6 +205,7 @@ fn node_settings(settings: &Settings, cluster: &str, joined: Option<&Joined>) ->
         value_bytes_max: settings.value_bytes_max,
         txn_operations_max: settings.txn_operations_max,
         store_bytes_max: settings.store_bytes_max,
+        quota_bytes: settings.quota_bytes,
         memory: node::MemoryLimits {
             unsynced_bytes_max: settings.memory.pending_write_bytes(),
             snapshot_entries: settings.memory.log_entries(),

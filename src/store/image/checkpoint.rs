@@ -24,7 +24,7 @@ use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
 use crate::store::state::once::DedupTable;
 use crate::store::state::session::Sessions;
-use crate::store::{ClusterMetadata, Error, Store};
+use crate::store::{ClusterMetadata, Dictionaries, Error, Store};
 
 /// A point-in-time view of the store after one log entry.
 pub struct Checkpoint {
@@ -35,6 +35,7 @@ pub struct Checkpoint {
     users: Arc<ClusterMetadata>,
     history: History,
     stamps: FrozenStamps,
+    dictionaries: Dictionaries,
     level: Level,
     applied: Index,
     revision: Revision,
@@ -71,6 +72,7 @@ impl Store {
             users: Arc::clone(&self.users),
             history: self.history.clone(),
             stamps: self.freeze_stamps(),
+            dictionaries: self.space.dictionaries().clone(),
             level: self.level,
             applied: self.applied,
             revision: self.revision,
@@ -115,6 +117,11 @@ impl Checkpoint {
         let Checkpoint { sessions, once, leases, users, history, level, .. } = &self;
         let mut small = content::state(*level, sessions, once, leases, users, history);
         small.extend(self.stamps.encode().map(|section| (Tag::STAMPS, section)));
+        small.extend(self.dictionaries.encode().map(|section| (Tag::DICTIONARIES, section)));
+        let savings: Vec<u64> = self.frozen.shards.iter().map(|it| it.saved_bytes).collect();
+        if savings.iter().any(|&bytes| bytes > 0) {
+            small.push((Tag::SAVINGS, content::encode(&savings)));
+        }
         if self.retained_from > history.oldest() {
             small.push((Tag::RETAINED, content::encode(&self.retained_from.0)));
         }

@@ -297,8 +297,11 @@ impl Store {
         let range = compacted.range.clone();
         let old = if is_ours { &self.space.trees()[range.clone()] } else { &[] };
         let until = (self.revision, old.iter().map(Tree::changes).sum());
-        let backlog =
-            (is_ours && compacted.is_worth_adopting()).then(|| until.1 - compacted.changes);
+        // The quota counts plain bytes, which a copy can free without being smaller.
+        let new_saved: u64 = compacted.new.iter().map(|(_, tree)| tree.saved_bytes).sum();
+        let frees_quota = compacted.force && new_saved < old.iter().map(|it| it.saved_bytes).sum();
+        let is_worthwhile = frees_quota || compacted.is_worth_adopting();
+        let backlog = (is_ours && is_worthwhile).then(|| until.1 - compacted.changes);
         let changes_max = ADOPT_CHANGES_MIN << compacted.rounds.min(ADOPT_DOUBLINGS_MAX);
         let record = (self.compactions + 1, compacted.oldest.0);
         let mark = |tree: &mut Tree| (tree.compaction, tree.compacted_below) = record;

@@ -3,6 +3,7 @@
 use std::ops::Bound;
 
 use crate::proto::command::Revision;
+use crate::proto::compression::Compression;
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchKeys, FetchedKeys, KeyVersion};
 use crate::store::keys::change_log::{ChangeId, Entry};
 use crate::store::keys::versions::{Version, VersionHeader};
@@ -69,11 +70,12 @@ impl Export {
         while is_open && versions.peek().is_some() {
             let mut bytes = 0;
             let page = std::iter::from_fn(|| {
-                let fits =
-                    |next: &KeyVersion<'_>| bytes == 0 || bytes + next.bytes() <= FETCH_BYTES_MAX;
-                versions.next_if(fits).inspect(|next| bytes += next.bytes())
+                let fits = |(next, _): &StoredVersion<'_>| {
+                    bytes == 0 || bytes + next.bytes() <= FETCH_BYTES_MAX
+                };
+                versions.next_if(fits).inspect(|(next, _)| bytes += next.bytes())
             });
-            is_open = send(&FetchedKeys::Versions(page.collect()));
+            is_open = send(&page_message(page.collect()));
         }
         if is_open {
             send(&FetchedKeys::End);
@@ -81,20 +83,23 @@ impl Export {
     }
 
     /// The key versions to send: earlier ones still current at `oldest`, then all changes from it.
-    fn versions(&self) -> impl Iterator<Item = KeyVersion<'_>> {
+    fn versions(&self) -> impl Iterator<Item = StoredVersion<'_>> {
         let Export { reader, sent, .. } = self;
         let &FetchKeys { oldest, newest, .. } = sent;
         let to = sent.before.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let range = Range { from: Bound::Included(&sent.from), to, reverse: false };
         let rows = reader.scan(range, Revision(oldest.min(newest)));
-        let rows = rows.filter(move |row| row.revision.0 < oldest).map(|row| KeyVersion {
-            key: row.key,
-            value: Some(row.value),
-            revision: row.revision.0,
-            count: 0,
-            create_revision: row.create_revision.0,
-            version: row.version,
-            lease: row.lease,
+        let rows = rows.filter(move |row| row.revision.0 < oldest).map(|row| {
+            let version = KeyVersion {
+                key: row.key,
+                value: Some(row.value.stored()),
+                revision: row.revision.0,
+                count: 0,
+                create_revision: row.create_revision.0,
+                version: row.version,
+                lease: row.lease,
+            };
+            (version, row.value.compression())
         });
         let mut changes = reader.changes_within(Revision(oldest)..=Revision(newest));
         let changes = std::iter::from_fn(move || changes.next_entry());
@@ -103,8 +108,23 @@ impl Export {
     }
 }
 
-fn change<'a>(key: &'a [u8], id: ChangeId, stored: Version<'a>) -> KeyVersion<'a> {
-    let VersionHeader { revision, create_revision, version, lease, tombstone } = stored.header();
+/// A version with its stored value.
+type StoredVersion<'a> = (KeyVersion<'a>, Option<Compression>);
+
+/// The message for a page. Without compressed values, it is the one that earlier releases know.
+fn page_message(page: Vec<StoredVersion<'_>>) -> FetchedKeys<'_> {
+    if page.iter().any(|(_, compression)| compression.is_some()) {
+        return FetchedKeys::CompressedVersions(page);
+    }
+    FetchedKeys::Versions(page.into_iter().map(|(version, _)| version).collect())
+}
+
+fn change<'a>(key: &'a [u8], id: ChangeId, stored: Version<'a>) -> StoredVersion<'a> {
+    let VersionHeader { revision, create_revision, version, lease, tombstone, compression } =
+        stored.header();
     let value = (!tombstone).then(|| stored.value());
-    KeyVersion { key, value, revision, count: id.sub, create_revision, version, lease }
+    (
+        KeyVersion { key, value, revision, count: id.sub, create_revision, version, lease },
+        compression,
+    )
 }

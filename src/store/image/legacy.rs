@@ -31,7 +31,7 @@ use crate::raft::{INDEX_MAX, Index, Term};
 use crate::store::keys::arena::UNIT_BYTES;
 use crate::store::meta::{FORMAT_VERSION, RESTORE_VERSION_MIN};
 use crate::store::state::session::Sessions;
-use crate::store::{Error, Import, Options, Row, Store};
+use crate::store::{Error, Import, Options, Row, Store, Value};
 
 /// The contents of a snapshot in a legacy format.
 pub struct LegacySnapshot {
@@ -154,6 +154,7 @@ impl Image {
             (Revision(self.word(at, head)?), self.word(at, head + 1)?, head + 2)
         };
         let value = self.bytes(at, words, meta & LENGTH)?;
+        let value = Value::plain(value);
         Some(Some(Row { key, value, revision, create_revision, version, lease: 0 }))
     }
 

@@ -25,7 +25,7 @@ use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
 use crate::store::state::once::DedupTable;
 use crate::store::state::session::Sessions;
-use crate::store::{ClusterMetadata, Error, Options, Store};
+use crate::store::{ClusterMetadata, Dictionaries, Error, Options, Store};
 
 impl Store {
     /// Loads a store from a snapshot, verifying every byte.
@@ -83,6 +83,10 @@ impl LoadedSnapshot {
         let retained_from = header.oldest;
         let mut content = LoadedSnapshot { input, header, options, small, shards, retained_from };
         content.read_sections(on_corruption)?;
+        let savings = content.decode::<Vec<u64>>(Tag::SAVINGS).unwrap_or_default();
+        for (shard, saved_bytes) in content.shards.iter_mut().zip(savings) {
+            shard.tree.iter_mut().for_each(|tree| tree.saved_bytes = saved_bytes);
+        }
         if let Some(retained_from) = content.section(Tag::RETAINED) {
             let retained_from = postcard::from_bytes(retained_from).ok().map(Revision);
             let retained_from = retained_from.filter(|it| *it <= content.header.revision);
@@ -297,6 +301,41 @@ impl LoadedSnapshot {
         if let Some(owners) = self.section(Tag::LEASE_OWNERS) {
             leases.decode_owners(owners)?;
         }
+        let users = self.metadata()?;
+        let level = self.section(Tag::LEVEL).map_or(Some(Level::FIRST), format::decode_level)?;
+        let history = self.section(Tag::HISTORY)?;
+        let history = History::decode(history, header.revision, header.oldest)?;
+        let mut space = Keyspace::of(shards, self.retained_from);
+        let last_stamp = match self.section(Tag::STAMPS) {
+            Some(section) => authors::restore(section, header.revision, &mut space.stamps)?,
+            None => LastStamp::default(),
+        };
+        if let Some(section) = self.section(Tag::DICTIONARIES) {
+            space.update_dictionaries(&Dictionaries::decode(section)?);
+        }
+        space.use_extents(level >= level::EXTENTS);
+        space.publish(header.revision);
+        Some(Store {
+            space,
+            sessions,
+            once,
+            leases,
+            users: Arc::new(users),
+            history,
+            last_stamp,
+            level,
+            applied: header.meta.index,
+            revision: header.revision,
+            state_hash: header.state_hash,
+            options: self.options,
+            compactions: 0,
+            retired: Vec::new(),
+            retired_bytes: 0,
+            operations: Default::default(),
+        })
+    }
+
+    fn metadata(&self) -> Option<ClusterMetadata> {
         let mut users = ClusterMetadata::decode(
             self.section(Tag::USERS),
             self.section(Tag::ENROLLMENT),
@@ -327,34 +366,7 @@ impl LoadedSnapshot {
         if let Some(audit) = self.section(Tag::AUDIT) {
             users.audit = crate::proto::decode(audit, "audit log").ok()?;
         }
-        let level = self.section(Tag::LEVEL).map_or(Some(Level::FIRST), format::decode_level)?;
-        let history = self.section(Tag::HISTORY)?;
-        let history = History::decode(history, header.revision, header.oldest)?;
-        let mut space = Keyspace::of(shards, self.retained_from);
-        let last_stamp = match self.section(Tag::STAMPS) {
-            Some(section) => authors::restore(section, header.revision, &mut space.stamps)?,
-            None => LastStamp::default(),
-        };
-        space.use_extents(level >= level::EXTENTS);
-        space.publish(header.revision);
-        Some(Store {
-            space,
-            sessions,
-            once,
-            leases,
-            users: Arc::new(users),
-            history,
-            last_stamp,
-            level,
-            applied: header.meta.index,
-            revision: header.revision,
-            state_hash: header.state_hash,
-            options: self.options,
-            compactions: 0,
-            retired: Vec::new(),
-            retired_bytes: 0,
-            operations: Default::default(),
-        })
+        Some(users)
     }
 
     fn decode<T: serde::de::DeserializeOwned>(&self, tag: Tag) -> Option<T> {

@@ -304,11 +304,8 @@ impl PartialStore {
         for step in op_of(command).map(steps_of).unwrap_or_default() {
             match step {
                 Step::Put { key, value, .. } => {
-                    let value_bytes = match value {
-                        NewValue::Set(value) => value.len(),
-                        NewValue::Append(value) => store.value_bytes(key) + value.len(),
-                        NewValue::Keep => store.value_bytes(key),
-                    };
+                    let kept = if value.replaces() { 0 } else { store.value_bytes(key) };
+                    let value_bytes = kept + value.stored_bytes();
                     written += (key.len() + value_bytes) as u64 + PUT_OVERHEAD_BYTES;
                 }
                 Step::Delete { keys, .. } => {
@@ -350,6 +347,7 @@ fn steps_of<'a>(op: &Op<'a>) -> Vec<Step<'a>> {
     let put = |key, value, lease| vec![Step::Put { key, value, lease, previous: false }];
     match *op {
         Op::Put { key, value } => put(key, NewValue::Set(value), NewLease::None),
+        Op::PutCompressed { key, value } => put(key, NewValue::Compressed(value), NewLease::None),
         Op::Append { key, value } => put(key, NewValue::Append(value), NewLease::Keep),
         Op::Delete { key } => vec![Step::Delete { keys: KeyRange::key(key), previous: false }],
         Op::Transact(ref txn) => txn.steps.clone(),
@@ -358,6 +356,7 @@ fn steps_of<'a>(op: &Op<'a>) -> Vec<Step<'a>> {
         | Op::RevokeUnused { .. }
         | Op::Compact { .. }
         | Op::Migrate { .. }
+        | Op::AddDictionary { .. }
         | Op::Users(_) => Vec::new(),
     }
 }

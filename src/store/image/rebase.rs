@@ -17,7 +17,7 @@ use super::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::Revision;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::users::{ALL_NODES, Revocations};
-use crate::store::{ClusterMetadata, Error, Recovery, Store};
+use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
 
 /// How the initial state of a new cluster differs from the state that it is restored from. Join
 /// tokens are always dropped.
@@ -129,6 +129,14 @@ impl Dir {
         })
     }
 
+    /// Reads the compression dictionaries of a snapshot.
+    ///
+    /// # Errors
+    /// As [`Dir::verify`].
+    pub fn dictionaries(&self, path: &Path) -> Result<Dictionaries, Error> {
+        Ok(LoadedSnapshot::read_state(self, path)?.0.space.dictionaries().clone())
+    }
+
     /// Copies the snapshot at `path` in `from` into this directory, verifying every byte. The state
     /// is changed by `rebase`, and the metadata by `meta`. The copy is not read back, because the
     /// node that loads it verifies it.
@@ -191,6 +199,7 @@ fn read_rebased(
     let Store { level, sessions, once, leases, users, history, .. } = &store;
     let mut state = content::state(*level, sessions, once, leases, users, history);
     state.extend(store.freeze_stamps().encode().map(|section| (Tag::STAMPS, section)));
+    state.extend(store.space.dictionaries().encode().map(|section| (Tag::DICTIONARIES, section)));
     let new = state.iter().map(|(tag, bytes)| Section::of(*tag, bytes.len() as u64));
     let rest = header.sections.iter().copied().skip_while(|section| !section.tag.is_for_keys());
     header.sections = new.chain(rest).collect();

@@ -25,6 +25,7 @@ use super::partial::{IntactKeys, KeySpan, PartialStore};
 use super::snapshot::SnapshotMeta;
 use crate::proto::Malformed;
 use crate::proto::command::Revision;
+use crate::proto::compression::{CompressedValue, Compression};
 use crate::proto::limits::{VALUE_BYTES_CEILING, key_is_valid};
 use crate::proto::peer::{FetchKeys, FetchRange, FetchedKeys, KeyVersion};
 use crate::raft::Index;
@@ -34,7 +35,7 @@ use crate::store::keys::count::SizeCounts;
 use crate::store::keys::shards::{Shard, Shards};
 use crate::store::keys::tree::Tree;
 use crate::store::keys::versions::{self, VersionHeader};
-use crate::store::{Error, Options, Reader, Store};
+use crate::store::{Dictionaries, Error, Options, Reader, Store};
 
 /// The repair of a snapshot whose main file is intact. Holds the intact shards in memory.
 pub struct SnapshotRepair {
@@ -47,6 +48,7 @@ pub struct SnapshotRepair {
     /// The number of shards in the snapshot.
     shards: usize,
     corrupt: Vec<CorruptShard>,
+    dictionaries: Dictionaries,
     intact: PartialStore,
     /// The adjacent ranges that have arrived for the first shard that is still missing.
     received: Vec<ReceivedRange>,
@@ -106,6 +108,7 @@ impl SnapshotRepair {
             retained_from,
             shards,
             corrupt,
+            dictionaries: store.space.dictionaries().clone(),
             intact: PartialStore::new(store, intact),
             received: Vec::new(),
             receiving: None,
@@ -181,11 +184,15 @@ impl SnapshotRepair {
                 self.start_range(oldest, Some(before))
             }
             (FetchedKeys::Versions(versions), Some(mut range)) => {
-                let added = versions.iter().try_for_each(|version| range.add(version));
+                let added = versions.iter().try_for_each(|version| range.add(version, None));
+                added.map(|()| self.receiving = Some(range))
+            }
+            (FetchedKeys::CompressedVersions(versions), Some(mut range)) => {
+                let added = versions.iter().try_for_each(|(it, how)| range.add(it, *how));
                 added.map(|()| self.receiving = Some(range))
             }
             (FetchedKeys::End, Some(range)) => self.finish_range(range),
-            (FetchedKeys::Versions(_) | FetchedKeys::End | FetchedKeys::Unavailable, _) => None,
+            (FetchedKeys::Unavailable, _) | (_, None) => None,
         };
         taken.ok_or(Malformed("shard repair response"))
     }
@@ -227,6 +234,7 @@ impl SnapshotRepair {
         let keys = self.first_missing()?.counts.keys;
         let mut tree = Tree::with_capacity(Arena::reserve(arena_bytes).ok()?, hash_seed, keys, 0);
         tree.use_extents(true);
+        tree.arena().dictionaries().update(&self.dictionaries);
         let before = before.map(<[u8]>::to_vec).or(want.before);
         let want = FetchKeys { from: want.from, before, oldest, newest: want.newest };
         self.receiving =
@@ -275,11 +283,16 @@ impl SnapshotRepair {
 
 impl ReceivedRange {
     /// Adds a received version. Returns `None` if it is invalid, unrequested or out of order.
-    fn add(&mut self, sent: &KeyVersion<'_>) -> Option<()> {
+    fn add(&mut self, sent: &KeyVersion<'_>, compression: Option<Compression>) -> Option<()> {
         let &KeyVersion { key, value, revision, count, create_revision, version, lease } = sent;
         let tombstone = value.is_none();
         let value = value.unwrap_or_default();
-        let header = VersionHeader { revision, create_revision, version, lease, tombstone };
+        let header =
+            VersionHeader { revision, create_revision, version, lease, tombstone, compression };
+        if let Some(compression) = compression {
+            let value = CompressedValue { compression, frame: value };
+            self.tree.arena().dictionaries().accepts(value).then_some(())?;
+        }
         let free_bytes = self.tree.arena().capacity_bytes().saturating_sub(self.tree.bytes());
         let fits =
             value.len() <= VALUE_BYTES_CEILING && value.len() as u64 + SPARE_BYTES <= free_bytes;

@@ -30,6 +30,8 @@
 //! | `CONF` | the clients that are confined to key ranges, in postcard; omitted if empty, as before feature level 9 |
 //! | `HIST` | the marks that map times to revisions, in postcard |
 //! | `STMP` | the last stamp in the log and the chunks with the stamps of the revisions, in postcard (format: `stamps` in `keys`); omitted if there are none, as before feature level 9 |
+//! | `DICT` | the compression dictionaries in order, in postcard; omitted if there are none, as before feature level 11 |
+//! | `SAVE` | for each shard, how much larger it would be without compression, in postcard; omitted if no value is compressed |
 //! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
 //! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](super::shared::FileList) |
 //! | `PART` | the statistics of each shard, in postcard ([`ShardStats`](super::content::ShardStats)); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
@@ -81,6 +83,8 @@ impl Tag {
     pub(crate) const AUDIT: Tag = Tag(*b"AUDT");
     pub(crate) const HISTORY: Tag = Tag(*b"HIST");
     pub(crate) const STAMPS: Tag = Tag(*b"STMP");
+    pub(crate) const DICTIONARIES: Tag = Tag(*b"DICT");
+    pub(crate) const SAVINGS: Tag = Tag(*b"SAVE");
     pub(crate) const DEAD: Tag = Tag(*b"DEAD");
     pub(crate) const EXTENTS: Tag = Tag(*b"EXTE");
     pub(crate) const SHARDS: Tag = Tag(*b"PART");
@@ -92,7 +96,7 @@ impl Tag {
     /// Whether the section describes the keys and values. These sections follow all others.
     pub(crate) fn is_for_keys(self) -> bool {
         let layout = [Tag::DEAD, Tag::SHARDS, Tag::CHUNKS, Tag::RETAINED, Tag::EXTENTS];
-        layout.contains(&self) || [Tag::IMAGE, Tag::VALUES].contains(&self)
+        layout.contains(&self) || [Tag::SAVINGS, Tag::IMAGE, Tag::VALUES].contains(&self)
     }
 
     fn is_known(self) -> bool {
@@ -112,12 +116,11 @@ impl Tag {
             Tag::MIGRATION,
             Tag::AUDIT,
             Tag::ETCD_IDS,
+            Tag::DICTIONARIES,
             Tag::BACKUP_SCHEDULE,
         ];
-        let others =
-            [Tag::LEASES, Tag::IMPLICIT_LEASES, Tag::ENROLLMENT, Tag::TOKEN_CREATORS, Tag::DEAD];
-        let keys = [Tag::SHARDS, Tag::CHUNKS, Tag::RETAINED, Tag::EXTENTS, Tag::IMAGE, Tag::VALUES];
-        state.contains(&self) || others.contains(&self) || keys.contains(&self)
+        let others = [Tag::LEASES, Tag::IMPLICIT_LEASES, Tag::ENROLLMENT, Tag::TOKEN_CREATORS];
+        state.contains(&self) || others.contains(&self) || self.is_for_keys()
     }
 }
 

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
 use super::baseline::{LINE_UNITS, LineBitmap};
+use super::dictionaries::Dictionaries;
 use super::extents::{Extents, prefetch};
 pub(crate) use super::offset::{Offset, UNIT_BYTES, word_of};
 use super::overwritten::OldWords;
@@ -42,6 +43,7 @@ pub(crate) struct Arena {
     stale: usize,
     /// The extents: separate memory regions that hold this arena's long values.
     extents: Extents,
+    dictionaries: Dictionaries,
 }
 
 /// The only handle that can allocate in or write to an arena. It is not `Clone`, because the
@@ -68,7 +70,13 @@ impl Arena {
         // Disable huge pages, which doubled the tail latency of puts. Ignore the error from a
         // kernel that does not support them.
         let _ = map.advise(Advice::NoHugePage);
-        let arena = Arena { map, used: AtomicU32::new(1), stale: 0, extents: Extents::default() };
+        let arena = Arena {
+            map,
+            used: AtomicU32::new(1),
+            stale: 0,
+            extents: Extents::default(),
+            dictionaries: Dictionaries::default(),
+        };
         Ok(ArenaWriter::new(arena.into()))
     }
 
@@ -86,6 +94,11 @@ impl Arena {
     #[inline]
     pub(crate) fn extents(&self) -> &Extents {
         &self.extents
+    }
+
+    /// The dictionaries of this arena's compressed values.
+    pub(crate) fn dictionaries(&self) -> &Dictionaries {
+        &self.dictionaries
     }
 
     pub(crate) fn capacity_bytes(&self) -> u64 {

@@ -12,6 +12,7 @@ pub(crate) use loom::sync::atomic::fence;
 use loom::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use super::baseline::LineBitmap;
+use super::dictionaries::Dictionaries;
 use super::extents::Extents;
 pub(crate) use super::offset::{Offset, UNIT_BYTES, word_of};
 use super::overwritten::OldWords;
@@ -24,6 +25,7 @@ pub(crate) struct Arena {
     payloads: Mutex<BTreeMap<usize, &'static Payload>>,
     used: AtomicU32,
     extents: Extents,
+    dictionaries: Dictionaries,
 }
 
 struct Payload {
@@ -51,6 +53,7 @@ impl Arena {
             payloads: Mutex::default(),
             used: AtomicU32::new(1),
             extents: Extents::default(),
+            dictionaries: Dictionaries::default(),
         };
         Ok(ArenaWriter { arena: Arc::new(arena), overwritten: None })
     }
@@ -72,6 +75,11 @@ impl Arena {
     /// Always empty, because the model does not cover long values.
     pub(crate) fn extents(&self) -> &Extents {
         &self.extents
+    }
+
+    /// The dictionaries of this arena's compressed values.
+    pub(crate) fn dictionaries(&self) -> &Dictionaries {
+        &self.dictionaries
     }
 
     pub(crate) fn capacity_bytes(&self) -> u64 {

@@ -17,7 +17,7 @@ pub(crate) struct SizeCounts {
     pub(crate) nodes: u64,
     /// The number of live keys.
     pub(crate) keys: u64,
-    /// The total size of the live keys and their values.
+    /// The total size of the live keys and their stored values.
     pub(crate) live_bytes: u64,
 }
 

@@ -49,6 +49,8 @@ pub(crate) struct FrozenShard {
     pub(crate) counts: SizeCounts,
     /// An estimate of the bytes that a memory compaction would free.
     pub(crate) dead_bytes: u64,
+    /// How much larger the shard would be without compression.
+    pub(crate) saved_bytes: u64,
 }
 
 impl FrozenKeys {
@@ -97,6 +99,7 @@ impl FrozenShard {
             fragmented_bytes,
             counts,
             dead_bytes,
+            saved_bytes: 0,
         }
     }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::arena::Arena;
 use super::change_log::ChangeId;
 use super::count::SizeCounts;
+use super::dictionaries::Dictionaries;
 use super::frozen::FrozenKeys;
 use super::reader::Reader;
 use super::shards::{Shard, Shards};
@@ -32,6 +33,8 @@ pub(crate) struct Keyspace {
     last: ChangeId,
     /// The memory used by all shards, in bytes.
     bytes: u64,
+    /// How much larger all shards would be without compression.
+    saved_bytes: u64,
     /// The number of live keys in all shards.
     keys: u64,
     /// The usable free space in the fullest arena.
@@ -59,6 +62,7 @@ impl Keyspace {
             stamps,
             last: ChangeId::default(),
             bytes: 0,
+            saved_bytes: 0,
             keys: 0,
             free_bytes: 0,
         };
@@ -93,6 +97,26 @@ impl Keyspace {
         self.free_bytes
     }
 
+    pub(crate) fn saved_bytes(&self) -> u64 {
+        self.saved_bytes
+    }
+
+    /// The compression dictionaries, which are the same in every shard.
+    pub(crate) fn dictionaries(&self) -> &Dictionaries {
+        self.trees[0].arena().dictionaries()
+    }
+
+    /// Adds a dictionary; see [`Dictionaries::add`].
+    pub(crate) fn add_dictionary(&mut self, number: u8, content: &[u8]) -> bool {
+        let is_added = self.dictionaries().add(number, content);
+        self.update_dictionaries(self.dictionaries());
+        is_added
+    }
+
+    pub(crate) fn update_dictionaries(&self, newer: &Dictionaries) {
+        self.trees.iter().for_each(|tree| tree.arena().dictionaries().update(newer));
+    }
+
     pub(crate) fn keys(&self) -> u64 {
         self.keys
     }
@@ -122,7 +146,7 @@ impl Keyspace {
         self.trees.iter_mut().for_each(|tree| tree.use_extents(uses_extents));
     }
 
-    /// The length of the key's current value; 0 if the key does not exist.
+    /// The plain length of the key's current value; 0 if the key does not exist.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> usize {
         self.trees[self.shards.shard_index(key)].value_bytes(key)
     }
@@ -168,11 +192,12 @@ impl Keyspace {
     #[inline]
     fn change<T>(&mut self, key: &[u8], change: impl FnOnce(&mut Tree) -> T) -> T {
         let tree = &mut self.trees[self.shards.shard_index(key)];
-        let before = tree.bytes();
+        let (before, saved_before) = (tree.bytes(), tree.saved_bytes);
         let others = self.keys - tree.counts().keys;
         let changed = change(tree);
         self.keys = others + tree.counts().keys;
         self.bytes += tree.bytes() - before;
+        self.saved_bytes += tree.saved_bytes - saved_before;
         self.free_bytes = self.free_bytes.min(free_bytes(tree));
         changed
     }
@@ -205,6 +230,7 @@ impl Keyspace {
         let mut shards = old.all().to_vec();
         shards.splice(range.clone(), new);
         self.trees.splice(range.clone(), trees);
+        self.update_dictionaries(old.all()[0].arena.dictionaries());
         let retained_from = retained_from.max(Revision(old.retained_from()));
         let shards = Shards::new(shards.into(), retained_from);
         self.shards = Arc::new(shards.with_stamps(self.stamps.log()));
@@ -221,6 +247,7 @@ impl Keyspace {
 
     fn measure(&mut self) {
         self.bytes = self.sum(Tree::bytes);
+        self.saved_bytes = self.sum(|tree| tree.saved_bytes);
         self.keys = self.counts().keys;
         self.free_bytes = self.trees.iter().map(free_bytes).min().unwrap_or(0);
     }

@@ -10,7 +10,8 @@
 //! a point-in-time image during concurrent writes, and `baseline` tracks what has changed since the
 //! last snapshot.
 //! `stamps` holds the author and time of each revision, and `key_history` lists past changes.
-//! `sizes` measures the data and history of each key.
+//! `sizes` measures the data and history of each key. `value` decompresses a value with one of the
+//! `dictionaries`.
 
 #[cfg(not(model_check))]
 pub(super) mod arena;
@@ -23,6 +24,7 @@ pub(super) mod change_log;
 pub(super) mod changes;
 pub(super) mod count;
 pub(super) mod count_index;
+pub(super) mod dictionaries;
 pub(super) mod extents;
 pub(super) mod frozen;
 pub(super) mod hash;
@@ -39,4 +41,5 @@ pub(super) mod sizes;
 pub(super) mod skiplist;
 pub(super) mod stamps;
 pub(super) mod tree;
+pub(super) mod value;
 pub(super) mod versions;

@@ -14,10 +14,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::count;
+use super::dictionaries::Dictionaries;
 use super::index::{self, Lookup};
 use super::prefetch::Prefetch;
 use super::records::{Key, Node};
 use super::shards::Shards;
+use super::value::Value;
 use super::versions::Version;
 use crate::proto::author::Stamp;
 use crate::proto::command::Revision;
@@ -32,7 +34,7 @@ pub struct Reader {
 /// A key's value and its metadata at some revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versioned<'a> {
-    pub value: &'a [u8],
+    pub value: Value<'a>,
     /// The revision that last modified the key.
     pub revision: Revision,
     /// The revision that created the key, or re-created it after its last deletion.
@@ -47,7 +49,7 @@ pub struct Versioned<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row<'a> {
     pub key: &'a [u8],
-    pub value: &'a [u8],
+    pub value: Value<'a>,
     /// The revision that last modified the key.
     pub revision: Revision,
     /// The revision that created the key, or re-created it after its last deletion.
@@ -95,6 +97,10 @@ impl Reader {
         shards.set_oldest(self.oldest());
         shards.publish(self.latest());
         Reader::new(Arc::new(shards))
+    }
+
+    pub fn dictionaries(&self) -> &Dictionaries {
+        self.shards.all()[0].arena.dictionaries()
     }
 
     /// The newest revision that can be read.
@@ -375,7 +381,7 @@ impl<'a> Versioned<'a> {
     #[inline]
     pub(crate) fn of(version: Version<'a>) -> Versioned<'a> {
         Versioned {
-            value: version.value(),
+            value: version.plain(),
             revision: Revision(version.revision()),
             create_revision: Revision(version.create_revision()),
             version: version.version(),

@@ -80,7 +80,7 @@ fn newest_size<'a>(
     let old = readable_before(newest, oldest);
     if !newest.is_tombstone() {
         size.keys = 1;
-        size.bytes = (key.len() + newest.value_bytes()) as u64;
+        size.bytes = (key.len() + newest.plain().len()) as u64;
     } else if old.is_some() {
         size.history_bytes = key.len() as u64;
     }
@@ -98,7 +98,7 @@ fn add_history(
     while let Some(version) = next {
         if !version.is_tombstone() {
             size.history_versions += 1;
-            size.history_bytes += version.value_bytes() as u64;
+            size.history_bytes += version.plain().len() as u64;
         }
         *steps = steps.saturating_sub(1);
         next = readable_before(version, oldest);

@@ -16,8 +16,10 @@ use super::frozen::FrozenShard;
 use super::index::{self, Lookup, NextSplit};
 use super::records::{self, Key, Node};
 use super::skiplist::{self, Hint, Position, Tail};
+use super::value::Value;
 use super::versions::{self, Content, Version, VersionHeader};
 use crate::lock::Mutex;
+use crate::proto::compression::Compression;
 use crate::proto::lease::LeaseId;
 use crate::proto::txn::{NewLease, NewValue};
 use crate::store::Error;
@@ -33,6 +35,8 @@ pub(crate) struct Tree {
     counts: SizeCounts,
     /// The bytes of superseded versions and deleted keys.
     reclaimable_bytes: u64,
+    /// How much larger all versions in the shard would be without compression.
+    pub(crate) saved_bytes: u64,
     changes: ChangeLog,
     /// Which parts of this shard are already in snapshot files. Only the checkpoint thread uses it.
     baseline: Arc<Mutex<Baseline>>,
@@ -96,6 +100,7 @@ impl Tree {
             positions,
             counts,
             reclaimable_bytes: 0,
+            saved_bytes: 0,
             changes,
             baseline: Arc::default(),
             uses_extents: false,
@@ -144,7 +149,11 @@ impl Tree {
         self.changes.end_chunk(&mut self.writer);
         let fragmented_bytes = self.values.fragmented_bytes();
         let dead_bytes = self.compactable_bytes();
-        FrozenShard::of(&mut self.writer, &self.baseline, self.counts, fragmented_bytes, dead_bytes)
+        let (writer, baseline) = (&mut self.writer, &self.baseline);
+        let mut frozen =
+            FrozenShard::of(writer, baseline, self.counts, fragmented_bytes, dead_bytes);
+        frozen.saved_bytes = self.saved_bytes;
+        frozen
     }
 
     pub(crate) fn counts(&self) -> SizeCounts {
@@ -174,9 +183,9 @@ impl Tree {
         self.changes.count()
     }
 
-    /// The length of the key's current value; 0 if the key does not exist.
+    /// The plain length of the key's current value; 0 if the key does not exist.
     pub(crate) fn value_bytes(&self, key: &[u8]) -> usize {
-        self.before(self.key(key)).live().map_or(0, |live| live.value_bytes)
+        current_value(self.arena(), self.key(key)).len()
     }
 
     pub(crate) fn exists(&self, key: &[u8]) -> bool {
@@ -213,13 +222,16 @@ impl Tree {
     ) -> (Option<LeaseId>, LeaseId) {
         let key = self.key(key);
         match value {
-            NewValue::Set(value) => self.set(at, key, [value, &[]], lease),
+            NewValue::Set(value) => self.set(at, key, [value, &[]], None, lease),
+            NewValue::Compressed(value) => {
+                self.set(at, key, [value.frame, &[]], Some(value.compression), lease)
+            }
             NewValue::Append(more) => self.extend(at, key, more, lease),
             NewValue::Keep => self.extend(at, key, &[], lease),
         }
     }
 
-    /// Appends `more` to the value of `key`.
+    /// Appends `more` to the value of `key`. The value stays compressed only if it is unchanged.
     fn extend(
         &mut self,
         at: ChangeId,
@@ -228,11 +240,12 @@ impl Tree {
         lease: NewLease,
     ) -> (Option<LeaseId>, LeaseId) {
         let arena = Arc::clone(self.arena());
-        let old = match index::find(&arena, key) {
-            Lookup::Node(node) => node.live_at(u64::MAX).map_or(&[][..], |version| version.value()),
-            Lookup::Missing | Lookup::Contended => &[],
-        };
-        self.set(at, key, [old, more], lease)
+        let old = current_value(&arena, key);
+        if more.is_empty() {
+            self.set(at, key, [old.stored(), more], old.compression(), lease)
+        } else {
+            self.set(at, key, [&old.read(), more], None, lease)
+        }
     }
 
     /// Deletes `key`. Returns its lease, or `None` if the key did not exist.
@@ -240,12 +253,7 @@ impl Tree {
         let key = self.key(key);
         let before = self.before(key);
         let old = before.live()?;
-        let revision = at.revision;
-        let create_revision = 0;
-        let version = 0;
-        let lease = 0;
-        let header = VersionHeader { revision, create_revision, version, lease, tombstone: true };
-        self.change(before, key, at.sub, header, [&[], &[]]);
+        self.change(before, key, at.sub, VersionHeader::of_deletion(at.revision), [&[], &[]]);
         Some(old.lease)
     }
 
@@ -258,6 +266,7 @@ impl Tree {
         at: ChangeId,
         key: Key<'_>,
         value: [&[u8]; 2],
+        compression: Option<Compression>,
         lease: NewLease,
     ) -> (Option<LeaseId>, LeaseId) {
         let before = self.before(key);
@@ -271,8 +280,9 @@ impl Tree {
         let revision = at.revision;
         let (create_revision, version) =
             live.map_or((revision, 1), |live| (live.create_revision, live.version + 1));
-        let lease = new.0;
-        let header = VersionHeader { revision, create_revision, version, lease, tombstone: false };
+        let (lease, tombstone) = (new.0, false);
+        let header =
+            VersionHeader { revision, create_revision, version, lease, tombstone, compression };
         self.change(before, key, at.sub, header, value);
         (old, new)
     }
@@ -326,6 +336,9 @@ impl Tree {
         if !header.tombstone {
             self.counts.keys += 1;
             self.counts.live_bytes += (key.bytes.len() + content.len()) as u64;
+        }
+        if let Some(compression) = header.compression {
+            self.saved_bytes += u64::from(compression.plain_bytes) - content.len() as u64;
         }
         ChangeRef { node, version }
     }
@@ -494,6 +507,12 @@ impl Tree {
     pub(crate) fn prefetch(&self, key: &[u8]) {
         index::prefetch(self.arena(), self.key(key));
     }
+}
+
+/// The newest value of a key; empty if the key does not exist.
+fn current_value<'a>(arena: &'a Arena, key: Key<'_>) -> Value<'a> {
+    let Lookup::Node(node) = index::find(arena, key) else { return Value::default() };
+    node.live_at(u64::MAX).map(Version::plain).unwrap_or_default()
 }
 
 /// The minimum length of a long value, which is stored in an extent.

@@ -6,12 +6,13 @@
 //! |---|---|---|
 //! | 0 | 8 | revision |
 //! | 8 | 4 | previous version |
-//! | 12 | 4 | value length (low 27 bits), bit 31 tombstone, bit 30 first (the version that created the key), bit 29 lease, bit 28 jump, bit 27 in extent |
+//! | 12 | 4 | stored value length, plus 2^26 if the value is compressed (low 27 bits), bit 31 tombstone, bit 30 first (the version that created the key), bit 29 lease, bit 28 jump, bit 27 in extent |
 //! | 16 | 4 | jump pointer to an older version; only with the jump bit, which is set in all versions but the oldest |
 //! | 20 | 4 | number of older versions; only with the jump bit |
 //! | +0 | 8 | create revision; omitted if tombstone or first |
 //! | +8 | 8 | version number, from 1; omitted if tombstone or first |
 //! | +0 | 8 | lease ID; only with the lease bit |
+//! | +0 | 8 | plain length (low 4 bytes) and dictionary (next byte); only if the value is compressed |
 //! | +0 | 8 | value location: offset in the extent (low 4 bytes) and extent number (high); only with the in-extent bit |
 //! | | | value; omitted with the in-extent bit |
 //!
@@ -22,6 +23,8 @@
 use super::arena::{Arena, ArenaWriter, Offset, UNIT_BYTES, word_of};
 use super::extents::ValueAt;
 use super::records::{self, Node};
+use super::value::Value;
+use crate::proto::compression::{Compression, PLAIN_BYTES_MAX};
 use crate::proto::limits::VALUE_BYTES_CEILING;
 
 /// A read-only view of a key version in an arena.
@@ -32,7 +35,7 @@ pub(crate) struct Version<'a> {
 }
 
 /// The metadata of a key version.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct VersionHeader {
     pub(crate) revision: u64,
     pub(crate) create_revision: u64,
@@ -40,6 +43,13 @@ pub(crate) struct VersionHeader {
     /// The ID of the key's lease; 0 for none.
     pub(crate) lease: u64,
     pub(crate) tombstone: bool,
+    pub(crate) compression: Option<Compression>,
+}
+
+impl VersionHeader {
+    pub(crate) fn of_deletion(revision: u64) -> VersionHeader {
+        VersionHeader { revision, tombstone: true, ..VersionHeader::default() }
+    }
 }
 
 /// The value of a new version.
@@ -142,6 +152,7 @@ impl<'a> Version<'a> {
             version: self.version(),
             lease: self.lease(),
             tombstone: self.is_tombstone(),
+            compression: self.compression(),
         }
     }
 
@@ -165,10 +176,26 @@ impl<'a> Version<'a> {
     }
 
     #[inline]
-    pub(crate) fn value_bytes(self) -> usize {
-        (self.meta() & LEN_MASK) as usize
+    fn compression(self) -> Option<Compression> {
+        let word = self.is_compressed().then(|| self.arena.word(self.at, self.words() - 1))?;
+        Some(Compression { plain_bytes: word as u32, dictionary: (word >> 32) as u8 })
     }
 
+    /// The handle with which readers get the plain value.
+    #[inline]
+    pub(crate) fn plain(self) -> Value<'a> {
+        let compressed = self.compression().map(|it| (it, self.arena.dictionaries()));
+        Value { stored: self.value(), compressed }
+    }
+
+    /// The length of the stored value.
+    #[inline]
+    pub(crate) fn value_bytes(self) -> usize {
+        let field = self.meta() & LEN_MASK;
+        (if field > COMPRESSED_BASE { field - COMPRESSED_BASE } else { field }) as usize
+    }
+
+    /// The stored value, which may be compressed.
     #[inline]
     pub(crate) fn value(self) -> &'a [u8] {
         if let Some(at) = self.value_at() {
@@ -212,10 +239,18 @@ impl<'a> Version<'a> {
         self.meta() & LEASE != 0
     }
 
+    #[inline]
+    fn is_compressed(self) -> bool {
+        self.meta() & LEN_MASK > COMPRESSED_BASE
+    }
+
     /// The number of words before the value or its extent location.
     #[inline]
     fn words(self) -> usize {
-        self.head_words() + self.long_words() + usize::from(self.has_lease())
+        self.head_words()
+            + self.long_words()
+            + usize::from(self.has_lease())
+            + usize::from(self.is_compressed())
     }
 
     /// How many 8-byte words hold the create revision and version number: 0 if they are omitted.
@@ -272,9 +307,10 @@ pub(crate) fn push(
     let flags = if header.tombstone { TOMBSTONE } else { 0 }
         | if first { FIRST } else { 0 }
         | if header.lease != 0 { LEASE } else { 0 }
+        | if header.compression.is_some() { COMPRESSED_BASE } else { 0 }
         | if jump.is_some() { JUMP } else { 0 }
         | if matches!(content, Content::InExtent(..)) { IN_EXTENT } else { 0 };
-    let mut words = [0; VERSION_WORDS + 1 + VERSION_WORDS_LONG + 2];
+    let mut words = [0; VERSION_WORDS + 1 + VERSION_WORDS_LONG + 3];
     words[..VERSION_WORDS].copy_from_slice(&[header.revision, word_of([before.0, len | flags])]);
     let mut count = VERSION_WORDS;
     if let Some((jump, depth)) = jump {
@@ -288,6 +324,11 @@ pub(crate) fn push(
     }
     if header.lease != 0 {
         words[count] = header.lease;
+        count += 1;
+    }
+    if let Some(Compression { plain_bytes, dictionary }) = header.compression {
+        assert!((1..PLAIN_BYTES_MAX).contains(&content.len()), "a frame of {len} bytes");
+        words[count] = u64::from(dictionary) << 32 | u64::from(plain_bytes);
         count += 1;
     }
     let value = match content {
@@ -320,8 +361,10 @@ const LEASE: u32 = 1 << 29;
 const JUMP: u32 = 1 << 28;
 const IN_EXTENT: u32 = 1 << 27;
 const LEN_MASK: u32 = (1 << 27) - 1;
+/// Added to the length of a compressed value, which is never 0. No plain value is longer than this.
+const COMPRESSED_BASE: u32 = 1 << 26;
 
-const _: () = assert!(VALUE_BYTES_CEILING <= LEN_MASK as usize);
+const _: () = assert!(VALUE_BYTES_CEILING <= COMPRESSED_BASE as usize);
 
 #[cfg(test)]
 mod tests {

@@ -123,8 +123,9 @@ impl Import {
         }
         let revision = revision.0;
         let create_revision = create_revision.0;
-        let header = VersionHeader { revision, create_revision, version, lease, tombstone: false };
-        self.add(key, header, value)
+        let header =
+            VersionHeader { revision, create_revision, version, lease, ..Default::default() };
+        self.add(key, header, &value.read())
     }
 
     /// Adds a deletion.
@@ -132,10 +133,7 @@ impl Import {
     /// # Errors
     /// As [`Import::put`].
     pub fn delete(&mut self, key: &[u8], revision: Revision) -> Result<(), ImportError> {
-        let (create_revision, version, lease) = (0, 0, 0);
-        let revision = revision.0;
-        let header = VersionHeader { revision, create_revision, version, lease, tombstone: true };
-        self.add(key, header, &[])
+        self.add(key, VersionHeader::of_deletion(revision.0), &[])
     }
 
     /// Advances to `revision` without changing any key.

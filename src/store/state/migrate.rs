@@ -126,11 +126,17 @@ impl WriteContext<'_> {
                         self.leases.grant_implicit(lease, UNKNOWN_LEASE_TTL_S, None);
                     }
                     let (lease, tombstone) = (lease.0, false);
-                    let header =
-                        VersionHeader { revision, create_revision, version, lease, tombstone };
+                    let header = VersionHeader {
+                        revision,
+                        create_revision,
+                        version,
+                        lease,
+                        tombstone,
+                        compression: None,
+                    };
                     (key, value, header)
                 }
-                Record::Delete { key } => (key, &[][..], VersionHeader { revision, ..TOMBSTONE }),
+                Record::Delete { key } => (key, &[][..], VersionHeader::of_deletion(revision)),
                 other => {
                     self.publish_revision();
                     previous = *self.revision;
@@ -237,8 +243,6 @@ fn require(condition: bool, otherwise: MigrationRefusal) -> Result {
     if condition { Ok(()) } else { Err(otherwise) }
 }
 
-const TOMBSTONE: VersionHeader =
-    VersionHeader { revision: 0, create_revision: 0, version: 0, lease: 0, tombstone: true };
 /// The TTL of a lease that is known only from a put. It applies if the migration ends before the
 /// source has reported the lease.
 const UNKNOWN_LEASE_TTL_S: u64 = 60;

@@ -7,6 +7,7 @@ use crate::proto::client::ScanMode;
 use crate::proto::command::Revision;
 use crate::proto::txn::{Filter, Select, Sort};
 use crate::store::keys::reader::{Reader, Row};
+use crate::store::keys::value::Value;
 
 /// The result of a [`Select`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,7 +28,7 @@ impl Row<'_> {
             Sort::Version => self.version.cmp(&other.version),
             Sort::CreateRevision => self.create_revision.cmp(&other.create_revision),
             Sort::Revision => self.revision.cmp(&other.revision),
-            Sort::Value => self.value.cmp(other.value),
+            Sort::Value => self.value.read().cmp(&other.value.read()),
         }
     }
 }
@@ -67,7 +68,15 @@ impl<'a, 'k> RangeView<'a, 'k> {
         self.rows(reverse)
             .filter(move |row| filter.matches(row.revision.0, row.create_revision.0))
             .take(usize::try_from(limit).unwrap_or(usize::MAX))
-            .map(move |row| if mode == ScanMode::Keys { Row { value: &[], ..row } } else { row })
+            .map(
+                move |row| {
+                    if mode == ScanMode::Keys {
+                        Row { value: Value::default(), ..row }
+                    } else {
+                        row
+                    }
+                },
+            )
     }
 
     /// The memory that [`RangeView::select`] needs. A short sort buffer is not included, because it
@@ -127,7 +136,7 @@ impl<'a> Rows<'a> {
             chosen.rows.shrink_to_fit();
         }
         if select.mode == ScanMode::Keys {
-            chosen.rows.iter_mut().for_each(|row| row.value = &[]);
+            chosen.rows.iter_mut().for_each(|row| row.value = Value::default());
         }
         charge_budget(&chosen.rows, budget).then_some(chosen)
     }

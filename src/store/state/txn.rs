@@ -117,7 +117,10 @@ fn compare_one(compare: &Compare<'_>, found: Option<Versioned<'_>>) -> bool {
     let number = |of: fn(Versioned<'_>) -> u64| found.map_or(0, of);
     let order = match compare.operand {
         Operand::Value(value) => match found {
-            Some(found) => found.value.cmp(value),
+            // Values of different lengths differ without being decompressed.
+            Some(found) if compare.relation == Relation::Equal => return found.value == value,
+            Some(found) if compare.relation == Relation::NotEqual => return found.value != value,
+            Some(found) => (*found.value.read()).cmp(value),
             // A missing key has no value, so every value comparison fails.
             None => return false,
         },

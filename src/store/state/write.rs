@@ -62,6 +62,13 @@ impl WriteContext<'_> {
         }
         match *op {
             Op::Put { key, value } => self.put(key, NewValue::Set(value), NewLease::None),
+            Op::PutCompressed { key, value } => {
+                self.put(key, NewValue::Compressed(value), NewLease::None)
+            }
+            Op::AddDictionary { number, content } => {
+                let is_added = self.space.add_dictionary(number, content);
+                if is_added { Outcome::Done } else { Outcome::TxnInvalid }
+            }
             Op::Append { key, value } => self.put(key, NewValue::Append(value), NewLease::Keep),
             Op::Delete { key } => {
                 if !key_is_valid(key) {
@@ -155,7 +162,10 @@ impl WriteContext<'_> {
             return Err(Outcome::KeyInvalid);
         }
         let bytes = match value {
-            NewValue::Set(value) => value.len(),
+            NewValue::Compressed(value) if !self.space.dictionaries().accepts(value) => {
+                return Err(Outcome::TxnInvalid);
+            }
+            NewValue::Set(_) | NewValue::Compressed(_) => value.plain_bytes(),
             NewValue::Append(value) => self.space.value_bytes(key).saturating_add(value.len()),
             NewValue::Keep if !self.space.exists(key) => return Err(Outcome::KeyMissing),
             NewValue::Keep => 0,
@@ -166,7 +176,7 @@ impl WriteContext<'_> {
         match lease {
             NewLease::Attach(id) if self.leases.get(id).is_none() => Err(Outcome::LeaseUnknown),
             // Setting a value while keeping the lease requires an existing key.
-            NewLease::Keep if matches!(value, NewValue::Set(_)) && !self.space.exists(key) => {
+            NewLease::Keep if value.replaces() && !self.space.exists(key) => {
                 Err(Outcome::KeyMissing)
             }
             NewLease::Own { id, .. } => self.leases.check_new(id),
@@ -177,8 +187,8 @@ impl WriteContext<'_> {
     /// Sets a key at the next revision and returns whether the key existed.
     fn set(&mut self, key: &[u8], value: NewValue<'_>, lease: NewLease) -> bool {
         self.counts.puts += 1;
-        if let NewValue::Set(value) | NewValue::Append(value) = value {
-            self.counts.put_bytes += (key.len() + value.len()) as u64;
+        if value != NewValue::Keep {
+            self.counts.put_bytes += (key.len() + value.plain_bytes()) as u64;
         }
         if let NewLease::Own { id, ttl_s } = lease {
             self.leases.grant_implicit(id, ttl_s, self.lease_owner());

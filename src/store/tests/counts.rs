@@ -149,7 +149,8 @@ fn counts_of_imported_history_are_exact() {
             import.delete(key, revision).unwrap();
         } else {
             let create_revision = Revision(1);
-            let row = Row { key, value: b"v", revision, create_revision, version: 2, lease: 0 };
+            let value = crate::store::Value::plain(b"v");
+            let row = Row { key, value, revision, create_revision, version: 2, lease: 0 };
             import.put(&row).unwrap();
         }
     }

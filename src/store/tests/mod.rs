@@ -3,6 +3,7 @@
 mod authors;
 mod changes;
 mod chunks;
+mod compressed;
 mod counts;
 mod crash;
 mod frozen;

@@ -97,7 +97,7 @@ fn check(reader: &Reader, at: Revision, model: &Model, random: &mut Random) {
 }
 
 fn assert_rows<'a>(rows: impl Iterator<Item = Row<'a>>, expected: &[(&Vec<u8>, &ExpectedRow)]) {
-    let seen: Vec<_> = rows.map(|row| (row.key, row.value, row.revision.0)).collect();
+    let seen: Vec<_> = rows.map(|row| (row.key, row.value.stored(), row.revision.0)).collect();
     let expected: Vec<_> =
         expected.iter().map(|(key, value)| (&key[..], &value.0[..], value.1)).collect();
     assert_eq!(seen, expected);
@@ -277,7 +277,10 @@ fn a_recreated_key_restarts_at_version_one() {
     client.write(Op::Append { key: b"k", value: b"new" });
     let reader = client.store.reader();
     let seen = reader.get(b"k", reader.latest()).unwrap();
-    assert_eq!((seen.value, seen.version, seen.create_revision), (&b"new"[..], 1, seen.revision));
+    assert_eq!(
+        (&*seen.value.read(), seen.version, seen.create_revision),
+        (&b"new"[..], 1, seen.revision)
+    );
     assert_eq!(reader.get(b"k", Revision(3)).unwrap().version, 2);
     assert_eq!(reader.get(b"k", Revision(4)), None);
 }

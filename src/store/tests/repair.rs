@@ -49,7 +49,12 @@ fn supply(repair: &mut SnapshotRepair, response: &[Vec<u8>]) -> Result<(), Malfo
 }
 
 /// Corrupts some shared files, repairs the snapshot from `other`, and loads it.
-fn corrupt_and_repair(fixture: &Fixture, path: &Path, other: &Store, random: &mut Random) -> Store {
+pub(super) fn corrupt_and_repair(
+    fixture: &Fixture,
+    path: &Path,
+    other: &Store,
+    random: &mut Random,
+) -> Store {
     let names = fixture.names();
     let mut corrupt: Vec<_> = (0..3).map(|_| random.below(names.len() as u64) as usize).collect();
     corrupt.sort_unstable();

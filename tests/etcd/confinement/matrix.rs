@@ -14,6 +14,7 @@ use quicraft::proto::client::{
     ChangeKinds, Consistency, Get, History, Manage, Query, Reply, Scan, ScanMode, Watch,
 };
 use quicraft::proto::command::{Command, Op};
+use quicraft::proto::compression::{CompressedValue, Compression};
 use quicraft::proto::frame::FrameKind;
 use quicraft::proto::handshake::Hello;
 use quicraft::proto::inspect::{AdminRequest, PageRequest};
@@ -249,6 +250,14 @@ async fn check_commands(native: &Native, kind: FrameKind) {
         assert_eq!(reply.is_denied(), !is_allowed, "{command:?}");
     }
     assert!(!native.write(kind, Op::Put { key: b"in/b", value: b"v" }).await.is_refused());
+    // Only nodes compress.
+    let compression = Compression { dictionary: 0, plain_bytes: 1000 };
+    let value = CompressedValue { compression, frame: b"frame" };
+    assert!(native.write(kind, Op::PutCompressed { key: b"in/b", value }).await.is_refused());
+    let (value, lease) = (NewValue::Compressed(value), NewLease::None);
+    let steps = vec![Step::Put { key: b"in/b", value, lease, previous: false }];
+    assert!(native.write(kind, Op::Transact(Txn { steps })).await.is_refused());
+    assert!(native.write(kind, Op::AddDictionary { number: 0, content: b"" }).await.is_refused());
     assert!(native.write(kind, Op::Delete { key: b"shared/a" }).await.is_denied());
     assert!(native.write(kind, Op::RevokeLease { id: LeaseId(1) }).await.is_denied());
 }

@@ -282,7 +282,7 @@ fn sort_and_limit<'a>(request: &pb::RangeRequest, found: Rows<'a>) -> Rows<'a> {
             rows.truncate(limit);
         }
         if request.keys_only {
-            rows.iter_mut().for_each(|row| row.value = &[]);
+            rows.iter_mut().for_each(|row| row.value = Default::default());
         }
     }
     Rows { rows, count, more }
@@ -333,6 +333,7 @@ mod tests {
 
     fn row(key: &'static [u8], value: &'static [u8]) -> Row<'static> {
         let at = Revision(2);
+        let value = crate::store::Value::plain(value);
         Row { key, value, revision: at, create_revision: at, version: 1, lease: 0 }
     }
 

@@ -39,7 +39,10 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
     }
     let members = call.service().members();
     let own = members.iter().find(|member| member.id == status.node_id);
-    let store_bytes = status.store_bytes.max(1) as i64;
+    let size = call.service().store_size();
+    let store_bytes = if call.caller.is_confined() { 1 } else { size.plain_bytes.max(1) as i64 };
+    let configured = call.service().limits.store_bytes_max;
+    let quota = if call.caller.may_know_stored_sizes() { size.plain_bytes_max } else { configured };
     Ok(pb::StatusResponse {
         header: Some(call.shared.current_header()),
         version: VERSION.to_owned(),
@@ -52,7 +55,7 @@ pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::Statu
         db_size_in_use: store_bytes,
         is_learner: own.is_some_and(|own| super::members::is_learner(&call, own)),
         storage_version: CLUSTER_VERSION.to_owned(),
-        db_size_quota: call.service().limits.store_bytes_max as i64,
+        db_size_quota: quota as i64,
         downgrade_info: Some(pb::DowngradeInfo::default()),
     })
 }
@@ -223,7 +226,7 @@ async fn hash_at(view: ReadView, at: Revision) -> Result<u32> {
                 hasher.update(&number.to_le_bytes());
             }
             hasher.update(row.key);
-            hasher.update(row.value);
+            hasher.update(&row.value.read());
         }
         // Clients interpret a hash of 0 as missing.
         hasher.finalize().max(1)

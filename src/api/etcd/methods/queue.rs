@@ -99,7 +99,7 @@ impl QueueEntry {
         let row = reader.row(&self.key, at).ok_or(errors::LEASE_UNKNOWN)?;
         (self.created, self.modified, self.at) = (row.create_revision, row.revision, at);
         self.is_waiting = is_new;
-        let has_value = value.is_none_or(|value| value == row.value);
+        let has_value = value.is_none_or(|value| row.value == value);
         let is_settled = is_new || has_value && call.shared.waiters.was_granted(self.created);
         Ok((self, !is_settled))
     }

@@ -51,7 +51,7 @@ pub(crate) async fn range_stream(
                 && let Some(mut row) = rows.next()
             {
                 if query.mode == ScanMode::Keys && property != Sort::Value {
-                    row.value = &[];
+                    row.value = Default::default();
                 }
                 bytes += row.key.len() + row.value.len() + ROW_BYTES;
                 left -= 1;

@@ -25,6 +25,7 @@ pub(crate) struct RowMessage<'a> {
     /// The encoded length of all rows.
     row_bytes: usize,
     rows: usize,
+    read_bytes: usize,
 }
 
 /// A repeated `KeyValue` field.
@@ -68,6 +69,7 @@ impl<'a> RowMessage<'a> {
         let mut rows = 0;
         for row in list.iter() {
             rows += 1;
+            self.read_bytes = self.read_bytes.max(row.value.read_bytes());
             self.row_bytes += field_len(tag, row_len(&row));
         }
         self.rows += rows;
@@ -86,6 +88,7 @@ impl<'a> RowMessage<'a> {
         self.lists.extend(inner.lists.into_iter().map(moved));
         self.row_bytes += inner.row_bytes;
         self.rows += inner.rows;
+        self.read_bytes = self.read_bytes.max(inner.read_bytes);
     }
 
     /// The encoded length.
@@ -95,6 +98,11 @@ impl<'a> RowMessage<'a> {
 
     pub(crate) fn rows(&self) -> usize {
         self.rows
+    }
+
+    /// The memory for the largest value that must be decompressed.
+    pub(crate) fn read_bytes(&self) -> usize {
+        self.read_bytes
     }
 
     /// Encodes the whole message with its gRPC frame header.
@@ -124,7 +132,7 @@ impl<'a> RowMessage<'a> {
             out.write(&self.fields[start..*offset]).await?;
             for row in list.iter() {
                 put_head(*tag, &row, out.buffer());
-                out.write(row.value).await?;
+                out.write(&row.value.read()).await?;
                 put_tail(&row, out.buffer());
             }
             start = *offset;
@@ -149,15 +157,15 @@ pub(crate) fn frame_one(header: ResponseHeader, row: Option<Row<'_>>) -> Result<
 /// The encoded length of a row as a [`KeyValue`].
 fn row_len(row: &Row<'_>) -> usize {
     let [between, after] = numbers(row);
-    let texts = [(KEY, row.key), (VALUE, row.value)].into_iter().filter(|(_, it)| !it.is_empty());
-    let texts = texts.map(|(tag, text)| field_len(tag, text.len())).sum::<usize>();
+    let texts = [(KEY, row.key.len()), (VALUE, row.value.len())].into_iter().filter(|it| it.1 > 0);
+    let texts = texts.map(|(tag, length)| field_len(tag, length)).sum::<usize>();
     between.encoded_len() + texts + after.encoded_len()
 }
 
 /// Encodes a [`KeyValue`] as the field `tag`.
 fn put_row(tag: u32, row: &Row<'_>, into: &mut BytesMut) {
     put_head(tag, row, into);
-    into.put_slice(row.value);
+    into.put_slice(&row.value.read());
     put_tail(row, into);
 }
 
@@ -229,7 +237,7 @@ mod tests {
             let row = |(key, value): &'_ Texts| -> Row<'static> {
                 Row {
                     key: key.clone().leak(),
-                    value: value.clone().leak(),
+                    value: crate::store::Value::plain(value.clone().leak()),
                     revision: Revision(numbers[0]),
                     create_revision: Revision(numbers[1]),
                     version: numbers[2],

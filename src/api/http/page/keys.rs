@@ -176,7 +176,7 @@ pub(super) fn value(key: &[u8], found: &Versioned<'_>, bytes_max: usize) -> Valu
     let lease = LeaseId(found.lease);
     Value {
         key: base64url(key),
-        value: base64url(&found.value[..found.value.len().min(bytes_max)]),
+        value: base64url(&found.value.read()[..found.value.len().min(bytes_max)]),
         bytes: found.value.len(),
         revision: found.revision.0,
         create_revision: found.create_revision.0,

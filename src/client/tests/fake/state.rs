@@ -107,7 +107,9 @@ fn write(shared: &mut Shared, number: (SessionId, u64), op: &Op<'_>) -> Outcome 
             return Outcome::LeaseGranted { ttl_s: *ttl_s };
         }
         Op::RevokeUnused { id } | Op::RevokeLease { id } => drop(shared.leases.remove(id)),
-        Op::Users(_) | Op::Migrate { .. } => return Outcome::Done,
+        Op::Users(_) | Op::Migrate { .. } | Op::PutCompressed { .. } | Op::AddDictionary { .. } => {
+            return Outcome::Done;
+        }
         Op::Transact(Txn { steps }) => steps.iter().for_each(|step| match step {
             Step::Put { key, value: NewValue::Append(value), lease, .. } => {
                 if let NewLease::Attach(id) = lease {

@@ -101,7 +101,12 @@ pub(super) async fn serve(
 fn change((revision, key): &(u64, String)) -> Change<'_> {
     let meta = Meta { revision: *revision, ..Meta::default() };
     let key = key.as_bytes();
-    Change { key, revision: *revision, now: Some(Row { key, value: b"v", meta }), before: None }
+    Change {
+        key,
+        revision: *revision,
+        now: Some(Row { key, value: b"v".into(), meta }),
+        before: None,
+    }
 }
 
 /// The maximum number of changes per message.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use memmap2::UncheckedAdvice;
 
 use super::{Arena, ArenaWriter, Offset};
+use crate::store::keys::dictionaries::Dictionaries;
 use crate::store::keys::extents::Extents;
 
 impl Drop for Arena {
@@ -22,6 +23,7 @@ impl Arena {
         arena.stale = arena.written();
         arena.used = AtomicU32::new(1);
         arena.extents = Extents::default();
+        arena.dictionaries = Dictionaries::default();
         Some(ArenaWriter::new(old))
     }
 

@@ -116,6 +116,7 @@ impl Oracle {
                 Outcome::Done
             }
             Op::Transact(_) => panic!("transactions are applied from their trees"),
+            Op::PutCompressed { .. } | Op::AddDictionary { .. } => unreachable!("see `compressed`"),
             Op::Migrate { .. } => panic!("migrations are tested separately"),
             Op::Users(_) => panic!("users are tested separately"),
         }

@@ -113,7 +113,7 @@ impl Oracle {
         match *step {
             Step::Put { key, value, lease, .. } => {
                 let needs_key = match value {
-                    NewValue::Set(_) => lease == NewLease::Keep,
+                    NewValue::Set(_) | NewValue::Compressed(_) => lease == NewLease::Keep,
                     NewValue::Append(_) => false,
                     NewValue::Keep => true,
                 };
@@ -151,6 +151,7 @@ impl Oracle {
                     NewValue::Set(value) => value.to_vec(),
                     NewValue::Append(more) => [&old_bytes(), more].concat(),
                     NewValue::Keep => old_bytes(),
+                    NewValue::Compressed(_) => unreachable!("see `compressed`"),
                 };
                 let lease = match lease {
                     NewLease::None => 0,

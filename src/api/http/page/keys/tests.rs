@@ -105,7 +105,7 @@ fn a_key_comes_with_its_versions_and_its_deletions() {
 fn the_id_of_a_lease_keeps_all_its_digits_in_a_browser() {
     let revision = Revision(2);
     let found = Versioned {
-        value: b"v",
+        value: crate::store::Value::plain(b"v"),
         revision,
         create_revision: revision,
         version: 1,

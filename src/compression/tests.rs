@@ -1,0 +1,118 @@
+//! Tests of the compressor and of the training, against a real store.
+
+use super::compressor::FAILURES_MAX;
+use super::{Compressor, Samples, TrainingSchedule};
+use crate::proto;
+use crate::proto::command::{Command, Op, Principal, Revision};
+use crate::proto::compression::PLAIN_BYTES_MAX;
+use crate::proto::txn::{NewLease, NewValue, Step, Txn};
+use crate::store::{Options, Store};
+
+fn noise(seed: u64, bytes: usize) -> Vec<u8> {
+    let mut noise = vec![0; bytes];
+    blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof().fill(&mut noise);
+    noise
+}
+
+/// A value that is compressible only with a dictionary of its kind.
+fn value(kind: u64, number: u64) -> Vec<u8> {
+    [noise(kind, 900), noise(1000 + number, 40)].concat()
+}
+
+struct Node {
+    store: Store,
+    compressor: Compressor,
+}
+
+impl Node {
+    fn new() -> Node {
+        let store = Store::new(Options::new(64 << 20, 1)).unwrap();
+        Node { store, compressor: Compressor::default() }
+    }
+
+    fn trained() -> Node {
+        let mut node = Node::new();
+        assert!(node.train(|number| value(1, number)));
+        node
+    }
+
+    /// Applies a write, and returns for each put whether it was compressed.
+    fn write(&mut self, op: &Op<'_>) -> Vec<bool> {
+        let index = self.store.applied_index().next();
+        let mut encoded = Vec::new();
+        let command = Command::WriteOnce { id: index.0, since_index: 0, op: op.clone() };
+        proto::encode(&command, &mut encoded);
+        let compressed = self.compressor.compress(encoded.into());
+        self.store.apply(index, Principal(1), &proto::decode(&compressed, "command").unwrap());
+        let reader = self.store.reader();
+        self.compressor.use_newest(reader.dictionaries());
+        let check = |(key, sent)| {
+            let stored = reader.get(key, reader.latest()).unwrap().value;
+            assert!(NewValue::Set(&stored.read()) == sent);
+            stored.read_bytes() > 0
+        };
+        op.puts().map(check).collect()
+    }
+
+    fn put(&mut self, key: &str, value: &[u8]) -> bool {
+        self.write(&Op::Put { key: key.as_bytes(), value })[0]
+    }
+
+    /// Writes values, and returns whether they have led to a new dictionary.
+    fn train(&mut self, value: impl Fn(u64) -> Vec<u8>) -> bool {
+        let first = self.store.revision().next();
+        (0..40).for_each(|number| _ = self.put("key", &value(first.0 + number)));
+        let reader = self.store.reader();
+        let current = reader.dictionaries().newest().map(|(_, content)| content);
+        let Some(content) = &Samples::collect(&reader, first).train(current) else { return false };
+        self.write(&Op::AddDictionary { number: reader.dictionaries().next_number(), content });
+        true
+    }
+}
+
+#[test]
+fn a_dictionary_is_added_only_if_it_is_clearly_better() {
+    let mut node = Node::new();
+    assert_eq!(Samples::collect(&node.store.reader(), Revision(2)).train(None), None);
+    assert!(!node.train(|_| vec![0; 511]));
+    assert!(!node.train(|number| noise(number, 1000)));
+    assert!(node.train(|number| value(1, number)));
+    assert!(!node.train(|number| value(1, number)));
+    assert!(node.train(|number| value(2, number)));
+    assert!(node.put("key", &value(2, 0)));
+}
+
+#[test]
+fn a_transaction_mixes_compressed_and_plain_values() {
+    let values =
+        [vec![0; 511], value(1, 0), noise(5, 1000), vec![0; PLAIN_BYTES_MAX + 1], vec![0; 512]];
+    let steps = b"abcde".chunks(1).zip(&values).map(|(key, value)| Step::Put {
+        key,
+        value: NewValue::Set(value),
+        lease: NewLease::None,
+        previous: false,
+    });
+    let compressed = Node::trained().write(&Op::Transact(Txn { steps: steps.collect() }));
+    assert_eq!(compressed, [false, true, false, false, true]);
+}
+
+#[test]
+fn a_prefix_with_incompressible_values_is_only_sampled_until_one_compresses() {
+    let mut node = Node::trained();
+    for number in 0..=FAILURES_MAX {
+        assert!(!node.put(&format!("/registry/secrets/{number}/a"), &noise(7, 600)));
+    }
+    assert!(node.put("/registry/pods/a/a", &value(1, 0)));
+    let puts = (0..2 * FAILURES_MAX).map(|_| node.put("/registry/secrets/b", &value(1, 0)));
+    assert_eq!(puts.filter(|is_compressed| !is_compressed).count() as u32, FAILURES_MAX - 1);
+}
+
+#[test]
+fn trainings_become_rarer() {
+    let due = |dictionaries| {
+        let mut schedule = TrainingSchedule::default();
+        Vec::from_iter((0..1600).filter(|mib| schedule.take_due(mib << 20, dictionaries)))
+    };
+    assert_eq!(due(0), [8, 24, 56, 120, 248, 504, 1016, 1528]);
+    assert_eq!(due(14), [1024]);
+}

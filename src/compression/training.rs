@@ -1,0 +1,107 @@
+//! Trains a dictionary on recently written values, and decides when to do so.
+
+use super::encoder::{Encoder, VALUE_LENGTHS};
+use crate::proto::command::Revision;
+use crate::proto::compression::{DICTIONARIES_MAX, DICTIONARY_BYTES_MAX};
+use crate::store::Reader;
+
+/// Spaces the trainings by the amount of data written, at growing intervals.
+#[derive(Default)]
+pub struct TrainingSchedule {
+    /// The bytes that had been written at the last training.
+    written_bytes: u64,
+    trainings: u8,
+}
+
+impl TrainingSchedule {
+    /// Whether to train now, which counts as a training.
+    pub fn take_due(&mut self, written_bytes: u64, dictionaries: u8) -> bool {
+        // The count restarts when a snapshot is installed.
+        self.written_bytes = self.written_bytes.min(written_bytes);
+        // The last dictionaries are rationed, because none is ever removed.
+        let doublings = self.trainings.min(DOUBLINGS_MAX).max(dictionaries / 2);
+        let is_due = written_bytes - self.written_bytes >= FIRST_INTERVAL_BYTES << doublings
+            && usize::from(dictionaries) < DICTIONARIES_MAX;
+        if is_due {
+            *self = TrainingSchedule { written_bytes, trainings: self.trainings.saturating_add(1) };
+        }
+        is_due
+    }
+}
+
+/// Copies of values: most for training a dictionary, and the others for testing it.
+#[derive(Default)]
+pub struct Samples {
+    /// The concatenated training values.
+    training: Vec<u8>,
+    lengths: Vec<usize>,
+    testing: Vec<Vec<u8>>,
+}
+
+impl Samples {
+    /// Samples the values that were written since the revision `first`, and are not compacted.
+    pub fn collect(reader: &Reader, first: Revision) -> Samples {
+        let first = first.max(reader.oldest());
+        let revisions = reader.latest().next().0.saturating_sub(first.0);
+        let probes = revisions.min(PROBES_MAX);
+        // A prime stride scatters the revisions, so the samples are spread wherever the loop ends.
+        let changes = (0..probes).flat_map(|probe| {
+            let revision = first.plus(probe * PRIME_STRIDE % revisions);
+            reader.changes_within(revision..=revision).take((4 * PROBES_MAX / probes) as usize)
+        });
+        let values = changes.filter_map(|change| Some(change.value()?.value));
+        let mut samples = Samples::default();
+        for value in values.filter(|value| VALUE_LENGTHS.contains(&value.len())) {
+            samples.add(&value.read()[..value.len().min(SAMPLE_BYTES_MAX)]);
+            if samples.training.len() + SAMPLE_BYTES_MAX > TRAINING_BYTES_MAX {
+                break;
+            }
+        }
+        samples
+    }
+
+    fn add(&mut self, value: &[u8]) {
+        if self.testing.len() * 4 < self.lengths.len() {
+            self.testing.push(value.to_vec());
+        } else {
+            self.training.extend_from_slice(value);
+            self.lengths.push(value.len());
+        }
+    }
+
+    /// Returns a new dictionary if its compression ratio is 25% better than that of `current`.
+    pub fn train(&self, current: Option<&[u8]>) -> Option<Vec<u8>> {
+        // Any bytes can serve as a dictionary. These reveal incompressible values without the cost
+        // of training, and are the fallback if the trainer fails or returns a poor result.
+        let untrained = self.training[..self.training.len().min(DICTIONARY_BYTES_MAX)].to_vec();
+        let untrained = (self.stored_bytes(Some(&untrained)), untrained);
+        if untrained.0 == self.stored_bytes(None) {
+            return None;
+        }
+        let trained =
+            zstd::dict::from_continuous(&self.training, &self.lengths, DICTIONARY_BYTES_MAX);
+        let trained = trained.map(|trained| (self.stored_bytes(Some(&trained)), trained));
+        let (stored_bytes, best) = trained.into_iter().fold(untrained, Ord::min);
+        (stored_bytes * 5 <= self.stored_bytes(current) * 4).then_some(best)
+    }
+
+    /// The size that the testing values would have in the store.
+    fn stored_bytes(&self, dictionary: Option<&[u8]>) -> usize {
+        let encoder = dictionary.and_then(Encoder::new);
+        let frame = |value: &[u8]| encoder.as_ref()?.compress(value);
+        let bytes = |value: &Vec<u8>| frame(value).map_or(value.len(), |frame| frame.len());
+        self.testing.iter().map(|value| bytes(value) + VERSION_BYTES).sum()
+    }
+}
+
+/// The data that is written before the first training. The interval doubles up to 512 MiB.
+const FIRST_INTERVAL_BYTES: u64 = 8 << 20;
+const DOUBLINGS_MAX: u8 = 6;
+/// The most revisions from which values are sampled.
+const PROBES_MAX: u64 = 4096;
+const PRIME_STRIDE: u64 = 2_654_435_761;
+/// A dictionary helps only with the start of a long value.
+const SAMPLE_BYTES_MAX: usize = 32 << 10;
+const TRAINING_BYTES_MAX: usize = 4 << 20;
+/// The memory of a version besides its value, which keeps a gain of a few bytes from counting.
+const VERSION_BYTES: usize = 64;

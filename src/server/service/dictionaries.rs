@@ -1,0 +1,54 @@
+//! Gives the compressor the newest dictionary, and has the leader replicate better ones.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::Service;
+use crate::compression::{Samples, TrainingSchedule};
+use crate::proto::command::{Op, Revision};
+use crate::proto::level;
+use crate::store::Reader;
+
+/// Runs until dropped.
+pub(crate) async fn run(service: Arc<Service>) {
+    let mut schedule = TrainingSchedule::default();
+    let mut sampled_until = Revision::default();
+    loop {
+        sleep(INTERVAL).await;
+        let Some(reader) = service.published().view.as_ref().map(|it| it.reader.clone()) else {
+            continue;
+        };
+        service.compressor.use_newest(reader.dictionaries());
+        let written_bytes = service.stats().operations.put_bytes;
+        if service.leads_at(level::COMPRESSION)
+            && schedule.take_due(written_bytes, reader.dictionaries().next_number())
+        {
+            let first = std::mem::replace(&mut sampled_until, reader.latest());
+            maybe_add_dictionary(&service, reader, first).await;
+        }
+    }
+}
+
+/// Trains a dictionary on the values since the revision `first`, and replicates it if it is better.
+async fn maybe_add_dictionary(service: &Service, reader: Reader, first: Revision) {
+    let dictionaries = reader.dictionaries().clone();
+    let number = dictionaries.next_number();
+    let trained = spawn_blocking(move || {
+        let samples = Samples::collect(&reader, first);
+        // Training is slow, and the reader would keep replaced shards in memory.
+        drop(reader);
+        (samples.train(dictionaries.newest().map(|(_, content)| content)), dictionaries)
+    });
+    if let Ok((Some(content), dictionaries)) = trained.await
+        && service.write_own(&Op::AddDictionary { number, content: &content }).await
+    {
+        dictionaries.add(number, &content);
+        service.compressor.use_newest(&dictionaries);
+        tracing::info!("added compression dictionary {number} ({} bytes)", content.len());
+    }
+}
+
+const INTERVAL: Duration = Duration::from_millis(500);
