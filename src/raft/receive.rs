@@ -32,6 +32,8 @@ impl Raft {
         }
         let (from, data) = (message.from, message.data);
         self.dispatch_message(message);
+        // A member can become the leader before its predecessor has bound it.
+        self.maybe_bind(self.config.id, self.data());
         self.maybe_bind(from, data);
     }
 

@@ -36,6 +36,9 @@ pub(crate) enum Command {
         /// Starts in the bootstrap state, with no voter bound to a data directory.
         #[arg(key, optional)]
         bootstrap: bool,
+        /// Uses the rules of etcd's flags: a majority of the initial members can bootstrap.
+        #[arg(key, optional)]
+        etcd: bool,
     },
     /// Restarts a node with a log of entries of these terms.
     Log {

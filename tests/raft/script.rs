@@ -26,13 +26,15 @@ impl goldenscript::Runner for Script {
         command: &Command,
         _: &goldenscript::Context,
     ) -> Result<String, Box<dyn Error>> {
-        if let Command::Cluster { nodes, entries, window, uncommitted, lease, bootstrap } = *command
+        if let Command::Cluster { nodes, entries, window, uncommitted, lease, bootstrap, etcd } =
+            *command
         {
             let mut config = config();
             config.append_entries_max = entries.unwrap_or(config.append_entries_max);
             config.window_bytes_max = window.unwrap_or(config.window_bytes_max);
             config.uncommitted_bytes_max = uncommitted.unwrap_or(config.uncommitted_bytes_max);
             config.has_leases = lease;
+            config.member_key = if etcd { MemberKey::PeerUrls } else { MemberKey::Name };
             self.cluster = Some(match bootstrap {
                 true => Cluster::bootstrapping(config, nodes),
                 false => Cluster::new(config, nodes),
