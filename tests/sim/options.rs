@@ -145,9 +145,8 @@ impl Options {
         let election_ticks = heartbeat_ticks * 3 + rng.between(5, 20) as u32;
         let has_leases = rng.permille(300);
         let tuning = Tuning { election_ticks, has_leases };
-        let nodes_max = nodes + JOINERS_MAX;
         let is_tuned = rng.coin();
-        let tunings = (0..nodes_max).map(|_| tuning);
+        let tunings = (0..nodes + JOINERS_MAX).map(|_| tuning);
         let is_tight = rng.permille(150);
         let protocol = Protocol {
             heartbeat_ticks,
