@@ -11,8 +11,9 @@
 use std::fs;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use super::poll::Poll;
 use super::ports::is_free;
 use super::{IS_OPTIMIZED, QUICRAFT, WAIT_TIMEOUT, clear_env};
 
@@ -101,7 +102,8 @@ fn base_port() -> u16 {
 pub fn shell(dir: &Path, line: &str) -> Command {
     let bin = Path::new(QUICRAFT).parent().unwrap().display();
     let path = format!("{bin}:{}", std::env::var("PATH").unwrap());
-    let mut command = Command::new("sh");
+    // With a changed `PATH`, only an absolute path avoids the cost of forking the test process.
+    let mut command = Command::new("/bin/sh");
     clear_env(&mut command);
     command.envs(super::etcd_flags::variables(dir));
     command.args(["-c", line]).current_dir(dir).env("PATH", path).stdin(Stdio::null());
@@ -119,13 +121,14 @@ pub fn run(dir: &Path, line: &str) -> (bool, String) {
 pub fn run_until(dir: &Path, line: &str, accept: impl Fn(&str) -> bool) -> String {
     // Success may depend on several events, each with its own timeout.
     let deadline = Instant::now() + 2 * WAIT_TIMEOUT;
+    let mut poll = Poll::start();
     loop {
         let (succeeded, output) = run(dir, line);
         if succeeded && accept(&output) {
             return output;
         }
         assert!(Instant::now() < deadline, "{line}: timed out: {output}");
-        std::thread::sleep(Duration::from_millis(50));
+        std::thread::sleep(poll.next_pause());
     }
 }
 

@@ -18,6 +18,7 @@ pub mod joiner;
 pub mod mapped_wal;
 pub mod partition;
 pub mod peer_hello;
+mod poll;
 pub mod ports;
 pub mod programs;
 pub mod relay;
@@ -43,6 +44,8 @@ use quicraft::pki::{Authority, Issue, Role};
 use relay::Relay;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
+
+use self::poll::Poll;
 
 /// The binary under test. `TEST_BINARY`, an absolute path, lets unoptimized tests run the release
 /// binary; its file name must be `quicraft`.
@@ -378,13 +381,13 @@ impl Cluster {
 
     /// Waits for a leader and returns its index.
     pub async fn leader(&mut self) -> usize {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let mut poll = Poll::start();
         loop {
             if let Some(leader) = self.current_leader().await {
                 return leader;
             }
-            assert!(Instant::now() < deadline, "no leader within {WAIT_TIMEOUT:?}");
-            tokio::time::sleep(POLL).await;
+            assert!(!poll.has_timed_out(), "timed out without a leader");
+            tokio::time::sleep(poll.next_pause()).await;
         }
     }
 
@@ -401,7 +404,7 @@ impl Cluster {
     /// Waits until every node has applied, persisted and acknowledged the leader's entire log, and
     /// checks that the state hashes match.
     pub async fn converge(&mut self) -> Status {
-        let deadline = Instant::now() + WAIT_TIMEOUT;
+        let mut poll = Poll::start();
         loop {
             let all = self.statuses().await;
             for a in &all {
@@ -412,8 +415,8 @@ impl Cluster {
             if all.len() == self.len() && is_converged(&all) {
                 return all.into_iter().next().unwrap();
             }
-            assert!(Instant::now() < deadline, "no convergence within {WAIT_TIMEOUT:?}: {all:#?}");
-            tokio::time::sleep(POLL).await;
+            assert!(!poll.has_timed_out(), "timed out without convergence: {all:#?}");
+            tokio::time::sleep(poll.next_pause()).await;
         }
     }
 
@@ -473,13 +476,13 @@ pub fn create_certs(certs: &Path, n: usize) {
 
 /// Polls `probe` until it returns a value. On timeout, panics with `what` in the message.
 pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + WAIT_TIMEOUT;
+    let mut poll = Poll::start();
     loop {
         if let Some(found) = probe().await {
             return found;
         }
-        assert!(Instant::now() < deadline, "{what}: timed out after {WAIT_TIMEOUT:?}");
-        tokio::time::sleep(POLL).await;
+        assert!(!poll.has_timed_out(), "{what}: timed out");
+        tokio::time::sleep(poll.next_pause()).await;
     }
 }
 

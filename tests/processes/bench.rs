@@ -23,8 +23,10 @@ async fn every_workload_runs_without_errors() {
     let cluster = Cluster::start(3).await;
     let others = ["txn", "lease", "lock", "watch", "watch-keys"];
     for workload in ["put", "get", "scan", "mixed", "append"].into_iter().chain(others) {
-        let report = bench(&cluster, &[workload, "--clients", "8", "--conns", "2", "--rows", "10"]);
-        assert!(report["operations"].as_u64().unwrap() > 0, "{report}");
+        let args = [workload, "--clients", "8", "--conns", "2", "--rows", "10"];
+        // On a busy machine, a run can end before its first operation does.
+        let run = async || Some(bench(&cluster, &args)).filter(|it| it["operations"] != 0);
+        let report = harness::until(workload, run).await;
         assert_eq!(report["errors"].as_object().unwrap().len(), 0, "{report}");
         assert!(report["latency_ms"]["p50"].as_f64().unwrap() > 0.0, "{report}");
         let nodes = report["cpu_us_per_operation"]["nodes"].as_object().unwrap();

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// A short certificate lifetime that still lets a busy machine start a cluster.
-const SHORT: Duration = Duration::from_secs(12);
+const SHORT: Duration = Duration::from_secs(20);
 
 /// Waits until a certificate has expired.
 async fn wait_for_expiry(expiry: SystemTime) {

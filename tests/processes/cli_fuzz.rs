@@ -255,7 +255,7 @@ impl Sandbox {
     /// Runs a command line and returns its exit status and standard error.
     fn run(&self, line: &[OsString], [stdin, stdout, stderr]: [&str; 3]) -> (ExitStatus, String) {
         let errors = self.root.path().join("errors");
-        let mut command = Command::new("sh");
+        let mut command = Command::new("/bin/sh");
         clear_env(&mut command);
         // Simulate a reader that has exited, by closing the pipe before the command starts.
         let (reader, writer) = std::io::pipe().unwrap();

@@ -241,7 +241,7 @@ impl Deployment {
 
     /// Builds a shell command that runs `line` in `dir`.
     pub(crate) fn command(&self, dir: &Path, line: &str) -> Command {
-        let mut command = Command::new("sh");
+        let mut command = Command::new("/bin/sh");
         clear_env(&mut command);
         let path = std::env::var("PATH").unwrap_or_default();
         // Use `exec` for a single command, so that signals reach the command and not the shell.

@@ -242,6 +242,10 @@ async fn check_commands(native: &Native, kind: FrameKind) {
                 assert!(reply.invalid().contains("cannot be written directly"), "{command:?}");
                 continue;
             }
+            Command::Write { op, .. } | Command::WriteOnce { op, .. } if op.uses_compression() => {
+                assert!(reply.invalid().contains("only nodes can write"), "{command:?}");
+                continue;
+            }
             Command::Write { op, .. } | Command::WriteOnce { op, .. } => {
                 is_one_of(op, &["GrantLease"])
             }

@@ -139,7 +139,7 @@ impl Machine {
         let bin = Path::new(QUICRAFT).parent().unwrap().display();
         let [own, seed] = [100, 100 + SEED].map(|offset| self.address(offset));
         let members = format!("--initial-cluster n1=http://{own},seed=http://{seed}");
-        let mut command = Command::new("sh");
+        let mut command = Command::new("/bin/sh");
         clear_env(&mut command);
         command.args(["-c", line]).current_dir(self.path("")).stdin(Stdio::null());
         command.envs(["NODE", "ETCD"].into_iter().zip(self.flags("n1", "data/n1", 0)));
