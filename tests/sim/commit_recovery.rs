@@ -106,6 +106,10 @@ impl World {
             }
             host.commit_bounds.synced(was_full);
             let before = process.node.core().hard_state().commit_index;
+            // A node whose pause was cut short by the healing may not have ticked since.
+            if host.commit_bounds.ticked[0] < before.0 {
+                continue;
+            }
             host.crash(true, false, &mut self.rng, &mut self.coverage);
             if !host.start(&self.options, &mut self.coverage)? {
                 continue;
