@@ -8,14 +8,19 @@ use crate::harness::Cluster;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value as Json;
 
-/// Flags for a run that is too short to measure anything but completes some operations.
-const SHORT: [&str; 4] = ["--duration", "1s", "--warmup", "100ms"];
-
+/// Runs a benchmark that is too short to measure anything but completes some operations.
 fn bench(cluster: &Cluster, args: &[&str]) -> Json {
-    let argv = [&["bench", "-o", "json", "--keys", "200"], &SHORT[..], args].concat();
-    let output = cluster.cli(&argv);
-    assert!(output.status.success(), "{argv:?}: {}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).unwrap()
+    // On a busy machine, a run can end before its first operation does.
+    for duration in ["1s", "4s", "16s"] {
+        let flags = ["--keys", "200", "--warmup", "100ms", "--duration", duration];
+        let output = cluster.cli(&[&["bench", "-o", "json"], &flags[..], args].concat());
+        if output.status.success() {
+            return serde_json::from_slice(&output.stdout).unwrap();
+        }
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(error.contains("no operation completed in time"), "{args:?}: {error}");
+    }
+    panic!("{args:?}: no operation completed");
 }
 
 #[tokio::test]
@@ -23,10 +28,8 @@ async fn every_workload_runs_without_errors() {
     let cluster = Cluster::start(3).await;
     let others = ["txn", "lease", "lock", "watch", "watch-keys"];
     for workload in ["put", "get", "scan", "mixed", "append"].into_iter().chain(others) {
-        let args = [workload, "--clients", "8", "--conns", "2", "--rows", "10"];
-        // On a busy machine, a run can end before its first operation does.
-        let run = async || Some(bench(&cluster, &args)).filter(|it| it["operations"] != 0);
-        let report = harness::until(workload, run).await;
+        let report = bench(&cluster, &[workload, "--clients", "8", "--conns", "2", "--rows", "10"]);
+        assert!(report["operations"].as_u64().unwrap() > 0, "{report}");
         assert_eq!(report["errors"].as_object().unwrap().len(), 0, "{report}");
         assert!(report["latency_ms"]["p50"].as_f64().unwrap() > 0.0, "{report}");
         let nodes = report["cpu_us_per_operation"]["nodes"].as_object().unwrap();
@@ -76,7 +79,9 @@ async fn a_run_that_is_interrupted_removes_what_it_wrote() {
 async fn a_run_with_only_errors_fails() {
     let cluster = Cluster::start_with(1, "value_max = 100").await;
     let too_long = ["--no-load", "--keys", "9", "--value-size", "101"];
-    let output = cluster.cli(&[&["bench", "put"], &too_long[..], &SHORT[..]].concat());
+    let output = cluster.cli(
+        &[&["bench", "put"], &too_long[..], &["--duration", "1s", "--warmup", "100ms"]].concat(),
+    );
     assert_eq!(output.status.code(), Some(4));
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(text.contains("times: value too large: the limit is"), "{text}");

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quicraft::client::{Client, Error, ScanRequest, prefix};
+use tokio::task::JoinSet;
 
 use crate::harness::{Bootstrap, Cluster, test_each_mode, until};
 
@@ -29,12 +30,15 @@ async fn start(bootstrap: Bootstrap, nodes: usize, settings: &str) -> Cluster {
 /// Writes values of one kind until they take little space in the log. Returns the last revision.
 async fn write_until_compressed(client: &Client, kind: u8, rows: &mut Rows) -> u64 {
     until("compression", async || {
-        let (before, mut revision) = (client.local_status().await.unwrap().log_bytes, 0);
+        let before = client.local_status().await.unwrap().log_bytes;
+        let mut puts = JoinSet::new();
         for _ in 0..40 {
             let (key, value) = (format!("k/{:05}", rows.len()), value(kind, rows.len()));
-            revision = client.put(&key, &value).await.unwrap();
-            rows.insert(key.into(), value);
+            rows.insert(key.clone().into(), value.clone());
+            let client = client.clone();
+            puts.spawn(async move { client.put(key, value).await.unwrap() });
         }
+        let revision = puts.join_all().await.into_iter().max().unwrap();
         let status = client.local_status().await.unwrap();
         let is_small = (before..before + VALUE_BYTES as u64).contains(&status.log_bytes);
         (is_small && status.revision >= revision).then_some(revision)

@@ -219,8 +219,14 @@ async fn connections_are_limited_per_principal() {
             open
         });
     }
-    let open: Vec<_> = tasks.join_all().await.into_iter().flatten().collect();
-    let refused = async || Some(frontends(&client).await.client).filter(|port| port.refused > 0);
+    let mut open: Vec<_> = tasks.join_all().await.into_iter().flatten().collect();
+    let refused = async || {
+        // On a busy machine, some of the concurrent handshakes have timed out.
+        for _ in 0..10 {
+            open.extend(hostile.connect().await);
+        }
+        Some(frontends(&client).await.client).filter(|port| port.refused > 0)
+    };
     let port = until("a rejected connection", refused).await;
     // The count includes the connections of the well-behaved client.
     assert!((512..520).contains(&port.connections), "{port:?}");
