@@ -61,10 +61,13 @@ impl Tokens {
 }
 
 /// Generates a random auth token, with its creation time as a suffix.
+///
+/// After a rollback, etcd must reject the token. With only one dot, etcd would take the suffix for
+/// a Raft index, and wait until it has applied that index.
 pub(super) fn generate() -> Result<String> {
     let random = generate_token();
     let random = random.ok_or_else(|| Status::internal("cannot generate random bytes"))?;
-    Ok(format!("{random}.{}", wall_ms()))
+    Ok(format!("{random}..{}", wall_ms()))
 }
 
 fn created_ms(token: &str) -> Option<u64> {
@@ -79,6 +82,11 @@ fn wall_ms() -> u64 {
 mod tests {
     use super::*;
     use crate::pki::token_digest;
+
+    #[test]
+    fn a_token_does_not_have_the_form_of_etcds_tokens() {
+        assert_ne!(generate().unwrap().split('.').count(), 2);
+    }
 
     #[test]
     fn each_use_resets_the_ttl_of_a_token() {
