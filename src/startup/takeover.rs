@@ -110,7 +110,8 @@ impl Takeover {
             &rebase,
             membership,
             term,
-            &Pace { is_loaded_next: true, ..Pace::default() },
+            // A sole voter could not repair the snapshot, so it verifies it before installing it.
+            &Pace { is_loaded_next: membership.voters.len() > 1, ..Pace::default() },
         )?;
         self.dir.install_takeover()?;
         info!(
