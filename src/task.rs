@@ -30,3 +30,14 @@ pub(crate) fn spawn_blocking<T: Send + 'static>(
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     tokio::task::spawn_blocking(work)
 }
+
+/// Runs work that waits for a disk. A multi-threaded runtime moves its other tasks to another
+/// thread in the meantime.
+#[cfg(feature = "server")]
+pub(crate) fn block_on_io<T>(work: impl FnOnce() -> T) -> T {
+    use tokio::runtime::{Handle, RuntimeFlavor};
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}

@@ -111,7 +111,7 @@ fn measure_store(order: &[u64]) -> Times {
     let at = reader.latest();
     let get = time(keys, || {
         for &number in order {
-            black_box(reader.get(&key(number), at).unwrap().value.read()[0]);
+            black_box(reader.get(&key(number), at).unwrap().value.read().unwrap()[0]);
         }
     });
     let overwrite = time(keys, || sorted.put_all(order.iter().copied(), &value));

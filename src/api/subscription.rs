@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::task::yield_now;
 
+use crate::node::ReadView;
 use crate::proto::client::{Refusal, Watch};
 use crate::server::{ActiveWatch, Caller, Service};
 use crate::store::Reader;
@@ -45,11 +46,20 @@ impl Subscription {
         on_changes: impl FnOnce(&ChangeBatch<'_>, &Reader) -> T,
     ) -> Result<T, Refusal> {
         let view = service.read_changes()?;
-        self.watching.authorize(caller, &view)?;
+        Ok(on_changes(&self.next_batch(caller, &view)?, &view.reader))
+    }
+
+    /// Like [`Subscription::read`], with a view from `Service::read_changes`.
+    pub(super) fn next_batch<'v>(
+        &mut self,
+        caller: &Caller,
+        view: &'v ReadView,
+    ) -> Result<ChangeBatch<'v>, Refusal> {
+        self.watching.authorize(caller, view)?;
         let news = self.watching.watcher.read(&view.reader, view.at);
         let news = news.map_err(|compacted| Refusal::Compacted { oldest: compacted.oldest.0 })?;
         self.has_more = news.more;
-        Ok(on_changes(&news, &view.reader))
+        Ok(news)
     }
 
     /// Waits until there may be changes to read. Yields to other tasks even if some are pending.

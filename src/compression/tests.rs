@@ -48,7 +48,7 @@ impl Node {
         self.compressor.use_newest(reader.dictionaries());
         let check = |(key, sent)| {
             let stored = reader.get(key, reader.latest()).unwrap().value;
-            assert!(NewValue::Set(&stored.read()) == sent);
+            assert!(NewValue::Set(&stored.to_vec()) == sent);
             stored.read_bytes() > 0
         };
         op.puts().map(check).collect()

@@ -52,7 +52,8 @@ impl Samples {
         let values = changes.filter_map(|change| Some(change.value()?.value));
         let mut samples = Samples::default();
         for value in values.filter(|value| VALUE_LENGTHS.contains(&value.len())) {
-            samples.add(&value.read()[..value.len().min(SAMPLE_BYTES_MAX)]);
+            let Ok(value) = value.read() else { continue };
+            samples.add(&value[..value.len().min(SAMPLE_BYTES_MAX)]);
             if samples.training.len() + SAMPLE_BYTES_MAX > TRAINING_BYTES_MAX {
                 break;
             }

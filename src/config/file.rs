@@ -152,6 +152,7 @@ impl Config {
             let on_this_machine = match (key.name, &text[..]) {
                 ("memory_max", "auto") => Some(show_size(settings.memory.total())),
                 ("store_max", "auto") => Some(show_size(settings.store_bytes_max)),
+                ("value_cache", "auto") => Some(show_size(settings.value_cache_bytes)),
                 ("segment", "auto") => Some(show_size(settings.segment_bytes)),
                 ("api_threads", "auto") => Some(settings.etcd.threads.to_string()),
                 _ => None,

@@ -109,7 +109,7 @@ macro_rules! keys {
 }
 
 /// All scalar keys, in the order of the sample file.
-pub static KEYS: [Key; 49] = keys! {
+pub static KEYS: [Key; 50] = keys! {
     "name" "NAME" => settings.name: NAME,
         "Name of this node in the member list";
     "data" "DIR" => settings.data: DIRECTORY,
@@ -196,6 +196,8 @@ pub static KEYS: [Key; 49] = keys! {
         "Memory budget of the process, from which all other memory limits are derived";
     "store_max" "SIZE" => store_max: Optional("auto", size(1 << 20, STORE_BYTES_CEILING)),
         "Store size above which writes that add data are rejected";
+    "value_cache" "SIZE" => value_cache: Optional("auto", size(0, STORE_BYTES_CEILING)),
+        "Memory for large values; older values are read from files";
     "compression" "METHOD" => settings.compresses: COMPRESSION,
         "Compression of new values: zstd or off";
     "log_io" "MODE" => settings.log_io: LOG_IO,

@@ -96,6 +96,17 @@ impl Machine {
         memory.min(addresses).clamp(1 << 20, super::keys::STORE_BYTES_CEILING) & !((1 << 20) - 1)
     }
 
+    /// The default `value_cache`. An explicit `store_max` limits the values too, so they all fit.
+    pub(super) fn value_cache_bytes(&self, store_max: Option<u64>) -> u64 {
+        // Limited address space also limits the total size of the store.
+        match store_max.or(self.address_space.map(|_| self.store_bytes())) {
+            Some(bytes) => {
+                (bytes / 4 * 5).clamp(VALUE_CACHE_BYTES, super::keys::STORE_BYTES_CEILING)
+            }
+            None => VALUE_CACHE_BYTES.min(self.store_bytes() / 4),
+        }
+    }
+
     /// The default WAL segment size for a disk of this size.
     pub(super) fn segment_bytes(&self, disk_bytes: Option<u64>) -> u64 {
         let share = self.memory.map_or(u64::MAX, |memory| memory.bytes / SEGMENT_MEMORY_DIVISOR);
@@ -205,6 +216,8 @@ const API_THREADS_MAX: usize = 8;
 /// Limits the store to 1/N of the address space. Up to three arenas (store memory regions) of twice
 /// the store size are mapped at a time, and the WAL and threads also need address space.
 const ADDRESS_DIVISOR: u64 = 16;
+/// Enough for the values that current watches read.
+const VALUE_CACHE_BYTES: u64 = 32 << 20;
 
 #[cfg(test)]
 mod tests {

@@ -69,6 +69,7 @@ pub struct Config {
     memory_max: Option<u64>,
     /// The configured `store_max`; `None` for `auto`.
     store_max: Option<u64>,
+    value_cache: Option<u64>,
     segment: Option<u64>,
     api_threads: Option<usize>,
     /// The source of each key that was set explicitly.
@@ -177,6 +178,7 @@ impl Config {
                 backup_target: None,
                 memory: MemoryBudget::AMPLE,
                 store_bytes_max: 0,
+                value_cache_bytes: 0,
                 quota_bytes: None,
                 compresses: true,
                 snapshot_store_bytes_max: 0,
@@ -194,6 +196,7 @@ impl Config {
             notes: Vec::new(),
             memory_max: None,
             store_max: None,
+            value_cache: None,
             api_threads: None,
             segment: None,
             origins: BTreeMap::new(),
@@ -244,13 +247,18 @@ impl Config {
         let disk = disk::disk_bytes(&settings.data);
         settings.segment_bytes = self.segment.unwrap_or_else(|| machine.segment_bytes(disk));
         settings.store_bytes_max = self.store_max.unwrap_or_else(|| machine.store_bytes());
+        settings.value_cache_bytes =
+            self.value_cache.unwrap_or_else(|| machine.value_cache_bytes(self.store_max));
         settings.store_address_bytes = machine.arena_bytes(settings.store_bytes_max);
         settings.store_shard_bytes = machine.shard_bytes(settings.store_bytes_max);
         settings.store_split_bytes_max =
             settings.memory.compacting_store_bytes(settings.store_bytes_max);
         // With `auto`, accept larger snapshots: a peer with more memory may have a larger store.
-        settings.snapshot_store_bytes_max =
-            self.store_max.unwrap_or(settings.store_bytes_max.max(SNAPSHOT_STORE_BYTES));
+        settings.snapshot_store_bytes_max = if settings.evicts_values() {
+            settings.store_address_bytes
+        } else {
+            self.store_max.unwrap_or(settings.store_bytes_max.max(SNAPSHOT_STORE_BYTES))
+        };
         if let (None, Some(memory)) = (self.store_max, machine.memory) {
             self.notes.push(format!(
                 "store_max is {} (auto, from available memory: {memory})",

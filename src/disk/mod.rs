@@ -181,6 +181,10 @@ pub trait Disk: Debug + Send + Sync {
 pub trait File: Debug + Send + Sync {
     /// Fills `buffer` from `offset`. A short read is an error.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> Result<()>;
+    /// Like [`File::read_at`], but returns false instead of waiting for the device or failing.
+    fn read_cached(&self, _offset: u64, _buffer: &mut [u8]) -> bool {
+        false
+    }
     /// Writes all of `bytes` at `offset`, growing the file where needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()>;
     /// Makes all written data durable (fdatasync). After a failure the file must not be written.

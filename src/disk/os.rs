@@ -208,6 +208,12 @@ impl File for OsFile {
         Ok(())
     }
 
+    fn read_cached(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        let (len, flags) = (buffer.len(), rustix::io::ReadWriteFlags::NOWAIT);
+        rustix::io::preadv2(&*self.file, &mut [io::IoSliceMut::new(buffer)], offset, flags)
+            == Ok(len)
+    }
+
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()> {
         self.done("write", self.file.write_all_at(bytes, offset))
     }

@@ -205,7 +205,7 @@ impl Snapshot {
                 record.create_revision = now.create_revision.0.cast_signed();
                 record.mod_revision = revision.0.cast_signed();
                 record.version = now.version.cast_signed();
-                record.value = now.value.to_vec();
+                record.value = now.value.read().map_err(io::Error::other)?.into_cow().into_owned();
                 record.lease = now.lease.cast_signed();
             }
             let position = RevisionKey { revision, sub, is_tombstone: now.is_none() };

@@ -64,6 +64,12 @@ impl Node {
                         output.level = Some(to);
                         return;
                     }
+                    // The outcome depends on a lost value, so wait until a peer has supplied it.
+                    DecodedEntry::Command(
+                        _,
+                        Command::Write { op, .. } | Command::WriteOnce { op, .. },
+                        _,
+                    ) if self.store.check_values(&op).is_err() => return,
                     DecodedEntry::Command(owner, command @ Command::Clock { .. }, stamp) => {
                         let outcome = self.store.apply_stamped(index, owner, &command, stamp);
                         self.on_clock(index);

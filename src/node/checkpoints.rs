@@ -257,7 +257,7 @@ impl Node {
             !self.snapshots.last_round.has_failed && self.store.needs_resharding();
         let should_compact =
             needs_resharding || self.must_compact() || self.should_compact() && self.may_compact();
-        let is_slow = self.is_replay_slow() && self.needs_snapshot();
+        let is_slow = self.is_replay_slow() && self.needs_snapshot() || self.should_evict();
         let is_minor = !needs_file && !should_compact;
         let needs_file = needs_file || is_slow;
         let is_for_growth = is_long || is_slow || should_compact || self.is_store_full();
@@ -291,7 +291,11 @@ impl Node {
         let round = self.snapshots.round.as_mut()?;
         round.left = round.left.checked_sub(1)?;
         let CompactionRound { is_for_growth, is_selective, is_minor, compactions, .. } = *round;
-        let compaction = if is_minor || is_selective && may_be_selective {
+        let repair =
+            self.snapshots.is_corrupt.then(|| self.store.next_repair_compaction(compactions));
+        let compaction = if let Some(repair) = repair.flatten() {
+            repair
+        } else if is_minor || is_selective && may_be_selective {
             self.store.next_profitable_compaction(compactions)?
         } else {
             self.store.next_compaction(is_full, is_aggressive, compactions)?
@@ -329,7 +333,7 @@ impl Node {
 
     /// Whether so much log follows the newest snapshot that a new one would speed up a restart.
     fn would_start_faster(&self) -> bool {
-        self.snapshots.log_bytes >= QUIET_LOG_BYTES.max(self.store.bytes() / 4)
+        self.snapshots.log_bytes >= QUIET_LOG_BYTES.max(self.store.memory_bytes() / 4)
     }
 
     fn start_checkpoint(&mut self, is_for_growth: bool) -> Option<CheckpointJob> {
@@ -399,11 +403,11 @@ impl Node {
             || changed_bytes >= least && changed_bytes >= self.store.mutable_bytes() / 4
     }
 
-    /// The amount of log that justifies a snapshot. A restart loads the whole store, so replaying
-    /// 1/16 of its size adds little.
+    /// The amount of log that justifies a snapshot. Replaying 1/16 of what a restart loads adds
+    /// little.
     fn replay_bytes_max(&self) -> u64 {
         let least = self.settings.replay_bytes.unwrap_or(u64::MAX);
-        least.max(2 * self.store.mutable_bytes()).max(self.store.bytes() / 16)
+        least.max(2 * self.store.mutable_bytes()).max(self.store.memory_bytes() / 16)
     }
 
     fn changes(&self) -> u64 {
@@ -473,6 +477,7 @@ impl Node {
 
     /// Handles a finished checkpoint.
     pub(super) fn on_checkpoint(&mut self, done: Option<SnapshotAt>, output: &mut Output) {
+        self.store.on_checkpoint();
         let was_rewrite =
             std::mem::take(&mut self.snapshots.checkpoint) == CheckpointState::Rewriting;
         let Some(at) = done else {
@@ -623,29 +628,34 @@ impl Node {
 
     /// The size limit for the store's arenas (the shards' memory regions): the store limit minus
     /// everything else that [`Store::counted_bytes`] includes. The quota is converted at the
-    /// store's compression ratio.
+    /// store's compression ratio, and the memory limit at its ratio of total size to memory.
     pub(super) fn arena_bytes_max(&self) -> u64 {
         let stored = u128::from(self.store.bytes());
         let plain = stored + u128::from(self.store.saved_bytes());
         let converted = |quota: u64| (u128::from(quota) * stored / plain) as u64;
-        self.arena_memory_max().min(self.arena_quota().map_or(u64::MAX, converted))
+        let memory = match self.store.uncached_bytes() {
+            0 => self.arena_memory_max(),
+            _ => {
+                let ratio = self.store.bytes() as f64 / self.store.memory_bytes() as f64;
+                (self.arena_memory_max() as f64 * ratio) as u64
+            }
+        };
+        memory.min(self.arena_quota().map_or(u64::MAX, converted))
     }
 
     /// The share of the quota that is left for the arenas, in plain bytes.
     fn arena_quota(&self) -> Option<u64> {
-        let others = || self.store.counted_bytes() - self.store.bytes();
-        self.settings.quota_bytes.map(|quota| quota.saturating_sub(others()))
+        self.settings.quota_bytes.map(|quota| quota.saturating_sub(self.store.overhead_bytes()))
     }
 
     /// The limit for the arenas if they save this much, and further values are not compressed.
     fn arena_bytes_max_at(&self, saved_bytes: u64) -> u64 {
         let quota = self.arena_quota().map_or(u64::MAX, |quota| quota.saturating_sub(saved_bytes));
-        self.arena_memory_max().min(quota)
+        self.arena_memory_max().saturating_add(self.store.uncached_bytes()).min(quota)
     }
 
     fn arena_memory_max(&self) -> u64 {
-        let others = self.store.counted_bytes() - self.store.bytes();
-        self.store_bytes_max().saturating_sub(others)
+        self.store_bytes_max().saturating_sub(self.store.overhead_bytes())
     }
 }
 

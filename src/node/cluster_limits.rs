@@ -226,15 +226,27 @@ impl Node {
     /// the data would fit without its history, so that the store is compacted to admit it.
     fn smallest_store(&self) -> Option<(u64, NodeId)> {
         let membership = self.raft.membership();
+        let reclaimable =
+            || self.store.reclaimable_bytes().saturating_sub(self.store.uncached_bytes());
         let is_joining = |id: NodeId, bytes_max: u64| {
             membership.learners.get(&id).is_some_and(|learner| !learner.manual)
                 && self.is_running(id)
-                && self.store.counted_bytes().saturating_sub(self.store.reclaimable_bytes())
-                    <= bytes_max
+                && self.store.counted_bytes().saturating_sub(reclaimable()) <= bytes_max
         };
-        let all = self.limits.reports.iter().map(|(&id, (it, _))| (it.store_bytes_max, id));
+        let all = self.limits.reports.iter().map(|(&id, (it, _))| (self.store_limit_of(it), id));
         let smaller = all.filter(|&(bytes_max, _)| bytes_max < self.settings.store_bytes_max);
         smaller.filter(|&(bytes, id)| membership.is_voter(id) || is_joining(id, bytes)).min()
+    }
+
+    /// A member's `store_max`. A member with a larger cache is full earlier than this node, and its
+    /// limit is then converted at the ratio of the two sizes.
+    fn store_limit_of(&self, report: &Resources) -> u64 {
+        let &Resources { store_bytes, store_bytes_max, .. } = report;
+        if store_bytes <= store_bytes_max || self.store.uncached_bytes() == 0 {
+            return store_bytes_max;
+        }
+        let own = u128::from(self.store.counted_bytes().min(store_bytes));
+        (u128::from(store_bytes_max) * own / u128::from(store_bytes)) as u64
     }
 
     /// The headroom that a quorum of the live voters has, or of all voters if too few are live.
@@ -263,7 +275,7 @@ impl Node {
                 Some(_) if most < headroom / 4 => most,
                 Some(_) => self.raft.committed_bytes_after(durable, headroom),
                 None if durable > self.raft.last_index() => 0,
-                None => self.store.counted_bytes(),
+                None => self.store.counted_bytes() + self.store.uncached_bytes(),
             };
             headroom.saturating_sub(lag.saturating_mul(DISK_BYTES_PER_BYTE))
         };

@@ -61,9 +61,13 @@ impl Node {
             // The snapshot has taken an unknown part of the space that was set aside for it.
             wal_bytes.min(usage.before_snapshot_bytes.saturating_sub(self.snapshots.log_bytes))
         } else {
-            // After a compaction, the next snapshot may reuse no file. It replaces the older
-            // snapshot if necessary, which frees space only if that one has separate files.
-            let older = if copies == Copies::Two { usage.snapshot_bytes[0] } else { 0 };
+            // After a compaction, the next snapshot may reuse only evicted values. It replaces the
+            // older snapshot if necessary, which frees space only if that one has separate files.
+            let older = if copies == Copies::Two {
+                usage.snapshot_bytes[0]
+            } else {
+                self.store.evicted_bytes()
+            };
             let next = self.store.live_bytes() + self.store.keys() * KEY_OVERHEAD_BYTES;
             wal_bytes.saturating_sub(next.saturating_sub(older))
         };

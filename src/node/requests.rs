@@ -421,6 +421,9 @@ impl Node {
         };
         let need = self.need_of(op)?;
         self.check_alarms(op, need.adds)?;
+        if self.raft.role() == RoleKind::Leader {
+            self.store.check_values(op)?;
+        }
         let growth = self.check_capacity(need)?;
         if (need.adds || matches!(op, Op::Transact(_))) && self.has_inherited_backlog() {
             return Err(Refusal::BUSY);

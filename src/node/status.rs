@@ -28,7 +28,7 @@ pub struct Stats {
     pub sessions: u64,
     /// Bytes of the store that are unused or needed only by older revisions.
     pub dead_bytes: u64,
-    /// How much larger the store would be without compression.
+    /// How much larger the store would be without compression, and with all values in memory.
     pub saved_bytes: u64,
     /// An estimate of how much the store can grow if it discards as much history as it may.
     pub store_available_bytes: u64,
@@ -68,7 +68,7 @@ impl Node {
             writes_open: self.proposals.len() as u64,
             sessions: self.store.sessions() as u64,
             dead_bytes: self.store.dead_bytes(),
-            saved_bytes: self.store.saved_bytes(),
+            saved_bytes: self.store.saved_bytes() + self.store.uncached_bytes(),
             store_available_bytes: self.store_available_bytes(),
             is_disk_full: self.disk_space != DiskSpace::Available,
             is_store_full: self.is_store_full(),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::meta::{FORMAT_VERSION, RESTORE_VERSION_MIN};
 use crate::disk;
+use crate::proto::client::Refusal;
 use crate::proto::command::Level;
 
 /// A failure to allocate the store's memory, or to read or write a snapshot.
@@ -62,6 +63,19 @@ pub enum Error {
     /// The operation was stopped through its cancel flag and left no files behind.
     #[error("the operation was cancelled")]
     Cancelled,
+    #[error(transparent)]
+    Unreadable(#[from] Unreadable),
+}
+
+/// A value cannot be read from its file. The cause has been logged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a value cannot be read from this node's disk: retry, or use another node")]
+pub struct Unreadable;
+
+impl From<Unreadable> for Refusal {
+    fn from(error: Unreadable) -> Refusal {
+        Refusal::Invalid { reason: error.to_string() }
+    }
 }
 
 fn version_text(version: u32) -> String {
@@ -94,6 +108,7 @@ impl Error {
             | Error::LocalCopyCorrupt { .. }
             | Error::Version { .. }
             | Error::Section { .. }
+            | Error::Unreadable(_)
             | Error::Cancelled => false,
         }
     }

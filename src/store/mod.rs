@@ -15,7 +15,7 @@
 //! - The same commands at the same indexes produce the same [`Outcome`]s and [`Store::state_hash`]
 //!   on every node, with or without an intervening snapshot. Nothing depends on a clock, randomness
 //!   or hash-table order.
-//! - Applying a command never fails.
+//! - Applying a command never fails, provided that [`Store::check_values`] has accepted it.
 //! - Only commands that change a key increment the revision, whereas every entry has a log index.
 
 mod error;
@@ -28,13 +28,14 @@ mod tests;
 
 use std::sync::Arc;
 
-pub use self::error::Error;
+pub use self::error::{Error, Unreadable};
 pub use self::image::checkpoint::Checkpoint;
 pub use self::image::compaction::{Adoption, CatchUp, CompactedShards, Compaction, UnusedArena};
 pub use self::image::export::Export;
 pub use self::image::files::Pace;
 pub use self::image::incoming::Incoming;
 pub use self::image::legacy::LegacySnapshot;
+pub use self::image::lost_values::LostValue;
 pub use self::image::outgoing::Outgoing;
 pub use self::image::partial::{IntactKeys, PartialStore};
 pub use self::image::rebase::Rebase;
@@ -43,6 +44,7 @@ pub use self::image::snapshot;
 use self::keys::arena::Arena;
 pub use self::keys::changes::{Change, Changes};
 pub use self::keys::dictionaries::Dictionaries;
+pub use self::keys::extents::ValueBytes;
 pub use self::keys::key_history::HistoryCursor;
 use self::keys::keyspace::Keyspace;
 pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
@@ -50,7 +52,7 @@ pub use self::keys::sizes::SizeCursor;
 use self::keys::stamps::RawStamp;
 pub(crate) use self::keys::stamps::RevisionAtTime;
 use self::keys::tree::Tree;
-pub use self::keys::value::Value;
+pub use self::keys::value::{ReadAhead, Value};
 pub use self::state::audit::{AuditLog, Recovery};
 use self::state::authors::{FrozenStamps, LastStamp};
 pub use self::state::certificates::CertificateTable;
@@ -88,15 +90,24 @@ pub struct Options {
     pub split_bytes_max: u64,
     /// The size of the chunk files into which snapshots divide an arena; a multiple of 64.
     pub chunk_bytes: u32,
+    /// The size of the long values that stay in memory after a snapshot has written them.
+    pub cache_bytes: u64,
 }
 
 impl Options {
-    /// Returns options with the default shard and chunk sizes.
+    /// Returns options with the default shard and chunk sizes, and all values in memory.
     pub const fn new(arena_bytes: u64, hash_seed: u64) -> Options {
         let shard_bytes = SHARD_BYTES;
         let split_bytes_max = u64::MAX;
         let chunk_bytes = CHUNK_BYTES;
-        Options { arena_bytes, hash_seed, shard_bytes, split_bytes_max, chunk_bytes }
+        Options {
+            arena_bytes,
+            hash_seed,
+            shard_bytes,
+            split_bytes_max,
+            chunk_bytes,
+            cache_bytes: u64::MAX,
+        }
     }
 }
 
@@ -422,18 +433,23 @@ impl Store {
         (sessions.len(), sessions.bytes())
     }
 
-    /// The memory used by all shards, including dead versions.
+    /// The size of all shards, including dead versions and values in files.
     pub fn bytes(&self) -> u64 {
         self.space.bytes()
     }
 
-    /// The size that counts against `store_max`: the memory in use, plus the memory set aside so
-    /// that deleting every key always fits, even during a checkpoint.
+    /// The size that counts against `store_max`, which excludes the values beyond the cache.
     pub fn counted_bytes(&self) -> u64 {
+        self.memory_bytes() + self.overhead_bytes()
+    }
+
+    /// The memory outside the shards, plus the memory set aside so that deleting every key always
+    /// fits, even during a checkpoint.
+    pub fn overhead_bytes(&self) -> u64 {
         // A checkpoint encodes the leases and stamps, and a write copies a lease that it shares.
         let reserved =
             self.keys() * DELETION_BYTES + self.leases.bytes() + self.space.stamps.bytes();
-        self.bytes() + self.metadata_bytes() + reserved
+        self.metadata_bytes() + reserved
     }
 
     /// How much larger [`Store::bytes`] would be without compression.

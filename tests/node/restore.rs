@@ -44,7 +44,7 @@ fn assert_restored(disk: &MemDisk) {
     let newest = Revision(2 + SKIPPED);
     assert_eq!((reader.oldest(), reader.latest()), (newest, newest));
     let found = reader.get(b"key", reader.latest()).expect("the key is in the snapshot");
-    assert_eq!((&*found.value.read(), found.revision), (&b"value"[..], Revision(2)));
+    assert_eq!((&*found.value.to_vec(), found.revision), (&b"value"[..], Revision(2)));
 }
 
 #[test]

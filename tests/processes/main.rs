@@ -77,5 +77,6 @@ mod tcp_fallback;
 mod terminal;
 mod text_inputs;
 mod token_checks;
+mod value_files;
 mod watch;
 mod watch_streams;

@@ -253,7 +253,10 @@ impl World {
         // The many shared files count as one choice. Skip those emptied by earlier corruption.
         let has_bytes = |path: &&PathBuf| host.disk.dump(path).is_some_and(|it| !it.is_empty());
         let shared: Vec<_> = of("values").filter(has_bytes).collect();
-        let shared = (!shared.is_empty()).then(|| *self.rng.pick(&shared));
+        // The checks read every value, so value files get only faults that their parity corrects.
+        let evicts = self.options.evicts_values();
+        let is_spared = shared.is_empty() || evicts && host.has_bad_snapshot;
+        let shared = (!is_spared).then(|| *self.rng.pick(&shared));
         let choices: Vec<_> = logs.into_iter().chain(of("snap")).chain(shared).collect();
         if choices.is_empty() {
             return;
@@ -262,7 +265,7 @@ impl World {
         let is_snapshot = path.extension().is_some_and(|e| e != "wal");
         // Wipe other shared files too, or a second copy or the older snapshot would always suffice.
         for other in of("values").filter(|it| shared == Some(&path) && **it != path) {
-            if self.rng.permille(600) {
+            if !evicts && self.rng.permille(600) {
                 host.disk.tamper(other, Vec::clear);
             }
         }

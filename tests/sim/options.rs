@@ -108,10 +108,21 @@ impl Tuning {
 }
 
 impl Options {
+    /// Whether the nodes read most values from files.
+    pub(crate) fn evicts_values(&self) -> bool {
+        self.seed % 128 == 3
+    }
+
     /// Small sizes, so that the store splits into several shards and chunks.
     pub(crate) fn store(&self) -> store::Options {
         let shard_bytes = self.shard_bytes;
-        store::Options { shard_bytes, chunk_bytes: 4 << 10, ..store::Options::new(32 << 20, 7) }
+        let cache_bytes = if self.evicts_values() { 256 } else { u64::MAX };
+        store::Options {
+            shard_bytes,
+            cache_bytes,
+            chunk_bytes: 4 << 10,
+            ..store::Options::new(32 << 20, 7)
+        }
     }
 
     pub(crate) fn generate(seed: u64) -> Options {

@@ -77,8 +77,8 @@ persistence:
   storageClass: ""
   annotations: {}
 
-# The memory request and limit of each pod; "" sets neither. All data is held in memory: unless
-# store_max is set, a node stores 56% of a limit of 1GiB, and up to 75% of a larger one.
+# The memory request and limit of each pod; "" sets neither. All keys are held in memory: unless
+# store_max is set, they may use 56% of a limit of 1GiB, and up to 75% of a larger one.
 memory: 2Gi
 # Other requests and limits. A memory request or limit here replaces `memory`.
 resources: {}

@@ -221,7 +221,7 @@ impl Call {
         // Only the revisions requested by the branch that is taken have to be valid.
         let choose = || view.reader.txn_path(txn, view.at);
         // Choosing the branch may be a long read, because comparisons can cover many keys.
-        let chosen = long_reads::read(&view.reader, long_reads::ranges(txn), choose);
+        let chosen = long_reads::read(&view.reader, long_reads::ranges(txn), choose)?;
         for index in chosen.steps {
             if let Step::Select(Select { revision: Some(at), .. }) = txn.steps[index] {
                 // Revision 0 here means that the client requested a negative revision.

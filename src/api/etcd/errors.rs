@@ -9,12 +9,19 @@ use crate::proto::command::Outcome;
 use crate::proto::txn::TxnError;
 use crate::proto::users::UsersRefusal;
 use crate::server::{Attempt, ExceedsPool};
+use crate::store::Unreadable;
 
 /// The result of a call, with a gRPC status as its default error.
 pub(super) type Result<T, E = Status> = std::result::Result<T, E>;
 
 /// An etcd error: its status code, and its message without the `etcdserver: ` prefix.
 pub(super) struct Error(Code, &'static str);
+
+impl From<Unreadable> for Status {
+    fn from(error: Unreadable) -> Status {
+        Status::unavailable(error.to_string())
+    }
+}
 
 impl From<Error> for Status {
     fn from(Error(code, text): Error) -> Status {

@@ -46,20 +46,20 @@ pub(super) fn check(key: &[u8]) -> Result<()> {
 }
 
 /// Converts a store row to an etcd `KeyValue`.
-pub(super) fn row(row: &Row<'_>) -> KeyValue {
+pub(super) fn row(row: &Row<'_>) -> Result<KeyValue> {
     key_value(Bytes::copy_from_slice(row.key), row.versioned())
 }
 
 /// Converts one version of a key to an etcd `KeyValue`.
-pub(super) fn key_value(key: Bytes, found: Versioned<'_>) -> KeyValue {
-    KeyValue {
+pub(super) fn key_value(key: Bytes, found: Versioned<'_>) -> Result<KeyValue> {
+    Ok(KeyValue {
         key,
         create_revision: found.create_revision.0 as i64,
         mod_revision: found.revision.0 as i64,
         version: found.version as i64,
-        value: found.value.to_vec().into(),
+        value: found.value.read()?.into_cow().into_owned().into(),
         lease: found.lease as i64,
-    }
+    })
 }
 
 #[cfg(test)]

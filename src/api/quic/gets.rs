@@ -10,6 +10,7 @@ use crate::proto::limits::LARGE_BYTES;
 use crate::proto::usage::Load;
 use crate::quic::MeterGuard;
 use crate::server::{Account, Caller, PrefixSampler};
+use crate::store::ReadAhead;
 
 /// A batch of gets that share a read view.
 #[derive(Default)]
@@ -20,6 +21,10 @@ pub(super) struct Gets {
     requests: Vec<PendingGet>,
     /// The number of gets that have been replied to.
     replied: usize,
+    /// The file reads for which the next get is waiting.
+    pub(super) file_reads: Option<ReadAhead>,
+    /// The number of gets whose values have been read ahead, or replied to.
+    prefetched: usize,
     /// Counts the batch's memory against the client's memory limit until dropped.
     memory_charge: Option<MeterGuard>,
 }
@@ -62,7 +67,8 @@ impl Gets {
     }
 
     /// Encodes replies to the gets, in order, until they reach `capacity` bytes. On the stream that
-    /// small requests share, a large value is replaced by [`Reply::Large`].
+    /// small requests share, a large value is replaced by [`Reply::Large`]. Stops and sets
+    /// `file_reads` instead of waiting for the disk.
     pub(super) fn read(
         &mut self,
         view: &ReadView,
@@ -89,8 +95,15 @@ impl Gets {
             let response = match found {
                 Ok(Some(found)) if is_shared && found.value.len() > LARGE_BYTES => Reply::Large,
                 Ok(Some(found)) => {
-                    value = found.value.read();
-                    Reply::Value { meta: rows::meta(&found), value: &value }
+                    value = match found.value.read_cached() {
+                        Some(value) => Ok(value),
+                        None if self.replied < self.prefetched => found.value.read(),
+                        None => return self.plan_file_reads(view),
+                    };
+                    match &value {
+                        Ok(value) => Reply::Value { meta: rows::meta(&found), value },
+                        Err(error) => Reply::Refused((*error).into()),
+                    }
                 }
                 Ok(None) => Reply::NotFound,
                 Err(refusal) => Reply::Refused(refusal),
@@ -101,6 +114,20 @@ impl Gets {
             start = request.key_end;
             self.replied += 1;
         }
+    }
+
+    fn plan_file_reads(&mut self, view: &ReadView) {
+        let (mut values, mut bytes) = (Vec::new(), 0);
+        self.prefetched = self.replied;
+        while bytes < READ_AHEAD_BYTES
+            && let Some(request) = self.requests.get(self.prefetched)
+        {
+            let key = &self.keys[self.key_start(self.prefetched)..request.key_end];
+            let found = view.at(request.revision).ok().and_then(|at| view.reader.get(key, at));
+            values.extend(found.map(|found| found.value).inspect(|value| bytes += value.len()));
+            self.prefetched += 1;
+        }
+        self.file_reads = ReadAhead::of(values);
     }
 
     /// Prefetches into the CPU cache the store memory that the remaining gets will read.
@@ -122,3 +149,6 @@ impl Gets {
 pub(super) fn reply(buffer: &mut Vec<u8>, request_id: u64, reply: &Reply<'_>) {
     encode_frame(buffer, FrameKind::Reply, request_id, |body| proto::encode(reply, body));
 }
+
+/// The size of the values that are read ahead together.
+const READ_AHEAD_BYTES: usize = 1 << 20;

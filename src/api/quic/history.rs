@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use super::streams::Stream;
 use super::watch;
+use crate::api::blocking::read_ahead;
 use crate::auth::{Access, Verb};
 use crate::metrics::Op;
 use crate::proto;
 use crate::proto::client::{Consistency, History, Refusal, Reply};
 use crate::proto::limits::KEY_BYTES_MAX;
-use crate::proto::range::KeyRange;
-use crate::store::{CertificateTable, Change, HistoryCursor, Reader};
+use crate::store::{Change, HistoryCursor};
 
 /// Decodes and serves a request, and then closes its stream.
 pub(super) async fn run(request_id: u64, request: Vec<u8>, stream: Arc<Stream>) {
@@ -40,41 +40,26 @@ async fn respond(
     while stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_ok() {
         let view = service.read_from(caller, newest).await?;
         caller.authorize_at(&view, &accesses)?;
-        let permit = service.watch_permit().await;
-        match next_reply(&view.reader, &view.users.certificates, &keys, &mut cursor, &mut limit) {
-            Reply::HistoryEnd { oldest, more } => {
-                return Ok(Some(Reply::HistoryEnd { oldest, more }));
-            }
-            page if stream.reply(request_id, &page).is_err() => break,
-            _ => {}
+        let reader = &view.reader;
+        let end = |more| Ok(Some(Reply::HistoryEnd { oldest: reader.oldest().0, more }));
+        if cursor.is_finished(reader) {
+            return end(false);
         }
-        drop(view);
+        let permit = service.watch_permit().await;
+        // When the limit is reached, look for one more change.
+        let page = cursor.page(reader, &keys, limit.max(1));
+        let Some(left) = limit.checked_sub(page.len() as u64) else { return end(true) };
+        limit = left;
+        let mut stamps = reader.stamps(page.iter().map(Change::revision));
+        view.users.certificates.resolve_common_names(&mut stamps);
         permit.end().await;
+        read_ahead(watch::file_reads(&page, false)).await;
+        let changes = watch::changes(&page, false)?;
+        if stream.reply(request_id, &Reply::History { changes, stamps }).is_err() {
+            break;
+        }
     }
     Ok(None)
-}
-
-/// The next page, whose changes are deducted from `limit`, or the end of the history.
-fn next_reply<'r>(
-    reader: &'r Reader,
-    certificates: &CertificateTable,
-    keys: &KeyRange<'_>,
-    cursor: &mut HistoryCursor,
-    limit: &mut u64,
-) -> Reply<'r> {
-    if cursor.is_finished(reader) {
-        return Reply::HistoryEnd { oldest: reader.oldest().0, more: false };
-    }
-    // When the limit is reached, look for one more change.
-    let page = cursor.page(reader, keys, (*limit).max(1));
-    let Some(left) = limit.checked_sub(page.len() as u64) else {
-        return Reply::HistoryEnd { oldest: reader.oldest().0, more: true };
-    };
-    *limit = left;
-    let mut stamps = reader.stamps(page.iter().map(Change::revision));
-    certificates.resolve_common_names(&mut stamps);
-    let changes = page.iter().map(|change| watch::change(change, false)).collect();
-    Reply::History { changes, stamps }
 }
 
 /// The size of a request whose range is bounded by two of the longest keys.

@@ -2,7 +2,7 @@
 
 use crate::proto::client::{self, Meta, StepResult};
 use crate::proto::lease::LeaseId;
-use crate::store::{self, Versioned};
+use crate::store::{self, Unreadable, Versioned};
 
 /// Returns the metadata of a value: its revisions, version and lease.
 pub(super) fn meta(found: &Versioned<'_>) -> Meta {
@@ -15,22 +15,26 @@ pub(super) fn meta(found: &Versioned<'_>) -> Meta {
 }
 
 /// Converts a store row to a wire row.
-pub(super) fn row<'a>(row: &store::Row<'a>) -> client::Row<'a> {
-    client::Row { key: row.key, value: row.value.read(), meta: meta(&row.versioned()) }
+pub(super) fn row<'a>(row: &store::Row<'a>) -> Result<client::Row<'a>, Unreadable> {
+    Ok(client::Row {
+        key: row.key,
+        value: row.value.read()?.into_cow(),
+        meta: meta(&row.versioned()),
+    })
 }
 
-pub(super) fn result(result: store::StepResult<'_>) -> StepResult<'_> {
-    let all = |rows: Vec<_>| rows.iter().map(row).collect();
-    match result {
+pub(super) fn result(result: store::StepResult<'_>) -> Result<StepResult<'_>, Unreadable> {
+    let all = |rows: Vec<_>| rows.iter().map(row).collect::<Result<_, _>>();
+    Ok(match result {
         store::StepResult::If(holds) => StepResult::If(holds),
         store::StepResult::Put(previous) => {
-            StepResult::Put { previous: previous.as_ref().map(row) }
+            StepResult::Put { previous: previous.as_ref().map(row).transpose()? }
         }
         store::StepResult::Deleted(count, previous) => {
-            StepResult::Deleted { count, previous: all(previous) }
+            StepResult::Deleted { count, previous: all(previous)? }
         }
         store::StepResult::Rows(store::Rows { rows, count, more }) => {
-            StepResult::Rows { rows: all(rows), count, more }
+            StepResult::Rows { rows: all(rows)?, count, more }
         }
-    }
+    })
 }

@@ -10,17 +10,17 @@ use super::gets::reply;
 use super::rows;
 use super::streams::Stream;
 use super::txn::LONG_READS;
-use crate::api::blocking::spawn_blocking_with;
+use crate::api::blocking::{read_ahead, spawn_blocking_with};
 use crate::auth::{Access, Verb};
 use crate::metrics::Op;
 use crate::proto;
-use crate::proto::client::{Refusal, Reply, Row, Scan, ScanMode};
+use crate::proto::client::{Refusal, Reply, Scan, ScanMode};
 use crate::proto::command::Revision;
 use crate::proto::limits::{SCAN_PAGE_BYTES, SCAN_PAGE_ROWS_MAX};
 use crate::proto::range::KeyRange;
 use crate::proto::txn::Filter;
 use crate::server::Service;
-use crate::store::{self, Range, Reader, Value};
+use crate::store::{Range, ReadAhead, Reader, Row, Value};
 
 /// The position of a scan between two pages.
 struct Cursor {
@@ -75,11 +75,17 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
                 Err(refusal) => return Some(Reply::Refused(refusal)),
             },
         };
+        let rows = page(scan, &ready, at, &mut cursor);
+        let reads = ReadAhead::of(rows.iter().map(|row| row.value));
+        read_ahead(reads).await;
+        let rows = match rows.iter().map(rows::row).collect::<Result<Vec<_>, _>>() {
+            Ok(rows) => rows,
+            Err(error) => return Some(Reply::Refused(error.into())),
+        };
         let pushed = stream.push_for(scan.from, |buffer| {
             if !std::mem::replace(&mut has_started, true) {
                 reply(buffer, request_id, &Reply::ScanStart { revision: at.0 });
             }
-            let rows = page(scan, &ready, at, &mut cursor);
             if !rows.is_empty() {
                 reply(buffer, request_id, &Reply::Rows(rows));
             }
@@ -185,7 +191,7 @@ fn page<'r>(
         let value = if scan.mode == ScanMode::Rows { row.value } else { Value::default() };
         if scan.mode != ScanMode::Count {
             bytes += row.key.len() + value.len() + 16;
-            page.push(rows::row(&store::Row { value, ..row }));
+            page.push(Row { value, ..row });
         }
     }
     page

@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::gets::{Gets, reply};
+use crate::api::blocking::read_ahead;
 use crate::lock::Mutex;
 use crate::metrics::{Op, RequestResult};
 use crate::node::{Mailbox, ReadView, Response};
@@ -25,6 +26,7 @@ use crate::proto::usage::Load;
 use crate::proto::{STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
 use crate::quic::{CLIENT_STREAMS_MAX, Connection, FrameWriter, IdMap, Progress, PushError};
 use crate::server::{Awaited, Caller, Service};
+use crate::store::ReadAhead;
 
 /// The registry of all open streams on the native port.
 pub(super) struct Streams {
@@ -62,7 +64,7 @@ struct State {
     is_reserved: bool,
     /// Batches of gets that are waiting for a read view, oldest first.
     waiting: VecDeque<Gets>,
-    /// Batches of gets that are waiting for buffer space for their replies, oldest first.
+    /// Batches of gets that are waiting for the disk or for buffer space, oldest first.
     deferred: VecDeque<Gets>,
     /// The error code with which the stream was reset because it stalled.
     ended: Option<u32>,
@@ -267,10 +269,12 @@ impl Stream {
         while gets.remaining() > 0 {
             let capacity = self.writer.available_bytes(STREAM_REPLY_BYTES);
             let capacity = capacity.min(self.caller.account.replies.available_bytes());
-            if capacity == 0 && !self.writer.is_closed() {
+            if (capacity == 0 || gets.file_reads.is_some()) && !self.writer.is_closed() {
                 let deferred = &self.service.limits.accounts.counts.deferred_reads;
                 deferred.fetch_add(gets.remaining() as u64, Ordering::Relaxed);
-                return self.state.lock().deferred.push_back(gets);
+                self.state.lock().deferred.push_back(gets);
+                // The request task may have deferred the gets while the reply task is idle.
+                return self.mailbox.notifier().notify_one();
             }
             let before = gets.remaining();
             let prefixes = &self.service.monitoring.prefixes;
@@ -287,6 +291,10 @@ impl Stream {
     /// Whether any gets are waiting for buffer space.
     pub(super) fn has_deferred(&self) -> bool {
         !self.state.lock().deferred.is_empty()
+    }
+
+    fn take_file_reads(&self) -> Option<ReadAhead> {
+        self.state.lock().deferred.iter_mut().find_map(|gets| gets.file_reads.take())
     }
 
     /// Reads the deferred gets from the current state. That state is at least as new as the view
@@ -445,6 +453,9 @@ pub(super) async fn send_replies(stream: &Stream) {
             biased;
             () = stream.mailbox.notifier().notified() => {}
             _ = stream.wait_for_capacity(STREAM_REPLY_BYTES / 2), if has_deferred => {
+                while let reads @ Some(_) = stream.take_file_reads() {
+                    read_ahead(reads).await;
+                }
                 stream.read_deferred();
             }
         }

@@ -21,10 +21,11 @@ use crate::proto::client::{Consistency, Query, Refusal, Reply, ScanMode};
 use crate::proto::command::{Command, Op, Outcome, Revision};
 use crate::proto::frame::{Frame, FrameKind};
 use crate::proto::limits::LARGE_BYTES;
-use crate::proto::txn::{Select, Sort, Step, Txn};
+use crate::proto::range::KeyRange;
+use crate::proto::txn::{Operand, Select, Sort, Step, Txn};
 use crate::proto::{self, Malformed};
 use crate::server::{Caller, Reservation, Service};
-use crate::store::{StepResult, TxnOutcome};
+use crate::store::{StepResult, TxnOutcome, Unreadable};
 
 /// Handles a transaction request, which is an encoded command or a read-only [`Query`].
 pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
@@ -64,7 +65,7 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
     let txn = txn_of(&frame).map_err(|error| Reply::Refused(invalid(&error)))?;
     // Results on a dedicated stream can be large, so they wait for earlier replies to be read.
     let may_send = stream.is_shared || !stream.caller.account.replies.is_full();
-    if may_send && !is_long(&txn, &applied.view) {
+    if may_send && !is_long(&txn, &applied.view) && !applied.may_read_files(&txn) {
         applied.send(request_id, &txn, stream);
         return Ok(());
     }
@@ -153,6 +154,24 @@ struct Applied {
 }
 
 impl Applied {
+    /// Whether the results may depend on a value in a file. The ranges must be short.
+    fn may_read_files(&self, txn: &Txn<'_>) -> bool {
+        let before = self.done.before();
+        let has_file = |keys, at| {
+            self.view.reader.range(keys, at).rows(false).any(|row| row.value.is_in_file())
+        };
+        txn.steps.iter().any(|step| match *step {
+            Step::If { ref compares, .. } => compares
+                .iter()
+                .any(|it| matches!(it.operand, Operand::Value(_)) && has_file(it.keys, before)),
+            Step::Put { key, previous, .. } => previous && has_file(KeyRange::key(key), before),
+            Step::Delete { keys, previous } => previous && has_file(keys, before),
+            Step::Select(Select { keys, mode, revision, .. }) => {
+                mode == ScanMode::Rows && has_file(keys, revision.map_or(before, Revision))
+            }
+        })
+    }
+
     /// Reads the results, and sends them.
     fn send(&self, request_id: u64, txn: &Txn<'_>, stream: &Stream) {
         let Applied { view, done, succeeded } = self;
@@ -177,7 +196,7 @@ fn check_at(txn: &Txn<'_>, view: &ReadView, caller: &Caller) -> Result<bool, Ref
     if caller.is_restricted_at(view) {
         caller.authorize(&accesses::of_txn(txn))?;
     }
-    let chosen = view.reader.txn_path(txn, view.at);
+    let chosen = view.reader.txn_path(txn, view.at)?;
     for &at in &chosen.steps {
         if let Step::Select(Select { revision, .. }) = &txn.steps[at] {
             view.at(*revision)?;
@@ -239,6 +258,11 @@ fn reply<'a>(
     }
     let results = results.filter(|_| bytes <= RESULTS_BYTES_MAX);
     let results = results.map(|results| results.into_iter().map(rows::result).collect());
+    let results = match results.transpose() {
+        Ok(results) => results,
+        Err(_) if done.has_changed => return Reply::Refused(RESULTS_UNAVAILABLE),
+        Err::<_, Unreadable>(error) => return Reply::Refused(error.into()),
+    };
     Reply::Transacted { revision: done.revision.0, succeeded, results }
 }
 

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::streams::Stream;
 use super::{gets, rows};
+use crate::api::blocking::read_ahead;
 use crate::api::subscription::Subscription;
 use crate::metrics::Op;
 use crate::proto;
@@ -19,7 +20,7 @@ use crate::proto::command::Revision;
 use crate::proto::frame::Frame;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::usage::Load;
-use crate::store::{self, Reader};
+use crate::store::{self, ReadAhead, Reader, Unreadable};
 use crate::watch::ChangeBatch;
 
 /// Reports changes until the client or the node cancels the watch.
@@ -51,10 +52,18 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
         if stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_err() {
             break;
         }
-        let permit = service.watch_permit().await;
+        let mut permit = service.watch_permit().await;
         let mut sent_bytes = 0;
         let users = if has_stamps { service.users() } else { None };
-        subscription.read(service, &stream.caller, |batch, reader| {
+        {
+            let view = service.read_changes()?;
+            let batch = subscription.next_batch(&stream.caller, &view)?;
+            if let reads @ Some(_) = file_reads(&batch.changes, previous) {
+                // Other watches must not wait for the disk.
+                permit.end().await;
+                Box::pin(read_ahead(reads)).await;
+                permit = service.watch_permit().await;
+            }
             let is_time = !batch.more && last.elapsed() >= PROGRESS_INTERVAL;
             let has_changes = !batch.changes.is_empty() || batch.ends_fragments;
             if is_time || has_changes {
@@ -62,7 +71,8 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
             }
             if has_changes || is_time && batch.until > reported {
                 reported = batch.until;
-                let mut changes = changes_reply(batch, previous, has_stamps.then_some(reader));
+                let mut changes =
+                    changes_reply(&batch, previous, has_stamps.then_some(&view.reader))?;
                 if let Some(users) = &users
                     && let Reply::StampedChanges { stamps, .. } = &mut changes
                 {
@@ -75,7 +85,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
                 });
                 is_open = pushed.is_ok();
             }
-        })?;
+        }
         drop(users);
         if sent_bytes > 0 {
             let key = subscription.watching.watcher.first_key();
@@ -107,28 +117,44 @@ fn changes_reply<'a>(
     batch: &ChangeBatch<'a>,
     previous: bool,
     stamps: Option<&Reader>,
-) -> Reply<'a> {
-    let changes = batch.changes.iter().map(|found| change(found, previous)).collect();
+) -> Result<Reply<'a>, Unreadable> {
+    let changes = changes(&batch.changes, previous)?;
     let (until, fragment) = (batch.until.0, batch.is_fragment);
-    let Some(reader) = stamps else { return Reply::Changes { until, fragment, changes } };
+    let Some(reader) = stamps else { return Ok(Reply::Changes { until, fragment, changes }) };
     let stamps = reader.stamps(batch.changes.iter().map(store::Change::revision));
-    Reply::StampedChanges { until, fragment, changes, stamps }
+    Ok(Reply::StampedChanges { until, fragment, changes, stamps })
 }
 
-/// Converts a change to its wire type, with the previous value if `previous` is set.
-pub(super) fn change<'a>(change: &store::Change<'a>, previous: bool) -> Change<'a> {
+/// The file reads that [`changes`] needs.
+pub(super) fn file_reads(all: &[store::Change<'_>], previous: bool) -> Option<ReadAhead> {
+    let versions =
+        all.iter().flat_map(|it| [it.value(), previous.then(|| it.prev_value()).flatten()]);
+    ReadAhead::of(versions.flatten().map(|version| version.value))
+}
+
+/// Converts changes to their wire type, with the previous values if `previous` is set.
+pub(super) fn changes<'a>(
+    all: &[store::Change<'a>],
+    previous: bool,
+) -> Result<Vec<Change<'a>>, Unreadable> {
+    all.iter().map(|found| change(found, previous)).collect()
+}
+
+fn change<'a>(change: &store::Change<'a>, previous: bool) -> Result<Change<'a>, Unreadable> {
     let key = change.key();
-    let row = |found: store::Versioned<'a>| Row {
-        key,
-        value: found.value.read(),
-        meta: rows::meta(&found),
+    let row = |found: store::Versioned<'a>| {
+        found.value.read().map(|value| Row {
+            key,
+            value: value.into_cow(),
+            meta: rows::meta(&found),
+        })
     };
-    let now = change.value().map(row);
+    let now = change.value().map(row).transpose()?;
     let now_bytes = now.as_ref().map_or(0, |now| now.value.len());
-    let before = if previous { change.prev_value().map(row) } else { None };
+    let before = if previous { change.prev_value().map(row).transpose()? } else { None };
     // Omit the previous value unless both values fit into one frame.
     let before = before.filter(|before| now_bytes + before.value.len() <= VALUE_BYTES_CEILING);
-    Change { key, revision: change.revision().0, now, before }
+    Ok(Change { key, revision: change.revision().0, now, before })
 }
 
 /// The next reply is built only when the send queue is below this size, that is, empty.

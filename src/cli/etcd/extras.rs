@@ -17,6 +17,8 @@ pub(super) struct Extras {
     logging: EtcdLogging,
     /// The limit on plain bytes. Unlike `store_max`, it may exceed the memory or be very small.
     pub(super) quota: Option<u64>,
+    /// The size of the value cache, which does not depend on the quota.
+    pub(super) value_cache_bytes: u64,
 }
 
 impl Extras {
@@ -28,6 +30,7 @@ impl Extras {
             has_strict_reconfig: values.is_not_false("strict-reconfig-check"),
             logging: logging(values)?,
             quota: None,
+            value_cache_bytes: 0,
         })
     }
 
@@ -37,6 +40,7 @@ impl Extras {
         settings.etcd.has_gateway = self.has_gateway;
         settings.etcd.has_strict_reconfig = self.has_strict_reconfig;
         settings.quota_bytes = self.quota;
+        settings.value_cache_bytes = self.value_cache_bytes;
         settings.store_bytes_max = settings.store_bytes_max.min(self.quota.unwrap_or(u64::MAX));
         config.etcd_logging = Some(self.logging);
     }

@@ -148,7 +148,7 @@ pub(super) static TABLE: &[Row] = &[
     honored(
         "quota-backend-bytes N",
         "Limits the store before compression. The default is 2 GiB, the minimum 32 KiB. The \
-         compressed data must also fit in memory",
+         keys must also fit in memory",
     ),
     honored(
         "auto-compaction-mode MODE, auto-compaction-retention AMOUNT",

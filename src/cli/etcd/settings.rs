@@ -38,9 +38,10 @@ pub(super) fn translate(
             KEYS.iter().any(|it| NATIVE_KEYS.contains(&it.name) && it.variable() == name);
         environment.iter().find(|it| is_native && it.0 == name).map(|(_, value)| value.clone())
     };
-    let fitting = Config::load(None, variable, &[], None)?.settings.store_bytes_max;
+    let native = Config::load(None, variable, &[], None)?.settings;
     translation.extras = Extras::new(values, &mut translation.warnings)?;
-    translation.store_quota(values, fitting);
+    translation.extras.value_cache_bytes = native.value_cache_bytes;
+    translation.store_quota(values, native.store_bytes_max);
     translation.set("data", EtcdDir::new(&options.data_dir).node_dir().display());
     translation.set("certs", options.data_dir.join("certs").display());
     translation.listeners(options);
@@ -226,6 +227,7 @@ impl Translation {
                 self.set("store_max", STORE_BYTES_MIN);
             }
             quota if quota < i128::from(fitting) => self.set("store_max", quota),
+            _ if self.extras.value_cache_bytes < fitting => {}
             _ => self.warnings.extend(given.map(|quota| {
                 let fitting = show_size(fitting);
                 format!(
@@ -242,7 +244,7 @@ fn as_millis(time: Duration) -> i128 {
 }
 
 /// Settings without a counterpart in etcd, which are read from their `QUICRAFT_*` variables.
-const NATIVE_KEYS: [&str; 11] = [
+const NATIVE_KEYS: [&str; 12] = [
     "api_threads",
     "backup_target",
     "compression",
@@ -254,6 +256,7 @@ const NATIVE_KEYS: [&str; 11] = [
     "snapshot_after",
     "snapshot_copies",
     "transfer_rate",
+    "value_cache",
 ];
 const LOG_LEVELS: [(&str, &str); 7] = [
     ("debug", "debug"),

@@ -121,7 +121,7 @@ fn flags_become_settings() {
     }
     let beyond_memory = from_line("--quota-backend-bytes 9000000000000000").unwrap();
     assert!(!beyond_memory.keys.contains_key("store_max"));
-    assert!(beyond_memory.messages[0].contains("does not fit in memory"));
+    assert!(beyond_memory.messages.is_empty());
 }
 
 #[test]

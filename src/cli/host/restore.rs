@@ -11,6 +11,7 @@ use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, eprint_line, human_bytes, keys, with_progress};
 use crate::config::ConfigArgs;
 use crate::datadir;
+use crate::proto::level;
 use crate::server::Settings;
 use crate::startup::{self, Backup, NodeRestore, Restored};
 use crate::store::snapshot::Preview;
@@ -57,7 +58,10 @@ impl Request<'_> {
     pub(super) fn open(&self, limits: &Settings) -> Result<Backup> {
         let backup = snapshot::open(self.source, self.point, limits)?;
         // Up to 1/9 of a snapshot consists of patches, which need no memory of their own.
-        let needed = backup.about.bytes / 9 * 8;
+        let mut needed = backup.about.bytes / 9 * 8;
+        if limits.evicts_values() && backup.about.level >= level::PARITY {
+            needed = needed.min(backup.about.keys * KEY_BYTES);
+        }
         let available = limits.memory.deleting_store_bytes(limits.store_bytes_max);
         if needed > available {
             return Err(Failure::usage(format!(
@@ -151,3 +155,6 @@ fn ca_note(about: &Preview, keeps_ca: bool, has_old_ca: bool) -> &'static str {
          `quicraft manual restore.md#keep-the-ca-files`."
     }
 }
+
+/// The typical memory of a key whose value stays in a file.
+const KEY_BYTES: u64 = 128;

@@ -6,9 +6,9 @@
 //!
 //! # Invariants
 //!
-//! - Applying is paused only while a compaction or a reader can still free memory. A store that is
-//!   above its limit with nothing to reclaim therefore opens, and applies deletions.
-//! - A leader never pauses applying the entries of its own term.
+//! - Applying is paused only while a compaction, a snapshot or a reader can still free memory. A
+//!   store that is above its limit with nothing to reclaim therefore opens, and applies deletions.
+//! - A leader never pauses applying the entries of its own term for lack of memory.
 
 use crate::node::Node;
 use crate::proto::client::Refusal;
@@ -54,13 +54,15 @@ impl Node {
         if is_too_large || bytes > max.min(self.compacting_bytes_max()) || is_log_full {
             return Err(Refusal::BUSY);
         }
-        if self.is_pinned() { Err(Refusal::BUSY) } else { Ok(()) }
+        let unsaved = self.store.unsaved_bytes();
+        let must_evict = unsaved > 0 && unsaved > self.unsaved_bytes_max();
+        if must_evict || self.is_pinned() { Err(Refusal::BUSY) } else { Ok(()) }
     }
 
     /// Checks that the tombstones of this many keys fit in memory. They always do in a store within
     /// `store_max`, but the store may have been filled with a higher limit.
     pub(in crate::node) fn check_deletion(&self, keys: u64) -> Result<(), Refusal> {
-        let bytes = self.store.bytes() + self.store.metadata_bytes();
+        let bytes = self.store.memory_bytes() + self.store.metadata_bytes();
         let needed = keys.min(self.store.keys()) * TOMBSTONE_BYTES;
         let free = self.settings.memory.deleting_bytes_max.saturating_sub(bytes);
         if needed <= free.max(EXCESS_BYTES) {
@@ -87,10 +89,25 @@ impl Node {
         if self.must_compact() || self.has_outgrown_pin() || bytes > self.compacting_bytes_max() {
             return None;
         }
+        if self.store.unsaved_bytes() / 5 > self.unsaved_bytes_max() / 4 {
+            return None;
+        }
         let used = self.store.counted_bytes() + self.store.retired_bytes();
         let free = self.ceiling_bytes().saturating_sub(used);
         let step = free.max(self.limit_bytes() / RECLAIM_DIVISOR);
         Some(bytes.saturating_add(step).min(self.compacting_bytes_max()))
+    }
+
+    /// The most memory for values beyond the cache, which the next snapshot will evict.
+    fn unsaved_bytes_max(&self) -> u64 {
+        let limit = self.limit_bytes();
+        limit.saturating_sub(self.store.counted_bytes()).max(limit / 8)
+    }
+
+    /// Whether a snapshot must start now, so that it evicts values before they reach that limit.
+    pub(super) fn should_evict(&self) -> bool {
+        self.store.unsaved_bytes() > self.unsaved_bytes_max() / 4
+            && self.snapshots.backoff.pause_ticks == 0
     }
 
     /// Whether the store is so far above its limit that it must be compacted before it grows.

@@ -359,7 +359,7 @@ impl Repair {
         let want = snapshot.wanted()?;
         Some(if *self.levels.get(&peer)? < level::MUTUAL_REPAIR {
             RepairRequest::Keys(want.keys)
-        } else if self.declining.remove(&peer) {
+        } else if self.declining.remove(&peer) || snapshot.exceeds_memory() {
             RepairRequest::Snapshot(FetchSnapshot { at_least: self.snapshot_index_min()? })
         } else {
             RepairRequest::Range(want)

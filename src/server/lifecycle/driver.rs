@@ -27,6 +27,7 @@ use crate::server::monitoring::timing::Timing;
 use crate::server::peers::first_member::FirstMemberProbe;
 use crate::server::peers::forward::Forwarder;
 use crate::server::peers::links::Links;
+use crate::server::peers::lost_values::ValueRepair;
 use crate::server::peers::{discovery, snapshots};
 use crate::server::{Error, Phase, Service};
 use crate::task;
@@ -38,6 +39,7 @@ pub(crate) struct Driver {
     pub(crate) threads: Threads,
     pub(crate) service: Arc<Service>,
     pub(crate) links: Links,
+    pub(crate) value_repair: ValueRepair,
     /// Forwards client writes when another node is the leader.
     pub(crate) forwarder: Forwarder,
     /// For how many more turns without a batch of requests or entries the node counts as busy.
@@ -171,6 +173,7 @@ impl Driver {
     /// Queues the turn's messages, snapshots and forwarded requests for the peers.
     fn send(&mut self, output: &mut Output, started_ns: u64) {
         self.send_sync_time(started_ns);
+        self.value_repair.maybe_start(&self.service, &self.links, started_ns);
         output.resources.drain(..).for_each(|(to, own)| self.links.send_resources(to, &own));
         self.timing.sending(&output.messages);
         self.links.send(output.messages.drain(..));

@@ -279,6 +279,7 @@ fn driver(
         members: None,
         leaderless: Leaderless::new(timeout),
         first_member: Default::default(),
+        value_repair: Default::default(),
         notices: Notices::new(settings, started, last),
         timing,
         syncs: LogSyncs::default(),

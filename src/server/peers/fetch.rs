@@ -98,8 +98,9 @@ impl KeysResponse {
     }
 }
 
-/// Serves a request for keys from a node below feature level 8. Such a node takes `Unavailable` for
-/// final, so only a running node that has passed the requested revision sends that response.
+/// Serves a request for keys that replace lost values, or from a node below feature level 8. Such
+/// a node takes `Unavailable` for final, so only a running node that has passed the requested
+/// revision sends that response.
 async fn receive_keys(frame: &Frame, send: SendStream, from: &str, service: &Service) {
     let Some(keys) = decode_request::<FetchKeys>(frame, from, service) else { return };
     let latest = service.published().view.as_ref().map(|view| view.reader.latest().0);
@@ -131,7 +132,9 @@ async fn send_unavailable(send: SendStream) {
 /// pins memory that a compaction would free, so the transfer is aborted if the peer stalls or the
 /// node needs that memory. The peer then repeats its request.
 async fn send_keys(export: Export, mut send: SendStream, to: &str, service: &Service) {
-    tracing::info!("sending a shard to {to}");
+    if !export.is_one_key() {
+        tracing::info!("sending a shard to {to}");
+    }
     let (pages, mut next) = mpsc::channel(1);
     task::spawn_blocking(move || {
         export.send(|page| pages.blocking_send(framed(FrameKind::FetchedKeys, page)).is_ok());

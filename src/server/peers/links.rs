@@ -143,6 +143,11 @@ impl Links {
         }
     }
 
+    /// The connections that are up.
+    pub(crate) fn connections(&self) -> Vec<Connection> {
+        self.links.values().filter_map(Link::up).map(|up| up.connection).collect()
+    }
+
     /// The connection to a peer, if it is up.
     pub(crate) fn connection(&self, peer: NodeId) -> Option<Connection> {
         self.links.get(&peer).and_then(Link::up).map(|up| up.connection)

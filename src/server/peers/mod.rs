@@ -8,7 +8,7 @@
 //! Under `quicraft etcd`, `etcd_members` admits connections, and `start` sends the requests of a
 //! node that is not running as a member yet. `top` measures the load on all members.
 //! `first_member` keeps a removed first member from serving a second cluster. `schemes` decides
-//! which peer URLs require a certificate.
+//! which peer URLs require a certificate. `lost_values` replaces values in corrupt files.
 
 pub(super) mod accept;
 pub(super) mod addresses;
@@ -21,6 +21,7 @@ pub(super) mod forward;
 mod forwarded;
 pub(super) mod intake;
 pub(super) mod links;
+pub(super) mod lost_values;
 mod relay;
 mod reports;
 mod schemes;

@@ -1,8 +1,8 @@
 //! The size and the limit of the store, with and without compression.
 //!
-//! `store_max` limits the stored bytes, and etcd's quota the plain bytes. Each is converted at the
-//! current compression ratio, so that size divided by limit tells how full the store is in either
-//! unit.
+//! `store_max` limits the bytes in memory, and etcd's quota the plain bytes. Each is converted at
+//! the current ratio of the two, so that size divided by limit tells how full the store is in
+//! either unit.
 
 use super::Service;
 

@@ -174,6 +174,8 @@ pub struct Settings {
     pub memory: MemoryBudget,
     /// Store size above which writes that add data are rejected.
     pub store_bytes_max: u64,
+    /// The size of the long values that stay in memory. The others are read from files.
+    pub value_cache_bytes: u64,
     /// etcd's quota: the same limit for the size that the store would have without compression.
     pub quota_bytes: Option<u64>,
     /// Whether this node compresses the values that it receives from clients.
@@ -195,6 +197,11 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Whether the store can exceed `store_max`, because values are read from files.
+    pub(crate) fn evicts_values(&self) -> bool {
+        self.value_cache_bytes < self.store_bytes_max
+    }
+
     /// The default of `snapshot_after`, with which the cost of replay also triggers snapshots.
     pub(crate) const SNAPSHOT_LOG_BYTES: u64 = 256 << 20;
 

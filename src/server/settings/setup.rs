@@ -161,6 +161,7 @@ pub(crate) fn open_options(
             shard_bytes: settings.store_shard_bytes,
             split_bytes_max: settings.store_split_bytes_max,
             chunk_bytes: store::CHUNK_BYTES,
+            cache_bytes: settings.value_cache_bytes,
         },
         raft: Config {
             id,

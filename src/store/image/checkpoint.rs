@@ -18,7 +18,6 @@ use crate::proto::command::{Level, Revision};
 use crate::raft::Index;
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::frozen::FrozenKeys;
-use crate::store::keys::tree::Tree;
 use crate::store::state::authors::FrozenStamps;
 use crate::store::state::history::History;
 use crate::store::state::leases::Leases;
@@ -44,6 +43,8 @@ pub struct Checkpoint {
     /// The oldest revision for which the store still has every key version in memory.
     retained_from: Revision,
     chunk_bytes: u32,
+    /// The size of the extents that may stay in memory. If it is limited, all of them are sealed.
+    cache_bytes: u64,
     /// Whether to verify all files reused from earlier snapshots. Set after corruption is found.
     pub verify_all: bool,
     pub copies: Copies,
@@ -60,9 +61,10 @@ impl Store {
     /// # Panics
     /// If an earlier checkpoint has not been written or dropped yet.
     pub fn checkpoint(&mut self) -> Checkpoint {
+        let evicts = self.uncached_bytes() > 0;
         // A sealed extent keeps its unused address space, which is scarce if sharding is disabled.
-        if self.options.shard_bytes < u64::MAX {
-            self.space.trees_mut().iter_mut().for_each(Tree::seal_extent);
+        if evicts || self.options.shard_bytes < u64::MAX {
+            self.space.trees_mut().iter_mut().for_each(|tree| tree.seal_extent(evicts));
         }
         Checkpoint {
             frozen: self.space.freeze(),
@@ -80,6 +82,7 @@ impl Store {
             counts: self.space.counts(),
             retained_from: Revision(self.space.shards().retained_from()),
             chunk_bytes: self.options.chunk_bytes,
+            cache_bytes: if evicts { self.options.cache_bytes } else { u64::MAX },
             verify_all: false,
             copies: Copies::Two,
         }
@@ -134,10 +137,12 @@ impl Checkpoint {
             sections: Vec::new(),
             has_files: false,
         };
-        let Checkpoint { frozen, level, chunk_bytes, verify_all, copies, stamps, .. } = self;
+        let Checkpoint {
+            frozen, level, chunk_bytes, cache_bytes, verify_all, copies, stamps, ..
+        } = self;
         // Let a history compaction free the chunks while the snapshot is written.
         drop(stamps);
-        Image { header, small, frozen, level, chunk_bytes, verify_all, copies }.write(
+        Image { header, small, frozen, level, chunk_bytes, cache_bytes, verify_all, copies }.write(
             dir,
             pace,
             on_progress,

@@ -16,7 +16,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::copying::{self, Effort, ShardBuilder};
+use super::copying::{self, Effort, ShardBuilder, Sizing};
 use super::files::Pace;
 use super::headroom::arena_copy_bytes_max;
 use crate::proto::command::Revision;
@@ -30,7 +30,7 @@ use crate::store::keys::keyspace::NewShard;
 use crate::store::keys::records;
 use crate::store::keys::shards::Shards;
 use crate::store::keys::tree::Tree;
-use crate::store::{Error, Store};
+use crate::store::{Error, Store, Unreadable};
 
 /// A planned memory compaction of one or more adjacent shards.
 pub struct Compaction {
@@ -43,7 +43,7 @@ pub struct Compaction {
     /// The number of puts and deletes in the shards being compacted, up to revision `newest`.
     changes: u64,
     counts: SizeCounts,
-    /// The memory used by the selected shards.
+    /// The size of the selected shards.
     bytes: u64,
     /// The target size of the new shards, if the compaction is a split.
     split_bytes: Option<u64>,
@@ -53,6 +53,9 @@ pub struct Compaction {
     arena_bytes: u64,
     uses_extents: bool,
     effort: Effort,
+    sizing: Sizing,
+    /// Whether the compaction replaces corrupt extents, so that it is adopted in any case.
+    is_repair: bool,
     /// The most bytes of long values to copy. A split may copy all of them regardless.
     value_bytes_max: u64,
     /// The bytes that may be written during the compaction.
@@ -75,6 +78,9 @@ pub struct CompactedShards {
     /// The memory that switching to the new shards would free.
     freed_bytes: u64,
     rounds: u32,
+    is_repair: bool,
+    /// Whether a later write could not be replayed, because its value was unreadable.
+    is_incomplete: bool,
     /// Set if the store is full, so that the copy is adopted however little memory it frees.
     pub force: bool,
 }
@@ -113,17 +119,19 @@ impl Compaction {
     /// Copies all readable versions into new shards.
     ///
     /// # Errors
-    /// [`Error::Reserve`], or [`Error::Cancelled`] if `pace` is cancelled.
+    /// [`Error::Reserve`], [`Error::Unreadable`], or [`Error::Cancelled`] if `pace` is cancelled.
     pub fn run(self, pace: &Pace) -> Result<CompactedShards, Error> {
         let Compaction { shards, range, oldest, newest, changes, bytes, split_bytes, .. } = self;
         let old = &shards.all()[range.clone()];
         let spare = self
             .spare
             .filter(|it| it.arena.capacity_bytes() == Arena::capacity_for(self.arena_bytes));
-        let outputs = split_bytes.map_or(1, |size| bytes.div_ceil(size.max(1)));
         let used: u64 = old.iter().map(|shard| shard.arena.used_bytes()).sum();
+        let size = if self.sizing == Sizing::Arena { used } else { bytes };
+        let outputs = split_bytes.map_or(1, |split| size.div_ceil(split.max(1)));
         let mut new = ShardBuilder {
             shards: Vec::new(),
+            sizing: self.sizing,
             keys: self.counts.keys.div_ceil(outputs),
             bytes: used.div_ceil(outputs),
             split_bytes: split_bytes.unwrap_or(u64::MAX),
@@ -138,7 +146,7 @@ impl Compaction {
         let mut new = new.shards;
         new.iter_mut().for_each(|(_, tree)| tree.complete());
         if let [(_, only)] = &mut new[..] {
-            only.unsplit_bytes = split_bytes.map_or(self.unsplit_bytes, |_| only.bytes());
+            only.unsplit_bytes = split_bytes.map_or(self.unsplit_bytes, |_| self.sizing.of(only));
         }
         let new_bytes: u64 = new.iter().map(|(_, tree)| tree.bytes()).sum();
         Ok(CompactedShards {
@@ -150,6 +158,8 @@ impl Compaction {
             old_bytes: bytes,
             freed_bytes: bytes.saturating_sub(new_bytes),
             rounds: 0,
+            is_repair: self.is_repair,
+            is_incomplete: false,
             force: false,
             shards,
         })
@@ -177,11 +187,11 @@ impl CompactedShards {
         let freed = self.freed_bytes;
         let least = DEAD_BYTES_MIN.max(self.old_bytes / FREED_DIVISOR);
         let is_resharding = self.range.len() > 1 || self.new.len() > 1;
-        is_resharding || self.force && freed > 0 || freed >= least
+        is_resharding || self.is_repair || self.force && freed > 0 || freed >= least
     }
 
     /// Replays into the compacted shards the writes made since the copy, up to revision `until.0`.
-    fn add(&mut self, until: (Revision, u64)) {
+    fn add(&mut self, until: (Revision, u64)) -> Result<(), Unreadable> {
         let old = &self.shards.all()[self.range.clone()];
         let mut changes = Changes::between(old, self.newest.next().0, until.0.0, 0);
         let mut group = Vec::with_capacity(CHANGES_PER_GROUP);
@@ -201,17 +211,18 @@ impl CompactedShards {
             }
             for Entry { id, node, version } in group.drain(..) {
                 let tree = &mut self.new[number(node.key())].1;
-                tree.add(node.key(), id.sub, version.header(), version.value());
+                tree.add(node.key(), id.sub, version.header(), &version.plain().stored()?);
             }
         }
         (self.newest, self.changes) = until;
+        Ok(())
     }
 }
 
 impl CatchUp {
     /// Replays the writes that the compacted shards are missing. Can run on any thread.
     pub fn run(mut self) -> CompactedShards {
-        self.compacted.add(self.until);
+        self.compacted.is_incomplete = self.compacted.add(self.until).is_err();
         self.compacted.rounds += 1;
         self.compacted
     }
@@ -249,13 +260,14 @@ impl Store {
         let arena_copy: u64 = trees.iter().map(|tree| self.arena_copy_bytes(tree)).sum();
         let free = self.compaction_headroom().saturating_sub(arena_copy);
         let values = sum(|tree| tree.values().bytes());
-        let is_resharding = split_bytes.is_some() || trees.len() > 1;
+        let sizing = self.sizing();
+        let may_copy_all = sizing == Sizing::Total && (split_bytes.is_some() || trees.len() > 1);
         // Copying less than one extent would never free a sparse one.
         let value_bytes_max = (free / 2).max(EXTENT_BYTES as u64);
-        let value_copy = if is_resharding { values } else { values.min(value_bytes_max) };
+        let value_copy = if may_copy_all { values } else { values.min(value_bytes_max) };
         Compaction {
             value_bytes_max,
-            growth_bytes_max: (free.saturating_sub(value_copy) / 2).max(self.bytes() / 64),
+            growth_bytes_max: (free.saturating_sub(value_copy) / 2).max(self.memory_bytes() / 64),
             shards: Arc::clone(self.space.shards()),
             oldest: Revision(self.space.shards().oldest()),
             newest: self.revision,
@@ -271,6 +283,8 @@ impl Store {
             ),
             uses_extents: self.level >= level::EXTENTS,
             effort: Effort::Normal,
+            sizing,
+            is_repair: false,
             spare: None,
             range,
         }
@@ -301,7 +315,8 @@ impl Store {
         let new_saved: u64 = compacted.new.iter().map(|(_, tree)| tree.saved_bytes).sum();
         let frees_quota = compacted.force && new_saved < old.iter().map(|it| it.saved_bytes).sum();
         let is_worthwhile = frees_quota || compacted.is_worth_adopting();
-        let backlog = (is_ours && is_worthwhile).then(|| until.1 - compacted.changes);
+        let backlog = (is_ours && is_worthwhile && !compacted.is_incomplete)
+            .then(|| until.1 - compacted.changes);
         let changes_max = ADOPT_CHANGES_MIN << compacted.rounds.min(ADOPT_DOUBLINGS_MAX);
         let record = (self.compactions + 1, compacted.oldest.0);
         let mark = |tree: &mut Tree| (tree.compaction, tree.compacted_below) = record;
@@ -309,8 +324,7 @@ impl Store {
             Some(count) if count > changes_max && compacted.rounds < ROUNDS_MAX => {
                 Adoption::Behind(Box::new(CatchUp { compacted, until }))
             }
-            Some(count) if count <= changes_max => {
-                compacted.add(until);
+            Some(count) if count <= changes_max && compacted.add(until).is_ok() => {
                 let new = counts(compacted.new.iter().map(|(_, tree)| tree));
                 let old = counts(old);
                 assert_eq!(
@@ -363,18 +377,29 @@ impl Store {
         self.oversized_shard().is_some() || self.shard_bytes_max() == u64::MAX && self.shards() > 1
     }
 
+    fn sizing(&self) -> Sizing {
+        if self.uncached_bytes() > 0 { Sizing::Arena } else { Sizing::Total }
+    }
+
+    /// The most bytes of long values that splitting a shard copies.
+    fn split_value_bytes(&self, tree: &Tree) -> u64 {
+        self.sizing().of(tree) - tree.arena().used_bytes()
+    }
+
     fn oversized_shard(&self) -> Option<usize> {
-        let fits =
-            |tree: &Tree| arena_copy_bytes_max(tree) + tree.values().bytes() <= self.headroom();
+        let fits = |tree: &Tree| {
+            arena_copy_bytes_max(tree) + self.split_value_bytes(tree) <= self.headroom()
+        };
         self.space.trees().iter().position(|tree| self.should_split(tree) && fits(tree))
     }
 
     fn should_split(&self, tree: &Tree) -> bool {
-        tree.is_large(self.shard_bytes_max()) && self.shards() < SHARDS_MAX / 8 * 7
+        self.sizing().of(tree) > self.shard_bytes_max().max(tree.unsplit_bytes.saturating_mul(2))
+            && self.shards() < SHARDS_MAX / 8 * 7
     }
 
     fn plan_split(&self, number: usize) -> Compaction {
-        let bytes = self.space.trees()[number].bytes();
+        let bytes = self.sizing().of(&self.space.trees()[number]);
         let outputs_max = SHARDS_MAX - self.shards();
         let split_bytes =
             (self.shard_bytes_max() / SPLIT_FACTOR).max(bytes / outputs_max as u64 + 1);
@@ -385,7 +410,7 @@ impl Store {
     fn shard_bytes_max(&self) -> u64 {
         let is_sharded = self.level >= level::SHARDS;
         if is_sharded {
-            self.options.shard_bytes.max(self.bytes() / SHARD_DIVISOR)
+            self.options.shard_bytes.max(self.memory_bytes() / SHARD_DIVISOR)
         } else {
             u64::MAX
         }
@@ -413,6 +438,14 @@ impl Store {
         })
     }
 
+    /// Plans a compaction that copies the values out of corrupt extents.
+    pub fn next_repair_compaction(&self, compactions: u64) -> Option<Compaction> {
+        let is_due = |it: &Tree| it.compaction <= compactions && it.arena().extents().has_corrupt();
+        let number = self.space.trees().iter().position(is_due)?;
+        let compaction = self.compaction(number..number + 1, None);
+        Some(Compaction { is_repair: true, effort: Effort::Low, ..compaction })
+    }
+
     /// Estimates the bytes that have become unreadable since the shard's last compaction, assuming
     /// that the obsolete versions are spread evenly over the revisions.
     fn expired_bytes(&self, tree: &Tree) -> u64 {
@@ -435,7 +468,8 @@ impl Store {
         if let Some(number) = self.oversized_shard() {
             return Some(self.plan_split(number));
         }
-        let is_small = |pair: &[Tree]| pair[0].bytes() + pair[1].bytes() < split_bytes;
+        let is_small =
+            |pair: &[Tree]| self.sizing().of(&pair[0]) + self.sizing().of(&pair[1]) < split_bytes;
         if let Some(number) = trees.windows(2).position(is_small) {
             return Some(self.compaction(number..number + 2, None));
         }
@@ -446,7 +480,7 @@ impl Store {
         });
         let (number, tree) = worth.max_by_key(|(_, tree)| tree.compactable_bytes())?;
         // Split even above `split_bytes_max`: compacting without a split needs almost as much.
-        if self.should_split(tree) && tree.values().bytes() <= tree.bytes() / 4 {
+        if self.should_split(tree) && self.split_value_bytes(tree) <= tree.bytes() / 4 {
             return Some(self.plan_split(number));
         }
         let compaction = self.compaction(number..number + 1, None);

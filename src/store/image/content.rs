@@ -12,6 +12,7 @@ use super::format::ImageWriter;
 use super::header::Header;
 use super::sections::{BLOCK_BYTES, Section, Tag};
 use super::shared::chunks::{self, ChunkLayout};
+use super::shared::extents;
 use super::shared::file::FileId;
 use super::shared::writer::Writer;
 use super::shared::{Copies, FileList};
@@ -35,6 +36,7 @@ pub(super) struct Image {
     pub(super) frozen: FrozenKeys,
     pub(super) level: Level,
     pub(super) chunk_bytes: u32,
+    pub(super) cache_bytes: u64,
     pub(super) verify_all: bool,
     pub(super) copies: Copies,
 }
@@ -113,10 +115,14 @@ impl Image {
         shared: Option<(Writer, Vec<FileId>)>,
         on_progress: &mut dyn FnMut(),
     ) -> Result<SnapshotInfo, Error> {
-        let Image { mut header, small, frozen, .. } = self;
+        let Image { mut header, mut small, frozen, cache_bytes, .. } = self;
+        let (extents, references) = extents::plan(&frozen, cache_bytes);
+        small.extend(
+            references.filter(|_| shared.is_some()).map(|it| (Tag::REFERENCES, encode(&it))),
+        );
         let is_chunked = small.iter().any(|(tag, _)| *tag == Tag::CHUNKS);
         let arenas = if is_chunked { &[] } else { &frozen.shards[..] };
-        let unhashed = frozen.extents().map(|(_, len)| FileId { bytes: len as u32, hash: [0; 32] });
+        let unhashed = extents.iter().map(|it| FileId { bytes: it.len as u32, hash: [0; 32] });
         let mut shared = shared.map(|(writer, mut files)| {
             files.extend(unhashed);
             let list =
@@ -132,14 +138,13 @@ impl Image {
         small.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES)).try_for_each(&mut add)?;
         arenas.iter().try_for_each(|shard| shard.read(BLOCK_BYTES, &mut add))?;
         let Some((writer, list)) = &mut shared else {
-            in_blocks(frozen.values(), add)?;
+            write_values(&frozen, add)?;
             return snapshot::finish(output, &header);
         };
-        let first = list.files.len() - frozen.extents().count();
-        for ((extent, len), file_id) in frozen.extents().zip(&mut list.files[first..]) {
+        let first = list.files.len() - extents.len();
+        for (extent, file_id) in extents.iter().zip(&mut list.files[first..]) {
             on_progress();
-            file_id.hash = extent.hash(len);
-            writer.add(*file_id, &extent.bytes()[..len])?;
+            *file_id = extent.write(writer)?;
         }
         writer.sync()?;
         encode(list).chunks(BLOCK_BYTES).try_for_each(|block| output.block(block))?;
@@ -148,13 +153,14 @@ impl Image {
     }
 }
 
-/// Regroups the slices into full blocks and passes them to `add`. The last block may be shorter.
-fn in_blocks<'a>(
-    all: impl Iterator<Item = &'a [u8]>,
+/// Regroups the extents into full blocks and passes them to `add`. The last block may be shorter.
+fn write_values(
+    frozen: &FrozenKeys,
     mut add: impl FnMut(&[u8]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut block = Vec::with_capacity(BLOCK_BYTES);
-    for mut bytes in all {
+    for (extent, len) in frozen.extents() {
+        let mut bytes = &*extent.read(0..len)?;
         while !bytes.is_empty() {
             let next;
             (next, bytes) = bytes.split_at(bytes.len().min(BLOCK_BYTES - block.len()));
@@ -272,7 +278,7 @@ fn shards_section(image: &FrozenKeys) -> SectionData {
 
 /// The `EXTE` section: the length of each extent (region of long values); `None` if there are none.
 fn extents_section(image: &FrozenKeys) -> Option<SectionData> {
-    let lengths: Vec<usize> = image.values().map(<[u8]>::len).collect();
+    let lengths: Vec<usize> = image.extents().map(|(_, len)| len).collect();
     let bytes = (!lengths.is_empty()).then(|| encode(&(lengths, image.fragmented_bytes())));
     bytes.map(|bytes| (Tag::EXTENTS, bytes))
 }
@@ -288,7 +294,7 @@ fn sections(
     let small = small.iter().map(|(tag, bytes)| (*tag, bytes.len() as u64));
     let values = match list {
         Some(list) => Some(list.files.iter().map(|file| u64::from(file.bytes)).sum()),
-        None => image.values().map(|values| values.len() as u64).reduce(|sum, len| sum + len),
+        None => image.extents().map(|(_, len)| len as u64).reduce(|sum, len| sum + len),
     };
     let all = small.chain(arenas.iter().map(|shard| (Tag::IMAGE, shard.bytes())));
     let all = all.chain(list.map(|list| (Tag::EXTENTS, encode(list).len() as u64)));

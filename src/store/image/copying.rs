@@ -7,21 +7,47 @@
 //! A key's versions are scattered across the arena, so each step to an older version is a cache
 //! miss. Several keys are therefore walked in an interleaved way to overlap their misses.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
 use super::files::Pace;
-use crate::store::Error;
 use crate::store::keys::arena::{Arena, ArenaWriter};
 use crate::store::keys::change_log::{self, ChangeId, ChangeRef, Cursor};
-use crate::store::keys::extents::{EXTENT_BYTES, Extent, ValueAt};
+use crate::store::keys::extents::{EXTENT_BYTES, ExtentRef, ValueAt};
 use crate::store::keys::keyspace::NewShard;
 use crate::store::keys::prefetch::Prefetch;
 use crate::store::keys::records::Node;
 use crate::store::keys::shards::Shard;
 use crate::store::keys::skiplist;
 use crate::store::keys::tree::Tree;
-use crate::store::keys::versions::{Content, Version};
+use crate::store::keys::versions::{Content, CopiedValue, Version};
+use crate::store::{Error, Unreadable};
+
+/// The measure by which shards are split and merged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sizing {
+    /// The arena and the extents. A split copies the extents that mix several new shards.
+    Total,
+    /// Only the arena, in a store with values in files. A split shares all extents.
+    Arena,
+}
+
+impl Sizing {
+    pub(crate) fn of(self, tree: &Tree) -> u64 {
+        match self {
+            Sizing::Total => tree.bytes(),
+            Sizing::Arena => tree.arena().used_bytes(),
+        }
+    }
+}
+
+/// How the readable versions of an arena use its extents.
+struct Usage {
+    /// For each new shard, the bytes of its values in each extent.
+    by_shard: Vec<Vec<u64>>,
+    /// The numbers of the extents that cannot be copied, because a value is lost.
+    unreadable: BTreeSet<usize>,
+}
 
 /// Builds the output shards of a memory compaction.
 pub(crate) struct ShardBuilder {
@@ -32,6 +58,7 @@ pub(crate) struct ShardBuilder {
     /// The size at which a shard is closed and the next one is started, up to `shards_max` shards.
     pub(crate) split_bytes: u64,
     pub(crate) shards_max: usize,
+    pub(crate) sizing: Sizing,
     pub(crate) hash_seed: u64,
     pub(crate) uses_extents: bool,
     /// The memory of a replaced shard, to be reused for the first new shard.
@@ -54,18 +81,19 @@ impl ShardBuilder {
         self.shards[1..].partition_point(|(from, _)| **from <= *key)
     }
 
-    /// Starts the further shards that the keys of `arena` need. Returns, for each new shard, the
-    /// bytes of its readable values in each of the arena's extents.
+    /// Starts the further shards that the keys of `arena` need.
     fn divide(
         &mut self,
         arena: &Arena,
         readable: &RangeInclusive<u64>,
         pace: &Pace,
-    ) -> Result<Vec<Vec<u64>>, Error> {
+    ) -> Result<Usage, Error> {
         let extents = arena.extents().iter().count();
         let mut usage = vec![vec![0; extents]];
+        let mut unreadable = BTreeSet::new();
+        let has_corrupt = arena.extents().has_corrupt();
         if extents == 0 && self.shards_max == 1 {
-            return Ok(usage);
+            return Ok(Usage { by_shard: usage, unreadable });
         }
         let mut shard_bytes = 0;
         walk(arena, readable, pace, |walkers| {
@@ -79,15 +107,18 @@ impl ShardBuilder {
                 let usage = &mut usage[self.shards.len() - 1];
                 for version in &walker.kept {
                     let bytes = version.value_bytes() as u64;
-                    shard_bytes += VERSION_BYTES + bytes;
-                    let extent =
-                        version.value_at().and_then(|at| usage.get_mut(at.extent as usize));
-                    extent.into_iter().for_each(|used| *used += bytes);
+                    let extent = version.value_at().map(|at| at.extent as usize);
+                    let is_counted = extent.is_none() || self.sizing == Sizing::Total;
+                    shard_bytes += VERSION_BYTES + if is_counted { bytes } else { 0 };
+                    if let Some(used) = extent.and_then(|number| usage.get_mut(number)) {
+                        *used += bytes;
+                    }
+                    unreadable.extend(extent.filter(|_| has_corrupt && version.plain().is_lost()));
                 }
             }
             Ok(())
         })?;
-        Ok(usage)
+        Ok(Usage { by_shard: usage, unreadable })
     }
 }
 
@@ -116,7 +147,7 @@ pub(crate) enum Effort {
 /// Copies the versions that are visible at the `readable` revisions into `new`.
 ///
 /// # Errors
-/// [`Error::Cancelled`] if `pace` is cancelled, or [`Error::Reserve`].
+/// [`Error::Cancelled`] if `pace` is cancelled, [`Error::Reserve`], or [`Error::Unreadable`].
 pub(crate) fn copy(
     old: &[Shard],
     readable: &RangeInclusive<u64>,
@@ -130,9 +161,12 @@ pub(crate) fn copy(
     let mut copied = Vec::with_capacity((old_bytes / CHANGE_BYTES_MIN) as usize);
     for Shard { arena, .. } in old {
         let usage = new.divide(arena, readable, pace)?;
-        let shards = new.shards.iter_mut().zip(&usage);
-        let sharing = shards.map(|((_, tree), readable)| match usage.len() {
-            1 => Sharing::choose(arena, readable, tree, effort, new.value_bytes_max),
+        let shards = new.shards.iter_mut().zip(&usage.by_shard);
+        let sharing = shards.map(|((_, tree), readable)| match usage.by_shard.len() {
+            1 => Sharing::choose(arena, &usage, tree, effort, new.value_bytes_max),
+            _ if new.sizing == Sizing::Arena || !usage.unreadable.is_empty() => {
+                Sharing::apportion(arena, &usage, readable, tree)
+            }
             _ => Sharing::inherit(arena, readable, tree),
         });
         let sharing: Vec<Sharing> = sharing.collect();
@@ -142,12 +176,21 @@ pub(crate) fn copy(
             walkers.iter().for_each(|walker| new.shards[number].1.prefetch(walker.key));
             for walker in walkers {
                 let number = new.shard_index(walker.key);
-                walker.finish(&mut new.shards[number].1, &sharing[number], |revision, change| {
-                    if revision >= *readable.start() {
-                        let sub = copied.len() as u32;
-                        copied.push(CopiedChange { revision, sub, shard: number as u32, change });
-                    }
-                });
+                walker.finish(
+                    &mut new.shards[number].1,
+                    &sharing[number],
+                    |revision, change| {
+                        if revision >= *readable.start() {
+                            let sub = copied.len() as u32;
+                            copied.push(CopiedChange {
+                                revision,
+                                sub,
+                                shard: number as u32,
+                                change,
+                            });
+                        }
+                    },
+                )?;
             }
             Ok(())
         })?;
@@ -274,12 +317,21 @@ impl<'a> VersionCollector<'a> {
         Some(())
     }
 
-    fn finish(&self, tree: &mut Tree, sharing: &Sharing, added: impl FnMut(u64, ChangeRef)) {
+    fn finish(
+        &self,
+        tree: &mut Tree,
+        sharing: &Sharing,
+        added: impl FnMut(u64, ChangeRef),
+    ) -> Result<(), Unreadable> {
+        let mut result = Ok(());
         if !self.kept.is_empty() {
-            let versions = self.kept.iter().rev();
-            let versions = versions.map(|&version| (version.header(), sharing.content(version)));
+            let versions = self.kept.iter().rev().map_while(|&version| {
+                let value = sharing.content(version).inspect_err(|&error| result = Err(error));
+                Some((version.header(), value.ok()?))
+            });
             tree.add_new(self.key, versions, added);
         }
+        result
     }
 }
 
@@ -299,7 +351,7 @@ pub(crate) struct Sharing {
 /// The size and utilization of one extent.
 struct ExtentUsage<'a> {
     number: usize,
-    extent: &'a Arc<Extent>,
+    reference: &'a ExtentRef,
     bytes: u64,
     /// The bytes in the extent that belong to readable versions.
     readable: u64,
@@ -308,16 +360,16 @@ struct ExtentUsage<'a> {
 impl ExtentUsage<'_> {
     /// The per mille of the extent still in use. Small extents report 0, so that they are merged.
     fn share(&self) -> u64 {
-        if self.bytes < SHORT_BYTES { 0 } else { self.readable * 1000 / self.bytes }
+        let is_short = (self.reference.extent.len() as u64) < SHORT_BYTES;
+        if is_short { 0 } else { self.readable * 1000 / self.bytes.max(1) }
     }
 }
 
 impl Sharing {
-    /// Selects the extents to share and adds them to `tree`. Extent `i` has `readable[i]` readable
-    /// bytes.
-    pub(crate) fn choose(
+    /// Selects the extents to share and adds them to `tree`.
+    fn choose(
         arena: &Arena,
-        readable: &[u64],
+        Usage { by_shard, unreadable }: &Usage,
         tree: &mut Tree,
         effort: Effort,
         copied_bytes_max: u64,
@@ -327,11 +379,13 @@ impl Sharing {
             Effort::Normal => FULL_PERMILLE,
             Effort::Aggressive => AGGRESSIVE_PERMILLE,
         };
-        let extents = arena.extents().iter().zip(readable).enumerate();
+        let extents = arena.extents().references().zip(&by_shard[0]).enumerate();
         let mut extents: Vec<ExtentUsage<'_>> = extents
-            .map(|(number, (extent, &readable))| {
-                let bytes = extent.bytes().len() as u64;
-                ExtentUsage { number, extent, bytes, readable }
+            .map(|(number, (reference, &readable))| ExtentUsage {
+                number,
+                reference,
+                bytes: reference.bytes(),
+                readable,
             })
             .collect();
         extents.sort_by_key(ExtentUsage::share);
@@ -339,37 +393,56 @@ impl Sharing {
         let mut left = copied_bytes(bytes, effort == Effort::Aggressive).min(copied_bytes_max);
         let mut numbers = vec![None; extents.len()];
         for usage in extents {
-            if usage.share() <= full_share && usage.readable <= left {
-                left -= usage.readable;
+            let is_sparse = usage.share() <= full_share && usage.readable <= left;
+            if (is_sparse || usage.reference.extent.is_corrupt())
+                && !unreadable.contains(&usage.number)
+            {
+                left = left.saturating_sub(usage.readable);
                 continue;
             }
             let dead = usage.bytes.saturating_sub(usage.readable);
             let is_full = usage.share() > FULL_PERMILLE;
-            numbers[usage.number] = tree.share(usage.extent, dead, is_full);
+            numbers[usage.number] = tree.share(usage.reference.clone(), dead, is_full);
         }
         Sharing { numbers }
     }
 
-    /// Gives one shard of a split the extents that consist mostly of its values. An extent belongs
-    /// to only one shard, so the values in extents that mix several shards are copied.
+    /// Gives one shard of a split the extents that consist mostly of its values. The values in
+    /// extents that mix several shards are copied.
     fn inherit(arena: &Arena, readable: &[u64], tree: &mut Tree) -> Sharing {
-        let numbers = arena.extents().iter().zip(readable).map(|(extent, &readable)| {
-            let bytes = extent.bytes().len() as u64;
+        let numbers = arena.extents().references().zip(readable).map(|(extent, &readable)| {
+            let bytes = extent.bytes();
             let is_full = readable * 1000 > bytes * FULL_PERMILLE;
-            is_full.then(|| tree.share(extent, bytes.saturating_sub(readable), true)).flatten()
+            is_full
+                .then(|| tree.share(extent.clone(), bytes.saturating_sub(readable), true))
+                .flatten()
+        });
+        Sharing { numbers: numbers.collect() }
+    }
+
+    /// Gives one shard of a split every extent that has any of its values. The size of an extent is
+    /// divided among the shards in proportion to their readable values.
+    fn apportion(arena: &Arena, usage: &Usage, readable: &[u64], tree: &mut Tree) -> Sharing {
+        let extents = arena.extents().references().zip(readable).enumerate();
+        let numbers = extents.map(|(number, (old, &own))| {
+            let all: u64 = usage.by_shard.iter().map(|shard| shard[number]).sum();
+            let bytes = (own > 0).then(|| old.bytes() * own / all)?;
+            let portion = if own == all { old.portion } else { Some(bytes as u32) };
+            let is_full = own * 1000 > bytes * FULL_PERMILLE;
+            tree.share(ExtentRef { portion, ..old.clone() }, bytes.saturating_sub(own), is_full)
         });
         Sharing { numbers: numbers.collect() }
     }
 
     /// The value to give a copied version: a reference into a retained extent, or bytes to copy.
-    pub(crate) fn content<'a>(&self, version: Version<'a>) -> Content<'a> {
+    pub(crate) fn content<'a>(&self, version: Version<'a>) -> Result<CopiedValue<'a>, Unreadable> {
         let shared = version.value_at().and_then(|at| {
             let extent = self.numbers.get(at.extent as usize).copied().flatten()?;
             Some(ValueAt { extent, ..at })
         });
         match shared {
-            Some(at) => Content::InExtent(at, version.value_bytes()),
-            None => Content::Bytes([version.value(), &[]]),
+            Some(at) => Ok(CopiedValue::Content(Content::InExtent(at, version.value_bytes()))),
+            None => version.plain().stored().map(CopiedValue::Bytes),
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::proto::compression::Compression;
 use crate::proto::peer::{FETCH_BYTES_MAX, FetchKeys, FetchedKeys, KeyVersion};
 use crate::store::keys::change_log::{ChangeId, Entry};
 use crate::store::keys::versions::{Version, VersionHeader};
-use crate::store::{Range, Reader};
+use crate::store::{Range, Reader, Value};
 
 /// The key versions to send to a peer. The transfer is slow, so only the shards that overlap the
 /// requested keys are kept alive.
@@ -59,6 +59,10 @@ impl Export {
         self.is_prefix
     }
 
+    pub fn is_one_key(&self) -> bool {
+        self.sent.before.as_ref().and_then(|it| it.strip_suffix(&[0])) == Some(&self.sent.from)
+    }
+
     /// Streams the response, stopping early if `send` returns false.
     pub fn send(self, mut send: impl FnMut(&FetchedKeys<'_>) -> bool) {
         let oldest = self.sent.oldest;
@@ -70,10 +74,23 @@ impl Export {
         while is_open && versions.peek().is_some() {
             let mut bytes = 0;
             let page = std::iter::from_fn(|| {
-                let fits = |(next, _): &StoredVersion<'_>| {
-                    bytes == 0 || bytes + next.bytes() <= FETCH_BYTES_MAX
-                };
-                versions.next_if(fits).inspect(|(next, _)| bytes += next.bytes())
+                let size =
+                    |(version, value): &StoredVersion<'_>| version.bytes() + value.stored_len();
+                let next =
+                    versions.next_if(|next| bytes == 0 || bytes + size(next) <= FETCH_BYTES_MAX);
+                next.inspect(|next| bytes += size(next))
+            });
+            let page: Vec<_> = page.collect();
+            let values: Result<Vec<_>, _> = page.iter().map(|(_, value)| value.stored()).collect();
+            let Ok(values) = values else {
+                send(&FetchedKeys::Unavailable);
+                return;
+            };
+            let page = page.iter().zip(&values).map(|((version, value), stored)| {
+                (
+                    KeyVersion { value: version.value.and(Some(&**stored)), ..*version },
+                    value.compression(),
+                )
             });
             is_open = send(&page_message(page.collect()));
         }
@@ -92,14 +109,14 @@ impl Export {
         let rows = rows.filter(move |row| row.revision.0 < oldest).map(|row| {
             let version = KeyVersion {
                 key: row.key,
-                value: Some(row.value.stored()),
+                value: Some(&[]),
                 revision: row.revision.0,
                 count: 0,
                 create_revision: row.create_revision.0,
                 version: row.version,
                 lease: row.lease,
             };
-            (version, row.value.compression())
+            (version, row.value)
         });
         let mut changes = reader.changes_within(Revision(oldest)..=Revision(newest));
         let changes = std::iter::from_fn(move || changes.next_entry());
@@ -108,11 +125,11 @@ impl Export {
     }
 }
 
-/// A version with its stored value.
-type StoredVersion<'a> = (KeyVersion<'a>, Option<Compression>);
+/// A version with an empty value, and the value to read for it.
+type StoredVersion<'a> = (KeyVersion<'a>, Value<'a>);
 
 /// The message for a page. Without compressed values, it is the one that earlier releases know.
-fn page_message(page: Vec<StoredVersion<'_>>) -> FetchedKeys<'_> {
+fn page_message(page: Vec<(KeyVersion<'_>, Option<Compression>)>) -> FetchedKeys<'_> {
     if page.iter().any(|(_, compression)| compression.is_some()) {
         return FetchedKeys::CompressedVersions(page);
     }
@@ -120,11 +137,11 @@ fn page_message(page: Vec<StoredVersion<'_>>) -> FetchedKeys<'_> {
 }
 
 fn change<'a>(key: &'a [u8], id: ChangeId, stored: Version<'a>) -> StoredVersion<'a> {
-    let VersionHeader { revision, create_revision, version, lease, tombstone, compression } =
+    let VersionHeader { revision, create_revision, version, lease, tombstone, .. } =
         stored.header();
-    let value = (!tombstone).then(|| stored.value());
+    let value = (!tombstone).then_some(&[][..]);
     (
         KeyVersion { key, value, revision, count: id.sub, create_revision, version, lease },
-        compression,
+        stored.plain(),
     )
 }

@@ -18,8 +18,10 @@ impl Store {
     /// Updates [`Store::retired_bytes`]. Extents that a live shard shares are not included.
     pub(super) fn measure_retired(&mut self) {
         let extents = self.retired.iter().flat_map(|arena| arena.extents().iter());
-        let mut extents: BTreeMap<_, _> =
-            extents.map(|it| (Arc::as_ptr(it), it.bytes().len() as u64)).collect();
+        let mut extents: BTreeMap<_, _> = extents
+            .filter(|it| !it.is_evicted())
+            .map(|it| (Arc::as_ptr(it), it.len() as u64))
+            .collect();
         if !extents.is_empty() {
             let live = self.space.trees().iter().flat_map(|tree| tree.arena().extents().iter());
             live.for_each(|extent| _ = extents.remove(&Arc::as_ptr(extent)));
@@ -30,13 +32,15 @@ impl Store {
 
     /// The memory that is available for a compaction.
     pub(super) fn headroom(&self) -> u64 {
-        self.options.split_bytes_max.saturating_sub(self.bytes() + self.retired_bytes)
+        self.options
+            .split_bytes_max
+            .saturating_sub(self.memory_bytes() + self.unsaved_bytes() + self.retired_bytes)
     }
 
     /// Like [`Store::headroom`], but enough for one shard even in a store that is above its limit,
     /// which could otherwise never shrink.
     pub(super) fn compaction_headroom(&self) -> u64 {
-        self.headroom().max(self.bytes() / 8)
+        self.headroom().max(self.memory_bytes() / 8)
     }
 
     /// An upper bound on the memory needed to copy a shard's readable history.

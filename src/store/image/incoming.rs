@@ -131,7 +131,7 @@ impl Incoming {
         Ok(self.publish(cluster, verify)?.2)
     }
 
-    /// Like [`Incoming::finish`], but also loads the store in the same pass as the verification.
+    /// Like [`Incoming::finish`], but also loads the store.
     ///
     /// # Errors
     /// As [`Incoming::finish`] and [`Store::load`].
@@ -140,8 +140,12 @@ impl Incoming {
         cluster: &[u8; 16],
         options: Options,
     ) -> Result<(Store, SnapshotMeta), Error> {
-        let (store, meta, _) =
-            self.publish(cluster, |dir, path| Store::load(dir, path, options))?;
+        let (store, meta, _) = self.publish(cluster, |dir, path| {
+            let (store, meta) = Store::load(dir, path, options)?;
+            // Loading has not read the values that stay in their files.
+            let meta = if store.evicted_bytes() > 0 { dir.verify(path)? } else { meta };
+            Ok((store, meta))
+        })?;
         Ok((store, meta))
     }
 
@@ -269,7 +273,8 @@ impl IncomingFiles {
     }
 
     fn take_current(&mut self, file_id: &FileId) -> Result<(NewFile, Parity), Error> {
-        let create = || Ok((self.writer.create()?, Parity::new(file_id.bytes as usize)));
+        let create =
+            || Ok((self.writer.create()?, Parity::new(file_id.bytes as usize, file_id.hash)));
         self.current.take().map_or_else(create, Ok)
     }
 

@@ -9,14 +9,15 @@ use super::files::Dir;
 use super::format::{self, ImageReader};
 use super::header::Header;
 use super::sections::{Section, Tag};
-use super::shared::chunks::{self, ChunkLayout, ChunkSource};
+use super::shared::chunks::{self, ChunkLayout};
+use super::shared::extents::References;
 use super::shared::file::{self, FileSource};
 use super::snapshot::SnapshotMeta;
 use crate::proto::command::{Level, Revision};
 use crate::proto::level;
 use crate::store::keys::arena::{Arena, ArenaWriter};
 use crate::store::keys::count::SizeCounts;
-use crate::store::keys::extents::{Extent, Extents};
+use crate::store::keys::extents::{Extent, ExtentRef};
 use crate::store::keys::keyspace::{Keyspace, NewShard};
 use crate::store::keys::skiplist;
 use crate::store::keys::tree::Tree;
@@ -28,7 +29,8 @@ use crate::store::state::session::Sessions;
 use crate::store::{ClusterMetadata, Dictionaries, Error, Options, Store};
 
 impl Store {
-    /// Loads a store from a snapshot, verifying every byte.
+    /// Loads a store from a snapshot, verifying every byte that it reads. If the long values exceed
+    /// the cache, their files are only opened.
     pub fn load(dir: &Dir, path: &Path, options: Options) -> Result<(Store, SnapshotMeta), Error> {
         LoadedSnapshot::read(dir, path, options, OnCorruption::Fail)?.store()
     }
@@ -61,10 +63,19 @@ pub(super) enum OnCorruption {
     SkipShard,
 }
 
+impl OnCorruption {
+    fn apply<T>(self, read: Result<T, Error>) -> Result<Option<T>, Error> {
+        match read {
+            Err(error) if error.is_lost() && self == OnCorruption::SkipShard => Ok(None),
+            read => read.map(Some),
+        }
+    }
+}
+
 /// The long values loaded from a snapshot whose keys are in the main file, not in separate files.
 #[derive(Default)]
 struct Values {
-    all: Vec<Arc<Extent>>,
+    all: Vec<ExtentRef>,
     /// The bytes of obsolete values in extents (value regions) too full to be worth compacting.
     fragmented_bytes: u64,
 }
@@ -197,19 +208,27 @@ impl LoadedSnapshot {
         let mut files = &files[..];
         let chunks = arenas.iter().map(|arena| arena.take(chunk_bytes, &mut files));
         let chunks: Vec<_> = chunks.collect::<Option<_>>().ok_or_else(|| self.invalid())?;
-        let extents: u64 = shards.iter().map(|shard: &ShardStats| u64::from(shard.extents)).sum();
-        if extents != files.len() as u64 || !arenas.is_sorted_by(|a, b| a.from < b.from) {
+        let count: u64 = shards.iter().map(|shard: &ShardStats| u64::from(shard.extents)).sum();
+        let extents = self.read_extents(files, on_corruption)?;
+        if count != extents.len() as u64 || !arenas.is_sorted_by(|a, b| a.from < b.from) {
             return Err(self.invalid());
         }
+        let mut extents = extents.into_iter();
         let mut loaded = Vec::new();
         for ((arena, chunks), shard) in arenas.iter().zip(chunks).zip(&shards) {
-            let extents;
-            (extents, files) = files.split_at(shard.extents as usize);
-            let writer = self.reserve(arena.bytes, arenas.len())?;
-            let read = self.read_shard(writer, arena.bytes, shard, chunk_bytes, &chunks, extents);
-            let tree = match read {
-                Err(error) if error.is_lost() && on_corruption == OnCorruption::SkipShard => None,
-                tree => Some(tree?),
+            let own: Vec<_> = extents.by_ref().take(shard.extents as usize).flatten().collect();
+            let mut writer = self.reserve(arena.bytes, arenas.len())?;
+            let baseline = chunks::restore(&chunks, chunk_bytes, writer.restore(arena.bytes)?);
+            let tree = match on_corruption.apply(baseline)? {
+                Some(baseline) if own.len() == shard.extents as usize => {
+                    let mut tree = tree(writer, shard, &own).ok_or_else(|| self.invalid())?;
+                    // The next snapshot can reuse the files only if the chunk size is unchanged.
+                    if chunk_bytes == self.options.chunk_bytes {
+                        tree.set_baseline(baseline);
+                    }
+                    Some(tree)
+                }
+                Some(_) | None => None,
             };
             // The first shard has no lower bound, whatever key the snapshot records for it.
             let from = if loaded.is_empty() { Box::default() } else { arena.from[..].into() };
@@ -218,23 +237,31 @@ impl LoadedSnapshot {
         Ok(loaded)
     }
 
-    fn read_shard(
+    /// The extents of all shards, in order; `None` for a corrupt one that is skipped.
+    fn read_extents(
         &self,
-        mut writer: ArenaWriter,
-        bytes: u64,
-        shard: &ShardStats,
-        chunk_bytes: u32,
-        chunks: &[ChunkSource<'_>],
-        extents: &[FileSource],
-    ) -> Result<Tree, Error> {
-        let baseline = chunks::restore(chunks, chunk_bytes, writer.restore(bytes)?)?;
-        let mut tree =
-            tree(writer, shard, &read_extents(extents)?).ok_or_else(|| self.invalid())?;
-        // The loaded files can be reused by the next snapshot only if the chunk size is unchanged.
-        if chunk_bytes == self.options.chunk_bytes {
-            tree.set_baseline(baseline);
-        }
-        Ok(tree)
+        files: &[FileSource],
+        on_corruption: OnCorruption,
+    ) -> Result<Vec<Option<ExtentRef>>, Error> {
+        let bytes = files.iter().map(|file| u64::from(file.file_id.bytes)).sum();
+        let stays_in_file = self.leaves_values_in_files(bytes);
+        let read = |file: &FileSource| on_corruption.apply(file.extent(stays_in_file));
+        let all = file::in_parallel(files.iter().collect(), bytes, read)?;
+        let references: References = match self.section(Tag::REFERENCES) {
+            Some(_) => self.decode(Tag::REFERENCES).ok_or_else(|| self.invalid())?,
+            None => (0..all.len() as u32).map(|position| (position, None)).collect(),
+        };
+        let resolve = |(position, portion): (u32, Option<u32>)| {
+            let extent = all.get(position as usize).ok_or_else(|| self.invalid())?;
+            Ok(extent.clone().map(|extent| ExtentRef { extent, portion }))
+        };
+        references.into_iter().map(resolve).collect()
+    }
+
+    /// Whether long values of this size are not loaded into memory.
+    pub(super) fn leaves_values_in_files(&self, bytes: u64) -> bool {
+        let level = self.section(Tag::LEVEL).and_then(format::decode_level);
+        bytes > self.options.cache_bytes && level >= Some(level::PARITY)
     }
 
     /// Reads the long values, which total `bytes` bytes.
@@ -242,7 +269,9 @@ impl LoadedSnapshot {
         if self.header.has_files {
             let list = self.section(Tag::EXTENTS).ok_or_else(|| self.invalid())?.to_vec();
             let fragmented_bytes = self.input.file_list(&self.header, &list)?.fragmented_bytes;
-            let all = read_extents(&self.input.files(&self.header, &list)?)?;
+            let files = self.input.files(&self.header, &list)?;
+            let all =
+                self.read_extents(&files, OnCorruption::Fail)?.into_iter().flatten().collect();
             return Ok(Values { all, fragmented_bytes });
         }
         let extents =
@@ -251,7 +280,18 @@ impl LoadedSnapshot {
                     && *fragmented <= bytes
             });
         let (lengths, fragmented_bytes) = extents.ok_or_else(|| self.invalid())?;
-        let all = Extents::restore(&lengths, |memory| self.input.section(memory))?;
+        let mut lengths = lengths.into_iter().map(|len| len as usize).peekable();
+        let (mut all, mut pending) = (Vec::new(), Vec::new());
+        self.input.for_each_block(bytes, |block| {
+            pending.extend_from_slice(block);
+            while let Some(len) = lengths.next_if(|&len| len <= pending.len()) {
+                all.push(ExtentRef::whole(Extent::load(len, |memory| {
+                    memory.copy_from_slice(pending.drain(..len).as_slice());
+                    Ok(())
+                })?));
+            }
+            Ok(())
+        })?;
         Ok(Values { all, fragmented_bytes })
     }
 
@@ -379,20 +419,13 @@ impl LoadedSnapshot {
 }
 
 /// Builds a shard from its loaded arena and extents (long values). `None` if there are too many.
-fn tree(writer: ArenaWriter, shard: &ShardStats, extents: &[Arc<Extent>]) -> Option<Tree> {
+fn tree(writer: ArenaWriter, shard: &ShardStats, extents: &[ExtentRef]) -> Option<Tree> {
     let mut tree = Tree::of_image(writer, shard.counts());
     if !extents.is_empty() {
         tree.restore_values(extents, shard.fragmented_bytes)?;
     }
     tree.add_dead(shard.dead_bytes);
     Some(tree)
-}
-
-fn read_extents(files: &[FileSource]) -> Result<Vec<Arc<Extent>>, Error> {
-    let lengths: Vec<u32> = files.iter().map(|file| file.file_id.bytes).collect();
-    let all = Extents::restore(&lengths, |memory| file::fill(files, memory))?;
-    all.iter().zip(files).for_each(|(extent, file)| extent.set_hash(file.file_id.hash));
-    Ok(all)
 }
 
 /// The extra arena space for new writes in each shard that is waiting to be merged.

@@ -6,8 +6,10 @@
 //! successive snapshots reuse files. `outgoing` and `incoming` transfer a snapshot between nodes,
 //! `repair` fetches corrupt shards from the `export` of another node, whose store may be `partial`
 //! itself, and `legacy` reads older formats.
+//! `cache` accounts for values in files, and `lost_values` replaces the unreadable ones.
 //! `label` dates a backup, and `rebase` turns one into the first snapshot of a new cluster.
 
+mod cache;
 pub(super) mod checkpoint;
 pub(super) mod compaction;
 mod content;
@@ -22,6 +24,7 @@ pub(super) mod incoming;
 mod label;
 pub(super) mod legacy;
 mod load;
+pub(super) mod lost_values;
 pub(super) mod outgoing;
 pub(super) mod partial;
 pub(super) mod rebase;

@@ -254,6 +254,7 @@ impl PartialStore {
 
     /// Removes a write's dependence on lost keys. `None` if it has several possible effects.
     fn resolve<'a>(&self, op: &Op<'a>) -> Option<Resolved<'a>> {
+        self.store.check_values(op).ok()?;
         let txn = Txn { steps: steps_of(op) };
         if txn.is_read_only() || txn.check(TXN_OPERATIONS_CEILING).is_err() {
             return Some(Resolved { op: op.clone(), is_assumed: false });
@@ -267,7 +268,7 @@ impl PartialStore {
             return Some(Resolved { is_assumed: true, ..self.resolve(&op)? });
         }
         let reader = self.store.reader();
-        let path = reader.txn_path(&txn, self.store.revision()).steps;
+        let path = reader.txn_path(&txn, self.store.revision()).ok()?.steps;
         let steps = || path.iter().map(|&at| &txn.steps[at]);
         let is_known = |keys: &KeyRange<'_>| {
             self.keys.covers(keys) || keys.to == End::One && reader.node(keys.from).is_some()

@@ -13,10 +13,13 @@ use super::header::Header;
 use super::load::LoadedSnapshot;
 use super::sections::{BLOCK_BYTES, Section, Tag};
 use super::shared::file::{FileSource, in_parallel};
+use super::shared::writer::Writer;
 use super::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::Revision;
 use crate::proto::etcd_ids::EtcdIds;
+use crate::proto::level;
 use crate::proto::users::{ALL_NODES, Revocations};
+use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
 
 /// How the initial state of a new cluster differs from the state that it is restored from. Join
@@ -164,9 +167,25 @@ impl Dir {
         let mut output = ImageWriter::create(file, &header)?;
         let mut blocks = state.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES));
         blocks.try_for_each(|block| output.block(block))?;
+        // A node would have to load all values that are embedded in the snapshot file.
+        let has_separate_files = self.in_use.is_some()
+            && header.has_files
+            && header.shared_bytes() > EMBEDDED_BYTES_MAX
+            && from.level(path)? >= level::PARITY;
         let mut extents = Vec::new();
         for section in &header.sections[state.len()..] {
             match section.tag {
+                Tag::VALUES if has_separate_files => {
+                    let set = input.file_list(&header, &extents)?.set;
+                    let group = output.file.group.clone();
+                    let mut writer =
+                        Writer::new(group, set, "restored.values", level::PARITY, &[])?;
+                    for source in input.files(&header, &extents)? {
+                        writer.add(source.file_id, &source.bytes()?)?;
+                    }
+                    writer.sync()?;
+                    output.bytes += section.bytes;
+                }
                 Tag::VALUES if header.has_files => {
                     inline_files(&input.files(&header, &extents)?, &mut output)?;
                 }
@@ -222,3 +241,6 @@ fn inline_files(sources: &[FileSource], output: &mut ImageWriter) -> Result<(), 
     })
     .map(drop)
 }
+
+/// The most keys and values that a restore embeds in a node's snapshot file.
+const EMBEDDED_BYTES_MAX: u64 = 4 * EXTENT_BYTES as u64;

@@ -34,7 +34,7 @@ use crate::store::keys::change_log::ChangeId;
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::shards::{Shard, Shards};
 use crate::store::keys::tree::Tree;
-use crate::store::keys::versions::{self, VersionHeader};
+use crate::store::keys::versions::{Content, CopiedValue, VersionHeader};
 use crate::store::{Dictionaries, Error, Options, Reader, Store};
 
 /// The repair of a snapshot whose main file is intact. Holds the intact shards in memory.
@@ -47,6 +47,7 @@ pub struct SnapshotRepair {
     retained_from: Revision,
     /// The number of shards in the snapshot.
     shards: usize,
+    exceeds_memory: bool,
     corrupt: Vec<CorruptShard>,
     dictionaries: Dictionaries,
     intact: PartialStore,
@@ -99,6 +100,8 @@ impl SnapshotRepair {
             }
         }
         let retained_from = content.retained_from;
+        let exceeds_memory = content.leaves_values_in_files(content.header.shared_bytes())
+            && content.header.shared_bytes() > options.split_bytes_max / 2;
         let (store, meta) = content.store()?;
         Ok(SnapshotRepair {
             path: path.to_owned(),
@@ -107,6 +110,7 @@ impl SnapshotRepair {
             revision: store.revision(),
             retained_from,
             shards,
+            exceeds_memory,
             corrupt,
             dictionaries: store.space.dictionaries().clone(),
             intact: PartialStore::new(store, intact),
@@ -145,6 +149,11 @@ impl SnapshotRepair {
     /// The number of shards that are still corrupt, and the total number of shards.
     pub fn shards(&self) -> (usize, usize) {
         (self.corrupt.iter().filter(|shard| shard.replacement.is_none()).count(), self.shards)
+    }
+
+    /// Whether a whole snapshot must be fetched, because shards are received in memory.
+    pub fn exceeds_memory(&self) -> bool {
+        self.exceeds_memory
     }
 
     /// The shards that were intact on disk.
@@ -306,7 +315,7 @@ impl ReceivedRange {
                 return None;
             }
             key.clone_into(&mut self.last_key);
-            let only = (header, versions::Content::Bytes([value, &[]]));
+            let only = (header, CopiedValue::Content(Content::Bytes([value, &[]])));
             self.tree.add_new(key, std::iter::once(only), |_, _| ());
             return Some(());
         }

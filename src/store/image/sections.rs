@@ -36,6 +36,7 @@
 //! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](super::shared::FileList) |
 //! | `PART` | the statistics of each shard, in postcard ([`ShardStats`](super::content::ShardStats)); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
 //! | `PIEC` | how the arenas are divided into shared files, in postcard ([`ChunkLayout`](super::shared::chunks::ChunkLayout)); replaces `KEYS` since feature level 7 if there are shared files |
+//! | `XREF` | which extent files each shard uses, in postcard ([`References`](super::shared::extents::References)); omitted if no split has divided an extent, as before feature level 11 |
 //! | `HELD` | the oldest completely retained revision, in postcard; present only if a repair has made it later than the header's oldest revision |
 //! | `KEYS` | the raw arena (format: `records`, `versions`, `bucket` and `change_log` in `keys`); one section per shard, in key order |
 //! | `VALS` | the long values: all extents, concatenated; omitted if there are no extents. In format version 6 it contains all shared files, which are not divided into blocks and may be stored next to the snapshot instead |
@@ -89,6 +90,7 @@ impl Tag {
     pub(crate) const EXTENTS: Tag = Tag(*b"EXTE");
     pub(crate) const SHARDS: Tag = Tag(*b"PART");
     pub(crate) const CHUNKS: Tag = Tag(*b"PIEC");
+    pub(crate) const REFERENCES: Tag = Tag(*b"XREF");
     pub(crate) const RETAINED: Tag = Tag(*b"HELD");
     pub(crate) const IMAGE: Tag = Tag(*b"KEYS");
     pub(crate) const VALUES: Tag = Tag(*b"VALS");
@@ -96,7 +98,8 @@ impl Tag {
     /// Whether the section describes the keys and values. These sections follow all others.
     pub(crate) fn is_for_keys(self) -> bool {
         let layout = [Tag::DEAD, Tag::SHARDS, Tag::CHUNKS, Tag::RETAINED, Tag::EXTENTS];
-        layout.contains(&self) || [Tag::SAVINGS, Tag::IMAGE, Tag::VALUES].contains(&self)
+        layout.contains(&self)
+            || [Tag::SAVINGS, Tag::REFERENCES, Tag::IMAGE, Tag::VALUES].contains(&self)
     }
 
     fn is_known(self) -> bool {

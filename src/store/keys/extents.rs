@@ -1,8 +1,11 @@
-//! Extents: append-only memory for long values, which an arena shares with its compacted copies so
-//! that a memory compaction copies the keys but only a few of the long values.
+//! Extents: append-only storage for long values, which an arena shares with its compacted copies
+//! so that a memory compaction copies the keys but only a few of the long values.
 //!
 //! Any thread can read an arena's [`Extents`], and a single [`ValueWriter`] appends to them. `tree`
 //! decides which values are long, and `image::copying` which extents a compaction keeps.
+//!
+//! An extent starts in memory. A snapshot that has written it may *evict* it, after which its
+//! values are read from that file.
 //!
 //! # Invariants
 //!
@@ -11,13 +14,17 @@
 //! - Every access is bounds-checked, so a corrupt image can cause a panic, but no out-of-bounds
 //!   read.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::ops::{Deref, Range};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use memmap2::{Advice, MmapOptions, MmapRaw, UncheckedAdvice};
+use memmap2::{Advice, MmapOptions, MmapRaw};
 
 use crate::lock::Mutex;
-use crate::store::Error;
+use crate::store::{Error, Unreadable};
+use crate::task;
 
 /// The location of a long value: an extent number and an offset in that extent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,17 +33,49 @@ pub(crate) struct ValueAt {
     pub(crate) offset: u32,
 }
 
-/// An append-only memory region that holds long values.
+/// An append-only sequence of long values.
 pub(crate) struct Extent {
-    /// The mapping that contains the extent. Extents loaded together from a snapshot share one.
-    map: Arc<MmapRaw>,
-    /// The extent's start offset in the mapping. Its size is `capacity`.
-    from: usize,
-    capacity: usize,
+    storage: Mutex<Storage>,
+    /// The address at which the extent is or was in memory. It is only used to prefetch.
+    address: usize,
     /// The length of the fully written prefix of the extent.
     used: AtomicUsize,
     /// A cached prefix length and the BLAKE3 hash of that prefix.
     hash: Mutex<Option<(usize, [u8; 32])>>,
+    /// Set once the file is corrupt beyond local repair: the values from peers, by offset.
+    replacements: OnceLock<Mutex<BTreeMap<usize, Vec<u8>>>>,
+}
+
+#[derive(Clone)]
+enum Storage {
+    Memory(Arc<MmapRaw>),
+    File(Arc<dyn ExtentFile>),
+}
+
+/// The file of an evicted extent. Its methods return only verified bytes.
+pub(crate) trait ExtentFile: Send + Sync {
+    /// Reads a range if that does not have to wait for the device.
+    fn read_cached(&self, range: Range<usize>) -> Option<Vec<u8>>;
+    fn read(&self, range: Range<usize>) -> Result<Vec<u8>, Error>;
+    /// Repairs the file from local redundancy after a failed read, and repeats the read.
+    fn recover(&self, range: Range<usize>) -> Result<Vec<u8>, Error>;
+}
+
+/// The bytes of a value. They stay valid if the value's extent is evicted.
+pub struct ValueBytes<'a>(Buffer<'a>);
+
+enum Buffer<'a> {
+    Slice(Cow<'a, [u8]>),
+    /// A completely written range of an extent's memory.
+    Extent(Arc<MmapRaw>, Range<usize>),
+}
+
+/// A shard's reference to an extent.
+#[derive(Clone)]
+pub(crate) struct ExtentRef {
+    pub(crate) extent: Arc<Extent>,
+    /// The bytes that are attributed to this shard, if a split has given the extent to several.
+    pub(crate) portion: Option<u32>,
 }
 
 /// An arena's extents, indexed by extent number.
@@ -44,12 +83,12 @@ pub(crate) struct Extents {
     chunks: [OnceLock<Chunk>; CHUNKS],
 }
 
-type Chunk = Box<[OnceLock<Arc<Extent>>]>;
+type Chunk = Box<[OnceLock<ExtentRef>]>;
 
 /// Appends long values to one shard's extents. No other writer appends to its `last` extent.
 #[derive(Default)]
 pub(crate) struct ValueWriter {
-    last: Option<(u32, Arc<Extent>)>,
+    last: Option<(u32, Arc<Extent>, Arc<MmapRaw>)>,
     /// The number that the next extent will get.
     next: u32,
     bytes: u64,
@@ -67,28 +106,167 @@ impl ValueAt {
     }
 }
 
-impl Extent {
-    /// Maps a new extent. Returns `None` if the allocation fails.
-    fn new(bytes: usize) -> Option<Extent> {
-        let map = MmapOptions::new().len(bytes).no_reserve_swap().map_anon().ok()?;
-        let map = MmapRaw::from(map);
-        // As in the arena, huge pages would increase the tail latency of puts.
-        let _ = map.advise(Advice::NoHugePage);
-        Some(Extent::of(Arc::new(map), 0, bytes, 0))
+impl Deref for ValueBytes<'_> {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match &self.0 {
+            Buffer::Slice(bytes) => bytes,
+            // SAFETY: the range is below the extent's `used`, and therefore within the map. Those
+            // bytes were written before `used` was stored, and are never written again.
+            Buffer::Extent(map, range) => unsafe {
+                std::slice::from_raw_parts(map.as_ptr().add(range.start), range.len())
+            },
+        }
+    }
+}
+
+impl<'a> ValueBytes<'a> {
+    #[inline]
+    pub(super) fn of(bytes: impl Into<Cow<'a, [u8]>>) -> ValueBytes<'a> {
+        ValueBytes(Buffer::Slice(bytes.into()))
     }
 
-    fn of(map: Arc<MmapRaw>, from: usize, capacity: usize, used: usize) -> Extent {
-        Extent { map, from, capacity, used: AtomicUsize::new(used), hash: Mutex::default() }
+    pub fn into_cow(self) -> Cow<'a, [u8]> {
+        match self.0 {
+            Buffer::Slice(bytes) => bytes,
+            Buffer::Extent(..) => self.to_vec().into(),
+        }
+    }
+}
+
+impl ExtentRef {
+    pub(crate) fn whole(extent: Arc<Extent>) -> ExtentRef {
+        ExtentRef { extent, portion: None }
+    }
+
+    /// The bytes that the extent adds to the size of the shard.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.portion.map_or(self.extent.len() as u64, u64::from)
+    }
+}
+
+impl Extent {
+    /// Maps a new extent, and also returns its memory. Returns `None` if the allocation fails.
+    fn new(bytes: usize) -> Option<(Arc<Extent>, Arc<MmapRaw>)> {
+        let map = MmapOptions::new().len(bytes).no_reserve_swap().map_anon().ok()?;
+        let map = Arc::new(MmapRaw::from(map));
+        // As in the arena, huge pages would increase the tail latency of puts.
+        let _ = map.advise(Advice::NoHugePage);
+        Some((Extent::of(Storage::Memory(Arc::clone(&map)), 0), map))
+    }
+
+    /// Creates a full extent in memory, whose contents `fill` writes.
+    ///
+    /// # Errors
+    /// The error returned by `fill`, or [`Error::Reserve`].
+    pub(crate) fn load(
+        len: usize,
+        fill: impl FnOnce(&mut [u8]) -> Result<(), Error>,
+    ) -> Result<Arc<Extent>, Error> {
+        let fail = |source| Error::Reserve { bytes: len as u64, source };
+        let mut map = MmapOptions::new().len(len).no_reserve_swap().map_anon().map_err(fail)?;
+        // Use huge pages to reduce TLB misses: the memory is filled at once, not by later puts.
+        let _ = map.advise(Advice::HugePage);
+        fill(&mut map)?;
+        Ok(Extent::of(Storage::Memory(Arc::new(map.into())), len))
+    }
+
+    pub(crate) fn in_file(file: Arc<dyn ExtentFile>, len: usize) -> Arc<Extent> {
+        Extent::of(Storage::File(file), len)
+    }
+
+    fn of(storage: Storage, used: usize) -> Arc<Extent> {
+        Arc::new(Extent {
+            address: if let Storage::Memory(map) = &storage { map.as_ptr().addr() } else { 0 },
+            storage: Mutex::new(storage),
+            used: AtomicUsize::new(used),
+            hash: Mutex::default(),
+            replacements: OnceLock::new(),
+        })
+    }
+
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.used.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_evicted(&self) -> bool {
+        matches!(*self.storage.lock(), Storage::File(_))
+    }
+
+    /// Frees the memory of a sealed extent, or replaces its file.
+    pub(crate) fn evict(&self, file: Arc<dyn ExtentFile>) {
+        // Unmap the memory after the lock is released.
+        let _old = std::mem::replace(&mut *self.storage.lock(), Storage::File(file));
+    }
+
+    /// Whether the extent's file is corrupt beyond local repair. Most values may still be readable.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.replacements.get().is_some()
+    }
+
+    /// Supplies the value at `offset` in a corrupt extent.
+    pub(crate) fn replace(&self, offset: usize, value: &[u8]) {
+        self.replacements.get_or_init(Mutex::default).lock().insert(offset, value.to_vec());
+    }
+
+    /// Reads a range if that does not have to wait for the device.
+    #[inline]
+    pub(crate) fn read_cached(&self, range: Range<usize>) -> Option<ValueBytes<'static>> {
+        self.read_or_file(range).ok()
+    }
+
+    #[inline]
+    pub(crate) fn read(&self, range: Range<usize>) -> Result<ValueBytes<'static>, Unreadable> {
+        self.read_or_file(range.clone())
+            .or_else(|file| task::block_on_io(|| self.read_file(&*file, range)).map(ValueBytes::of))
+    }
+
+    #[inline]
+    fn read_or_file(
+        &self,
+        range: Range<usize>,
+    ) -> Result<ValueBytes<'static>, Arc<dyn ExtentFile>> {
+        assert!(range.start <= range.end && range.end <= self.len(), "no value at {range:?}");
+        let storage = self.storage.lock().clone();
+        match storage {
+            Storage::Memory(map) => Ok(ValueBytes(Buffer::Extent(map, range))),
+            Storage::File(file) => file.read_cached(range).map(ValueBytes::of).ok_or(file),
+        }
+    }
+
+    #[cold]
+    fn read_file(&self, file: &dyn ExtentFile, range: Range<usize>) -> Result<Vec<u8>, Unreadable> {
+        if let Some(replacements) = self.replacements.get() {
+            let value = replacements.lock().get(&range.start).cloned();
+            let value = value.filter(|value| value.len() == range.len());
+            return value.or_else(|| file.read(range).ok()).ok_or(Unreadable);
+        }
+        file.read(range.clone()).or_else(|_| file.recover(range)).map_err(|error| {
+            if !error.is_lost() {
+                tracing::warn!(%error, "cannot read a value");
+            } else if self.replacements.set(Mutex::default()).is_ok() {
+                tracing::error!(
+                    %error,
+                    "some values are unreadable until another node supplies them or they are \
+                     overwritten: check the disk"
+                );
+            }
+            Unreadable
+        })
     }
 
     /// The BLAKE3 hash of the extent's first `len` bytes. The result is cached, because a full
     /// extent never changes.
-    pub(crate) fn hash(&self, len: usize) -> [u8; 32] {
-        self.cached_hash(len).unwrap_or_else(|| {
-            let hash = *blake3::hash(&self.bytes()[..len]).as_bytes();
-            *self.hash.lock() = Some((len, hash));
-            hash
-        })
+    pub(crate) fn hash(&self, len: usize) -> Result<[u8; 32], Unreadable> {
+        if let Some(hash) = self.cached_hash(len) {
+            return Ok(hash);
+        }
+        let hash = *blake3::hash(&self.read(0..len)?).as_bytes();
+        *self.hash.lock() = Some((len, hash));
+        Ok(hash)
     }
 
     /// The hash of the extent's first `len` bytes, if it is cached.
@@ -98,33 +276,24 @@ impl Extent {
 
     /// Caches an already verified hash of the whole extent.
     pub(crate) fn set_hash(&self, hash: [u8; 32]) {
-        *self.hash.lock() = Some((self.bytes().len(), hash));
-    }
-
-    /// The concatenated values in the extent.
-    #[inline]
-    pub(crate) fn bytes(&self) -> &[u8] {
-        let used = self.used.load(Ordering::Acquire);
-        // SAFETY: the extent is within the map, and `used` is at most its capacity. The bytes below
-        // `used` were written before `used` was stored, and are never written again.
-        unsafe { std::slice::from_raw_parts(self.map.as_ptr().add(self.from), used) }
+        *self.hash.lock() = Some((self.len(), hash));
     }
 
     /// Appends the concatenation of two slices as one value and returns its offset, or `None` if it
     /// does not fit.
     ///
     /// # Safety
-    /// No other thread may append to this extent.
-    unsafe fn add(&self, value: [&[u8]; 2]) -> Option<u32> {
+    /// `map` must be this extent's memory, and no other thread may append to it.
+    unsafe fn add(&self, map: &MmapRaw, value: [&[u8]; 2]) -> Option<u32> {
         let from = self.used.load(Ordering::Relaxed);
         let len = value[0].len() + value[1].len();
-        if len > self.capacity - from {
+        if len > map.len() - from {
             return None;
         }
         // SAFETY: the value fits. No reader looks past `used` and there is no other writer, so no
         // reference overlaps the destination.
         unsafe {
-            let mut to = self.map.as_mut_ptr().add(self.from + from);
+            let mut to = map.as_mut_ptr().add(from);
             for slice in value {
                 std::ptr::copy_nonoverlapping(slice.as_ptr(), to, slice.len());
                 to = to.add(slice.len());
@@ -132,22 +301,6 @@ impl Extent {
         }
         self.used.store(from + len, Ordering::Release);
         u32::try_from(from).ok()
-    }
-}
-
-impl Drop for Extent {
-    /// Releases the extent's pages if other extents keep the mapping alive.
-    fn drop(&mut self) {
-        let page = rustix::param::page_size();
-        let from = self.from.next_multiple_of(page);
-        let to = (self.from + self.capacity) / page * page;
-        if from < to && Arc::strong_count(&self.map) > 1 {
-            // SAFETY: the pages are within the extent, which has no readers left. If the call
-            // fails, they are freed together with the mapping.
-            let _ = unsafe {
-                self.map.unchecked_advise_range(UncheckedAdvice::DontNeed, from, to - from)
-            };
-        }
     }
 }
 
@@ -159,60 +312,37 @@ impl Default for Extents {
 
 impl Extents {
     #[inline]
-    fn get(&self, number: u32) -> Option<&Arc<Extent>> {
+    fn get(&self, number: u32) -> Option<&ExtentRef> {
         let chunk = number as usize / CHUNK;
         let index = number as usize % CHUNK;
         self.chunks.get(chunk)?.get()?[index].get()
     }
 
-    /// Returns the value of length `len` at the given location.
+    /// The extent that holds the value at the given location.
     #[inline]
-    pub(crate) fn value(&self, at: ValueAt, len: usize) -> &[u8] {
-        let value = self
-            .get(at.extent)
-            .and_then(|extent| extent.bytes().get(at.offset as usize..)?.get(..len));
-        value.unwrap_or_else(|| panic!("there is no value of {len} bytes at {at:?}"))
+    pub(crate) fn of(&self, at: ValueAt) -> &Arc<Extent> {
+        &self.get(at.extent).unwrap_or_else(|| panic!("no value at {at:?}")).extent
     }
 
     /// Prefetches the start of a value into the CPU caches.
     pub(crate) fn prefetch(&self, at: ValueAt, len: usize) {
-        let value = self.value(at, len);
-        for line in value.chunks(LINE_BYTES).take(PREFETCH_LINES) {
-            prefetch(line.as_ptr());
+        let start = self.of(at).address + at.offset as usize;
+        for line in (start..start + len).step_by(LINE_BYTES).take(PREFETCH_LINES) {
+            prefetch(std::ptr::without_provenance(line));
         }
     }
 
-    /// Iterates over the extents in order of their numbers.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Extent>> {
+    /// Iterates over the references in order of their numbers.
+    pub(crate) fn references(&self) -> impl Iterator<Item = &ExtentRef> {
         (0..).map_while(|number| self.get(number))
     }
 
-    /// Creates extents with the given lengths in one mapping, whose contents `fill` writes.
-    ///
-    /// # Errors
-    /// The error returned by `fill`, or [`Error::Reserve`].
-    pub(crate) fn restore(
-        lengths: &[u32],
-        fill: impl FnOnce(&mut [u8]) -> Result<(), Error>,
-    ) -> Result<Vec<Arc<Extent>>, Error> {
-        if lengths.is_empty() {
-            return Ok(Vec::new());
-        }
-        let bytes = lengths.iter().map(|&len| len as usize).sum();
-        let fail = |source| Error::Reserve { bytes: bytes as u64, source };
-        let mut map = MmapOptions::new().len(bytes).no_reserve_swap().map_anon().map_err(fail)?;
-        // Use huge pages to reduce TLB misses: the memory is filled at once, not by later puts.
-        let _ = map.advise(Advice::HugePage);
-        fill(&mut map)?;
-        let map = Arc::new(MmapRaw::from(map));
-        let mut from = 0;
-        let extents = lengths.iter().map(|&len| {
-            let start = from;
-            let capacity = len as usize;
-            from += capacity;
-            Arc::new(Extent::of(Arc::clone(&map), start, capacity, capacity))
-        });
-        Ok(extents.collect())
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Extent>> {
+        self.references().map(|reference| &reference.extent)
+    }
+
+    pub(crate) fn has_corrupt(&self) -> bool {
+        self.iter().any(|extent| extent.is_corrupt())
     }
 }
 
@@ -250,15 +380,15 @@ impl ValueWriter {
         let at = match self.add_to_last(value) {
             Some(at) => at,
             None if len > DEDICATED_BYTES_MIN => {
-                let extent = Arc::new(Extent::new(len)?);
+                let (extent, map) = Extent::new(len)?;
                 // SAFETY: the extent is not shared yet.
-                let offset = unsafe { extent.add(value) }?;
-                ValueAt { extent: self.number(extents, extent)?, offset }
+                let offset = unsafe { extent.add(&map, value) }?;
+                ValueAt { extent: self.number(extents, ExtentRef::whole(extent))?, offset }
             }
             None => {
-                let extent = Arc::new(Extent::new(EXTENT_BYTES)?);
-                let number = self.number(extents, Arc::clone(&extent))?;
-                self.last = Some((number, extent));
+                let (extent, map) = Extent::new(EXTENT_BYTES)?;
+                let number = self.number(extents, ExtentRef::whole(Arc::clone(&extent)))?;
+                self.last = Some((number, extent, map));
                 self.add_to_last(value)?
             }
         };
@@ -266,16 +396,16 @@ impl ValueWriter {
         Some(at)
     }
 
-    /// Stops appending to the last extent unless it is short, so that the next snapshot does not
-    /// write its values again.
-    pub(crate) fn seal(&mut self) {
-        self.last.take_if(|(_, extent)| extent.bytes().len() > DEDICATED_BYTES_MIN);
+    /// Stops appending to the last extent, so that the next snapshot does not write its values
+    /// again. A short extent is sealed only if it `may_be_evicted`.
+    pub(crate) fn seal(&mut self, may_be_evicted: bool) {
+        self.last.take_if(|(_, extent, _)| may_be_evicted || extent.len() > DEDICATED_BYTES_MIN);
     }
 
     fn add_to_last(&mut self, value: [&[u8]; 2]) -> Option<ValueAt> {
-        let (number, extent) = self.last.as_ref()?;
+        let (number, extent, map) = self.last.as_ref()?;
         // SAFETY: only this writer, which is mutably borrowed, appends to its last extent.
-        let offset = unsafe { extent.add(value) }?;
+        let offset = unsafe { extent.add(map, value) }?;
         Some(ValueAt { extent: *number, offset })
     }
 
@@ -284,11 +414,11 @@ impl ValueWriter {
     pub(crate) fn share(
         &mut self,
         extents: &Extents,
-        extent: Arc<Extent>,
+        extent: ExtentRef,
         dead: u64,
         is_full: bool,
     ) -> Option<u32> {
-        let bytes = extent.bytes().len() as u64;
+        let bytes = extent.bytes();
         let number = self.number(extents, extent)?;
         self.bytes += bytes;
         self.leftover_bytes += dead;
@@ -296,7 +426,7 @@ impl ValueWriter {
         Some(number)
     }
 
-    fn number(&mut self, extents: &Extents, extent: Arc<Extent>) -> Option<u32> {
+    fn number(&mut self, extents: &Extents, extent: ExtentRef) -> Option<u32> {
         let number = self.next;
         let chunk = extents.chunks.get(number as usize / CHUNK)?;
         let chunk = chunk.get_or_init(|| (0..CHUNK).map(|_| OnceLock::new()).collect());
@@ -333,8 +463,13 @@ const CHUNKS: usize = 64;
 mod tests {
     use super::*;
 
+    fn read(extents: &Extents, at: ValueAt, len: usize) -> Vec<u8> {
+        let start = at.offset as usize;
+        extents.of(at).read(start..start + len).unwrap().to_vec()
+    }
+
     #[test]
-    fn values_are_readable_from_original_shared_and_restored_extents() {
+    fn values_are_readable_from_original_and_shared_extents() {
         let extents = Extents::default();
         let mut writer = ValueWriter::default();
         let lengths = [
@@ -363,45 +498,26 @@ mod tests {
             .collect();
         let check = |extents: &Extents| {
             for (i, &at) in locations.iter().enumerate() {
-                assert!(extents.value(at, value(i).len()) == value(i), "value {i}");
+                assert!(read(extents, at, value(i).len()) == value(i), "value {i}");
             }
         };
         check(&extents);
-        let all: Vec<u8> = extents.iter().flat_map(|extent| extent.bytes().to_vec()).collect();
-        assert_eq!(writer.bytes(), all.len() as u64);
+        assert_eq!(writer.bytes(), extents.references().map(ExtentRef::bytes).sum::<u64>());
         let shared = Extents::default();
         let mut sharing = ValueWriter::default();
-        for (number, extent) in (0..).zip(extents.iter()) {
-            assert_eq!(sharing.share(&shared, Arc::clone(extent), 0, true), Some(number));
+        for (number, extent) in (0..).zip(extents.references()) {
+            assert_eq!(sharing.share(&shared, extent.clone(), 0, true), Some(number));
         }
         drop(extents);
         check(&shared);
-        let lengths: Vec<u32> = shared.iter().map(|extent| extent.bytes().len() as u32).collect();
-        let fill = |memory: &mut [u8]| {
-            memory.copy_from_slice(&all);
-            Ok(())
-        };
-        let restored = Extents::default();
-        let mut writer = ValueWriter::default();
-        for extent in Extents::restore(&lengths, fill).unwrap() {
-            writer.share(&restored, extent, 0, true).unwrap();
-        }
-        check(&restored);
-        // New values go into a new extent, and a restored extent outlives its neighbors.
-        let at = writer.add(&restored, [b"more", b""]).unwrap();
-        assert_eq!((at.extent as usize, restored.value(at, 4)), (lengths.len(), &b"more"[..]));
-        let kept = Arc::clone(restored.iter().nth(1).unwrap());
-        let expected = kept.bytes().to_vec();
-        drop((restored, writer));
-        assert!(kept.bytes() == expected);
     }
 
     #[test]
-    #[should_panic(expected = "there is no value of 3 bytes")]
+    #[should_panic(expected = "no value at 0..3")]
     fn an_out_of_bounds_value_read_panics() {
         let extents = Extents::default();
         let mut writer = ValueWriter::default();
         let at = writer.add(&extents, [b"ab", b""]).unwrap();
-        extents.value(at, 3);
+        read(&extents, at, 3);
     }
 }

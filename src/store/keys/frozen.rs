@@ -2,7 +2,7 @@
 //! while the store keeps writing.
 //!
 //! [`FrozenShard::of`] freezes a shard. [`FrozenShard::read`] streams its arena once from start to
-//! end, and [`FrozenShard::copy`] reads selected ranges. [`FrozenKeys::values`] returns the long
+//! end, and [`FrozenShard::copy`] reads selected ranges. [`FrozenKeys::extents`] returns the long
 //! values, which are immutable.
 //!
 //! # Invariants
@@ -24,7 +24,7 @@ use loom::sync::atomic::Ordering;
 use super::arena::{Arena, ArenaWriter, UNIT_BYTES};
 use super::baseline::{Baseline, LineBitmap};
 use super::count::SizeCounts;
-use super::extents::Extent;
+use super::extents::{Extent, ExtentRef};
 use super::overwritten::OldWords;
 use crate::lock::Mutex;
 
@@ -43,7 +43,7 @@ pub(crate) struct FrozenShard {
     /// The 64-byte lines changed before the freeze, merged into `baseline` off the writer thread.
     changed: Mutex<LineBitmap>,
     /// The shard's extents, each with its length at the time of the freeze.
-    extents: Vec<(Arc<Extent>, usize)>,
+    pub(crate) extents: Vec<(ExtentRef, usize)>,
     /// The bytes of obsolete values in extents (value regions) too full to be worth compacting.
     pub(crate) fragmented_bytes: u64,
     pub(crate) counts: SizeCounts,
@@ -57,11 +57,6 @@ impl FrozenKeys {
     /// The extents of all shards, each with its length at the time of the freeze.
     pub(crate) fn extents(&self) -> impl Iterator<Item = (&Extent, usize)> {
         self.shards.iter().flat_map(FrozenShard::extents)
-    }
-
-    /// The frozen contents of each extent.
-    pub(crate) fn values(&self) -> impl Iterator<Item = &[u8]> {
-        self.extents().map(|(extent, len)| &extent.bytes()[..len])
     }
 
     /// The bytes of obsolete values in extents (value regions) too full to be worth compacting.
@@ -87,8 +82,8 @@ impl FrozenShard {
         let baseline = Arc::clone(baseline);
         let changed = Mutex::new(changed);
         let arena = Arc::clone(writer.arena());
-        let with_length = |extent: &Arc<Extent>| (Arc::clone(extent), extent.bytes().len());
-        let extents = arena.extents().iter().map(with_length).collect();
+        let with_length = |it: &ExtentRef| (it.clone(), it.extent.len());
+        let extents = arena.extents().references().map(with_length).collect();
         FrozenShard {
             from,
             arena,
@@ -122,7 +117,7 @@ impl FrozenShard {
 
     /// The shard's extents, each with its length at the time of the freeze.
     pub(crate) fn extents(&self) -> impl Iterator<Item = (&Extent, usize)> {
-        self.extents.iter().map(|(extent, len)| (&**extent, *len))
+        self.extents.iter().map(|(it, len)| (&*it.extent, *len))
     }
 
     /// Streams the arena to `each` in blocks of `block_bytes`, which must be a whole number of

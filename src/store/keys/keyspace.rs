@@ -11,6 +11,7 @@ use super::arena::Arena;
 use super::change_log::ChangeId;
 use super::count::SizeCounts;
 use super::dictionaries::Dictionaries;
+use super::extents::ExtentRef;
 use super::frozen::FrozenKeys;
 use super::reader::Reader;
 use super::shards::{Shard, Shards};
@@ -31,8 +32,11 @@ pub(crate) struct Keyspace {
     pub(crate) stamps: StampWriter,
     /// The ID of the last change.
     last: ChangeId,
-    /// The memory used by all shards, in bytes.
+    /// The size of all shards.
     bytes: u64,
+    /// The size of their extents, and of those that were evicted at the last measurement.
+    pub(crate) extent_bytes: u64,
+    pub(crate) evicted_bytes: u64,
     /// How much larger all shards would be without compression.
     saved_bytes: u64,
     /// The number of live keys in all shards.
@@ -62,6 +66,8 @@ impl Keyspace {
             stamps,
             last: ChangeId::default(),
             bytes: 0,
+            extent_bytes: 0,
+            evicted_bytes: 0,
             saved_bytes: 0,
             keys: 0,
             free_bytes: 0,
@@ -86,7 +92,7 @@ impl Keyspace {
         Reader::new(Arc::clone(&self.shards))
     }
 
-    /// The memory used by all shards, including dead versions.
+    /// The size of all shards, including dead versions.
     pub(crate) fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -194,7 +200,9 @@ impl Keyspace {
         let tree = &mut self.trees[self.shards.shard_index(key)];
         let (before, saved_before) = (tree.bytes(), tree.saved_bytes);
         let others = self.keys - tree.counts().keys;
+        let extents_before = tree.values().bytes();
         let changed = change(tree);
+        self.extent_bytes += tree.values().bytes() - extents_before;
         self.keys = others + tree.counts().keys;
         self.bytes += tree.bytes() - before;
         self.saved_bytes += tree.saved_bytes - saved_before;
@@ -245,7 +253,12 @@ impl Keyspace {
         self.replace(0..0, Vec::new(), revision);
     }
 
-    fn measure(&mut self) {
+    pub(crate) fn measure(&mut self) {
+        self.extent_bytes = self.sum(|tree| tree.values().bytes());
+        self.evicted_bytes = self.sum(|tree| {
+            let evicted = tree.arena().extents().references().filter(|it| it.extent.is_evicted());
+            evicted.map(ExtentRef::bytes).sum::<u64>().min(tree.values().bytes())
+        });
         self.bytes = self.sum(Tree::bytes);
         self.saved_bytes = self.sum(|tree| tree.saved_bytes);
         self.keys = self.counts().keys;

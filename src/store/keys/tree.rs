@@ -11,13 +11,13 @@ use super::arena::{Arena, ArenaWriter, Offset};
 use super::baseline::Baseline;
 use super::change_log::{ChangeId, ChangeLog, ChangeRef};
 use super::count::SizeCounts;
-use super::extents::{Extent, Extents, ValueWriter};
+use super::extents::{ExtentRef, Extents, ValueWriter};
 use super::frozen::FrozenShard;
 use super::index::{self, Lookup, NextSplit};
 use super::records::{self, Key, Node};
 use super::skiplist::{self, Hint, Position, Tail};
 use super::value::Value;
-use super::versions::{self, Content, Version, VersionHeader};
+use super::versions::{self, Content, CopiedValue, Version, VersionHeader};
 use crate::lock::Mutex;
 use crate::proto::compression::Compression;
 use crate::proto::lease::LeaseId;
@@ -110,17 +110,12 @@ impl Tree {
         }
     }
 
-    /// Whether the shard exceeds `bytes_max` and has doubled since the last failed split.
-    pub(crate) fn is_large(&self, bytes_max: u64) -> bool {
-        self.bytes() > bytes_max.max(self.unsplit_bytes.saturating_mul(2))
-    }
-
     /// Sets whether new long values go into extents, which a memory compaction need not copy.
     pub(crate) fn use_extents(&mut self, uses_extents: bool) {
         self.uses_extents = uses_extents;
     }
 
-    /// The memory used by the arena and the extents, including dead versions.
+    /// The size of the arena and the extents, including dead versions.
     pub(crate) fn bytes(&self) -> u64 {
         self.arena().used_bytes() + self.values.bytes()
     }
@@ -140,8 +135,8 @@ impl Tree {
     }
 
     /// See [`ValueWriter::seal`].
-    pub(crate) fn seal_extent(&mut self) {
-        self.values.seal();
+    pub(crate) fn seal_extent(&mut self, may_be_evicted: bool) {
+        self.values.seal(may_be_evicted);
     }
 
     /// Takes a point-in-time image of the shard for another thread to read.
@@ -241,11 +236,10 @@ impl Tree {
     ) -> (Option<LeaseId>, LeaseId) {
         let arena = Arc::clone(self.arena());
         let old = current_value(&arena, key);
-        if more.is_empty() {
-            self.set(at, key, [old.stored(), more], old.compression(), lease)
-        } else {
-            self.set(at, key, [&old.read(), more], None, lease)
-        }
+        let compression = old.compression().filter(|_| more.is_empty());
+        let old = if more.is_empty() { old.stored() } else { old.read() };
+        let old = old.expect("the value was readable just before the write: check the disk");
+        self.set(at, key, [&old, more], compression, lease)
     }
 
     /// Deletes `key`. Returns its lease, or `None` if the key did not exist.
@@ -420,12 +414,12 @@ impl Tree {
     /// if there are too many extents.
     pub(crate) fn restore_values(
         &mut self,
-        all: &[Arc<Extent>],
+        all: &[ExtentRef],
         fragmented_bytes: u64,
     ) -> Option<()> {
         let extents = Extents::default();
         for extent in all {
-            self.values.share(&extents, Arc::clone(extent), 0, true)?;
+            self.values.share(&extents, extent.clone(), 0, true)?;
         }
         self.values.add_fragmented(fragmented_bytes);
         self.writer.set_extents(extents);
@@ -439,9 +433,8 @@ impl Tree {
 
     /// Adds another shard's extent (region of long values) without copying it; `dead` of its bytes
     /// are obsolete. Returns the extent's number in this shard, or `None` if there are too many.
-    pub(crate) fn share(&mut self, extent: &Arc<Extent>, dead: u64, is_full: bool) -> Option<u32> {
+    pub(crate) fn share(&mut self, extent: ExtentRef, dead: u64, is_full: bool) -> Option<u32> {
         let extents = self.writer.arena().extents();
-        let extent = Arc::clone(extent);
         let number = self.values.share(extents, extent, dead, is_full)?;
         self.reclaimable_bytes += if is_full { 0 } else { dead };
         Some(number)
@@ -477,14 +470,15 @@ impl Tree {
     pub(crate) fn add_new<'a>(
         &mut self,
         key: &[u8],
-        versions: impl Iterator<Item = (VersionHeader, Content<'a>)>,
+        versions: impl Iterator<Item = (VersionHeader, CopiedValue<'a>)>,
         mut added: impl FnMut(u64, ChangeRef),
     ) {
         let key = self.key(key);
         let belongs_last = self.tail.precedes(self.arena(), key.bytes);
         let node = self.insert(key, belongs_last);
         let mut live = None;
-        for (header, content) in versions {
+        for (header, value) in versions {
+            let content = value.content();
             let change = self.push(PrevState::Node { node, live }, key, header, content);
             added(header.revision, change);
             let value_bytes = content.len();

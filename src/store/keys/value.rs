@@ -1,59 +1,144 @@
-//! The handle through which readers access a value, whether or not it is compressed.
+//! The handle through which readers access a value, wherever it is stored, and whether or not it is
+//! compressed.
 
-use std::borrow::Cow;
 use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
 
 use super::dictionaries::Dictionaries;
+use super::extents::{Extent, ValueBytes};
 use crate::proto::compression::{CompressedValue, Compression};
+use crate::store::Unreadable;
 
-/// A value in the store. Only [`Value::read`] decompresses it.
-#[derive(Clone, Copy, Default)]
+/// A value in the store. Its length is known without reading it.
+#[derive(Clone, Copy)]
 pub struct Value<'a> {
-    pub(super) stored: &'a [u8],
+    pub(super) stored: Stored<'a>,
     pub(super) compressed: Option<(Compression, &'a Dictionaries)>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Stored<'a> {
+    Bytes(&'a [u8]),
+    InExtent { extent: &'a Arc<Extent>, offset: u32, len: u32 },
+}
+
+/// The file reads that some values need. Running them on another thread fills the page cache, so
+/// that reading the values afterwards does not wait for the device.
+pub struct ReadAhead(Vec<(Arc<Extent>, Range<usize>)>);
+
+impl ReadAhead {
+    /// Returns `None` if all values are in memory.
+    pub fn of<'a>(values: impl IntoIterator<Item = Value<'a>>) -> Option<ReadAhead> {
+        let reads = values.into_iter().filter_map(|value| value.file_range());
+        let reads: Vec<_> = reads.map(|(extent, range)| (Arc::clone(extent), range)).collect();
+        (!reads.is_empty()).then_some(ReadAhead(reads))
+    }
+
+    pub fn run(self) {
+        // A miss starts the read without waiting, so the device works on all of them in parallel.
+        let misses = self.0.iter().filter(|(extent, at)| extent.read_cached(at.clone()).is_none());
+        for (extent, range) in Vec::from_iter(misses) {
+            // Ignore errors: the later read reports them.
+            let _ = extent.read(range.clone());
+        }
+    }
+}
+
+impl Default for Value<'_> {
+    fn default() -> Self {
+        Value::plain(&[])
+    }
 }
 
 impl<'a> Value<'a> {
     #[inline]
     pub const fn plain(bytes: &'a [u8]) -> Value<'a> {
-        Value { stored: bytes, compressed: None }
+        Value { stored: Stored::Bytes(bytes), compressed: None }
     }
 
     /// The length of the plain value.
     #[inline]
     pub fn len(&self) -> usize {
-        self.compression().map_or(self.stored.len(), |it| it.plain_bytes as usize)
+        self.compression().map_or(self.stored_len(), |it| it.plain_bytes as usize)
     }
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.stored.is_empty()
+        self.stored_len() == 0
+    }
+
+    pub fn is_in_file(&self) -> bool {
+        self.file_range().is_some()
     }
 
     /// The memory that [`Value::read`] allocates.
     pub fn read_bytes(&self) -> usize {
-        self.compression().map_or(0, |it| it.plain_bytes as usize)
+        if self.compressed.is_some() || self.is_in_file() { self.len() } else { 0 }
     }
 
-    /// The plain value.
+    /// The plain value. This may wait for the disk; see [`ReadAhead`].
+    ///
+    /// # Errors
+    /// If the value's file is corrupt or cannot be read.
     ///
     /// # Panics
     /// If the value cannot be decompressed. Only nodes compress, and every file and connection has
     /// checksums, so that indicates a bug or faulty memory.
     #[inline]
-    pub fn read(&self) -> Cow<'a, [u8]> {
-        let Some((compression, dictionaries)) = self.compressed else { return self.stored.into() };
-        let plain = dictionaries.decompress(CompressedValue { compression, frame: self.stored });
-        plain.expect("a stored value can be decompressed").into()
+    pub fn read(&self) -> Result<ValueBytes<'a>, Unreadable> {
+        self.stored().map(|stored| self.decompress(stored))
     }
 
-    /// A copy of the plain value.
+    /// The plain value, unless reading it would wait for the disk or fail.
+    #[inline]
+    pub fn read_cached(&self) -> Option<ValueBytes<'a>> {
+        let Stored::InExtent { extent, offset, len } = self.stored else { return self.read().ok() };
+        extent.read_cached(range(offset, len)).map(|stored| self.decompress(stored))
+    }
+
+    /// A copy of the plain value, for offline tools, whose stores have all values in memory.
+    ///
+    /// # Panics
+    /// If [`Value::read`] fails.
     pub fn to_vec(self) -> Vec<u8> {
-        self.read().into_owned()
+        self.read().expect("the value is readable").into_cow().into_owned()
     }
 
-    pub(in crate::store) fn stored(&self) -> &'a [u8] {
-        self.stored
+    #[inline]
+    fn decompress(&self, stored: ValueBytes<'a>) -> ValueBytes<'a> {
+        let Some((compression, dictionaries)) = self.compressed else { return stored };
+        let plain = dictionaries.decompress(CompressedValue { compression, frame: &stored });
+        ValueBytes::of(plain.expect("a stored value can be decompressed"))
+    }
+
+    /// The value as it is stored, which may be compressed.
+    #[inline]
+    pub(in crate::store) fn stored(&self) -> Result<ValueBytes<'a>, Unreadable> {
+        match self.stored {
+            Stored::Bytes(bytes) => Ok(ValueBytes::of(bytes)),
+            Stored::InExtent { extent, offset, len } => extent.read(range(offset, len)),
+        }
+    }
+
+    #[inline]
+    pub(in crate::store) fn stored_len(&self) -> usize {
+        match self.stored {
+            Stored::Bytes(bytes) => bytes.len(),
+            Stored::InExtent { len, .. } => len as usize,
+        }
+    }
+
+    /// Whether the value is unreadable in an extent that is known to be corrupt.
+    pub(in crate::store) fn is_lost(&self) -> bool {
+        matches!(self.stored, Stored::InExtent { extent, .. } if extent.is_corrupt())
+            && self.stored().is_err()
+    }
+
+    /// The value's extent and its range there, if the extent has been evicted.
+    pub(in crate::store) fn file_range(&self) -> Option<(&'a Arc<Extent>, Range<usize>)> {
+        let Stored::InExtent { extent, offset, len } = self.stored else { return None };
+        extent.is_evicted().then(|| (extent, range(offset, len)))
     }
 
     #[inline]
@@ -62,15 +147,21 @@ impl<'a> Value<'a> {
     }
 }
 
+#[inline]
+fn range(offset: u32, len: u32) -> Range<usize> {
+    offset as usize..offset as usize + len as usize
+}
+
+/// An unreadable value equals nothing.
 impl<T: AsRef<[u8]>> PartialEq<T> for Value<'_> {
     fn eq(&self, plain: &T) -> bool {
-        self.len() == plain.as_ref().len() && *self.read() == *plain.as_ref()
+        self.len() == plain.as_ref().len() && self.read().is_ok_and(|own| *own == *plain.as_ref())
     }
 }
 
 impl PartialEq for Value<'_> {
     fn eq(&self, other: &Value<'_>) -> bool {
-        *self == other.read()
+        other.read().is_ok_and(|other| self.eq(&&*other))
     }
 }
 
@@ -78,6 +169,6 @@ impl Eq for Value<'_> {}
 
 impl fmt::Debug for Value<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.read().fmt(f)
+        self.read().as_deref().fmt(f)
     }
 }

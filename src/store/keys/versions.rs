@@ -21,9 +21,9 @@
 //! overshoot, and finds any of n versions in about 2 log n steps.
 
 use super::arena::{Arena, ArenaWriter, Offset, UNIT_BYTES, word_of};
-use super::extents::ValueAt;
+use super::extents::{ValueAt, ValueBytes};
 use super::records::{self, Node};
-use super::value::Value;
+use super::value::{Stored, Value};
 use crate::proto::compression::{Compression, PLAIN_BYTES_MAX};
 use crate::proto::limits::VALUE_BYTES_CEILING;
 
@@ -59,6 +59,21 @@ pub(crate) enum Content<'a> {
     Bytes([&'a [u8]; 2]),
     /// The location and length of a value that is already stored in one of the arena's extents.
     InExtent(ValueAt, usize),
+}
+
+/// The value of a version that is copied from another shard.
+pub(crate) enum CopiedValue<'a> {
+    Bytes(ValueBytes<'a>),
+    Content(Content<'a>),
+}
+
+impl CopiedValue<'_> {
+    pub(crate) fn content(&self) -> Content<'_> {
+        match self {
+            CopiedValue::Bytes(bytes) => Content::Bytes([bytes, &[]]),
+            CopiedValue::Content(content) => *content,
+        }
+    }
 }
 
 impl Content<'_> {
@@ -185,7 +200,7 @@ impl<'a> Version<'a> {
     #[inline]
     pub(crate) fn plain(self) -> Value<'a> {
         let compressed = self.compression().map(|it| (it, self.arena.dictionaries()));
-        Value { stored: self.value(), compressed }
+        Value { stored: self.stored(), compressed }
     }
 
     /// The length of the stored value.
@@ -195,15 +210,15 @@ impl<'a> Version<'a> {
         (if field > COMPRESSED_BASE { field - COMPRESSED_BASE } else { field }) as usize
     }
 
-    /// The stored value, which may be compressed.
     #[inline]
-    pub(crate) fn value(self) -> &'a [u8] {
+    fn stored(self) -> Stored<'a> {
         if let Some(at) = self.value_at() {
-            return self.arena.extents().value(at, self.value_bytes());
+            let (extent, len) = (self.arena.extents().of(at), self.value_bytes() as u32);
+            return Stored::InExtent { extent, offset: at.offset, len };
         }
         // SAFETY: `push` allocated this many words and payload bytes, and version offsets come only
         // from acquire loads of links or from the writer itself.
-        unsafe { self.arena.payload(self.at, self.words(), self.value_bytes()) }
+        Stored::Bytes(unsafe { self.arena.payload(self.at, self.words(), self.value_bytes()) })
     }
 
     /// The location of the value, if it is stored in an extent.

@@ -125,7 +125,7 @@ impl Import {
         let create_revision = create_revision.0;
         let header =
             VersionHeader { revision, create_revision, version, lease, ..Default::default() };
-        self.add(key, header, &value.read())
+        self.add(key, header, &value.read().map_err(|_| ImportError("a value is unreadable"))?)
     }
 
     /// Adds a deletion.

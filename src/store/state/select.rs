@@ -6,6 +6,7 @@ use super::range_view::RangeView;
 use crate::proto::client::ScanMode;
 use crate::proto::command::Revision;
 use crate::proto::txn::{Filter, Select, Sort};
+use crate::store::Unreadable;
 use crate::store::keys::reader::{Reader, Row};
 use crate::store::keys::value::Value;
 
@@ -21,34 +22,71 @@ pub struct Rows<'a> {
 }
 
 impl Row<'_> {
-    /// Compares two rows by the given sort field.
-    pub fn order(&self, other: &Row<'_>, sort: Sort) -> Ordering {
-        match sort {
-            Sort::Key => self.key.cmp(other.key),
-            Sort::Version => self.version.cmp(&other.version),
-            Sort::CreateRevision => self.create_revision.cmp(&other.create_revision),
-            Sort::Revision => self.revision.cmp(&other.revision),
-            Sort::Value => self.value.read().cmp(&other.value.read()),
+    /// Sorts rows by a field. Ties are broken by key, so repeated sorting gives the same result. As
+    /// in etcd, the tie-break is ascending even when the sort order is reversed.
+    ///
+    /// # Errors
+    /// If the rows are sorted by value, and a value is unreadable.
+    pub fn sort(rows: &mut [Row<'_>], sort: Sort, reverse: bool) -> Result<(), Unreadable> {
+        let order = |a: &Row<'_>, b: &Row<'_>| {
+            let order = match sort {
+                Sort::Key => a.key.cmp(b.key),
+                Sort::Version => a.version.cmp(&b.version),
+                Sort::CreateRevision => a.create_revision.cmp(&b.create_revision),
+                Sort::Revision => a.revision.cmp(&b.revision),
+                Sort::Value => a.value.read()?.cmp(&b.value.read()?),
+            };
+            Ok(if reverse { order.reverse() } else { order }.then_with(|| a.key.cmp(b.key)))
+        };
+        if sort == Sort::Value {
+            return heap_sort(rows, order);
         }
+        rows.sort_unstable_by(|a, b| order(a, b).expect("no value is read"));
+        Ok(())
     }
+}
+
+/// Sorts with a comparison that can fail, which the standard library does not support.
+fn heap_sort<T>(
+    all: &mut [T],
+    order: impl Fn(&T, &T) -> Result<Ordering, Unreadable>,
+) -> Result<(), Unreadable> {
+    let sift_down = |heap: &mut [T], mut parent: usize| loop {
+        let mut largest = parent;
+        for child in (2 * parent + 1..heap.len()).take(2) {
+            if order(&heap[child], &heap[largest])?.is_gt() {
+                largest = child;
+            }
+        }
+        if largest == parent {
+            return Ok::<_, Unreadable>(());
+        }
+        heap.swap(parent, largest);
+        parent = largest;
+    };
+    (0..all.len() / 2).rev().try_for_each(|parent| sift_down(all, parent))?;
+    (1..all.len()).rev().try_for_each(|end| {
+        all.swap(0, end);
+        sift_down(&mut all[..end], 0)
+    })
 }
 
 impl Reader {
     /// Evaluates a [`Select`] at revision `at`, ignoring the revision in the `Select` itself.
-    pub fn select(&self, select: &Select<'_>, at: Revision) -> Rows<'_> {
+    pub fn select(&self, select: &Select<'_>, at: Revision) -> Result<Rows<'_>, Unreadable> {
         self.range(select.keys, at).select(select)
     }
 }
 
 impl<'a, 'k> RangeView<'a, 'k> {
     /// Applies the filter, order, limit and mode of a [`Select`] to the rows.
-    pub fn select(&self, select: &Select<'_>) -> Rows<'a> {
+    pub fn select(&self, select: &Select<'_>) -> Result<Rows<'a>, Unreadable> {
         let mut budget = usize::MAX;
-        self.select_within(select, &mut budget).unwrap_or_default()
+        self.select_within(select, &mut budget).ok_or(Unreadable)
     }
 
     /// Like [`RangeView::select`], but deducts the result's size from `budget`. Returns `None` if
-    /// that runs out.
+    /// that runs out, or a value to sort by is unreadable.
     pub(super) fn select_within(
         &self,
         select: &Select<'_>,
@@ -121,7 +159,7 @@ impl<'a> Rows<'a> {
             }
             chosen.rows.push(row);
             if !is_ordered && chosen.rows.len() >= limit.saturating_mul(2).max(SORTED_MIN) {
-                chosen.order(select, limit);
+                chosen.order(select, limit).ok()?;
             }
             if chosen.rows.len() * ROW_BYTES >= *budget {
                 return None;
@@ -132,7 +170,7 @@ impl<'a> Rows<'a> {
         chosen.count += others as u64;
         chosen.more |= others > 0 && select.mode != ScanMode::Count;
         if !is_ordered {
-            chosen.order(select, limit);
+            chosen.order(select, limit).ok()?;
             chosen.rows.shrink_to_fit();
         }
         if select.mode == ScanMode::Keys {
@@ -142,16 +180,11 @@ impl<'a> Rows<'a> {
     }
 
     /// Sorts the rows and truncates them to the limit.
-    fn order(&mut self, select: &Select<'_>, limit: usize) {
-        // Ties are broken by key, so repeated sorting gives the same result. As in etcd, the
-        // tie-break is ascending even when the sort order is reversed.
-        self.rows.sort_unstable_by(|a, b| {
-            let order = a.order(b, select.sort);
-            let order = if select.reverse { order.reverse() } else { order };
-            order.then_with(|| a.key.cmp(b.key))
-        });
+    fn order(&mut self, select: &Select<'_>, limit: usize) -> Result<(), Unreadable> {
+        Row::sort(&mut self.rows, select.sort, select.reverse)?;
         self.more |= self.rows.len() > limit;
         self.rows.truncate(limit);
+        Ok(())
     }
 }
 

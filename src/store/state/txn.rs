@@ -13,6 +13,7 @@ use super::select::{ROW_BYTES, Rows, charge_budget};
 use crate::proto::command::Revision;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Compare, Operand, Relation, Select, Step, Txn};
+use crate::store::Unreadable;
 use crate::store::keys::reader::{Range, Reader, Row, Versioned};
 
 /// The steps of a transaction that its comparisons select.
@@ -68,13 +69,17 @@ pub enum StepView<'a, 't> {
 
 impl TxnPath {
     /// Evaluates the comparisons at revision `before` and selects the steps. `txn` must be valid.
-    pub(crate) fn find(txn: &Txn<'_>, reader: &Reader, before: Revision) -> TxnPath {
+    pub(crate) fn find(
+        txn: &Txn<'_>,
+        reader: &Reader,
+        before: Revision,
+    ) -> Result<TxnPath, Unreadable> {
         let mut path = TxnPath { steps: Vec::new(), succeeded: true, conditions: Vec::new() };
-        path.walk(txn, 0..txn.steps.len(), reader, before);
+        path.walk(txn, 0..txn.steps.len(), reader, before)?;
         if let Some(Step::If { .. }) = txn.steps.first() {
             path.succeeded = path.conditions[0];
         }
-        path
+        Ok(path)
     }
 
     fn walk(
@@ -83,25 +88,30 @@ impl TxnPath {
         branch: std::ops::Range<usize>,
         reader: &Reader,
         before: Revision,
-    ) {
+    ) -> Result<(), Unreadable> {
         let mut at = branch.start;
         while at < branch.end {
             self.steps.push(at);
             let mut next = at + 1;
             if let Step::If { compares, then, otherwise } = &txn.steps[at] {
-                let holds = compares.iter().all(|compare| holds(compare, reader, before));
+                let holds = all(compares.iter().map(|compare| holds(compare, reader, before)))?;
                 self.conditions.push(holds);
                 let [first, second] = Txn::branches(at, *then, *otherwise);
                 next = second.end;
-                self.walk(txn, if holds { first } else { second }, reader, before);
+                self.walk(txn, if holds { first } else { second }, reader, before)?;
             }
             at = next;
         }
+        Ok(())
     }
 }
 
+fn all(mut results: impl Iterator<Item = Result<bool, Unreadable>>) -> Result<bool, Unreadable> {
+    results.find(|result| *result != Ok(true)).unwrap_or(Ok(true))
+}
+
 /// Whether a comparison holds at a revision.
-fn holds(compare: &Compare<'_>, reader: &Reader, at: Revision) -> bool {
+fn holds(compare: &Compare<'_>, reader: &Reader, at: Revision) -> Result<bool, Unreadable> {
     let fits = |found| compare_one(compare, found);
     if compare.keys.to == End::One {
         return fits(reader.get(compare.keys.from, at));
@@ -109,42 +119,42 @@ fn holds(compare: &Compare<'_>, reader: &Reader, at: Revision) -> bool {
     let mut rows = reader.scan(Range::of(&compare.keys), at).peekable();
     match rows.peek() {
         None => fits(None),
-        Some(_) => rows.all(|row| fits(Some(row.versioned()))),
+        Some(_) => all(rows.map(|row| fits(Some(row.versioned())))),
     }
 }
 
-fn compare_one(compare: &Compare<'_>, found: Option<Versioned<'_>>) -> bool {
+fn compare_one(compare: &Compare<'_>, found: Option<Versioned<'_>>) -> Result<bool, Unreadable> {
+    let is_equality = matches!(compare.relation, Relation::Equal | Relation::NotEqual);
     let number = |of: fn(Versioned<'_>) -> u64| found.map_or(0, of);
     let order = match compare.operand {
         Operand::Value(value) => match found {
-            // Values of different lengths differ without being decompressed.
-            Some(found) if compare.relation == Relation::Equal => return found.value == value,
-            Some(found) if compare.relation == Relation::NotEqual => return found.value != value,
-            Some(found) => (*found.value.read()).cmp(value),
+            // Values of different lengths differ without being read.
+            Some(found) if is_equality && found.value.len() != value.len() => Ordering::Less,
+            Some(found) => (*found.value.read()?).cmp(value),
             // A missing key has no value, so every value comparison fails.
-            None => return false,
+            None => return Ok(false),
         },
         Operand::Version(version) => number(|found| found.version).cmp(&version),
         Operand::CreateRevision(at) => number(|found| found.create_revision.0).cmp(&at),
         Operand::Revision(at) => number(|found| found.revision.0).cmp(&at),
         Operand::Lease(lease) => number(|found| found.lease).cmp(&lease.0),
     };
-    match compare.relation {
+    Ok(match compare.relation {
         Relation::Equal => order == Ordering::Equal,
         Relation::NotEqual => order != Ordering::Equal,
         Relation::Greater => order == Ordering::Greater,
         Relation::Less => order == Ordering::Less,
-    }
+    })
 }
 
 impl Reader {
     /// The steps that a transaction would execute at revision `at`. `txn` must be valid.
-    pub fn txn_path(&self, txn: &Txn<'_>, at: Revision) -> TxnPath {
+    pub fn txn_path(&self, txn: &Txn<'_>, at: Revision) -> Result<TxnPath, Unreadable> {
         TxnPath::find(txn, self, at)
     }
 
     /// Computes the results of a valid transaction that was applied with the given outcome. Returns
-    /// `None` if the revisions it needs were compacted and are no longer in memory.
+    /// `None` if the revisions it needs are no longer in memory, or a value is unreadable.
     pub fn results<'a>(
         &'a self,
         txn: &Txn<'_>,
@@ -189,7 +199,7 @@ impl Reader {
         if before < self.retained_from() {
             return None;
         }
-        let path = TxnPath::find(txn, self, before);
+        let path = TxnPath::find(txn, self, before).ok()?;
         let mut conditions = path.conditions.iter();
         let steps = || path.steps.iter().map(|&at| &txn.steps[at]);
         let all: Arc<[KeyRange<'t>]> = steps().filter_map(written_keys).collect();

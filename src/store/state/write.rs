@@ -222,7 +222,8 @@ impl WriteContext<'_> {
             return Outcome::TxnInvalid;
         }
         let reader = self.space.reader();
-        let path = TxnPath::find(txn, &reader, *self.revision);
+        let path = TxnPath::find(txn, &reader, *self.revision)
+            .expect("the values were readable just before the write: check the disk");
         let steps = || path.steps.iter().map(|&at| &txn.steps[at]);
         // As in etcd, an invalid put is reported before errors in other steps.
         let is_put = |step: &&Step<'_>| matches!(step, Step::Put { .. });

@@ -159,7 +159,7 @@ fn assert_golden_loads(level: Level) {
         assert_eq!(rows(&theirs), expected, "at {at}");
         for (key, value, revision) in expected {
             let found = theirs.get(&key, Revision(at)).unwrap();
-            assert_eq!((&*found.value.read(), found.revision), (&value[..], revision));
+            assert_eq!((&*found.value.to_vec(), found.revision), (&value[..], revision));
         }
     }
 }

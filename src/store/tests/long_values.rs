@@ -56,8 +56,8 @@ fn a_compaction_copies_at_most_an_eighth_of_the_long_values() {
         assert!(compact_store(&mut client), "round {round}");
         let is_new = |extent: &&Arc<Extent>| !before.iter().any(|it| Arc::ptr_eq(it, extent));
         let after = extents(&client);
-        let copied: usize = after.iter().filter(is_new).map(|extent| extent.bytes().len()).sum();
-        let all: usize = before.iter().map(|extent| extent.bytes().len()).sum();
+        let copied: usize = after.iter().filter(is_new).map(|extent| extent.len()).sum();
+        let all: usize = before.iter().map(|extent| extent.len()).sum();
         assert!(copied > 0 && copied <= all / 8 + EXTENT_BYTES, "round {round}: {copied} of {all}");
         assert_eq!(rows(&client.store.reader(), client.store.revision()), model);
     }

@@ -26,6 +26,7 @@ mod snapshots;
 mod stress;
 mod traffic;
 mod transfers;
+mod value_files;
 
 use super::{Options, Store};
 use crate::proto::command::{Command, Op, Outcome, Principal, Revision, SessionId};

@@ -8,6 +8,7 @@ use super::{Client, OPTIONS, Random};
 use crate::proto::command::{Op, Outcome, Revision};
 use crate::proto::limits::{KEY_BYTES_MAX, VALUE_BYTES_CEILING};
 use crate::proto::range::{End, KeyRange};
+use crate::store::Value;
 use crate::store::{Options, Range, Reader, Row};
 
 /// A key's expected value, revision, create revision and version.
@@ -97,9 +98,9 @@ fn check(reader: &Reader, at: Revision, model: &Model, random: &mut Random) {
 }
 
 fn assert_rows<'a>(rows: impl Iterator<Item = Row<'a>>, expected: &[(&Vec<u8>, &ExpectedRow)]) {
-    let seen: Vec<_> = rows.map(|row| (row.key, row.value.stored(), row.revision.0)).collect();
+    let seen: Vec<_> = rows.map(|row| (row.key, row.value, row.revision.0)).collect();
     let expected: Vec<_> =
-        expected.iter().map(|(key, value)| (&key[..], &value.0[..], value.1)).collect();
+        expected.iter().map(|(key, value)| (&key[..], Value::plain(&value.0), value.1)).collect();
     assert_eq!(seen, expected);
 }
 
@@ -278,7 +279,7 @@ fn a_recreated_key_restarts_at_version_one() {
     let reader = client.store.reader();
     let seen = reader.get(b"k", reader.latest()).unwrap();
     assert_eq!(
-        (&*seen.value.read(), seen.version, seen.create_revision),
+        (&*seen.value.to_vec(), seen.version, seen.create_revision),
         (&b"new"[..], 1, seen.revision)
     );
     assert_eq!(reader.get(b"k", Revision(3)).unwrap().version, 2);

@@ -97,9 +97,9 @@ fn a_limit_keeps_few_rows_however_many_there_are() {
         assert_eq!(first.rows, all.rows[..3]);
         assert_eq!((first.count, first.more, all.more), (10_000, true, false));
         assert!(all.rows.is_sorted_by(|a, b| if reverse {
-            a.value.read() >= b.value.read()
+            a.value.to_vec() >= b.value.to_vec()
         } else {
-            a.value.read() <= b.value.read()
+            a.value.to_vec() <= b.value.to_vec()
         }));
     }
 }

@@ -65,7 +65,10 @@ impl Fixture {
         self.save_after_corruption(false)
     }
 
-    fn save_after_corruption(&mut self, verify_all: bool) -> (SnapshotInfo, Vec<String>) {
+    pub(super) fn save_after_corruption(
+        &mut self,
+        verify_all: bool,
+    ) -> (SnapshotInfo, Vec<String>) {
         let before = self.names();
         let index = self.client.store.applied_index();
         let meta = SnapshotMeta { cluster: CLUSTER, index, term: Term(1), membership: vec![1] };
@@ -242,7 +245,7 @@ fn no_changed_shortened_or_lengthened_file_is_loaded() {
 }
 
 #[test]
-fn a_scrub_keeps_corrupt_files_from_being_reused() {
+fn a_scrub_requests_a_snapshot_that_rewrites_corrupt_files() {
     let mut fixture = Fixture::new();
     fixture.save();
     fixture.put(0);
@@ -253,7 +256,7 @@ fn a_scrub_keeps_corrupt_files_from_being_reused() {
     let of_newest = names.iter().filter(|name| name.ends_with(".b.values")).count();
     assert_eq!(fixture.dir.scrub().filter(|step| step.needs_snapshot).count(), of_newest);
     fixture.put(1);
-    let (newest, ..) = fixture.save();
+    let (newest, ..) = fixture.save_after_corruption(true);
     fixture.assert_loads(&fixture.dir, &newest.path);
 }
 

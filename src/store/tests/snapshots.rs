@@ -116,8 +116,10 @@ fn a_checkpoint_is_unaffected_by_later_writes() {
     let info = checkpoint.write(&at(dir.path()), &meta, &Pace::default(), &mut || ()).unwrap();
     let (loaded, _) = load(&info.path, OPTIONS).unwrap();
     let reader = loaded.reader();
-    let rows: Vec<_> =
-        reader.scan(Range::ALL, reader.latest()).map(|row| (row.key, row.value.stored())).collect();
+    let rows: Vec<_> = reader
+        .scan(Range::ALL, reader.latest())
+        .map(|row| (row.key, &*row.value.to_vec().leak()))
+        .collect();
     assert_eq!(rows, [(&b"deleted later"[..], &b"old"[..]), (b"kept", b"old")]);
 }
 

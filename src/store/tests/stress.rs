@@ -9,6 +9,7 @@ use super::{Client, Random, apply};
 use crate::disk::MemDisk;
 use crate::proto::command::{Command, Op, Outcome, Revision};
 use crate::raft::Term;
+use crate::store::Value;
 use crate::store::image::snapshot::{Dir, SnapshotMeta};
 use crate::store::{Adoption, Options, Pace, Range, Reader};
 use crate::test_size::test_size;
@@ -53,7 +54,7 @@ fn check_reads(reader: &Reader, random: &mut Random) {
     for _ in 0..100 {
         let key = key(random);
         if let Some(found) = reader.get(&key, at) {
-            fits(&key, &found.value.read(), found.revision);
+            fits(&key, &found.value.to_vec(), found.revision);
         }
     }
     let from = key(random);
@@ -61,7 +62,7 @@ fn check_reads(reader: &Reader, random: &mut Random) {
     let rows: Vec<_> = reader.scan(range, at).take(200).collect();
     assert!(rows.windows(2).all(|pair| pair[0].key < pair[1].key));
     for row in &rows {
-        fits(row.key, &row.value.read(), row.revision);
+        fits(row.key, &row.value.to_vec(), row.revision);
         let found = reader.get(row.key, at).expect("the scan returned this key");
         assert_eq!((found.value, found.revision), (row.value, row.revision));
     }
@@ -154,8 +155,12 @@ fn random_operations_match_a_sorted_map_with_concurrent_readers() {
                 *current.lock().unwrap() = client.store.reader();
                 let reader = client.store.reader();
                 let rows = reader.scan(Range::ALL, reader.latest());
-                let rows = rows.map(|row| (row.key, (row.value.stored(), row.revision.0)));
-                assert!(rows.eq(model.iter().map(|(key, row)| (&key[..], (&row.0[..], row.1)))));
+                let rows = rows.map(|row| (row.key, (row.value, row.revision.0)));
+                assert!(
+                    rows.eq(model
+                        .iter()
+                        .map(|(key, row)| (&key[..], (Value::plain(&row.0), row.1))))
+                );
             }
         }
     });

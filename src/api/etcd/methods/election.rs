@@ -109,7 +109,7 @@ async fn find(call: &Call, queue: &Queue) -> Result<(Option<KeyValue>, Revision)
     let view = call.read_view(&[Access::range(Verb::Read, queue.keys())], false).await?;
     let all = entries(queue, &view.reader, view.at);
     let first = all.min_by_key(|entry| entry.create_revision);
-    Ok((first.as_ref().map(keys::row), view.at))
+    Ok((first.as_ref().map(keys::row).transpose()?, view.at))
 }
 
 /// Writes the value of a leader or candidate, provided that its key still exists.

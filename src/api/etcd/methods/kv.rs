@@ -17,7 +17,7 @@ use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
 use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Filter, NewLease, NewValue, Select, Sort, Step, Txn};
 use crate::server::Reservation;
-use crate::store::{RangeView, Rows, StepView};
+use crate::store::{RangeView, Row, Rows, StepView};
 
 /// Returns a framed `RangeResponse` with the keys at the requested revision. Its header has the
 /// latest revision.
@@ -44,7 +44,7 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
         let sort_bytes = sort_bytes(&request, &rows, &query);
         let mut reservation = Reservation::default();
         large_responses::reserve(&call, &mut reservation, sort_bytes).await?;
-        let message = long_reads::run(is_long, || range_response(&request, header, rows, query));
+        let message = long_reads::run(is_long, || range_response(&request, header, rows, query))?;
         call.count_response(&request.key, message.bytes());
         output.send(&call, &message, reservation, sort_bytes).await
     }))
@@ -246,7 +246,7 @@ pub(super) fn range_response<'a>(
     header: pb::ResponseHeader,
     rows: RangeView<'a, 'a>,
     query: Select<'a>,
-) -> RowMessage<'a> {
+) -> Result<RowMessage<'a>> {
     let mut message =
         RowMessage::of(&pb::RangeResponse { header: Some(header), ..Default::default() });
     let (count, more) = if is_in_key_order(request) {
@@ -261,20 +261,20 @@ pub(super) fn range_response<'a>(
             (rows.count(), is_limited && rows.matching(&unlimited).nth(listed as usize).is_some())
         }
     } else {
-        let Rows { rows, count, more } = sort_and_limit(request, rows.select(&query));
+        let Rows { rows, count, more } = sort_and_limit(request, rows.select(&query)?)?;
         message.add_rows(RANGE_ROWS, RowList::Collected(rows));
         (count, more)
     };
     message.add_fields(&pb::RangeResponse { more, count: count as i64, ..Default::default() });
-    message
+    Ok(message)
 }
 
 /// Sorts and truncates the rows that the query of [`store_query`] returned, where etcd would.
-fn sort_and_limit<'a>(request: &pb::RangeRequest, found: Rows<'a>) -> Rows<'a> {
+fn sort_and_limit<'a>(request: &pb::RangeRequest, found: Rows<'a>) -> Result<Rows<'a>> {
     let Rows { mut rows, count, mut more } = found;
     if limits_before_sorting(request) {
         if let Ok((_, sort)) = sort(request) {
-            rows.sort_by(|a, b| a.order(b, sort));
+            Row::sort(&mut rows, sort, false)?;
         }
         let limit = usize::try_from(request.limit).unwrap_or(0);
         if limit > 0 {
@@ -285,7 +285,7 @@ fn sort_and_limit<'a>(request: &pb::RangeRequest, found: Rows<'a>) -> Rows<'a> {
             rows.iter_mut().for_each(|row| row.value = Default::default());
         }
     }
-    Rows { rows, count, more }
+    Ok(Rows { rows, count, more })
 }
 
 /// Parses the sort order and the sort target of a range request.
@@ -350,7 +350,7 @@ mod tests {
         assert_eq!((select.sort, select.limit), (Sort::Key, 3));
         let rows = vec![row(b"a", b"3"), row(b"b", b"2"), row(b"c", b"1")];
         let found = Rows { rows, count: 9, more: true };
-        let response = sort_and_limit(&request, found);
+        let response = sort_and_limit(&request, found).unwrap();
         let keys: Vec<_> = response.rows.iter().map(|row| row.key).collect();
         assert_eq!((keys, response.more, response.count), (vec![&b"c"[..], b"b"], true, 9));
         let ordered = pb::RangeRequest { sort_order: SortOrder::Ascend as i32, ..request };

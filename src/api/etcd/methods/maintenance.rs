@@ -226,12 +226,12 @@ async fn hash_at(view: ReadView, at: Revision) -> Result<u32> {
                 hasher.update(&number.to_le_bytes());
             }
             hasher.update(row.key);
-            hasher.update(&row.value.read());
+            hasher.update(&row.value.read()?);
         }
         // Clients interpret a hash of 0 as missing.
-        hasher.finalize().max(1)
+        Ok(hasher.finalize().max(1))
     };
-    long_reads::full_scan(work).await
+    long_reads::full_scan(work).await?
 }
 
 static TRANSFERS: Semaphore = Semaphore::const_new(TRANSFERS_MAX);

@@ -283,9 +283,9 @@ pub(crate) async fn subscribe(
 pub(crate) async fn next_events(call: &Call, keys: &mut Subscription) -> Result<Vec<Event>> {
     loop {
         let events: Vec<Event> = match keys.read(call.service(), &call.caller, |news, _| {
-            news.changes.iter().map(|change| event(change, false)).collect()
+            news.changes.iter().map(|change| event(change, false)).collect::<Result<_>>()
         }) {
-            Ok(events) => events,
+            Ok(events) => events?,
             Err(Refusal::NotLeader { .. }) if call.requires_leader => {
                 return Err(errors::NO_LEADER.into());
             }

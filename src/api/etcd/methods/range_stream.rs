@@ -15,7 +15,7 @@ use crate::auth::{Access, Verb};
 use crate::node::ReadView;
 use crate::proto::client::ScanMode;
 use crate::proto::command::Revision;
-use crate::proto::txn::{Select, Sort};
+use crate::proto::txn::Sort;
 use crate::store::Range;
 use crate::task;
 
@@ -55,7 +55,7 @@ pub(crate) async fn range_stream(
                 }
                 bytes += row.key.len() + row.value.len() + ROW_BYTES;
                 left -= 1;
-                chunk.kvs.push(keys::row(&row));
+                chunk.kvs.push(keys::row(&row)?);
             }
             left == 0 || rows.next().is_none()
         };
@@ -68,9 +68,8 @@ pub(crate) async fn range_stream(
         let sent = pb::RangeStreamResponse { range_response: Some(std::mem::take(&mut chunk)) };
         view = send(&call, &responses, sent, view, at).await?;
     }
-    let counted = Select { mode: ScanMode::Count, ..query };
-    let count = || view.reader.select(&counted, at).count;
-    let count = long_reads::read(&view.reader, [counted.keys], count);
+    let count = || view.reader.range(query.keys, at).count();
+    let count = long_reads::read(&view.reader, [query.keys], count);
     sort(&mut chunk.kvs, property, query.mode);
     chunk.header = Some(call.shared.header(latest));
     chunk.count = count as i64;

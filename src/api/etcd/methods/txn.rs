@@ -180,7 +180,7 @@ fn encode_operation<'a>(
             let StepView::Rows(rows, query) = steps.next()? else {
                 return Err(results::mismatch());
             };
-            (RESPONSE_RANGE, kv::range_response(request, header(steps.now), rows, query))
+            (RESPONSE_RANGE, kv::range_response(request, header(steps.now), rows, query)?)
         }
         Request::RequestPut(request) => {
             steps.now = steps.after;

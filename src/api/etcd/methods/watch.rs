@@ -216,7 +216,7 @@ impl Stream {
             self.responses.send(canceled).await;
             return Ok(false);
         }
-        let next = watch.read(&view.reader, last.unwrap_or_else(|| view.reader.latest()));
+        let next = watch.read(&view.reader, last.unwrap_or_else(|| view.reader.latest()))?;
         drop(view);
         match next {
             ReadResult::Large { revision, events, bytes } => {
@@ -405,11 +405,11 @@ impl SingleWatch {
     }
 
     /// Reads the next batch of events, up to revision `last`.
-    fn read(&mut self, reader: &Reader, last: Revision) -> ReadResult {
+    fn read(&mut self, reader: &Reader, last: Revision) -> Result<ReadResult> {
         let last = self.large.as_ref().map_or(last, |(revision, _)| *revision);
         let batch = match self.watching.watcher.read(reader, last) {
             Ok(batch) => batch,
-            Err(compacted) => return ReadResult::Compacted(compacted.oldest),
+            Err(compacted) => return Ok(ReadResult::Compacted(compacted.oldest)),
         };
         if let Some(first) = batch.changes.first().map(Change::revision)
             && batch.is_fragment
@@ -418,17 +418,19 @@ impl SingleWatch {
         {
             self.watching.watcher.rewind(first);
             let (events, bytes) = self.watching.watcher.measure(reader, first..=batch.until);
-            return ReadResult::Large { revision: batch.until, events, bytes };
+            return Ok(ReadResult::Large { revision: batch.until, events, bytes });
         }
-        let events = batch.changes.iter().map(|change| event(change, self.has_previous));
-        self.buffered.extend(events);
+        self.buffered.reserve(batch.changes.len());
+        for change in &batch.changes {
+            self.buffered.push(event(change, self.has_previous)?);
+        }
         let allows_fragments = self.allows_fragments;
         let is_partial = batch.is_fragment;
         self.until = if is_partial { Revision(batch.until.0 - 1) } else { batch.until };
         let should_send = !self.buffered.is_empty() || allows_fragments && batch.ends_fragments;
         let is_deferred = is_partial && !allows_fragments;
         let events = (should_send && !is_deferred).then(|| std::mem::take(&mut self.buffered));
-        ReadResult::Events { events, fragment: is_partial, more: batch.more }
+        Ok(ReadResult::Events { events, fragment: is_partial, more: batch.more })
     }
 }
 
@@ -439,18 +441,18 @@ fn keys(request: &pb::WatchCreateRequest) -> KeyRange<'_> {
 }
 
 /// Converts a store change to an etcd event.
-pub(super) fn event(change: &Change<'_>, has_previous: bool) -> Event {
+pub(super) fn event(change: &Change<'_>, has_previous: bool) -> Result<Event> {
     let key = Bytes::copy_from_slice(change.key());
     let row = |found| key_value(key.clone(), found);
-    let prev_kv = if has_previous { change.prev_value().map(row) } else { None };
+    let prev_kv = if has_previous { change.prev_value().map(row).transpose()? } else { None };
     let (kind, kv) = match change.value() {
-        Some(now) => (EventType::Put, row(now)),
+        Some(now) => (EventType::Put, row(now)?),
         None => {
             let mod_revision = change.revision().0 as i64;
             (EventType::Delete, KeyValue { key: key.clone(), mod_revision, ..KeyValue::default() })
         }
     };
-    Event { r#type: kind.into(), kv: Some(kv), prev_kv }
+    Ok(Event { r#type: kind.into(), kv: Some(kv), prev_kv })
 }
 
 /// The watch ID in responses that apply to no watch or to all watches.

@@ -57,13 +57,17 @@ impl ChunkSender {
         &mut self.buffer
     }
 
+    /// Whether appending this many bytes fills a chunk, which the client must then accept.
+    pub(crate) fn would_wait(&self, bytes: usize) -> bool {
+        self.buffer.len() + bytes >= FULL_BYTES
+    }
+
     /// Appends bytes, and sends each chunk that they fill.
     ///
     /// # Errors
     /// As [`send_while_reading`].
     pub(crate) async fn write(&mut self, mut bytes: &[u8]) -> Result<()> {
-        const FULL_BYTES: usize = CHUNK_BYTES - 2 * KEY_BYTES_MAX;
-        while self.buffer.len() + bytes.len() >= FULL_BYTES {
+        while self.would_wait(bytes.len()) {
             let (first, rest) = bytes.split_at(FULL_BYTES.saturating_sub(self.buffer.len()));
             self.buffer.put_slice(first);
             self.flush().await?;
@@ -138,6 +142,7 @@ impl HttpBody for ChunkedBody {
     }
 }
 
+const FULL_BYTES: usize = CHUNK_BYTES - 2 * KEY_BYTES_MAX;
 /// How long a client may accept no chunk of a response. A slow client can need minutes to make
 /// space in the socket buffers, although it never stops reading.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(15 * 60);

@@ -13,7 +13,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response};
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
-use prost::{EncodeError, Message};
+use prost::Message;
 use tokio::task::coop::consume_budget;
 use tonic::Status;
 use tonic::body::Body;
@@ -61,19 +61,21 @@ where
 
 /// Encodes a response message with its gRPC frame header.
 pub(crate) fn frame<A: Message>(response: &A) -> Result<Bytes> {
-    frame_of(response.encoded_len(), |frame| response.encode(frame))
+    frame_of(response.encoded_len(), |frame| {
+        response.encode(frame).map_err(|error| Status::internal(error.to_string()))
+    })
 }
 
 /// Frames a message of `length` bytes, which `encode` appends to the buffer.
 pub(crate) fn frame_of(
     length: usize,
-    encode: impl FnOnce(&mut BytesMut) -> Result<(), EncodeError>,
+    encode: impl FnOnce(&mut BytesMut) -> Result<()>,
 ) -> Result<Bytes> {
     let counted = frame_length(length)?;
     let mut frame = BytesMut::with_capacity(HEADER_BYTES + length);
     frame.put_u8(0);
     frame.put_u32(counted);
-    encode(&mut frame).map_err(|error| Status::internal(error.to_string()))?;
+    encode(&mut frame)?;
     Ok(frame.freeze())
 }
 

@@ -8,6 +8,7 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 
 use super::chunked::ChunkSender;
+use super::open_requests::CHUNK_BYTES;
 use super::responses::frame_of;
 use crate::api::etcd::errors::Result;
 use crate::api::etcd::messages::etcdserverpb::{RangeResponse, ResponseHeader};
@@ -100,7 +101,7 @@ impl<'a> RowMessage<'a> {
         self.rows
     }
 
-    /// The memory for the largest value that must be decompressed.
+    /// The memory for the largest value that must be decompressed or read from a file.
     pub(crate) fn read_bytes(&self) -> usize {
         self.read_bytes
     }
@@ -114,7 +115,7 @@ impl<'a> RowMessage<'a> {
             let mut start = 0;
             for RowField { offset, tag, list } in &self.lists {
                 frame.put_slice(&self.fields[start..*offset]);
-                list.iter().for_each(|row| put_row(*tag, &row, frame));
+                list.iter().try_for_each(|row| put_row(*tag, &row, frame))?;
                 start = *offset;
             }
             frame.put_slice(&self.fields[start..]);
@@ -132,7 +133,13 @@ impl<'a> RowMessage<'a> {
             out.write(&self.fields[start..*offset]).await?;
             for row in list.iter() {
                 put_head(*tag, &row, out.buffer());
-                out.write(&row.value.read()).await?;
+                let value = row.value.read()?;
+                if value.len() <= CHUNK_BYTES && out.would_wait(value.len()) {
+                    // A slow client must not keep the memory of a whole evicted extent.
+                    out.write(&value.into_cow()).await?;
+                } else {
+                    out.write(&value).await?;
+                }
                 put_tail(&row, out.buffer());
             }
             start = *offset;
@@ -148,9 +155,10 @@ pub(crate) fn frame_one(header: ResponseHeader, row: Option<Row<'_>>) -> Result<
     let after = RangeResponse { count: row.is_some().into(), ..RangeResponse::default() };
     let row_bytes = row.map_or(0, |row| field_len(RANGE_ROWS, row_len(&row)));
     frame_of(before.encoded_len() + row_bytes + after.encoded_len(), |frame| {
-        before.encode(frame)?;
-        row.iter().for_each(|row| put_row(RANGE_ROWS, row, frame));
-        after.encode(frame)
+        before.encode_raw(frame);
+        row.iter().try_for_each(|row| put_row(RANGE_ROWS, row, frame))?;
+        after.encode_raw(frame);
+        Ok(())
     })
 }
 
@@ -163,10 +171,11 @@ fn row_len(row: &Row<'_>) -> usize {
 }
 
 /// Encodes a [`KeyValue`] as the field `tag`.
-fn put_row(tag: u32, row: &Row<'_>, into: &mut BytesMut) {
+fn put_row(tag: u32, row: &Row<'_>, into: &mut BytesMut) -> Result<()> {
     put_head(tag, row, into);
-    into.put_slice(&row.value.read());
+    into.put_slice(&row.value.read()?);
     put_tail(row, into);
+    Ok(())
 }
 
 /// Encodes everything that precedes the bytes of a row's value. Empty fields are omitted.
@@ -247,7 +256,7 @@ mod tests {
             let rows: Vec<_> = texts.iter().map(row).collect();
             let first = ResponseHeader { revision: 7, ..ResponseHeader::default() };
             let header = Some(first);
-            let kvs = rows.iter().map(keys::row).collect();
+            let kvs = rows.iter().map(|row| keys::row(row).unwrap()).collect();
             let count = rows.len() as i64;
             let expected = responses::frame(&RangeResponse { header, kvs, more, count }).unwrap();
             if rows.len() <= 1 && !more {

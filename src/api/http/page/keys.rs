@@ -12,6 +12,7 @@ use super::base64url;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::proto::range::{KeyRange, prefix_end};
+use crate::store::Unreadable;
 use crate::store::{CertificateTable, Range, Reader, Versioned};
 
 /// The parameters for one page of a key listing.
@@ -91,7 +92,11 @@ impl KeyVersion {
 }
 
 /// Returns one page of keys and folders.
-pub(super) fn list(reader: &Reader, at: Revision, options: ListOptions<'_>) -> List {
+pub(super) fn list(
+    reader: &Reader,
+    at: Revision,
+    options: ListOptions<'_>,
+) -> Result<List, Unreadable> {
     let ListOptions { prefix, from, to, limit, delimiter } = options;
     let end = prefix_end(prefix);
     let range = Range {
@@ -119,7 +124,7 @@ pub(super) fn list(reader: &Reader, at: Revision, options: ListOptions<'_>) -> L
         }
         let is_delimiter = |byte: &u8| Some(*byte) == delimiter;
         let Some(offset) = row.key[prefix.len()..].iter().position(is_delimiter) else {
-            rows.push(Row::Key(value(row.key, &row.versioned(), PREVIEW_BYTES)));
+            rows.push(Row::Key(value(row.key, &row.versioned(), PREVIEW_BYTES)?));
             continue;
         };
         let folder = &row.key[..=prefix.len() + offset];
@@ -129,7 +134,7 @@ pub(super) fn list(reader: &Reader, at: Revision, options: ListOptions<'_>) -> L
             None => break,
         }
     }
-    List { revision: at.0, rows, next: next.as_deref().map(base64url) }
+    Ok(List { revision: at.0, rows, next: next.as_deref().map(base64url) })
 }
 
 /// Returns the key at revision `at`, and its versions up to `newest`.
@@ -139,8 +144,8 @@ pub(super) fn show(
     newest: Revision,
     at: Revision,
     key: &[u8],
-) -> KeyDetails {
-    let row = reader.get(key, at).map(|found| value(key, &found, VALUE_BYTES));
+) -> Result<KeyDetails, Unreadable> {
+    let row = reader.get(key, at).map(|found| value(key, &found, VALUE_BYTES)).transpose()?;
     let oldest = reader.oldest();
     let found = reader.revisions_of(&KeyRange::key(key), oldest, newest, VERSIONS_STEPS_MAX);
     let old = |&revision: &Revision| KeyVersion::new(revision, reader.get(key, revision));
@@ -168,21 +173,25 @@ pub(super) fn show(
         }
     }
     let base = reader.get(key, oldest).filter(|it| !more && it.revision < oldest);
-    KeyDetails { revision: at.0, row, versions, more, base_revision: base.map(|_| oldest.0) }
+    Ok(KeyDetails { revision: at.0, row, versions, more, base_revision: base.map(|_| oldest.0) })
 }
 
 /// Describes a key, with its value truncated to `bytes_max`.
-pub(super) fn value(key: &[u8], found: &Versioned<'_>, bytes_max: usize) -> Value {
+pub(super) fn value(
+    key: &[u8],
+    found: &Versioned<'_>,
+    bytes_max: usize,
+) -> Result<Value, Unreadable> {
     let lease = LeaseId(found.lease);
-    Value {
+    Ok(Value {
         key: base64url(key),
-        value: base64url(&found.value.read()[..found.value.len().min(bytes_max)]),
+        value: base64url(&found.value.read()?[..found.value.len().min(bytes_max)]),
         bytes: found.value.len(),
         revision: found.revision.0,
         create_revision: found.create_revision.0,
         version: found.version,
         lease: lease.is_some().then(|| lease.to_string()),
-    }
+    })
 }
 
 /// The length to which values are truncated in a listing: about one line of text.

@@ -86,7 +86,7 @@ fn lock(view: &ReadView, name: &[u8]) -> Option<Json> {
     entries.retain(|(key, it)| queue.is_waiter_key(key, LeaseId(it.lease), it.version));
     let (key, holder) = entries.iter().min_by_key(|(_, it)| it.create_revision)?;
     Some(json!({
-        "name": base64url(name), "holder": value(key, holder, PREVIEW_BYTES),
+        "name": base64url(name), "holder": value(key, holder, PREVIEW_BYTES).ok(),
         "requested": Authorship::of(view, holder.create_revision), "waiters": entries.len() - 1,
     }))
 }

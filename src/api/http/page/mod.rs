@@ -175,7 +175,7 @@ fn list(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
         limit,
         delimiter,
     };
-    Ok(as_json(&keys::list(&view.reader, view.at, wanted)))
+    Ok(as_json(&keys::list(&view.reader, view.at, wanted)?))
 }
 
 fn show(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
@@ -183,7 +183,7 @@ fn show(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
     request.caller.authorize(&[Access::key(Verb::Read, &key)])?;
     let view = request.service.read_now()?;
     let at = view.at(number(request.query, "revision")?)?;
-    Ok(as_json(&keys::show(&view.reader, &view.users.certificates, view.at, at, &key)))
+    Ok(as_json(&keys::show(&view.reader, &view.users.certificates, view.at, at, &key)?))
 }
 
 /// The time in Unix milliseconds and the author of a revision, if they are known.

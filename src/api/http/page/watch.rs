@@ -78,13 +78,13 @@ async fn send_changes(
     // The watch ends if the node restarts its `Service` to repair corrupt data.
     while let Some(service) = node.upgrade().filter(|service| grant.is_valid(service)) {
         let read = subscription.read(&service, caller, |batch, _| {
-            let changes: Vec<Change> = batch.changes.iter().map(change).collect();
+            let changes: Vec<Change> = batch.changes.iter().map(change).collect::<Option<_>>()?;
             let until = (!batch.is_fragment).then_some(batch.until.0);
             let should_send = !changes.is_empty() || batch.ends_fragments;
-            (should_send.then(|| write(&Changes { until: batch.until.0, changes })), until)
+            Some((should_send.then(|| write(&Changes { until: batch.until.0, changes })), until))
         });
         drop(service);
-        let Ok((json, until)) = read else { break };
+        let Ok(Some((json, until))) = read else { break };
         if let Some(json) = json {
             events.send("changes", until, &json).await?;
         }
@@ -101,10 +101,11 @@ async fn send_changes(
     Ok(())
 }
 
-fn change(change: &store::Change<'_>) -> Change {
+/// Returns `None` if the value is unreadable.
+fn change(change: &store::Change<'_>) -> Option<Change> {
     let key = change.key();
-    let row = change.value().map(|now| value(key, &now, PREVIEW_BYTES));
-    Change { key: base64url(key), revision: change.revision().0, row }
+    let row = change.value().map(|now| value(key, &now, PREVIEW_BYTES)).transpose().ok()?;
+    Some(Change { key: base64url(key), revision: change.revision().0, row })
 }
 
 /// The keep-alive interval. Some proxies close connections that are idle for longer.

@@ -115,7 +115,7 @@ impl FileId {
     /// Reads this file from the device, and verifies its contents and its trailer, if it has one.
     pub(super) fn verify(&self, dir: &Dir, set: Set) -> Result<(), Error> {
         let mut source = self.open(dir, set)?.uncached()?;
-        let mut parity = Parity::new(self.bytes as usize);
+        let mut parity = Parity::new(self.bytes as usize, self.hash);
         self.for_each_block(&mut source, |_, block| {
             parity.update(block);
             Ok(())
@@ -144,12 +144,12 @@ impl FileId {
         }
         let (contents, trailer) = stored.split_at_mut(self.bytes as usize);
         if blake3::hash(contents) != self.hash {
-            parity::correct(contents, trailer);
+            parity::correct(contents, trailer, self.hash);
         }
         if blake3::hash(contents) != self.hash {
             return Err(Error::Corrupt { path, offset: 0, reason });
         }
-        trailer.copy_from_slice(&Parity::of(contents).trailer());
+        trailer.copy_from_slice(&Parity::of(contents, self.hash).trailer());
         tracing::warn!("corrected {} with its parity: check the disk", path.display());
         // Only corrupt pages are written, so that a power failure cannot make the file worse.
         let written = offsets().zip(stored.chunks(disk::BLOCK_BYTES)).try_for_each(|(at, page)| {
@@ -258,18 +258,6 @@ impl FileSource {
             Err(other) => Err(other),
         }
     }
-}
-
-/// Reads the files into consecutive ranges of `memory`, in parallel on all CPUs.
-pub(crate) fn fill(sources: &[FileSource], mut memory: &mut [u8]) -> Result<(), Error> {
-    let mut work = Vec::with_capacity(sources.len());
-    let bytes = memory.len() as u64;
-    for source in sources {
-        let next;
-        (next, memory) = memory.split_at_mut(source.file_id.bytes as usize);
-        work.push((source, next));
-    }
-    in_parallel(work, bytes, |(source, to)| source.fill(to)).map(drop)
 }
 
 /// Maps `work`, which totals `bytes`, on all CPUs. Returns the results in order or the first error.

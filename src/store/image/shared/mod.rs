@@ -14,9 +14,11 @@
 //!   the same set. A received snapshot keeps the sender's set.
 
 pub(super) mod chunks;
+pub(super) mod extents;
 pub(super) mod file;
 pub(super) mod parity;
 pub(super) mod scrub;
+mod value_file;
 pub(super) mod writer;
 
 use std::collections::BTreeSet;

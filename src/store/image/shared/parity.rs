@@ -8,13 +8,15 @@
 //!
 //! | size | meaning |
 //! |---|---|
-//! | 4 × `n` | the CRC-32 of each block, little-endian |
+//! | 4 × `n` | the CRC-32 of each block, little-endian, seeded with the first 4 bytes of the file's hash |
 //! | 512 × `g` | the XOR of each group's blocks; the last block is zero-padded |
 //!
-//! The trailer is not trusted: corrected contents are accepted only if they have the file's hash.
+//! Corrected contents are accepted only if they have the file's hash. The checksums also verify
+//! the reads of single values, and their seed rejects the blocks of any other file.
 
 /// Computes the trailer of contents that arrive in pieces.
 pub(crate) struct Parity {
+    hash: [u8; 32],
     checksums: Vec<u8>,
     groups: Vec<Block>,
     /// The start of the next block.
@@ -24,14 +26,14 @@ pub(crate) struct Parity {
 type Block = [u8; BLOCK_BYTES];
 
 impl Parity {
-    /// Prepares for contents of this length.
-    pub(crate) fn new(bytes: usize) -> Parity {
+    /// Prepares for contents of this length and hash.
+    pub(crate) fn new(bytes: usize, hash: [u8; 32]) -> Parity {
         let groups = vec![[0; BLOCK_BYTES]; group_count(bytes)];
-        Parity { checksums: Vec::new(), groups, partial: Vec::new() }
+        Parity { hash, checksums: Vec::new(), groups, partial: Vec::new() }
     }
 
-    pub(super) fn of(contents: &[u8]) -> Parity {
-        let mut parity = Parity::new(contents.len());
+    pub(super) fn of(contents: &[u8], hash: [u8; 32]) -> Parity {
+        let mut parity = Parity::new(contents.len(), hash);
         parity.update(contents);
         parity
     }
@@ -66,12 +68,19 @@ impl Parity {
 
     fn add(&mut self, block: &Block) {
         let group = self.checksums.len() / CRC_BYTES % self.groups.len();
-        self.checksums.extend_from_slice(&crc32fast::hash(block).to_le_bytes());
+        self.checksums.extend_from_slice(&checksum(block, &self.hash));
         let sums = self.groups[group].as_chunks_mut().0;
         for (sum, word) in sums.iter_mut().zip(block.as_chunks().0) {
             *sum = (u128::from_ne_bytes(*sum) ^ u128::from_ne_bytes(*word)).to_ne_bytes();
         }
     }
+}
+
+/// The checksum of a block in the file with this hash.
+pub(super) fn checksum(block: &Block, &[a, b, c, d, ..]: &[u8; 32]) -> [u8; CRC_BYTES] {
+    let mut hasher = crc32fast::Hasher::new_with_initial(u32::from_le_bytes([a, b, c, d]));
+    hasher.update(block);
+    hasher.finalize().to_le_bytes()
 }
 
 /// The length of the trailer that follows contents of this length.
@@ -80,9 +89,9 @@ pub(super) fn trailer_bytes(bytes: usize) -> usize {
 }
 
 /// Corrects each block that is the only corrupt one in its group.
-pub(super) fn correct(contents: &mut [u8], trailer: &[u8]) {
+pub(super) fn correct(contents: &mut [u8], trailer: &[u8], hash: [u8; 32]) {
     let groups = group_count(contents.len());
-    let mut difference = Parity::of(contents).trailer();
+    let mut difference = Parity::of(contents, hash).trailer();
     difference.iter_mut().zip(trailer).for_each(|(found, stored)| *found ^= stored);
     let (checksums, errors) = difference.split_at(difference.len() - groups * BLOCK_BYTES);
     let blocks = contents.chunks_mut(BLOCK_BYTES).zip(errors.chunks(BLOCK_BYTES).cycle());
@@ -99,5 +108,5 @@ fn group_count(bytes: usize) -> usize {
     blocks.div_ceil(64).max(blocks.div_ceil(4).min(8))
 }
 
-const BLOCK_BYTES: usize = 512;
-const CRC_BYTES: usize = 4;
+pub(super) const BLOCK_BYTES: usize = 512;
+pub(super) const CRC_BYTES: usize = 4;

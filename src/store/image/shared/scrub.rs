@@ -13,7 +13,7 @@ pub struct Scrub {
 /// The result of verifying one file.
 pub struct ScrubStep {
     pub bytes: u64,
-    /// Whether the newest snapshot has lost the file, and must be rewritten from memory.
+    /// Whether the newest snapshot has lost the file, and must be rewritten.
     pub needs_snapshot: bool,
 }
 
@@ -49,10 +49,18 @@ impl Scrub {
         if !is_corrupt() {
             return false;
         }
-        if let Err(Error::Corrupt { .. }) = file_id.correct(&self.dir, set) {
+        if let Err(Error::Corrupt { .. }) = file_id.correct(&self.dir, set)
+            && !self.is_last_copy(file_id, set)
+        {
             // A later snapshot would reuse the file. If this fails, the next pass tries again.
             let _ = file_id.remove(&self.dir, set);
         }
         is_corrupt()
+    }
+
+    /// Whether the store may depend on the intact values in this corrupt file.
+    fn is_last_copy(&self, file_id: &FileId, set: Set) -> bool {
+        let newest = self.dir.referenced_files().into_iter().next().unwrap_or_default();
+        newest.iter().any(|(it, _)| it == file_id) && file_id.is_lost(&self.dir, set.other())
     }
 }

@@ -16,7 +16,7 @@ use crate::store::image::in_use::PinGuard;
 
 /// Writes the shared files of one snapshot, and pins them until it is dropped.
 pub(crate) struct Writer {
-    group: FileGroup,
+    pub(super) group: FileGroup,
     pub(crate) set: Set,
     /// The temporary name of the file being written. A checkpoint and a transfer may write the same
     /// file concurrently, so they use different temporary names.
@@ -127,7 +127,7 @@ impl Writer {
     fn write(&mut self, file_id: &FileId, bytes: &[u8]) -> Result<(), Error> {
         let mut file = self.create()?;
         file.write(bytes)?;
-        let mut source = self.complete(&mut file, Parity::of(bytes))?;
+        let mut source = self.complete(&mut file, Parity::of(bytes, file_id.hash))?;
         file_id.check(&mut source).map_err(|error| match error {
             Error::Corrupt { path, .. } if blake3::hash(bytes) != file_id.hash => {
                 let reason = "the data was corrupted in this machine's memory: restart the node";

@@ -40,7 +40,7 @@ impl World {
         let mut from = None;
         loop {
             let options = ListOptions { prefix, from: from.as_deref(), to: None, limit, delimiter };
-            let page = list(&self.store.reader(), self.store.revision(), options);
+            let page = list(&self.store.reader(), self.store.revision(), options).unwrap();
             assert!(page.rows.len() <= limit);
             rows.extend(page.rows.iter().map(|row| match row {
                 Row::Folder { folder } => from_base64url(folder).unwrap(),
@@ -90,7 +90,7 @@ fn a_key_comes_with_its_versions_and_its_deletions() {
     world.put(b"k", &vec![b'x'; VALUE_BYTES + 1]);
     let newest = world.store.revision();
     let certificates = &world.store.users().certificates;
-    let show = |at| show(&world.store.reader(), certificates, newest, at, b"k");
+    let show = |at| show(&world.store.reader(), certificates, newest, at, b"k").unwrap();
     let shown = show(newest);
     let row = shown.row.unwrap();
     assert_eq!((row.bytes, row.version, row.revision), (VALUE_BYTES + 1, 1, 4));
@@ -111,7 +111,7 @@ fn the_id_of_a_lease_keeps_all_its_digits_in_a_browser() {
         version: 1,
         lease: 0x7001_0000_0000_0001,
     };
-    let lease = |found: Versioned<'_>| value(b"k", &found, PREVIEW_BYTES).lease;
+    let lease = |found: Versioned<'_>| value(b"k", &found, PREVIEW_BYTES).unwrap().lease;
     assert_eq!(lease(found).as_deref(), Some("7001000000000001"));
     assert_eq!(lease(Versioned { lease: 0, ..found }), None);
 }
@@ -122,7 +122,7 @@ fn a_key_with_many_versions_shows_the_newest() {
     (0..VERSIONS_STEPS_MAX + 5).for_each(|_| world.put(b"k", b"v"));
     let newest = world.store.revision();
     let certificates = &world.store.users().certificates;
-    let shown = show(&world.store.reader(), certificates, newest, newest, b"k");
+    let shown = show(&world.store.reader(), certificates, newest, newest, b"k").unwrap();
     assert!(shown.more && shown.versions.len() == VERSIONS_MAX);
     assert_eq!(shown.versions[0].revision, newest.0);
     assert_eq!(shown.versions[49].revision, newest.0 - 49);

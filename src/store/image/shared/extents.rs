@@ -1,0 +1,96 @@
+//! Stores extents as shared files, evicts those that exceed the cache, and opens them again.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::file::{FileId, FileSource, Location};
+use super::value_file::ValueFile;
+use super::writer::Writer;
+use crate::store::Error;
+use crate::store::keys::extents::Extent;
+use crate::store::keys::frozen::FrozenKeys;
+
+/// For each extent of each shard, its position among the extent files and the shard's portion of
+/// it: the contents of the `XREF` section.
+pub(crate) type References = Vec<(u32, Option<u32>)>;
+
+/// An extent to write.
+pub(crate) struct PlannedExtent {
+    extent: Arc<Extent>,
+    pub(crate) len: usize,
+    /// The number of later extents in its shard.
+    age: usize,
+    should_evict: bool,
+}
+
+/// Lists each extent once, and selects the oldest ones for eviction. Also returns the references,
+/// if a split has divided any extent.
+pub(crate) fn plan(
+    frozen: &FrozenKeys,
+    cache_bytes: u64,
+) -> (Vec<PlannedExtent>, Option<References>) {
+    let (mut planned, mut references) = (Vec::new(), References::new());
+    let mut positions = BTreeMap::new();
+    for shard in &frozen.shards {
+        for ((reference, len), age) in shard.extents.iter().zip((0..shard.extents.len()).rev()) {
+            let position = positions.entry(Arc::as_ptr(&reference.extent)).or_insert_with(|| {
+                let extent = Arc::clone(&reference.extent);
+                planned.push(PlannedExtent { extent, len: *len, age, should_evict: false });
+                planned.len() as u32 - 1
+            });
+            references.push((*position, reference.portion));
+        }
+    }
+    let mut cached: Vec<_> = planned.iter_mut().filter(|it| !it.extent.is_evicted()).collect();
+    cached.sort_by_key(|it| Reverse(it.age));
+    let mut bytes: u64 = cached.iter().map(|it| it.len as u64).sum();
+    for oldest in cached {
+        oldest.should_evict = bytes > cache_bytes;
+        bytes -= oldest.len as u64;
+    }
+    let is_divided = references.iter().any(|(_, portion)| portion.is_some());
+    (planned, is_divided.then_some(references))
+}
+
+impl PlannedExtent {
+    /// Ensures that the snapshot has the extent's file, and evicts the extent as planned.
+    pub(crate) fn write(&self, writer: &mut Writer) -> Result<FileId, Error> {
+        let PlannedExtent { extent, len, .. } = self;
+        let file_id = FileId { bytes: *len as u32, hash: extent.hash(*len)? };
+        if !extent.is_evicted() || !writer.reuse(&file_id)? {
+            match extent.read(0..*len) {
+                // The corrupt file still has the other values, and snapshots must not stop.
+                Err(_) if extent.is_corrupt() && writer.has(&file_id) => return Ok(file_id),
+                contents => writer.add(file_id, &contents?)?,
+            }
+        }
+        // An evicted extent switches to this snapshot's copy, because the other may be removed.
+        if self.should_evict || extent.is_evicted() {
+            extent.evict(ValueFile::open(&writer.group.dir, file_id, writer.set)?);
+        }
+        Ok(file_id)
+    }
+}
+
+impl FileSource {
+    /// Creates the extent of this file. With `stays_in_file`, it is not read unless necessary.
+    pub(crate) fn extent(&self, stays_in_file: bool) -> Result<Arc<Extent>, Error> {
+        let len = self.file_id.bytes as usize;
+        let file = if stays_in_file { self.open_values()? } else { None };
+        let extent = match file {
+            Some(file) => Extent::in_file(file, len),
+            None => Extent::load(len, |memory| self.fill(memory))?,
+        };
+        extent.set_hash(self.file_id.hash);
+        Ok(extent)
+    }
+
+    /// Opens either copy; `None` if the file is embedded, missing, truncated or without parity.
+    fn open_values(&self) -> Result<Option<Arc<ValueFile>>, Error> {
+        let Location::External(dir, set, _) = &self.location else { return Ok(None) };
+        let mut copies =
+            [*set, set.other()].into_iter().map(|it| ValueFile::open(dir, self.file_id, it));
+        copies.find(|copy| !copy.as_ref().is_err_and(Error::is_lost)).transpose()
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads single values from the shared file of an evicted extent.
+//!
+//! Every read is verified with the block checksums in the file's parity trailer. The file is kept
+//! open, so a reader of an old shard is unaffected if a later snapshot removes it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use super::file::{FileId, Set};
+use super::parity::{self, BLOCK_BYTES, CRC_BYTES, Parity};
+use crate::disk::File;
+use crate::lock::Mutex;
+use crate::store::Error;
+use crate::store::image::files::Dir;
+use crate::store::keys::extents::ExtentFile;
+
+pub(super) struct ValueFile {
+    file: Arc<dyn File>,
+    id: FileId,
+    dir: Dir,
+    set: Set,
+}
+
+impl ValueFile {
+    /// Opens a file that has a parity trailer, without reading it.
+    pub(super) fn open(dir: &Dir, id: FileId, set: Set) -> Result<Arc<ValueFile>, Error> {
+        let file = dir.disk.open(&id.path(dir, set))?;
+        file.disable_readahead();
+        let is_complete = file.bytes()? == id.bytes_with_parity();
+        let dir = Dir::new(Arc::clone(&dir.disk), dir.path.clone());
+        let file = ValueFile { file, id, dir, set };
+        if is_complete { Ok(Arc::new(file)) } else { Err(file.corrupt(0, "wrong file length")) }
+    }
+
+    /// Reads the blocks of a range and their checksums. Returns `None` if they do not match.
+    fn read_with<E>(
+        &self,
+        range: Range<usize>,
+        read: impl Fn(u64, &mut [u8]) -> Result<(), E>,
+    ) -> Result<Option<Vec<u8>>, E> {
+        let len = self.id.bytes as usize;
+        let blocks = range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES);
+        let (start, end) = (blocks.start * BLOCK_BYTES, blocks.end * BLOCK_BYTES);
+        let mut buffer = vec![0; blocks.len() * (BLOCK_BYTES + CRC_BYTES)];
+        let (contents, checksums) = buffer.split_at_mut(end - start);
+        // Attempt both reads, because a miss in the page cache starts the I/O.
+        let first = read(start as u64, &mut contents[..end.min(len) - start]);
+        first.and(read((len + blocks.start * CRC_BYTES) as u64, checksums))?;
+        let mut pairs = contents.as_chunks().0.iter().zip(checksums.chunks(CRC_BYTES));
+        let is_valid =
+            pairs.all(|(block, stored)| parity::checksum(block, &self.id.hash) == stored);
+        buffer.truncate(range.end - start);
+        buffer.drain(..range.start - start);
+        Ok(is_valid.then_some(buffer))
+    }
+
+    /// Overwrites this file with its second copy, and returns the contents.
+    fn restore_from_copy(&self) -> Result<Vec<u8>, Error> {
+        let mut contents = self.id.read(&mut self.id.open(&self.dir, self.set.other())?)?;
+        let path = self.id.path(&self.dir, self.set);
+        tracing::warn!(?path, "using the second copy of a snapshot file: check the disk");
+        contents.extend(Parity::of(&contents, self.id.hash).trailer());
+        // Ignore errors: the disk may be read-only.
+        let _ = self.file.write_at(0, &contents).and_then(|()| self.file.sync());
+        Ok(contents)
+    }
+
+    fn corrupt(&self, offset: usize, reason: &'static str) -> Error {
+        Error::Corrupt { path: self.id.path(&self.dir, self.set), offset: offset as u64, reason }
+    }
+}
+
+impl ExtentFile for ValueFile {
+    fn read_cached(&self, range: Range<usize>) -> Option<Vec<u8>> {
+        self.read_with(range, |at, to| self.file.read_cached(at, to).then_some(()).ok_or(()))
+            .ok()?
+    }
+
+    fn read(&self, range: Range<usize>) -> Result<Vec<u8>, Error> {
+        let value = self.read_with(range.clone(), |at, to| self.file.read_at(at, to))?;
+        value.ok_or_else(|| self.corrupt(range.start, "value checksum mismatch"))
+    }
+
+    fn recover(&self, range: Range<usize>) -> Result<Vec<u8>, Error> {
+        // A recovery holds the whole file in memory, so only one runs at a time.
+        static RECOVERY: Mutex<()> = Mutex::new(());
+        let _recovery = RECOVERY.lock();
+        let error = match self.read(range.clone()) {
+            Err(error) if error.is_lost() => error,
+            read => return read,
+        };
+        let contents = match self.id.correct(&self.dir, self.set) {
+            Err(error) if error.is_lost() => self.restore_from_copy(),
+            corrected => corrected,
+        };
+        Ok(contents.map_err(|other| if other.is_lost() { error } else { other })?[range].to_vec())
+    }
+}

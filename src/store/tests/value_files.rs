@@ -1,0 +1,135 @@
+//! Tests of stores whose values exceed the cache, and are read from files.
+
+use super::history::{compact, compact_round, compacted, rows};
+use super::shared_files::{Fixture, dir_on};
+use super::{Client, OPTIONS, newest};
+use crate::disk::MemDisk;
+use crate::proto::command::{Op, Revision};
+use crate::proto::txn::Sort;
+use crate::store::keys::extents::EXTENT_BYTES;
+use crate::store::{Adoption, Options, Range, Row, Store, Unreadable};
+
+const CACHED: Options = Options { cache_bytes: EXTENT_BYTES as u64, ..OPTIONS };
+const KEYS: u64 = 1000;
+
+/// A store with one snapshot, in which every extent has keys from the whole range.
+fn saved() -> Fixture {
+    let mut fixture = Fixture::of(Client::of(newest(CACHED)));
+    (0..KEYS).for_each(|key| fixture.put(key * 37 % KEYS));
+    assert!(fixture.client.store.unsaved_bytes() > 0);
+    save(&mut fixture);
+    fixture
+}
+
+fn save(fixture: &mut Fixture) -> u64 {
+    fixture.set(b"short", b"");
+    let (info, _) = fixture.save();
+    fixture.client.store.on_checkpoint();
+    assert_eq!(fixture.client.store.unsaved_bytes(), 0);
+    info.bytes
+}
+
+fn restart(fixture: &mut Fixture) {
+    fixture.disk.crash();
+    let (store, _) = fixture.dir.load_newest(CACHED).unwrap().loaded.unwrap();
+    fixture.client.store = store;
+}
+
+fn assert_intact(fixture: &Fixture) {
+    let store = &fixture.client.store;
+    assert!(rows(&store.reader(), store.revision()) == fixture.model);
+}
+
+/// The name of an evicted extent's file.
+fn file_name(fixture: &Fixture, number: usize, set: &str) -> String {
+    let extent =
+        fixture.client.store.space.trees()[0].arena().extents().iter().nth(number).unwrap();
+    assert!(extent.is_evicted());
+    format!("{}.{set}.values", blake3::Hash::from(extent.hash(extent.len()).unwrap()))
+}
+
+#[test]
+fn splits_share_files_and_compactions_free_them() {
+    let mut fixture = saved();
+    let (old_reader, old_model) = (fixture.client.store.reader(), fixture.model.clone());
+    let (revision, bytes) = (old_reader.latest(), save(&mut fixture));
+    compact_round(&mut fixture.client.store);
+    assert!(fixture.client.store.shards() > 2);
+    assert_eq!(fixture.client.store.unsaved_bytes(), 0, "the split has copied values");
+    assert!(save(&mut fixture) < bytes / 8 * 9, "a file is listed several times");
+    for _ in 0..12 {
+        restart(&mut fixture);
+        assert_intact(&fixture);
+        for _ in 0..KEYS / 2 {
+            let key = fixture.random.below(KEYS);
+            fixture.put(key);
+        }
+        compact(&mut fixture.client.store, Revision(u64::MAX));
+        compact_round(&mut fixture.client.store);
+        assert!(save(&mut fixture) < 3 * bytes);
+        assert!(fixture.client.store.memory_bytes() < bytes / 3);
+    }
+    assert!(rows(&old_reader, revision) == old_model);
+    let path = &fixture.dir.list().unwrap()[0].1;
+    fixture.assert_loads(&fixture.dir, path);
+    let target = dir_on(&MemDisk::new());
+    let restored = target.restore_from(&fixture.dir, path, None, |meta| meta).unwrap();
+    let (store, _) = Store::load(&target, &restored.path, CACHED).unwrap();
+    assert!(store.evicted_bytes() >= KEYS * 900);
+    assert!(rows(&store.reader(), store.revision()) == fixture.model);
+}
+
+#[test]
+fn a_read_repairs_a_file_from_its_parity_or_its_second_copy() {
+    let mut fixture = saved();
+    save(&mut fixture);
+    let [path, other] = [0, 1].map(|it| fixture.dir.path().join(file_name(&fixture, it, "b")));
+    let [good, other] = [&path, &other].map(|it| fixture.disk.dump(it).unwrap());
+    let flipped = |at: usize| [&good[..at], &[!good[at]], &good[at + 1..]].concat();
+    let first_checksum = EXTENT_BYTES / 900 * 900;
+    for bad in [flipped(5000), flipped(first_checksum), vec![0; good.len()], other] {
+        fixture.disk.tamper(&path, |bytes| bytes.clone_from(&bad));
+        restart(&mut fixture);
+        assert!(fixture.disk.dump(&path).unwrap() == bad, "the restart has read the values");
+        assert_intact(&fixture);
+        assert!(fixture.disk.dump(&path).unwrap() == good);
+    }
+}
+
+#[test]
+fn lost_values_are_errors_until_a_peer_supplies_them() {
+    let (mut fixture, mut peer) = (saved(), saved());
+    let path = fixture.dir.path().join(file_name(&fixture, 0, "a"));
+    fixture.disk.tamper(&path, |bytes| bytes[..16 << 10].fill(0));
+    assert!(fixture.dir.scrub().any(|step| step.needs_snapshot));
+    for node in [&mut fixture, &mut peer] {
+        node.put(37);
+        for _ in 0..3 {
+            save(node);
+        }
+        restart(node);
+    }
+    let store = &mut fixture.client.store;
+    let reader = store.reader();
+    let mut all: Vec<_> = reader.scan(Range::ALL, reader.latest()).collect();
+    assert_eq!(all.iter().filter(|row| row.value.read().is_err()).count(), 18);
+    assert_eq!(Row::sort(&mut all, Sort::Value, false), Err(Unreadable));
+    let append = Op::Append { key: &[0; 8], value: b"" };
+    assert_eq!(store.check_values(&append), Err(Unreadable));
+    let compact = |store: &mut Store| {
+        let compaction = store.next_repair_compaction(u64::MAX).unwrap();
+        assert!(matches!(store.adopt(compacted(compaction)), Adoption::Adopted));
+    };
+    compact(store);
+    let lost: Vec<_> = store.reader().lost_values().collect();
+    assert_eq!(lost.len(), 19, "one of the values is in the history");
+    for value in lost {
+        peer.client.store.reader().export(&value.want).unwrap().send(|it| !value.supply(it));
+    }
+    assert_eq!(store.check_values(&append), Ok(()));
+    compact(store);
+    assert!(!store.reader().has_corrupt_files());
+    fixture.save_after_corruption(true);
+    restart(&mut fixture);
+    assert_intact(&fixture);
+}
