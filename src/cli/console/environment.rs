@@ -5,10 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
-use std::fs::File;
-use std::io;
 
 use clap::Command;
+use rustix::event::{EventfdFlags, eventfd};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 /// Returns a warning for each unknown `QUICRAFT_*` variable. Fails if the value of a known variable
@@ -75,7 +74,8 @@ pub(crate) fn check_files(count: usize) -> Result<(), String> {
     limit.current = limit.maximum;
     // If the kernel rejects the value, continue with the current limit.
     let _ = setrlimit(Resource::Nofile, limit);
-    let opened: io::Result<Vec<File>> = (0..count).map(|_| File::open("/dev/null")).collect();
+    // An eventfd needs no path, so the check also works in an empty root directory.
+    let opened: Result<Vec<_>, _> = (0..count).map(|_| eventfd(0, EventfdFlags::CLOEXEC)).collect();
     let limit = limit.current.map_or_else(|| "no limit".to_owned(), |files| format!("{files}"));
     opened.map(drop).map_err(|error| {
         format!(
