@@ -70,6 +70,7 @@ pub(crate) enum FileCommand {
         dir: Dir,
     },
     /// Issue a node certificate
+    #[command(mut_arg("dir", |dir| dir.default_value(default_certs())))]
     Node {
         /// Name of the node, as in node.toml
         name: String,
@@ -84,6 +85,7 @@ pub(crate) enum FileCommand {
     /// Issue a client certificate with a role
     ///
     /// Commands use the client named "client" unless --name selects another one.
+    #[command(mut_arg("dir", |dir| dir.default_value(default_certs())))]
     Client {
         /// Name of the client
         #[arg(default_value = "client")]
@@ -108,7 +110,8 @@ pub(crate) enum FileCommand {
     },
 }
 
-/// The `--certs` flag.
+/// The `--certs` flag. `cert init` and `login` write `ca.crt`, so they never default to a packaged
+/// node's directory.
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Dir {
     /// Certificate directory
