@@ -1,16 +1,29 @@
-//! Long tests of the etcd API: misbehaving clients, large responses and restarts.
+//! Long tests of the etcd API: access control, migration, misbehaving clients and restarts.
 //!
 //! `cargo test --test etcd_long` runs them. Plain `cargo test` does not.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod audit;
+mod confinement;
+mod connections;
+mod external;
 mod faults;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod large;
+mod memory;
+mod metrics;
+mod migrate;
+mod permissions;
 mod restart;
+#[allow(dead_code, reason = "only the simulator uses every method")]
+#[path = "../sim/rng.rs"]
+mod rng;
 #[allow(dead_code, reason = "shared with main.rs")]
 mod rpc;
 #[allow(dead_code, reason = "shared with main.rs")]
 mod server;
 mod stale;
+mod takeover;
+mod usage;

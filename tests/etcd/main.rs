@@ -7,24 +7,15 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers also fail by panicking")]
 
-mod audit;
 mod authors;
 mod blocking;
 mod browsers;
-mod confinement;
-mod connections;
-mod external;
 mod generator;
 #[path = "../harness/mod.rs"]
 mod harness;
-#[allow(dead_code, reason = "shared with long.rs")]
 mod ids;
 mod json;
 mod listeners;
-mod memory;
-mod metrics;
-mod migrate;
-mod permissions;
 mod random;
 mod replay;
 #[allow(dead_code, reason = "only the simulator uses every method")]
@@ -34,10 +25,8 @@ mod rng;
 mod rpc;
 #[allow(dead_code, reason = "shared with long.rs")]
 mod server;
-mod takeover;
 mod tls;
 mod to_etcd;
-mod usage;
 
 use std::error::Error;
 
