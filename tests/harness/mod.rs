@@ -232,9 +232,6 @@ impl Cluster {
         if self.extra.contains("compression =") {
             command.env_remove("QUICRAFT_COMPRESSION");
         }
-        if self.extra.contains("value_cache =") {
-            command.env_remove("QUICRAFT_VALUE_CACHE");
-        }
         command
     }
 
@@ -500,7 +497,7 @@ pub fn clear_env(command: &mut Command) {
         }
     }
     // Tests fill disks, memory and links with repeated bytes, which must keep their size.
-    command.env("QUICRAFT_COMPRESSION", "off").env("QUICRAFT_VALUE_CACHE", "128GiB");
+    command.env("QUICRAFT_COMPRESSION", "off");
 }
 
 /// Replaces `SIG_IGN`, which a child process inherits, with an empty handler, which it does not.

@@ -1,4 +1,4 @@
-//! Clusters that read their values from files, which the other tests keep in memory.
+//! Clusters that read their values from files.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
