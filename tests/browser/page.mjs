@@ -24,7 +24,7 @@ const FLAGS = [
   "--disable-sync",
 ];
 /** Long enough for a busy machine. */
-const TIMEOUT = { timeout: 30_000 };
+const TIMEOUT = { timeout: 90_000 };
 
 const directory = mkdtempSync(join(tmpdir(), "quicraft-browser-"));
 function run(...args) {
@@ -64,6 +64,7 @@ async function open(options, tool = "", link = run("ui")) {
   const own = new URL(link).origin;
   origin ??= own;
   const context = await browser.newContext(options);
+  context.setDefaultTimeout(TIMEOUT.timeout);
   await context.route("**/*", (route) => {
     const url = route.request().url();
     const file = /^\/(?:page\/(.+))?$/.exec(url.replace(own, ""));
