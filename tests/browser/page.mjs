@@ -242,10 +242,10 @@ test("the plots show data, and the page renders in dark mode and at phone width"
   assert.equal(width, 360);
 });
 
-test("the load and the space are shown by client and prefix, as text", async () => {
+test("the load and the space are shown by client and prefix, as text", async (context) => {
   const prefix = "<b>watched/";
   for (const key of ["a/1", "a/2", "b"]) run("put", `${prefix}${key}`, "x".repeat(100_000));
-  const session = spawn(QUICRAFT, ["watch", "--prefix", prefix], { cwd: directory });
+  during(context, ["watch", "--prefix", prefix]);
   const lastCell = (table, name) =>
     page.locator(`${table} tr`).filter({ hasText: name }).locator("td:last-child");
   await lastCell("#load-prefixes", prefix).filter({ hasText: "1" }).waitFor(TIMEOUT);
@@ -260,9 +260,9 @@ test("the load and the space are shown by client and prefix, as text", async () 
   assert.deepEqual((await largest.locator("td").allTextContents()).slice(1, 3), ["2", "195 KiB"]);
   assert.equal(await page.locator("#load b, #space b").count(), 0);
   await page.getByRole("button", { name: "Whole store" }).click();
-  await largest.filter({ hasText: "hostile/" }).waitFor(TIMEOUT);
+  // The size of the benchmark's history, and so the order, depends on the machine's speed.
+  await shows("#space-prefixes tbody tr", "hostile/");
   await shoot("usage");
-  session.kill();
 });
 
 test("the plots have a time axis", async () => {
@@ -280,12 +280,11 @@ test("the plots have a time axis", async () => {
   await opened.context().close();
 });
 
-test("the page lists connected clients and the node's settings", async () => {
-  const session = spawn(QUICRAFT, ["watch", "--prefix", "nothing"], { cwd: directory });
+test("the page lists connected clients and the node's settings", async (context) => {
+  during(context, ["watch", "--prefix", "nothing"]);
   await tab("Clients and grants");
   const client = page.locator("#clients tbody tr").filter({ hasText: "client" });
   await client.filter({ hasText: /\d to n\d/ }).waitFor(TIMEOUT);
-  session.kill();
   await tab("Overview");
   await page.locator("summary").focus();
   await page.keyboard.press("Enter");
