@@ -368,6 +368,8 @@ test("deleted keys have an author, and a command that restores only them", async
   await page.locator("#prefix").fill("old/");
   await shows("#path", "old");
   await shows("#deleted tr", /client.*old\/a\/1old\/a\/2/);
+  // The unfiltered list has the same first rows.
+  await page.locator("#deleted .command").nth(3).waitFor({ state: "detached" });
   await shoot("deleted");
   const commands = await page.locator("#deleted .command").allTextContents();
   await page.getByRole("link", { name: "old/a/1" }).click();
