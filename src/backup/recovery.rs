@@ -108,15 +108,7 @@ impl Target {
         };
         for name in history.before(target) {
             let loaded = self.manifest(&history.timeline, name).and_then(|backup| {
-                // Up to 1/9 of a snapshot consists of patches, which need no memory of their own.
-                if backup.bytes / 9 * 8 > options.load_bytes_max {
-                    let (bytes, revision) = (options.load_bytes_max, backup.revision);
-                    return Err(Error::TooLarge { bytes, revision });
-                }
-                let (dir, path) = self.open_backup(&backup)?;
-                let loaded = Store::load(&dir, &path, options.store)
-                    .map_err(|error| self.snapshot_error(&backup.snapshot_key(), error))?;
-                Ok((backup, loaded))
+                self.load_backup(&backup, options).map(|loaded| (backup, loaded))
             });
             match loaded {
                 // The time of a backup is by the uploader's clock, which may be behind the
@@ -128,7 +120,7 @@ impl Target {
                     let time = format_time(backup.time_ms);
                     let explain = |error| format!("{error}; using the backup from {time} instead");
                     warnings.extend(corrupt.into_iter().map(explain));
-                    let replay = Replay::new(loaded, backup.time_ms, target, *options, url);
+                    let replay = Replay::new(loaded, backup.time_ms, target, options.clone(), url);
                     return Ok((backup, replay));
                 }
                 Err(error) if error.affects_one_object() => corrupt.push(error.to_string()),
@@ -141,6 +133,23 @@ impl Target {
             return Err(Error::BeforeFirstBackup { requested, url, time, revision });
         }
         Err(Error::NoIntactBackup(corrupt.join("; ")))
+    }
+
+    /// Loads a backup, unless its first sections show that it does not fit in memory.
+    fn load_backup(
+        &self,
+        backup: &Backup,
+        options: &RecoveryOptions,
+    ) -> Result<(Store, SnapshotMeta), Error> {
+        let (dir, path) = self.open_backup(backup)?;
+        let failed = |error| self.snapshot_error(&backup.snapshot_key(), error);
+        let bytes = options.load_bytes_max;
+        if backup.bytes > bytes
+            && dir.preview(&path).map_err(failed)?.memory_bytes(options.store.cache_bytes) > bytes
+        {
+            return Err(Error::TooLarge { bytes, revision: backup.revision });
+        }
+        Store::load(&dir.offline(options.scratch.clone()), &path, options.store).map_err(failed)
     }
 
     /// Decides whether a replay that ran out of entries has recovered `target`.

@@ -20,7 +20,7 @@ use crate::proto::command::{Command, Op, Revision, decode_stamped_entry};
 use crate::proto::level::{self, Levels};
 use crate::raft::EntryKind;
 use crate::store::snapshot::SnapshotMeta;
-use crate::store::{self, Pace, RevisionAtTime, Store};
+use crate::store::{self, Pace, RevisionAtTime, Scratch, Store};
 use crate::wal::EntryMeta;
 
 /// The state to recover.
@@ -50,10 +50,11 @@ impl fmt::Display for RecoveryTarget {
 }
 
 /// The resources and the current time for a recovery.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct RecoveryOptions {
     /// The options of the recovered store. Recovery fails if the store exceeds `split_bytes_max`.
     pub store: store::Options,
+    pub scratch: Scratch,
     /// The size below which memory compactions try to keep the store.
     pub store_bytes_max: u64,
     /// The memory that a loaded backup may need. A larger backup is refused before it is loaded.
@@ -150,6 +151,7 @@ impl Replay {
             if self.apply(entry, body, marked_ms)?.is_break() || self.has_reached_revision() {
                 return Ok(ControlFlow::Break(()));
             }
+            self.store.maybe_spill(&self.options.scratch).map_err(Error::Store)?;
             if self.store.bytes() > self.compact_at_bytes {
                 self.compact()?;
             }
@@ -186,6 +188,9 @@ impl Replay {
         match decoded {
             Some(Ok((owner, mut command, stamp))) if Levels::OWN.supports(&command) => {
                 self.limit_expiry(&mut command);
+                if let Command::Write { op, .. } | Command::WriteOnce { op, .. } = &command {
+                    self.store.check_values(op).map_err(|error| Error::Store(error.into()))?;
+                }
                 self.store.apply_stamped(entry.index, owner, &command, stamp);
             }
             Some(_) => return Err(Error::Version { url: self.url.clone() }),
@@ -234,12 +239,13 @@ impl Replay {
             compacted.force = is_full;
             self.store.adopt(compacted);
             self.store.take_unused();
+            self.store.maybe_spill(&self.options.scratch).map_err(Error::Store)?;
             if self.store.compactions() - before >= COMPACTIONS_PER_ROUND_MAX {
                 break;
             }
         }
         let limit = self.store.capacity().min(self.options.store.split_bytes_max);
-        if self.store.bytes() >= limit {
+        if self.store.memory_bytes() >= limit || self.store.bytes() >= self.store.capacity() {
             return Err(Error::TooLarge { bytes: limit, revision: self.store.revision() });
         }
         self.schedule_compaction();

@@ -36,6 +36,7 @@ mod read_only;
 mod reserve;
 mod signals;
 mod system;
+mod unnamed;
 
 use std::fmt::{self, Debug};
 use std::io;
@@ -54,6 +55,7 @@ pub use process::{
 pub use read_only::ReadDisk;
 pub use reserve::{Reserve, ReserveLoan};
 pub use signals::{BUS_ERROR, EXIT_BUS, install_sigbus_handler, install_sigxfsz_handler};
+pub use unnamed::write_unnamed;
 
 pub type Result<T> = std::result::Result<T, Error>;
 

@@ -9,8 +9,7 @@ use super::batch::keep_last;
 use super::error::Error;
 use super::records::KeyValue;
 use crate::proto::command::Revision;
-use crate::proto::limits::VALUE_BYTES_CEILING;
-use crate::store::{Import, Row, Value};
+use crate::store::{Import, Row, Scratch, Value};
 
 pub(super) struct Builder {
     pub(super) import: Import,
@@ -18,8 +17,7 @@ pub(super) struct Builder {
     pub(super) value_bytes_max: usize,
     /// The existing keys whose values exceed `value_bytes_max`.
     pub(super) large_values: BTreeSet<Vec<u8>>,
-    /// The size of all values, if they are only measured.
-    pub(super) omitted_bytes: Option<u64>,
+    pub(super) scratch: Scratch,
 }
 
 pub(super) struct Change {
@@ -30,14 +28,14 @@ pub(super) struct Change {
 }
 
 impl Builder {
-    pub(super) fn unlimited(import: Import) -> Builder {
+    pub(super) fn unlimited(import: Import, scratch: &Scratch) -> Builder {
         let (bytes_max, value_bytes_max) = (u64::MAX, usize::MAX);
         Builder {
             import,
             bytes_max,
             value_bytes_max,
             large_values: BTreeSet::new(),
-            omitted_bytes: None,
+            scratch: scratch.clone(),
         }
     }
 
@@ -48,17 +46,13 @@ impl Builder {
         changes: &mut Vec<Change>,
     ) -> Result<(), Error> {
         keep_last(changes, |change| &change.record.key);
-        for Change { mut record, is_tombstone, offset } in changes.drain(..) {
+        for Change { record, is_tombstone, offset } in changes.drain(..) {
             if record.value.len() > self.value_bytes_max {
                 self.large_values.insert(record.key.clone());
             } else {
                 self.large_values.remove(&record.key);
             }
-            if let Some(bytes) = &mut self.omitted_bytes
-                && record.value.len() <= VALUE_BYTES_CEILING
-            {
-                *bytes += std::mem::take(&mut record.value).len() as u64;
-            }
+            self.import.reserve(record.value.len(), &self.scratch)?;
             let added = if is_tombstone {
                 self.import.delete(&record.key, revision)
             } else {
@@ -72,7 +66,7 @@ impl Builder {
                 })
             };
             added.map_err(|cause| Error::key(offset, &record.key, revision, cause))?;
-            if self.import.bytes() > self.bytes_max {
+            if self.import.memory_bytes() > self.bytes_max {
                 return Err(Error::Memory(self.bytes_max));
             }
         }

@@ -90,6 +90,12 @@ impl Error {
     }
 }
 
+impl From<store::Unreadable> for Error {
+    fn from(error: store::Unreadable) -> Error {
+        Error::Store(error.into())
+    }
+}
+
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Error {
         Error::Database(error.into())

@@ -19,7 +19,7 @@ use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::raft::{INDEX_MAX, Term};
 use crate::store::snapshot::{Dir, Label, SnapshotInfo, SnapshotMeta};
-use crate::store::{self, ClusterMetadata, Import, Options, Pace, Store};
+use crate::store::{self, ClusterMetadata, Import, Options, Pace, Scratch, Store};
 
 /// A summary of the content of an etcd snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,8 +42,8 @@ pub fn is_snapshot(prefix: &[u8]) -> bool {
     is_database(prefix)
 }
 
-/// Writes an imported store as a Quicraft snapshot in `to`, for a restore. The output is identical
-/// on every node. `cluster` is the ID of the source cluster, or 0 for an etcd snapshot.
+/// Writes an imported store as a Quicraft snapshot in `to`. `cluster` is the ID of the source
+/// cluster, or 0 for an etcd snapshot.
 pub fn write(mut store: Store, cluster: [u8; 16], to: &Dir) -> Result<SnapshotInfo, store::Error> {
     // Leave the membership empty, because a restore replaces it.
     let membership = Vec::new();
@@ -61,6 +61,7 @@ pub fn load(
     disk: &dyn Disk,
     path: &Path,
     skip_hash_check: bool,
+    scratch: &Scratch,
 ) -> Result<(Store, ImportSummary), Error> {
     let file = disk.open(path)?;
     let bytes = file.bytes()?;
@@ -89,7 +90,7 @@ pub fn load(
     };
     import.users(users);
     let oldest = compacted(&database)?.unwrap_or_default();
-    let mut builder = Builder::unlimited(import);
+    let mut builder = Builder::unlimited(import, scratch);
     keys(&database, &mut builder)?;
     Ok((builder.import.finish(oldest), found))
 }

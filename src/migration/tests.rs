@@ -22,7 +22,7 @@ use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::proto::users::{CertificateOwner, MetadataOp, Permission, Revocation, Secret};
 use crate::raft::Index;
 use crate::store::snapshot::{Dir, Label};
-use crate::store::{Options, Range, Store};
+use crate::store::{Options, Range, Scratch, Store};
 
 const OPTIONS: Options = Options::new(64 << 20, 7);
 
@@ -66,7 +66,7 @@ fn loaded_with(bytes: &[u8], skip_hash_check: bool) -> Result<(Store, ImportSumm
     let disk = MemDisk::new();
     let path = Path::new("/etcd.db");
     disk.create(path).unwrap().write_at(0, bytes).unwrap();
-    load(&disk, path, skip_hash_check)
+    load(&disk, path, skip_hash_check, &Scratch::Files(std::env::temp_dir()))
 }
 
 /// A key, its value, and its mod revision, create revision, version and lease ID (0 for none).
@@ -101,6 +101,25 @@ fn assert_same(back: &Store, store: &Store) {
         store.leases_after(LeaseId::NONE).map(|(id, lease)| (id, lease.clone())).collect()
     };
     assert_eq!(leases(back), leases(store));
+}
+
+#[test]
+fn a_large_import_keeps_its_values_in_files() {
+    let mut store = Store::new(OPTIONS).unwrap();
+    for number in 0..200_u8 {
+        put(&mut store, &[number % 7], &vec![number; usize::from(number) * 40], NewLease::None);
+    }
+    let (back, _) = loaded(&saved(&store)).unwrap();
+    assert!(back.evicted_bytes() > store.bytes() / 2);
+    assert_same(&back, &store);
+    let digest = |store: &Store| loaded(&saved(store)).unwrap().0.digest([0; 16]);
+    assert_eq!(digest(&store), back.digest([0; 16]));
+    let [first, second] = [b"1", b"2"].map(|value| {
+        let mut store = Store::new(OPTIONS).unwrap();
+        put(&mut store, b"key", value, NewLease::None);
+        digest(&store)
+    });
+    assert_ne!(first, second);
 }
 
 #[test]
@@ -201,7 +220,7 @@ fn earlier_versions_are_listed_in_ordered_batches() {
 
 #[test]
 fn a_real_etcd_snapshot_is_fully_imported() {
-    let (store, found) = load(&OsDisk, &golden(), false).unwrap();
+    let (store, found) = load(&OsDisk, &golden(), false, &Scratch::Memory).unwrap();
     let counts = ImportSummary { leases: 1, users: 1, roles: 2, alarms: 1, ..found.clone() };
     assert_eq!((found.bytes, &found.label, &found), (40_992, &None, &counts));
     assert_eq!((store.revision(), store.oldest(), store.keys()), (Revision(15), Revision(4), 64));
@@ -379,7 +398,9 @@ fn every_node_writes_the_same_snapshot() {
         let disk = Arc::new(MemDisk::new());
         let to = Dir::new(disk, PathBuf::from(name));
         to.create().unwrap();
-        let info = write(load(&OsDisk, &golden(), false).unwrap().0, [0; 16], &to).unwrap();
+        let info =
+            write(load(&OsDisk, &golden(), false, &Scratch::Memory).unwrap().0, [0; 16], &to)
+                .unwrap();
         assert_eq!((info.index, info.revision), (Index(15), Revision(15)));
         to.digest(&info.path).unwrap()
     };

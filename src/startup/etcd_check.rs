@@ -7,6 +7,7 @@ use crate::datadir::EtcdDir;
 use crate::disk::{Disk, OsDisk, ReadDisk};
 use crate::migration::{self, EtcdFiles, Imported, LoadOptions, MemberState};
 use crate::server::Settings;
+use crate::store::{self, Scratch};
 use crate::text::human_bytes;
 
 /// Opens the files of an etcd that may be running. No lock is kept, so that etcd can always start.
@@ -26,22 +27,29 @@ pub fn inspect(dir: &EtcdDir, wal: Option<&Path>) -> Result<EtcdFiles, String> {
 }
 
 /// Only memory limits a load, so that writes after the check cannot make it fail on the quota.
-pub(super) fn load_options(settings: &Settings) -> LoadOptions {
+fn load_options(settings: &Settings, scratch: &Scratch) -> LoadOptions {
     LoadOptions {
         bytes_max: settings.memory.store_bytes().max(settings.store_bytes_max),
+        cache_bytes: settings.value_cache_bytes,
+        scratch: scratch.clone(),
         value_bytes_max: settings.value_bytes_max,
         election_timeout_ms: settings.election_timeout.as_millis() as u64,
     }
 }
 
 /// Loads the member's whole log, and checks the result. The error is the reason with advice.
-pub fn check(files: &EtcdFiles, settings: &Settings) -> Result<Imported, String> {
-    let loaded = files.load(files.state.last_index, &load_options(settings));
+pub fn check(
+    files: &EtcdFiles,
+    settings: &Settings,
+    scratch: &Scratch,
+) -> Result<Imported, String> {
+    let loaded = files.load(files.state.last_index, &load_options(settings, scratch));
     let mut imported = loaded.map_err(|error| match error {
         migration::Error::Memory(_) => format!("{error}. {MEMORY_ADVICE}"),
         migration::Error::Rejected { .. } => {
             format!("{error}. Delete it in etcd, and run `etcdctl compaction`")
         }
+        migration::Error::Store(store::Error::Disk(_)) => format!("{error}. {DISK_ADVICE}"),
         error => error.to_string(),
     })?;
     if imported.has_corrupt_alarm {
@@ -51,14 +59,7 @@ pub fn check(files: &EtcdFiles, settings: &Settings) -> Result<Imported, String>
                 .to_owned(),
         );
     }
-    if imported.bytes > settings.store_bytes_max {
-        return Err(format!(
-            "its keys and history need {} of memory, and the store is limited to {}. \
-             {MEMORY_ADVICE}",
-            human_bytes(imported.bytes),
-            human_bytes(settings.store_bytes_max)
-        ));
-    }
+    check_size(&imported, settings)?;
     if imported.has_space_alarm {
         // The remaining members would be unhealthy, which would stall a rolling replacement.
         if files.state.has_run && files.state.has_peers() {
@@ -68,7 +69,9 @@ pub fn check(files: &EtcdFiles, settings: &Settings) -> Result<Imported, String>
         }
         imported.warnings.push("the takeover clears etcd's NOSPACE alarm".to_owned());
     }
-    check_disk(imported.bytes, settings)?;
+    let has_files = matches!(scratch, Scratch::Files(_));
+    let scratch_bytes = if has_files { imported.store.evicted_bytes() } else { 0 };
+    check_disk(imported.bytes, scratch_bytes, settings)?;
     Ok(imported)
 }
 
@@ -86,19 +89,43 @@ pub fn rollout_warning(state: &MemberState) -> Option<String> {
     })
 }
 
-/// A node needs space for two snapshots, two WAL segments and the ballast file.
-fn check_disk(store_bytes: u64, settings: &Settings) -> Result<(), String> {
-    let needed = 2 * store_bytes + 3 * settings.segment_bytes;
-    match settings.data.ancestors().find_map(|path| OsDisk.space(path).ok()) {
-        Some(space) if space.free_bytes < needed => Err(format!(
-            "it needs {} of disk space in addition to etcd's files, and {} is free. Enlarge the \
-             volume, or run `etcdctl compaction` and `etcdctl defrag` on etcd",
-            human_bytes(needed),
-            human_bytes(space.free_bytes)
+fn check_size(imported: &Imported, settings: &Settings) -> Result<(), String> {
+    let memory = imported.store.counted_bytes();
+    if memory > settings.store_bytes_max {
+        return Err(format!(
+            "its keys and history need {} of memory, and the store is limited to {}. \
+             {MEMORY_ADVICE}",
+            human_bytes(memory),
+            human_bytes(settings.store_bytes_max)
+        ));
+    }
+    match settings.quota_bytes {
+        Some(quota) if imported.bytes > quota => Err(format!(
+            "its keys and history need {}, and the store is limited to {}. Raise \
+             --quota-backend-bytes, or run `etcdctl compaction` on etcd",
+            human_bytes(imported.bytes),
+            human_bytes(quota)
         )),
         Some(_) | None => Ok(()),
     }
 }
 
+/// A node needs space for two snapshots, two WAL segments and the ballast file. The first snapshot
+/// frees the temporary files of the import, which take `scratch_bytes`.
+fn check_disk(store_bytes: u64, scratch_bytes: u64, settings: &Settings) -> Result<(), String> {
+    let needed = 2 * store_bytes + 3 * settings.segment_bytes;
+    let space = settings.data.ancestors().find_map(|path| OsDisk.space(path).ok());
+    match space.map(|space| space.free_bytes + scratch_bytes) {
+        Some(free) if free < needed => Err(format!(
+            "it needs {} of disk space in addition to etcd's files, and {} is free. {DISK_ADVICE}",
+            human_bytes(needed),
+            human_bytes(free)
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
+
+const DISK_ADVICE: &str =
+    "Enlarge the volume, or run `etcdctl compaction` and `etcdctl defrag` on etcd";
 const MEMORY_ADVICE: &str =
     "Raise the memory limit and --quota-backend-bytes, or run `etcdctl compaction` on etcd";

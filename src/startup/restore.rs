@@ -26,7 +26,7 @@ use crate::migration::ImportSummary;
 use crate::node::{self, State};
 use crate::proto::command::Revision;
 use crate::server::{self, Settings};
-use crate::store::snapshot::{self, Preview};
+use crate::store::snapshot::Preview;
 use crate::store::{Rebase, Recovery};
 
 /// An opened backup.
@@ -119,11 +119,11 @@ impl NodeRestore {
     }
 }
 
-/// Performs [`Intent::InitFromBackup`] with a snapshot file of another cluster. Returns the first
-/// revision, after skipping `skipped` revisions.
+/// Performs [`Intent::InitFromBackup`] with the state of another cluster, read from `file`.
+/// Returns the first revision, after skipping `skipped` revisions.
 pub fn init_from_backup(
     settings: &Settings,
-    from: &snapshot::Dir,
+    state: State,
     file: &Path,
     skipped: u64,
 ) -> Result<Revision> {
@@ -131,7 +131,7 @@ pub fn init_from_backup(
     decide(&settings.data, &Intent::InitFromBackup)?;
     let options = server::load_options(settings)?;
     recorded(&settings.data, &format!("snapshot restore {}", file.display()), || {
-        Ok(node::restore(&options, initial_members(settings), from, file, skipped)?)
+        Ok(node::restore(&options, initial_members(settings), state, skipped)?)
     })
 }
 

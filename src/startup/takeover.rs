@@ -20,10 +20,11 @@ use crate::disk::ReadDisk;
 use crate::migration::{self, EtcdFiles, EtcdMember, Imported, MemberState};
 use crate::node;
 use crate::proto::address::url_address;
+use crate::proto::command::Level;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::raft::{Bootstrap, Membership, Term};
 use crate::server::{self, Settings};
-use crate::store::{Pace, Rebase};
+use crate::store::{Pace, Rebase, Scratch};
 use crate::text::counted;
 
 /// The import of etcd's data.
@@ -64,7 +65,7 @@ impl Takeover {
 
     /// Loads etcd's whole log, and checks that a node with these settings can serve the result.
     pub(super) fn check(&self, settings: &Settings) -> Result<Imported> {
-        let imported = etcd_check::check(&self.files, settings)
+        let imported = etcd_check::check(&self.files, settings, &Scratch::Files(self.dir.member()))
             .map_err(|why| refusal(self.dir.root(), &why))?;
         imported.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         Ok(imported)
@@ -75,7 +76,9 @@ impl Takeover {
         assert!(!self.needs_agreement, "only a standby takes over a member with peers");
         info!("taking over etcd's data in {}", self.dir.member().display());
         let imported = self.check(settings)?;
-        let origin = self.files.content_digest().map_err(unreadable(self.dir.root()))?;
+        let mut origin = self.files.content_digest().map_err(unreadable(self.dir.root()))?;
+        // Earlier releases import all data at the first level, so their state would differ.
+        origin[15] ^= u8::from(imported.store.level() != Level::FIRST);
         let members = initial_members(settings);
         // etcd's data does not record the IDs that an earlier Quicraft cluster assigned, so new IDs
         // start at a random number. Several initial members must agree on it, and on the term.

@@ -40,7 +40,7 @@ pub use self::image::outgoing::Outgoing;
 pub use self::image::partial::{IntactKeys, PartialStore};
 pub use self::image::rebase::Rebase;
 pub use self::image::repair::SnapshotRepair;
-pub use self::image::snapshot;
+pub use self::image::{Scratch, snapshot};
 use self::keys::arena::Arena;
 pub use self::keys::changes::{Change, Changes};
 pub use self::keys::dictionaries::Dictionaries;
@@ -109,6 +109,9 @@ impl Options {
             cache_bytes: u64::MAX,
         }
     }
+
+    /// The options of a tool that reads a store of any size, and leaves its long values in files.
+    pub const OFFLINE: Options = Options { cache_bytes: 32 << 20, ..Options::new(u64::MAX, 0) };
 }
 
 /// The replicated state machine. Its owner is the only writer.

@@ -27,6 +27,7 @@ pub(crate) const HOUR_MS: u64 = 3_600_000;
 pub(crate) const LATER_MS: u64 = 3 * START_MS;
 pub(crate) const RECOVERY: RecoveryOptions = RecoveryOptions {
     store: store::Options::new(256 << 20, 7),
+    scratch: store::Scratch::Memory,
     store_bytes_max: 128 << 20,
     load_bytes_max: 136 << 20,
     now_ms: LATER_MS,

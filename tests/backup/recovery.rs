@@ -376,6 +376,29 @@ fn replay_compacts_memory_to_stay_within_the_limit() {
 }
 
 #[test]
+fn values_beyond_the_memory_limit_are_recovered_into_files() {
+    let (_storage, target) = Storage::directory();
+    let mut cluster = Cluster::backed_up(1, &target);
+    for key in 0..=255_u8 {
+        cluster.write(Op::Put { key: &[key], value: &vec![key; 96 << 10] });
+        cluster.write(Op::Append { key: &[key / 2], value: b"more" });
+        cluster.archive(&target).unwrap();
+    }
+    let options = RecoveryOptions {
+        store: store::Options { split_bytes_max: 10 << 20, cache_bytes: 0, ..RECOVERY.store },
+        scratch: store::Scratch::Files(std::env::temp_dir()),
+        store_bytes_max: 8 << 20,
+        ..RECOVERY
+    };
+    let store = target.recover(Latest, &options).unwrap().store;
+    assert!(store.evicted_bytes() > 32 << 20);
+    assert!(rows(&store) == rows(&cluster.store));
+    // Members with different memory limits must still form one cluster.
+    let in_memory = target.recover(Latest, &RECOVERY).unwrap().store;
+    assert_eq!(store.digest([1; 16]), in_memory.digest([1; 16]));
+}
+
+#[test]
 fn a_backup_that_exceeds_the_memory_limit_is_refused_before_it_is_read() {
     let (storage, target) = Storage::directory();
     Cluster::backed_up(1, &target);

@@ -60,7 +60,7 @@ fn the_replay_equals_the_recovery_of_each_etcd_version() {
             state.members.iter().map(|it| it.peer_urls.clone()),
         );
         assert_eq!((ids.cluster, ids.member(1)), (state.cluster_id, state.member_id));
-        let expected = migration::load(&OsDisk, &recovered, true).unwrap().0;
+        let expected = migration::load(&OsDisk, &recovered, true, &OPTIONS.scratch).unwrap().0;
         assert_eq!(
             content(&files.load(state.last_index, &OPTIONS).unwrap().store),
             content(&expected)

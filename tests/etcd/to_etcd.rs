@@ -10,6 +10,7 @@ use quicraft::datadir;
 use quicraft::disk::{Disk, OsDisk};
 use quicraft::migration::{EtcdFiles, LoadOptions};
 use quicraft::raft::{HardState, Index};
+use quicraft::store::Scratch;
 use quicraft::wal::{self, BatchBuilder, LogIo};
 use rustix::process::Signal;
 use serde_json::{Value as Json, json};
@@ -182,8 +183,13 @@ async fn only_committed_entries_are_in_the_database_and_later_ones_in_the_wal() 
         let path = member.data().join("member/snap/db");
         let etcd = EtcdFiles::open(&OsDisk, &path, &member.data().join("member/wal")).unwrap();
         let state = &etcd.state;
-        let options =
-            LoadOptions { bytes_max: 64 << 20, value_bytes_max: 1 << 20, election_timeout_ms: 1 };
+        let options = LoadOptions {
+            bytes_max: 64 << 20,
+            cache_bytes: u64::MAX,
+            scratch: Scratch::Memory,
+            value_bytes_max: 1 << 20,
+            election_timeout_ms: 1,
+        };
         let revision = |index| etcd.load(index, &options).unwrap().store.revision().0;
         let [cluster_id, member_id] = [state.cluster_id, state.member_id].map(|id| id.to_string());
         assert_eq!(json!({"cluster_id": cluster_id, "member_id": member_id}), ids);

@@ -5,10 +5,16 @@ use std::path::Path;
 use crc_fast::{CrcAlgorithm, Digest};
 use quicraft::disk::{Disk, MemDisk};
 use quicraft::migration::{Error, EtcdFiles, Imported, LoadOptions};
+use quicraft::store::Scratch;
 
 pub(crate) const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
-pub(crate) const OPTIONS: LoadOptions =
-    LoadOptions { bytes_max: 64 << 20, value_bytes_max: 1 << 20, election_timeout_ms: 1000 };
+pub(crate) const OPTIONS: LoadOptions = LoadOptions {
+    bytes_max: 64 << 20,
+    cache_bytes: u64::MAX,
+    scratch: Scratch::Memory,
+    value_bytes_max: 1 << 20,
+    election_timeout_ms: 1000,
+};
 
 pub(crate) fn open(files: &[(&str, &[u8])]) -> Result<EtcdFiles, Error> {
     let (disk, dir) = (MemDisk::new(), Path::new("/member"));

@@ -55,6 +55,11 @@ impl DropIn {
 
     /// Starts `binary`, which is etcd if that is its file name, and Quicraft otherwise.
     pub fn start(&mut self, binary: impl AsRef<Path>) {
+        self.start_with(binary, |_| ());
+    }
+
+    /// Like [`DropIn::start`], but lets `adjust` change the command.
+    pub fn start_with(&mut self, binary: impl AsRef<Path>, adjust: impl FnOnce(&mut Command)) {
         assert!(self.child.is_none(), "{} is already running", self.name);
         let (client, peer) = (format!("http://{}", self.client), &self.peer_url);
         let mut command = Command::new(binary.as_ref());
@@ -68,6 +73,7 @@ impl DropIn {
         command.args(["--initial-cluster", &self.initial_cluster]);
         let log = File::create(self.root.path().join("log")).unwrap();
         command.current_dir(self.root.path()).stdin(Stdio::null()).stderr(log);
+        adjust(&mut command);
         self.child = Some(ChildGuard(command.spawn().unwrap()));
         self.token = None;
     }

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quicraft::disk::{Disk, MemDisk};
@@ -47,11 +47,16 @@ fn assert_restored(disk: &MemDisk) {
     assert_eq!((&*found.value.to_vec(), found.revision), (&b"value"[..], Revision(2)));
 }
 
+fn file(dir: &Dir, path: &Path) -> State {
+    State::File { dir: dir.clone(), path: path.to_owned() }
+}
+
 #[test]
 fn an_interrupted_restore_is_complete_or_can_be_retried() {
     let (from, path) = snapshot();
     let members = || bootstrap(1).members;
-    let restore = |disk: &MemDisk| node::restore(&options(disk), members(), &from, &path, SKIPPED);
+    let restore =
+        |disk: &MemDisk| node::restore(&options(disk), members(), file(&from, &path), SKIPPED);
     for changes in 0.. {
         let disk = MemDisk::new();
         disk.cut_power_after(changes);
@@ -81,7 +86,7 @@ fn a_directory_with_data_is_not_restored_into() {
     let disk = MemDisk::new();
     node::init(&options(&disk), bootstrap(1)).unwrap();
     let members = bootstrap(1).members;
-    let error = node::restore(&options(&disk), members, &from, &path, SKIPPED).unwrap_err();
+    let error = node::restore(&options(&disk), members, file(&from, &path), SKIPPED).unwrap_err();
     assert!(matches!(error, Error::NotEmpty(_)), "{error}");
 }
 
@@ -158,9 +163,9 @@ fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
 fn the_snapshots_of_a_node_that_lost_its_wal_are_not_replaced() {
     let (from, path) = snapshot();
     let options = options(&MemDisk::new());
-    node::restore(&options, bootstrap(1).members, &from, &path, SKIPPED).unwrap();
+    node::restore(&options, bootstrap(1).members, file(&from, &path), SKIPPED).unwrap();
     options.disk.remove_dir(&options.dir.join("wal")).unwrap();
-    let error = node::restore(&options, bootstrap(1).members, &from, &path, 1).unwrap_err();
+    let error = node::restore(&options, bootstrap(1).members, file(&from, &path), 1).unwrap_err();
     assert!(matches!(error, Error::NotEmpty(_)), "{error}");
 }
 

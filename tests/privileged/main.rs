@@ -12,6 +12,7 @@ mod cgroup;
 mod full_disk;
 #[path = "../harness/mod.rs"]
 mod harness;
+mod large_store;
 mod memory;
 mod mounts;
 mod power_cuts;
@@ -47,7 +48,7 @@ const LOG_IO: [(&str, &str); 2] =
     [("write", "log_io = \"write\"\n"), ("map", "log_io = \"map\"\n")];
 
 fn main() -> ExitCode {
-    let mut trials = vec![memory::trial()];
+    let mut trials = vec![memory::trial(), large_store::trial()];
     trials.extend(blocked_udp::trials());
     let mut add =
         |name: &str, needs: Option<&'static FileSystem>, test: fn(&'static str) -> Test| {

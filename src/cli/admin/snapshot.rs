@@ -33,6 +33,7 @@ use crate::pki::{self, CA_CERT_FILE};
 use crate::proto::level;
 use crate::server::{self, Settings};
 use crate::startup::{self, Backup};
+use crate::store::Scratch;
 use crate::store::snapshot::{Description, Dir, Label, Preview};
 use crate::unix_time::unix_time;
 
@@ -147,21 +148,17 @@ pub(crate) fn run(command: SnapshotCommand) -> Result {
             inspect(&file, &PointFlags { skip_hash_check, ..PointFlags::default() }, output)
         }
         SnapshotCommand::Restore(args) => restore(*args),
-        SnapshotCommand::Convert { file, to, overwrite } => {
-            let dir = Backup::open_local(&file, &PointFlags::default())?.into_file(&file)?;
-            etcd::convert((&dir, &file), &to, overwrite)
-        }
+        SnapshotCommand::Convert { file, to, overwrite } => etcd::convert(&file, &to, overwrite),
     }
 }
 
 fn inspect(path: &Path, flags: &PointFlags, format: Format) -> Result {
-    let mut backup = Backup::open_local(path, flags)?;
-    let (found, log_time_ms) = (backup.etcd.take(), backup.about.time_ms);
-    let about = describe(&backup.into_file(path)?, path)?;
-    print_line(match found {
-        Some(found) => etcd::summary(path, &about, &found, format),
-        None => summary(path, &about, log_time_ms, format),
-    })
+    let backup = Backup::open_local(path, flags, &Scratch::Discard)?;
+    if let (Some(found), node::State::Store { store, .. }) = (&backup.etcd, &backup.state) {
+        return print_line(etcd::summary(path, store, found, format));
+    }
+    let log_time_ms = backup.about.time_ms;
+    print_line(summary(path, &describe(&backup.into_file(path)?, path)?, log_time_ms, format))
 }
 
 /// Downloads a snapshot to a staging file, verifies it, and only then moves or copies it to `path`.
@@ -251,11 +248,10 @@ fn restore(args: RestoreArgs) -> Result {
         return Err(Failure::usage("--data-dir requires a binary with the etcd feature"));
     }
     let settings = node.config_args().load()?.settings;
-    let backup = open(&file, &point, &settings)?;
+    let backup = open(&file, &point, &settings, &settings.data)?;
     let note = suspension_note(&backup.about);
-    let dir = backup.into_file(&file)?;
     let status = || format!("restoring {}", settings.data.display());
-    let restore = || startup::init_from_backup(&settings, &dir, &file, skip_revisions);
+    let restore = || startup::init_from_backup(&settings, backup.state, &file, skip_revisions);
     let revision =
         with_progress(status, restore).map_err(|error| restore_failure(error, &file, &settings))?;
     let text = format!(
@@ -301,12 +297,19 @@ fn restore_failure(error: startup::Error, file: &Path, settings: &Settings) -> F
 }
 
 /// Opens a backup of any kind for a node with these settings, and reports what is not imported.
-pub(crate) fn open(source: &Path, flags: &PointFlags, limits: &Settings) -> Result<Backup> {
+/// Long values wait on the file system of the new data directory `data`.
+pub(crate) fn open(
+    source: &Path,
+    flags: &PointFlags,
+    limits: &Settings,
+    data: &Path,
+) -> Result<Backup> {
+    let scratch = Scratch::Files(data.to_owned());
     if let Some(source) = source.to_str().filter(|text| Location::is_target(text)) {
-        return target::recover(source, flags, limits);
+        return target::recover(source, flags, limits, scratch);
     }
     let status = || format!("reading {}", source.display());
-    let backup = with_progress(status, || Backup::open_local(source, flags))?;
+    let backup = with_progress(status, || Backup::open_local(source, flags, &scratch))?;
     if let Some(parts) = backup.etcd.as_ref().and_then(etcd::not_imported) {
         eprint_line(format!("{}: {parts}", source.display()));
     }

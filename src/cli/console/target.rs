@@ -105,6 +105,14 @@ impl Target {
         .map_err(|error| self.staging_failure(Failure::Output(error)))
     }
 
+    /// A path on the file system of the staging file.
+    pub(crate) fn staging_path(&self) -> PathBuf {
+        match &self.dest {
+            Destination::New(_) => self.name.clone(),
+            Destination::Stdout | Destination::Existing => std::env::temp_dir(),
+        }
+    }
+
     /// Adds the staging file's location to a write error.
     pub(crate) fn staging_failure(&self, failure: Failure) -> Failure {
         match (&self.dest, failure) {

@@ -12,6 +12,7 @@ use crate::config::Config;
 use crate::datadir::EtcdDir;
 use crate::migration::Imported;
 use crate::startup::etcd_check;
+use crate::store::Scratch;
 use crate::text::human_bytes;
 use crate::tls::ExternalKeyring;
 
@@ -39,18 +40,22 @@ pub(in crate::cli) fn run(arguments: &[OsString], output: &Output) -> Result {
         ExternalKeyring::load(certificates).map_err(|error| refused(error.to_string()))?;
     }
     let Imported { store, bytes, warnings, .. } =
-        etcd_check::check(&files, &config.settings).map_err(refused)?;
+        etcd_check::check(&files, &config.settings, &Scratch::Discard).map_err(refused)?;
     config.warnings.extend(etcd_check::rollout_warning(&files.state));
 
     for warning in [values.warnings, translation.warnings, config.warnings, warnings].concat() {
         eprint_line(format_args!("warning: {warning}"));
     }
     let keys = store.keys();
+    let in_files = match store.uncached_bytes() {
+        0 => String::new(),
+        bytes => format!(" in memory, and {} in files", human_bytes(bytes)),
+    };
     let text = || {
         format!(
-            "{root} can be taken over: about {}, using {} of the store's {}",
+            "{root} can be taken over: about {}, using {} of the store's {}{in_files}",
             counted(keys, "key"),
-            human_bytes(bytes),
+            human_bytes(store.counted_bytes()),
             human_bytes(config.settings.store_bytes_max)
         )
     };

@@ -33,11 +33,11 @@ pub(in crate::cli) fn run(args: &RestoreArgs, data_dir: &Path) -> Result {
         etcd_member: Some(EtcdMemberSettings { dir: dir.node_dir(), ..Default::default() }),
         ..config.load_without_file()?.settings
     };
-    let backup = snapshot::open(file, point, &settings)?;
+    let backup = snapshot::open(file, point, &settings, data_dir)?;
     let (note, restored) = (snapshot::suspension_note(&backup.about), backup.about.revision);
-    let from = backup.into_file(file)?;
+    let state = backup.state;
     let restore =
-        || startup::init_etcd_from_backup(&dir, member, &settings, &from, file, *skip_revisions);
+        || startup::init_etcd_from_backup(&dir, member, &settings, state, file, *skip_revisions);
     let first = with_progress(|| format!("restoring {}", data_dir.display()), restore)?;
     if let Some(note) = note {
         eprint_line(note);

@@ -220,7 +220,7 @@ fn export_keys(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Re
     let reader = found.store.reader();
     let at = found.store.revision();
     for row in reader.scan(Range::ALL, at) {
-        let mut line = json_row(&owned_row(&row));
+        let mut line = json_row(&owned_row(&row)?);
         count += 1;
         if row.revision > found.committed_revision {
             line["uncommitted"] = true.into();
@@ -260,13 +260,13 @@ fn export_keys(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Re
     )))
 }
 
-fn owned_row(row: &store::Row<'_>) -> Row {
-    Row {
+fn owned_row(row: &store::Row<'_>) -> Result<Row> {
+    Ok(Row {
         key: Bytes::copy_from_slice(row.key),
-        value: row.value.to_vec().into(),
+        value: row.value.read().map_err(Failure::refused)?.to_vec().into(),
         revision: row.revision.0,
         create_revision: row.create_revision.0,
         version: row.version,
         lease: LeaseId(row.lease),
-    }
+    })
 }

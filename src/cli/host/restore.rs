@@ -11,7 +11,6 @@ use crate::cli::console::start_errors::init_failure;
 use crate::cli::console::{Failure, Result, eprint_line, human_bytes, keys, with_progress};
 use crate::config::ConfigArgs;
 use crate::datadir;
-use crate::proto::level;
 use crate::server::Settings;
 use crate::startup::{self, Backup, NodeRestore, Restored};
 use crate::store::snapshot::Preview;
@@ -55,13 +54,9 @@ impl RestoreFlags {
 
 impl Request<'_> {
     /// Opens the backup, and checks that it fits in the memory of a node with these settings.
-    pub(super) fn open(&self, limits: &Settings) -> Result<Backup> {
-        let backup = snapshot::open(self.source, self.point, limits)?;
-        // Up to 1/9 of a snapshot consists of patches, which need no memory of their own.
-        let mut needed = backup.about.bytes / 9 * 8;
-        if limits.evicts_values() && backup.about.level >= level::PARITY {
-            needed = needed.min(backup.about.keys * KEY_BYTES);
-        }
+    pub(super) fn open(&self, limits: &Settings, data: &Path) -> Result<Backup> {
+        let backup = snapshot::open(self.source, self.point, limits, data)?;
+        let needed = backup.about.memory_bytes(limits.value_cache_bytes);
         let available = limits.memory.deleting_store_bytes(limits.store_bytes_max);
         if needed > available {
             return Err(Failure::usage(format!(
@@ -108,7 +103,7 @@ pub(super) async fn restore_node(
     let (_, has_config) = flags.file();
     let planned = NodeRestore::plan(flags, host, ca_from, request.arguments()).await?;
     let Some(restore) = planned else { return Ok(!has_config) };
-    let backup = request.open(&restore.limits)?;
+    let backup = request.open(&restore.limits, &restore.settings.data)?;
     reported(std::slice::from_ref(&restore.settings), backup, |backup| restore.run(backup))?;
     Ok(true)
 }
@@ -155,6 +150,3 @@ fn ca_note(about: &Preview, keeps_ca: bool, has_old_ca: bool) -> &'static str {
          `quicraft manual restore.md#keep-the-ca-files`."
     }
 }
-
-/// The typical memory of a key whose value stays in a file.
-const KEY_BYTES: u64 = 128;

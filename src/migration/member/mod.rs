@@ -93,7 +93,7 @@ impl EtcdFiles {
     }
 
     /// Opens the files of a running etcd. Their content is only good for estimates: it is not read
-    /// at one point in time, and values are measured but not loaded, to spare etcd's memory.
+    /// at one point in time.
     ///
     /// # Errors
     /// As [`EtcdFiles::open`].

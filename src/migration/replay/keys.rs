@@ -11,7 +11,7 @@ use crate::migration::error::Error;
 use crate::migration::records::{KeyValue, key_range};
 use crate::migration::requests::{Compare, Delete, Operation, Put};
 use crate::proto::lease::LeaseId;
-use crate::store::{Range, Reader, Row};
+use crate::store::{Range, Reader, Row, Unreadable};
 
 /// The changes of one request.
 struct Writes {
@@ -25,14 +25,14 @@ impl Replay {
     pub(super) fn execute(&mut self, operation: &Operation) -> Result<(), Error> {
         let before = self.builder.import.reader();
         let mut selected = Vec::new();
-        select(&before, operation, &mut selected);
+        select(&before, operation, &mut selected)?;
         if !selected.iter().all(|operation| self.is_valid(&before, operation)) {
             return Ok(());
         }
         let mut writes = Writes { before, changes: Vec::new(), latest: BTreeMap::new() };
         for operation in selected {
             match operation {
-                Operation::Put(put) => writes.put(put),
+                Operation::Put(put) => writes.put(put)?,
                 Operation::Delete(delete) => writes.delete(delete),
                 Operation::Range(_) | Operation::Transaction(_) => {}
             }
@@ -61,20 +61,32 @@ impl Replay {
 }
 
 /// Lists the operations in the branches that the comparisons select.
-fn select<'a>(reader: &Reader, operation: &'a Operation, selected: &mut Vec<&'a Operation>) {
-    let Operation::Transaction(txn) = operation else { return selected.push(operation) };
-    let succeeds = txn.compare.iter().all(|compare| holds(reader, compare));
+fn select<'a>(
+    reader: &Reader,
+    operation: &'a Operation,
+    selected: &mut Vec<&'a Operation>,
+) -> Result<(), Unreadable> {
+    let Operation::Transaction(txn) = operation else {
+        selected.push(operation);
+        return Ok(());
+    };
+    let succeeds = txn.compare.iter().try_fold(true, |all, it| Ok(all && holds(reader, it)?))?;
     let steps = if succeeds { &txn.success } else { &txn.failure };
-    steps.iter().flat_map(|step| &step.operation).for_each(|it| select(reader, it, selected));
+    steps.iter().flat_map(|step| &step.operation).try_for_each(|it| select(reader, it, selected))
 }
 
-fn holds(reader: &Reader, compare: &Compare) -> bool {
+fn holds(reader: &Reader, compare: &Compare) -> Result<bool, Unreadable> {
     let range = Range::of(&key_range(&compare.key, &compare.range_end));
     let mut rows = reader.scan(range, reader.latest()).peekable();
     if rows.peek().is_none() {
-        return compare.target != VALUE && holds_for(&KeyValue::default(), compare);
+        return Ok(compare.target != VALUE && holds_for(&KeyValue::default(), compare));
     }
-    rows.all(|row| holds_for(&record(row), compare))
+    for row in rows {
+        if !holds_for(&record(row, compare.target == VALUE)?, compare) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 fn holds_for(record: &KeyValue, compare: &Compare) -> bool {
@@ -96,11 +108,14 @@ fn holds_for(record: &KeyValue, compare: &Compare) -> bool {
 }
 
 impl Writes {
-    fn put(&mut self, put: &Put) {
+    fn put(&mut self, put: &Put) -> Result<(), Unreadable> {
         let revision = self.before.latest().next().0.cast_signed();
         let old = match self.latest.get(&put.key) {
             Some(&position) => self.changes[position].record.clone(),
-            None => self.before.row(&put.key, self.before.latest()).map(record).unwrap_or_default(),
+            None => match self.before.row(&put.key, self.before.latest()) {
+                Some(row) => record(row, put.ignore_value)?,
+                None => KeyValue::default(),
+            },
         };
         let record = KeyValue {
             key: put.key.clone(),
@@ -111,6 +126,7 @@ impl Writes {
             lease: if put.ignore_lease { old.lease } else { put.lease.cast_signed() },
         };
         self.push(Change { record, is_tombstone: false, offset: None });
+        Ok(())
     }
 
     fn delete(&mut self, delete: &Delete) {
@@ -136,15 +152,15 @@ pub(super) fn tombstone(key: &[u8]) -> Change {
     Change { record, is_tombstone: true, offset: None }
 }
 
-fn record(row: Row<'_>) -> KeyValue {
-    KeyValue {
+fn record(row: Row<'_>, with_value: bool) -> Result<KeyValue, Unreadable> {
+    Ok(KeyValue {
         key: row.key.to_vec(),
         create_revision: row.create_revision.0.cast_signed(),
         mod_revision: row.revision.0.cast_signed(),
         version: row.version.cast_signed(),
-        value: row.value.to_vec(),
+        value: if with_value { row.value.read()?.to_vec() } else { Vec::new() },
         lease: row.lease.cast_signed(),
-    }
+    })
 }
 
 /// The target of a comparison of values, which is false for a missing key.

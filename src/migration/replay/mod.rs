@@ -30,14 +30,17 @@ use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
 use crate::proto::limits::{LEASE_TTL_S_MAX, VALUE_BYTES_CEILING};
 use crate::raft::Index;
-use crate::store::{Import, Options, Store};
+use crate::store::{Import, Options, Scratch, Store};
 use crate::text::{counted, sanitize_fragment};
 
 /// The settings that affect the import of an etcd member.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct LoadOptions {
     /// The memory at which loading fails.
     pub bytes_max: u64,
+    /// The node's value cache. The long values beyond it do not count as memory.
+    pub cache_bytes: u64,
+    pub scratch: Scratch,
     /// The value size above which a warning is given.
     pub value_bytes_max: usize,
     pub election_timeout_ms: u64,
@@ -46,7 +49,7 @@ pub struct LoadOptions {
 /// The data of an etcd member.
 pub struct Imported {
     pub store: Store,
-    /// The size that counts against the store's limit.
+    /// The size of the store, including the values in files.
     pub bytes: u64,
     pub has_corrupt_alarm: bool,
     pub has_space_alarm: bool,
@@ -71,14 +74,15 @@ impl Replay {
         minor_version: u64,
         options: &LoadOptions,
     ) -> Result<Replay, Error> {
-        let &LoadOptions { bytes_max, value_bytes_max, election_timeout_ms } = options;
+        let &LoadOptions { bytes_max, cache_bytes, value_bytes_max, election_timeout_ms, .. } =
+            options;
         let database = file.bolt()?;
         let address_bytes =
             bytes_max.saturating_add(bytes_max / 8 + 2 * VALUE_BYTES_CEILING as u64);
-        let import = Import::new(Options::new(address_bytes, RandomState::new().hash_one(0)))?;
-        let omitted_bytes = file.is_live.then_some(0);
+        let store = Options::new(address_bytes, RandomState::new().hash_one(0));
+        let import = Import::new(Options { cache_bytes, ..store })?;
         let mut builder =
-            Builder { bytes_max, value_bytes_max, omitted_bytes, ..Builder::unlimited(import) };
+            Builder { bytes_max, value_bytes_max, ..Builder::unlimited(import, &options.scratch) };
         load::leases(&database, &mut builder.import)?;
         load::keys(&database, &mut builder)?;
         let oldest = load::compacted(&database)?;
@@ -191,7 +195,7 @@ impl Replay {
     /// Returns the state, with an applied index of at least `index`.
     pub(super) fn finish(self, index: Index) -> Imported {
         let [has_corrupt_alarm, has_space_alarm] = [CORRUPT, NOSPACE].map(|it| self.has_alarm(it));
-        let Builder { mut import, large_values, omitted_bytes, .. } = self.builder;
+        let Builder { mut import, large_values, .. } = self.builder;
         import.users(self.accounts.into_metadata());
         let store = import.finish_after(Revision(self.compacted.max(0).cast_unsigned()), index);
         let warnings = Vec::from_iter(large_values.first().map(|key| {
@@ -201,7 +205,7 @@ impl Replay {
                 sanitize_fragment(&String::from_utf8_lossy(key))
             )
         }));
-        let bytes = store.counted_bytes() + omitted_bytes.unwrap_or(0);
+        let bytes = store.counted_bytes() + store.uncached_bytes();
         Imported { store, bytes, has_corrupt_alarm, has_space_alarm, warnings }
     }
 }

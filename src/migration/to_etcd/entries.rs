@@ -117,19 +117,18 @@ fn lease_ids(store: &Store) -> BTreeSet<LeaseId> {
 
 /// An unconditional transaction with the changes of one revision.
 fn transaction(reader: &Reader, revision: Revision) -> Result<Request, Error> {
-    let operations = reader.changes_within(revision..=revision).map(|change| {
+    let mut success = Vec::new();
+    for change in reader.changes_within(revision..=revision) {
         let key = change.key().to_vec();
-        match change.value() {
-            Some(new) => Operation::Put(Put {
-                key,
-                value: new.value.to_vec(),
-                lease: new.lease,
-                ..Put::default()
-            }),
+        let operation = match change.value() {
+            Some(new) => {
+                let value = new.value.read()?.to_vec();
+                Operation::Put(Put { key, value, lease: new.lease, ..Put::default() })
+            }
             None => Operation::Delete(Delete { key, ..Delete::default() }),
-        }
-    });
-    let success: Vec<_> = operations.map(|it| Step { operation: Some(it) }).collect();
+        };
+        success.push(Step { operation: Some(operation) });
+    }
     if success.is_empty() {
         return Err(Error::Uncommitted("an import"));
     }

@@ -4,7 +4,7 @@
 //! blank WAL counts as empty, so an interrupted restore can be repeated.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::create::create_directory;
 use super::{OpenOptions, check_level, snapshots_dir};
@@ -45,6 +45,17 @@ impl State {
         match self {
             State::File { dir, path } => Ok(dir.preview(path)?),
             State::Store { store, cluster } => Ok(store.preview(*cluster)),
+        }
+    }
+
+    /// Identifies the state, equally on all nodes that read it from the same source.
+    ///
+    /// # Errors
+    /// If the end of the file is unreadable.
+    pub fn digest(&self) -> Result<[u8; 16], Error> {
+        match self {
+            State::File { dir, path } => Ok(dir.digest(path)?),
+            State::Store { store, cluster } => Ok(store.digest(*cluster)),
         }
     }
 
@@ -132,8 +143,8 @@ pub fn restore_in_term(
     Ok(revision)
 }
 
-/// Like [`restore_state`], for `members` that restore the same snapshot file independently of each
-/// other. The revision is advanced by `skipped`.
+/// Like [`restore_state`], for `members` that restore the same state independently of each other.
+/// The revision is advanced by `skipped`.
 ///
 /// # Errors
 /// As [`restore_state`], and [`Error::SameCluster`]: without coordination, the nodes cannot agree
@@ -141,11 +152,9 @@ pub fn restore_in_term(
 pub fn restore(
     options: &OpenOptions,
     members: BTreeMap<NodeId, String>,
-    from: &snapshot::Dir,
-    file: &Path,
+    mut state: State,
     skipped: u64,
 ) -> Result<Revision, Error> {
-    let mut state = State::File { dir: from.clone(), path: file.to_owned() };
     let found = state.preview()?;
     if found.cluster == options.identity.cluster {
         return Err(Error::SameCluster);
@@ -153,7 +162,7 @@ pub fn restore(
     let recovery = Some(Recovery::restore(found.revision.0));
     let rebase =
         Rebase { recovery, ..Rebase::to(Revision(found.revision.0.saturating_add(skipped))) };
-    let origin = origin(from.digest(file)?, skipped);
+    let origin = origin(state.digest()?, skipped);
     let new = NewCluster { members, origin, last_member_id: found.last_member_id, rebase };
     restore_state(options, &mut state, &new)
 }

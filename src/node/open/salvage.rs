@@ -18,8 +18,8 @@ use crate::proto::level::Levels;
 use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, Step};
 use crate::raft::{DataId, Index, Membership, Term};
-use crate::store::snapshot::SnapshotMeta;
-use crate::store::{self, IntactKeys, SnapshotRepair, Store};
+use crate::store::snapshot::{self, SnapshotMeta};
+use crate::store::{self, IntactKeys, Options, Scratch, SnapshotRepair, Store};
 use crate::wal::{self, Corruption};
 
 /// The state recovered from a data directory.
@@ -48,10 +48,10 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
     if wal::identity(&**disk, &datadir::wal_dir(dir))?.data == DataId(0) {
         return Err(Error::Older(dir.to_owned()));
     }
-    let found = snapshots_dir(disk, dir).newest(STORE)?;
+    let found = offline_snapshots(disk, dir).newest(Options::OFFLINE)?;
     let (store, covered) = match found.loaded {
         Some((store, meta)) => (store, Some((meta.index, meta.term))),
-        None => (Store::new(STORE)?, None),
+        None => (Store::new(Options::OFFLINE)?, None),
     };
     let (salvaged, base) = replay(disk, dir, store, covered, |_| true)?;
     covers(dir, covered.unwrap_or_default().0, &found.corrupt, base).map(|()| salvaged)
@@ -67,7 +67,8 @@ pub fn salvage_intact(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Erro
         Err(gap @ Error::Gap { .. }) => gap,
         salvaged => return salvaged,
     };
-    let snapshot = SnapshotRepair::open_newest(&snapshots_dir(disk, dir), Index(0), STORE)?;
+    let snapshot =
+        SnapshotRepair::open_newest(&offline_snapshots(disk, dir), Index(0), Options::OFFLINE)?;
     let snapshot = snapshot.ok_or(gap)?;
     let (corrupt, all) = snapshot.shards();
     let &SnapshotMeta { index, term, .. } = snapshot.meta();
@@ -151,6 +152,9 @@ pub(super) fn apply(
     match decoded {
         DecodedEntry::Command(_, command, _) if !is_known(&command) => return Ok(false),
         DecodedEntry::Command(owner, command, stamp) => {
+            if let Command::Write { op, .. } | Command::WriteOnce { op, .. } = &command {
+                store.check_values(op).map_err(store::Error::from)?;
+            }
             store.apply_stamped(index, owner, &command, stamp);
         }
         DecodedEntry::Nothing => store.advance(index),
@@ -224,5 +228,7 @@ pub fn truncate_log(
     Ok(Some(last))
 }
 
-/// Options that reserve enough address space for the largest store.
-pub(super) const STORE: store::Options = store::Options::new(u64::MAX, 0);
+/// The snapshots of a stopped node. Any values that are embedded in them fitted in its memory.
+pub(super) fn offline_snapshots(disk: &Arc<dyn Disk>, dir: &Path) -> snapshot::Dir {
+    snapshots_dir(disk, dir).offline(Scratch::Memory)
+}

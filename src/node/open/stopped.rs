@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::salvage::{STORE, apply};
-use super::{covers, snapshots_dir};
+use super::covers;
+use super::salvage::{apply, offline_snapshots};
 use crate::datadir;
 use crate::disk::Disk;
 use crate::node::{Error, recorded};
 use crate::raft::{HardState, Membership, NodeId, Term};
-use crate::store::Store;
+use crate::store::{Options, Store};
 use crate::wal::{self, EntryMeta};
 
 /// The data of a node, at first after the last entry that is known to be committed.
@@ -33,10 +33,10 @@ impl StoppedNode {
     /// # Errors
     /// As [`super::salvage::salvage`], and [`Error::Inconsistent`] if the WAL is corrupt.
     pub fn read(disk: &Arc<dyn Disk>, dir: &Path) -> Result<StoppedNode, Error> {
-        let found = snapshots_dir(disk, dir).newest(STORE)?;
+        let found = offline_snapshots(disk, dir).newest(Options::OFFLINE)?;
         let (mut store, snapshot) = match found.loaded {
             Some((store, meta)) => (store, Some(meta)),
-            None => (Store::new(STORE)?, None),
+            None => (Store::new(Options::OFFLINE)?, None),
         };
         let covered = snapshot.as_ref().map(|meta| (meta.index, meta.term));
         let (snapshot_index, mut applied_term) = covered.unwrap_or_default();

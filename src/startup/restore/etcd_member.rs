@@ -14,7 +14,6 @@ use crate::startup::bootstrap::initial_members;
 use crate::startup::directory::decide;
 use crate::startup::error::Result;
 use crate::startup::plan::Intent;
-use crate::store::snapshot;
 use crate::{node, pki};
 
 /// Performs [`Intent::InitEtcdFromBackup`]. `member` describes the cluster that the same flags
@@ -23,22 +22,22 @@ pub fn init_etcd_from_backup(
     dir: &EtcdDir,
     mut member: MemberFile,
     settings: &Settings,
-    from: &snapshot::Dir,
+    state: node::State,
     file: &Path,
     skipped: u64,
 ) -> Result<Revision> {
     dir.create()?;
     let _lock = datadir::lock(dir.root())?;
     decide(dir.root(), &Intent::InitEtcdFromBackup)?;
-    let state = u128::from_be_bytes(from.digest(file).map_err(node::Error::from)?);
-    let id = pki::cluster_id(&format!("{} {state:x} {skipped}", member.cluster));
+    let digest = u128::from_be_bytes(state.digest()?);
+    let id = pki::cluster_id(&format!("{} {digest:x} {skipped}", member.cluster));
     let id = u128::from_be_bytes(id);
     member.cluster = format!("etcd-{:08x}-{:08x}", (id >> 32) as u32, id as u32);
     let revision =
         recorded(&dir.node_dir(), &format!("snapshot restore {}", file.display()), || {
             member.write(&dir.node_dir())?;
             let options = server::load_options(settings)?;
-            Ok(node::restore(&options, initial_members(settings), from, file, skipped)?)
+            Ok(node::restore(&options, initial_members(settings), state, skipped)?)
         })?;
     dir.claim()?;
     Ok(revision)

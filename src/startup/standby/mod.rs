@@ -8,7 +8,8 @@
 //!
 //! # Invariants
 //!
-//! - A standby writes nothing until it has seen a majority in standby, or the new cluster.
+//! - A standby writes only unnamed temporary files until it has seen a majority in standby, or the
+//!   new cluster.
 //! - A standby that fails its check is never ready, and never counts towards a majority. The check
 //!   is not repeated after a vote, which the source may need.
 

@@ -15,7 +15,7 @@ use super::in_use::PinnedFiles;
 use crate::disk::{self, Disk, File, Reserve, ReserveLoan, Space};
 use crate::lock::Mutex;
 use crate::raft::Index;
-use crate::store::Error;
+use crate::store::{Error, Scratch};
 
 /// Rate limit, cancellation and caching options for writing a snapshot in the background.
 #[derive(Clone, Debug, Default)]
@@ -63,12 +63,14 @@ pub struct Dir {
     pub(crate) in_use: Option<PinnedFiles>,
     /// Whether files are read and written in small steps, to avoid delaying WAL fsyncs.
     low_priority: bool,
+    /// See [`Dir::offline`].
+    pub(super) scratch: Option<Scratch>,
 }
 
 impl Dir {
     /// Returns a handle to the directory at `path`, without accessing the disk.
     pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Dir {
-        Dir { disk, path, reserve: None, in_use: None, low_priority: false }
+        Dir { disk, path, reserve: None, in_use: None, low_priority: false, scratch: None }
     }
 
     /// Allows new snapshots to use the given reserved space when the disk is full.
@@ -82,6 +84,13 @@ impl Dir {
     #[must_use]
     pub fn sharing_files(self) -> Dir {
         Dir { in_use: Some(PinnedFiles::default()), ..self }
+    }
+
+    /// Prepares for loading a store that has no peers to repair it later. The values that stay in
+    /// files are verified at once, and move to `scratch` if they are embedded in the snapshot file.
+    #[must_use]
+    pub fn offline(self, scratch: Scratch) -> Dir {
+        Dir { scratch: Some(scratch), ..self }
     }
 
     /// Returns a handle that does I/O in small steps, so a WAL fsync waits for at most one step.

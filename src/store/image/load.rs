@@ -245,8 +245,17 @@ impl LoadedSnapshot {
     ) -> Result<Vec<Option<ExtentRef>>, Error> {
         let bytes = files.iter().map(|file| u64::from(file.file_id.bytes)).sum();
         let stays_in_file = self.leaves_values_in_files(bytes);
-        let read = |file: &FileSource| on_corruption.apply(file.extent(stays_in_file));
-        let all = file::in_parallel(files.iter().collect(), bytes, read)?;
+        let scratch = self.input.source.dir.scratch.as_ref().filter(|_| stays_in_file);
+        let read = |file: &FileSource| {
+            on_corruption.apply(match scratch {
+                Some(scratch) => file.offline_extent(scratch),
+                None => file.extent(stays_in_file),
+            })
+        };
+        let mut all = Vec::new();
+        for files in files.chunks(if scratch.is_some() { SPILLING_FILES_MAX } else { usize::MAX }) {
+            all.extend(file::in_parallel(files.iter().collect(), bytes, read)?);
+        }
         let references: References = match self.section(Tag::REFERENCES) {
             Some(_) => self.decode(Tag::REFERENCES).ok_or_else(|| self.invalid())?,
             None => (0..all.len() as u32).map(|position| (position, None)).collect(),
@@ -428,5 +437,7 @@ fn tree(writer: ArenaWriter, shard: &ShardStats, extents: &[ExtentRef]) -> Optio
     Some(tree)
 }
 
+/// The most files that pass through memory at once on their way to temporary files.
+const SPILLING_FILES_MAX: usize = 4;
 /// The extra arena space for new writes in each shard that is waiting to be merged.
 const SPARE_BYTES: u64 = 64 << 20;

@@ -34,3 +34,4 @@ mod shared;
 pub mod snapshot;
 
 pub(super) use self::copying::copied_bytes;
+pub use self::shared::scratch::Scratch;

@@ -12,6 +12,7 @@ use super::format::{ImageReader, ImageWriter};
 use super::header::Header;
 use super::load::LoadedSnapshot;
 use super::sections::{BLOCK_BYTES, Section, Tag};
+use super::shared::chunks::ChunkLayout;
 use super::shared::file::{FileSource, in_parallel};
 use super::shared::writer::Writer;
 use super::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
@@ -20,6 +21,7 @@ use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::level;
 use crate::proto::users::{ALL_NODES, Revocations};
 use crate::store::keys::extents::EXTENT_BYTES;
+use crate::store::keys::records;
 use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
 
 /// How the initial state of a new cluster differs from the state that it is restored from. Join
@@ -99,6 +101,21 @@ impl Store {
         self.users = Arc::new(metadata);
     }
 
+    /// Identifies this state of the cluster with the ID `cluster`. Unlike the digest of a snapshot,
+    /// it does not depend on memory compactions, which differ between machines.
+    pub fn digest(&self, cluster: [u8; 16]) -> [u8; 16] {
+        // The state hash does not cover imported data, but an import derives its seed from it.
+        let seed = records::seed(self.space.trees()[0].arena());
+        let keys = (cluster, self.applied.0, self.revision.0, self.state_hash, seed);
+        let Store { level, sessions, once, leases, users, history, .. } = self;
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&content::encode(&keys));
+        for (_, section) in content::state(*level, sessions, once, leases, users, history) {
+            hasher.update(&section);
+        }
+        *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
+    }
+
     /// Summarizes this store, which belongs to the cluster with the ID `cluster`.
     pub fn preview(&self, cluster: [u8; 16]) -> Preview {
         Preview {
@@ -108,6 +125,7 @@ impl Store {
             level: self.level,
             keys: self.keys(),
             bytes: self.bytes(),
+            evictable_bytes: if self.level >= level::PARITY { self.space.extent_bytes } else { 0 },
             time_ms: self.time_ms(),
             last_member_id: 0,
             label: None,
@@ -122,8 +140,10 @@ impl Dir {
     /// # Errors
     /// As [`Dir::verify`].
     pub fn preview(&self, path: &Path) -> Result<Preview, Error> {
-        let (store, header, input) = LoadedSnapshot::read_state(self, path)?;
+        let (store, header, mut input) = LoadedSnapshot::read_state(self, path)?;
+        let can_evict = store.level >= level::PARITY;
         Ok(Preview {
+            evictable_bytes: if can_evict { value_file_bytes(&header, &mut input)? } else { 0 },
             keys: header.counts.keys,
             bytes: header.file_bytes().expect("the header was validated"),
             last_member_id: header.meta.last_member_id(),
@@ -204,6 +224,23 @@ impl Dir {
         let path = output.file.publish_as(&snapshot::name(index))?;
         Ok(SnapshotInfo { path, index, term, revision: header.revision, bytes, new_bytes: bytes })
     }
+}
+
+/// The size of a snapshot's shared files, less its arenas. `input` must have read the state.
+fn value_file_bytes(header: &Header, input: &mut ImageReader) -> Result<u64, Error> {
+    let rest = header.sections.iter().skip_while(|section| !section.tag.is_for_keys());
+    for section in rest.take_while(|section| ![Tag::IMAGE, Tag::VALUES].contains(&section.tag)) {
+        let bytes = input.read_section(section.bytes)?;
+        if section.tag == Tag::CHUNKS
+            && let Ok(ChunkLayout { arenas, .. }) = postcard::from_bytes(&bytes)
+        {
+            return Ok(arenas
+                .iter()
+                .map(|it| it.bytes)
+                .fold(header.shared_bytes(), u64::saturating_sub));
+        }
+    }
+    Ok(0)
 }
 
 /// Reads the sections that precede the keys. Returns a reader for the remaining sections, the

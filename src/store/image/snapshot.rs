@@ -83,14 +83,24 @@ pub struct Preview {
     pub revision: Revision,
     pub level: Level,
     pub keys: u64,
-    /// The approximate size of the state, in memory and as a snapshot.
+    /// The approximate size of the state as a snapshot.
     pub bytes: u64,
+    /// The part of `bytes` that consists of values which a node can leave in files.
+    pub evictable_bytes: u64,
     /// The replicated time in Unix milliseconds; 0 if it is unknown.
     pub time_ms: u64,
     /// The highest member ID that the cluster had assigned; 0 if it is unknown.
     pub last_member_id: u64,
     pub label: Option<Label>,
     pub users: Arc<ClusterMetadata>,
+}
+
+impl Preview {
+    /// The least memory that the state needs with a value cache of this size.
+    pub fn memory_bytes(&self, cache_bytes: u64) -> u64 {
+        // Up to 1/9 of a snapshot consists of patches, which need no memory of their own.
+        (self.bytes - self.evictable_bytes.saturating_sub(cache_bytes)) / 9 * 8
+    }
 }
 
 impl Dir {

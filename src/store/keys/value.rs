@@ -97,7 +97,7 @@ impl<'a> Value<'a> {
         extent.read_cached(range(offset, len)).map(|stored| self.decompress(stored))
     }
 
-    /// A copy of the plain value, for offline tools, whose stores have all values in memory.
+    /// A copy of the plain value, for tests and benchmarks.
     ///
     /// # Panics
     /// If [`Value::read`] fails.

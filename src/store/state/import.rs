@@ -15,12 +15,14 @@ use super::once::DedupTable;
 use super::session::Sessions;
 use crate::proto::command::{Level, Outcome, Revision};
 use crate::proto::lease::LeaseId;
+use crate::proto::level;
 use crate::proto::limits::{VALUE_BYTES_CEILING, key_is_valid};
 use crate::raft::{INDEX_MAX, Index};
+use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::keyspace::Keyspace;
 use crate::store::keys::reader::{Reader, Row};
 use crate::store::keys::versions::VersionHeader;
-use crate::store::{ClusterMetadata, Error, Options, Store};
+use crate::store::{ClusterMetadata, Error, Options, Scratch, Store};
 
 /// A builder for a store with imported data.
 pub struct Import {
@@ -29,6 +31,9 @@ pub struct Import {
     users: ClusterMetadata,
     /// The revision of the last imported change.
     newest: Revision,
+    level: Level,
+    /// The size of the values that [`Import::reserve`] has announced.
+    value_bytes: u64,
     options: Options,
 }
 
@@ -42,7 +47,8 @@ impl Import {
         let leases = Leases::default();
         let newest = Revision::default();
         let space = Keyspace::new(options.arena_bytes, options.hash_seed, newest)?;
-        Ok(Import { space, leases, users: ClusterMetadata::default(), newest, options })
+        let users = ClusterMetadata::default();
+        Ok(Import { space, leases, users, newest, level: Level::FIRST, value_bytes: 0, options })
     }
 
     /// Sets the users and roles.
@@ -93,9 +99,28 @@ impl Import {
         self.newest
     }
 
-    /// The memory used by the keys and their history.
-    pub fn bytes(&self) -> u64 {
-        self.space.bytes()
+    /// The memory that a node with the same value cache needs for the keys and their history.
+    pub fn memory_bytes(&self) -> u64 {
+        self.space.bytes() - self.space.extent_bytes.saturating_sub(self.options.cache_bytes)
+    }
+
+    /// Prepares for a value of this size, moving earlier long values to `scratch`.
+    ///
+    /// An import with more values than fit in one extent starts at [`level::PARITY`], so that a
+    /// node can leave them in files. The level depends only on the data, as the nodes that import
+    /// it separately must agree on it.
+    ///
+    /// # Errors
+    /// [`Error::Disk`].
+    pub fn reserve(&mut self, value_bytes: usize, scratch: &Scratch) -> Result<(), Error> {
+        self.value_bytes += value_bytes as u64;
+        if self.value_bytes > EXTENT_BYTES as u64 {
+            self.level = level::PARITY;
+            self.space.use_extents(true);
+        }
+        let cached_bytes = self.space.extent_bytes - self.space.evicted_bytes;
+        let fits = cached_bytes + value_bytes as u64 <= EXTENT_BYTES as u64;
+        if fits { Ok(()) } else { scratch.evict_all(&mut self.space) }
     }
 
     /// Reads the changes so far. The last revision must be complete.
@@ -184,7 +209,7 @@ impl Import {
 
     /// Like [`Import::finish`], with an applied index of at least `index`.
     pub fn finish_after(self, oldest: Revision, index: Index) -> Store {
-        let Import { mut space, leases, users, newest, options } = self;
+        let Import { mut space, leases, users, newest, level, options, .. } = self;
         let revision = newest.max(oldest);
         assert!(revision.0 < INDEX_MAX, "revision {revision} is out of range");
         let mut history = History::default();
@@ -200,7 +225,7 @@ impl Import {
             leases,
             history,
             last_stamp: LastStamp::default(),
-            level: Level::FIRST,
+            level,
             // Treat each imported revision as one log entry.
             applied: Index(revision.0).max(index),
             revision,

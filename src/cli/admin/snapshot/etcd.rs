@@ -8,13 +8,14 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use super::{label_line, time_text};
+use super::{PointFlags, label_line, time_text};
 use crate::cli::console::{Failure, Format, Result, Target, counted, human_bytes, keys};
 use crate::disk::{PacedWriter, ReadDisk};
 use crate::migration::{self, ImportSummary, Snapshot};
+use crate::node::State;
 use crate::proto::lease::{LeaseId, LeaseInfo};
-use crate::store::snapshot::{Description, Dir};
-use crate::store::{Options, Store};
+use crate::startup::Backup;
+use crate::store::{Options, Scratch, Store};
 
 /// Loads `file` as an etcd snapshot, returning its data and a summary of its other contents.
 /// Returns `None` if it is not an etcd snapshot.
@@ -22,6 +23,7 @@ pub(super) fn read(
     path: &Path,
     file: &File,
     skip_hash_check: bool,
+    scratch: &Scratch,
 ) -> Result<Option<(Store, ImportSummary)>> {
     let mut header = [0; 20];
     let is_etcd = file.read_exact_at(&mut header, 0).is_ok() && migration::is_snapshot(&header);
@@ -29,22 +31,28 @@ pub(super) fn read(
         return Ok(None);
     }
     let disk = ReadDisk::with(path, file.try_clone()?);
-    let loaded = migration::load(&disk, path, skip_hash_check);
+    let loaded = migration::load(&disk, path, skip_hash_check, scratch);
     let loaded =
         loaded.map_err(|error| Failure::refused(format!("{}: {error}", path.display())))?;
     Ok(Some(loaded))
 }
 
 /// Converts a Quicraft snapshot to an etcd snapshot.
-pub(super) fn convert((dir, file): (&Dir, &Path), to: &Path, overwrite: bool) -> Result {
+pub(super) fn convert(file: &Path, to: &Path, overwrite: bool) -> Result {
     let target = Target::open(to, overwrite)?;
     if target.is_stdout() && io::stdout().is_terminal() {
         return Err(Failure::usage("refusing to write a snapshot to a terminal: specify a file"));
     }
-    // The snapshot holds all keys, so its size is enough for the in-memory store that loads it.
-    let arena_bytes = dir.describe(file).map_err(Failure::refused)?.bytes;
-    let (store, _) =
-        Store::load(dir, file, Options::new(arena_bytes, 0)).map_err(Failure::refused)?;
+    let scratch = Scratch::Files(target.staging_path());
+    let backup = Backup::open_local(file, &PointFlags::default(), &scratch)?;
+    let store = match backup.state {
+        State::Store { store, .. } => *store,
+        State::File { dir, path } => {
+            // The snapshot holds all keys, so its size is enough address space for the store.
+            let options = Options { arena_bytes: backup.about.bytes, ..Options::OFFLINE };
+            Store::load(&dir.offline(scratch), &path, options).map_err(Failure::refused)?.0
+        }
+    };
     let leases = store.leases_after(LeaseId::NONE).map(|(id, lease)| LeaseInfo {
         id,
         ttl_s: lease.ttl_s,
@@ -71,20 +79,16 @@ pub(super) fn not_imported(found: &ImportSummary) -> Option<String> {
 }
 
 /// Formats the summary of an etcd snapshot as text or JSON.
-pub(super) fn summary(
-    path: &Path,
-    about: &Description,
-    found: &ImportSummary,
-    format: Format,
-) -> String {
-    let Description { keys, live_bytes, revision, oldest, .. } = about;
+pub(super) fn summary(path: &Path, store: &Store, found: &ImportSummary, format: Format) -> String {
+    let (keys, live_bytes) = (store.keys(), store.live_bytes());
+    let (revision, oldest) = (store.revision(), store.oldest());
     let ImportSummary { bytes, leases, users, roles, has_auth, label, alarms } = found;
     match format {
         Format::Text => format!(
             "{}: OK (etcd snapshot)\nrevision {revision} (oldest readable: {oldest})\n{keys} \
              keys, {} of keys and values, file size {}\n{}, {}, {}, authentication {}{}{}",
             path.display(),
-            human_bytes(*live_bytes),
+            human_bytes(live_bytes),
             human_bytes(*bytes),
             counted(*leases, "lease"),
             counted(*users, "user"),

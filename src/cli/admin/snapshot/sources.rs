@@ -16,8 +16,8 @@ use crate::disk::{Disk, OsDisk, ReadDisk, parent};
 use crate::migration;
 use crate::node::{self, State};
 use crate::startup::Backup;
-use crate::store::Store;
 use crate::store::snapshot::{Dir, Preview};
+use crate::store::{Scratch, Store};
 use crate::{pki, wal};
 
 /// The flags that select which state of a backup to restore.
@@ -76,7 +76,7 @@ impl PointFlags {
 
 impl Backup {
     /// Opens a file or a data directory. A backup file in the current format is not loaded.
-    pub(crate) fn open_local(path: &Path, flags: &PointFlags) -> Result<Backup> {
+    pub(crate) fn open_local(path: &Path, flags: &PointFlags, scratch: &Scratch) -> Result<Backup> {
         if flags.point()?.is_some()
             && (path.is_file()
                 || datadir::wal_dir(&datadir::node_dir(path)).exists()
@@ -94,7 +94,7 @@ impl Backup {
         }
         let file = source::open_seekable(path)?;
         source::check_uncompressed(path, &file)?;
-        if let Some((store, found)) = etcd::read(path, &file, flags.skip_hash_check)? {
+        if let Some((store, found)) = etcd::read(path, &file, flags.skip_hash_check, scratch)? {
             let mut backup = Backup::of_store(store, [0; 16]);
             if let Some(label) = &found.label {
                 backup.about.cluster = pki::cluster_id(&label.cluster);
@@ -120,9 +120,8 @@ impl Backup {
         Backup { state, about, etcd: None, highest_revision }
     }
 
-    /// Returns a directory in which `path` is the backup as a snapshot file. The conversion is
-    /// deterministic, so nodes that each convert the same backup start from identical snapshots.
-    pub(crate) fn into_file(self, path: &Path) -> Result<Dir> {
+    /// Returns a directory in which `path` is the backup as a snapshot file.
+    pub(super) fn into_file(self, path: &Path) -> Result<Dir> {
         match self.state {
             State::File { dir, .. } => Ok(dir),
             State::Store { store, cluster } => Ok(dir_of(path, snapshot_of(*store, cluster)?)),

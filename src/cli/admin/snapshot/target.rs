@@ -15,12 +15,17 @@ use crate::lock::Mutex;
 use crate::proto::command::Revision;
 use crate::server::Settings;
 use crate::startup::Backup;
-use crate::store::{self, snapshot::Label};
+use crate::store::{self, Scratch, snapshot::Label};
 use crate::unix_time::unix_ms;
 
 /// Loads the newest backup before the requested point and replays the archive on it, within the
 /// memory limits of a node with these settings.
-pub(super) fn recover(source: &str, flags: &PointFlags, limits: &Settings) -> Result<Backup> {
+pub(super) fn recover(
+    source: &str,
+    flags: &PointFlags,
+    limits: &Settings,
+    scratch: Scratch,
+) -> Result<Backup> {
     let location = Location::parse(source).map_err(failure)?;
     let latest = Arc::new(Mutex::new(None));
     let reported = Arc::clone(&latest);
@@ -48,11 +53,13 @@ pub(super) fn recover(source: &str, flags: &PointFlags, limits: &Settings) -> Re
     let store = store::Options {
         shard_bytes: limits.store_shard_bytes,
         split_bytes_max: limits.store_split_bytes_max,
+        cache_bytes: limits.value_cache_bytes,
         ..store::Options::new(limits.store_address_bytes, 0)
     };
     let store_bytes_max = limits.store_bytes_max;
     let load_bytes_max = limits.memory.deleting_store_bytes(store_bytes_max);
-    let options = RecoveryOptions { store, store_bytes_max, load_bytes_max, now_ms: unix_ms(now) };
+    let options =
+        RecoveryOptions { store, scratch, store_bytes_max, load_bytes_max, now_ms: unix_ms(now) };
     let carry = CarryOptions {
         allows_missing: flags.allow_missing_withdrawals,
         successors: flags.successor.clone(),

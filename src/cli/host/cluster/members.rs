@@ -35,7 +35,7 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
     let n = args.n.unwrap_or(NODES_DEFAULT);
     let backup = match args.restore.request()? {
         Some(request) if !request.is_complete(&args.data) => {
-            Some(request.open(&Config::load(None, |_| None, &[], None)?.settings)?)
+            Some(request.open(&Config::load(None, |_| None, &[], None)?.settings, &args.data)?)
         }
         Some(_) => None,
         None => check_not_restoring(&args.data).map(|()| None)?,

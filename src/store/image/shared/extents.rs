@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::file::{FileId, FileSource, Location};
+use super::scratch::Scratch;
 use super::value_file::ValueFile;
 use super::writer::Writer;
 use crate::store::Error;
@@ -84,6 +85,13 @@ impl FileSource {
         };
         extent.set_hash(self.file_id.hash);
         Ok(extent)
+    }
+
+    /// Creates the extent of this file for [`Dir::offline`](crate::store::snapshot::Dir::offline).
+    pub(crate) fn offline_extent(&self, scratch: &Scratch) -> Result<Arc<Extent>, Error> {
+        let extent = self.extent(true)?;
+        let checked = if extent.is_evicted() { self.check() } else { scratch.evict(&extent) };
+        checked.map(|()| extent)
     }
 
     /// Opens either copy; `None` if the file is embedded, missing, truncated or without parity.

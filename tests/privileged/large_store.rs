@@ -1,0 +1,97 @@
+//! A store that exceeds the memory limit is converted to etcd, taken over, backed up and restored,
+//! with every process in the same cgroup.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use libtest_mimic::{Completion, Trial};
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::cgroup::Cgroup;
+use crate::harness::drop_in::DropIn;
+use crate::harness::{IS_OPTIMIZED, QUICRAFT, clear_env};
+
+const MEMORY_BYTES: u64 = 160 << 20;
+const VALUE_BYTES: usize = 1 << 20;
+const KEYS: usize = 200;
+
+pub(crate) fn trial() -> Trial {
+    Trial::ignorable_test("a_store_beyond_memory_is_taken_over_and_restored", || {
+        if !IS_OPTIMIZED {
+            return Ok(Completion::ignored_with("needs an optimized binary: set TEST_BINARY"));
+        }
+        let group = match Cgroup::create("large", MEMORY_BYTES) {
+            Ok(group) => group,
+            Err(why) => {
+                return Ok(Completion::ignored_with(format!("cannot create a cgroup: {why}")));
+            }
+        };
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(round_trip(&group));
+        Ok(Completion::Completed)
+    })
+}
+
+async fn round_trip(group: &Cgroup) {
+    let [mut member] = DropIn::cluster();
+    let root = member.data().with_file_name("");
+    let endpoint = format!("--endpoints http://{}", member.client);
+    let own = format!("--data-dir data --name n1 --initial-cluster {}", member.initial_cluster);
+    let run = |line: &str| run(group, &root, line);
+
+    member.start_with(QUICRAFT, |command| confine(group, command));
+    for key in 0..KEYS {
+        let put = json!({"key": BASE64.encode(key.to_string()), "value": encoded_value(key)});
+        member.call("kv/put", put).await;
+    }
+    run(&format!("snapshot save saved.snap {endpoint}"));
+    run(&format!("backup now {} {endpoint}", root.join("backups").display()));
+    member.stop(Signal::TERM).await;
+
+    run("migrate to-etcd data");
+    verify(group, &mut member).await;
+    assert!(member.log().contains("took over etcd's data"));
+
+    run("snapshot convert saved.snap etcd.db");
+    for source in ["etcd.db", "backups"] {
+        fs::remove_dir_all(member.data()).unwrap();
+        run(&format!("snapshot restore {source} {own}"));
+        verify(group, &mut member).await;
+    }
+    assert_eq!(group.oom_kills(), 0);
+}
+
+fn encoded_value(key: usize) -> String {
+    format!("{key:04}").repeat(VALUE_BYTES / 3)
+}
+
+/// Starts the member, and reads a value from each of its files.
+async fn verify(group: &Cgroup, member: &mut DropIn) {
+    member.start_with(QUICRAFT, |command| confine(group, command));
+    for key in (0..KEYS).step_by(7) {
+        let found = member.call("kv/range", json!({"key": BASE64.encode(key.to_string())})).await;
+        assert!(found["kvs"][0]["value"] == encoded_value(key), "key {key}");
+    }
+    member.stop(Signal::KILL).await;
+}
+
+fn run(group: &Cgroup, dir: &Path, line: &str) {
+    let mut command = Command::new(QUICRAFT);
+    clear_env(&mut command);
+    confine(group, &mut command);
+    let output = command.args(line.split(' ')).current_dir(dir).output().unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+}
+
+/// Runs the command in the cgroup with the default sizes, and without a temporary directory.
+fn confine(group: &Cgroup, command: &mut Command) {
+    group.confine(command);
+    for name in ["QUICRAFT_VALUE_CACHE", "QUICRAFT_SEGMENT", "QUICRAFT_SNAPSHOT_AFTER"] {
+        command.env_remove(name);
+    }
+    command.env("QUICRAFT_COMPRESSION", "off").env("TMPDIR", "/nowhere");
+}
