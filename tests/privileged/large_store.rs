@@ -49,7 +49,7 @@ async fn round_trip(group: &Cgroup) {
         member.call("kv/put", put).await;
     }
     run(&format!("snapshot save saved.snap {endpoint}"));
-    run(&format!("backup now {} {endpoint}", root.join("backups").display()));
+    run(&format!("backup now --to {} {endpoint}", root.join("backups").display()));
     member.stop(Signal::TERM).await;
 
     run("migrate to-etcd data");
