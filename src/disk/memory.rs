@@ -75,7 +75,7 @@ impl State {
             return Err(fail("allocate", path, io::ErrorKind::StorageFull));
         }
         if grown > 0 {
-            self.content(id).current.resize(bytes as usize, 0);
+            resize(&mut self.content(id).current, bytes as usize);
             self.content(id).touch(old as usize..bytes as usize);
         }
         Ok(())
@@ -352,7 +352,7 @@ impl Content {
     fn persist(&mut self, range: Range<usize>) {
         let end = range.end.next_multiple_of(SECTOR_BYTES).min(self.current.len());
         let range = range.start / SECTOR_BYTES * SECTOR_BYTES..end;
-        self.durable.resize(self.current.len(), 0);
+        resize(&mut self.durable, self.current.len());
         let Some(dropped) = &self.dropped else {
             self.durable[range.clone()].copy_from_slice(&self.current[range]);
             return;
@@ -537,6 +537,12 @@ fn count_down(left: &mut Option<u64>) -> bool {
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().expect("no test panicked while holding the MemDisk mutex")
+}
+
+/// Like `Vec::resize` with zeros, which is slow in unoptimized tests.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    bytes.append(&mut vec![0; len - bytes.len()]);
 }
 
 fn fail(op: &'static str, path: &Path, kind: io::ErrorKind) -> Error {

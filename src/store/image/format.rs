@@ -328,11 +328,11 @@ impl ImageReader {
         bytes: u64,
         mut each: impl FnMut(&[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let mut scratch = Vec::new();
+        let mut scratch = vec![0; bytes.min(BLOCK_BYTES as u64) as usize];
         let mut left = bytes;
         while left > 0 {
             let len = left.min(BLOCK_BYTES as u64);
-            scratch.resize(len as usize, 0);
+            scratch.truncate(len as usize);
             self.block(&mut scratch)?;
             each(&scratch)?;
             left -= len;

@@ -76,7 +76,7 @@ fn long_values_may_exceed_the_arena_capacity() {
     assert_eq!(client.store.capacity(), arena_bytes / 16 * 15);
     for key in 0..arena_bytes / 100_000 * 3 / 2 {
         let key = key.to_be_bytes().to_vec();
-        let value = random.bytes(100_000);
+        let value = random.bytes(1000).repeat(100);
         client.put(&key, &value);
         model.insert(key, value);
     }

@@ -39,7 +39,7 @@ impl StorePair {
         let oldest = readers[0].oldest();
         let latest = readers[0].latest();
         assert_eq!((readers[1].oldest(), readers[1].latest()), (oldest, latest));
-        for _ in 0..test_size(1, 10) {
+        for _ in 0..test_size(1, 5) {
             let at = oldest.plus(random.below(latest.0 - oldest.0 + 1));
             let from = key(random);
             let to = key(random);

@@ -149,6 +149,8 @@ fn no_changed_shortened_or_lengthened_file_is_loaded() {
         fs::write(&path, bytes).unwrap();
         assert!(verify(&path).is_err(), "{what} {offset} verified");
         assert!(load(&path, OPTIONS).is_err(), "{what} {offset} loaded");
+        // ext4 would flush a file that is truncated and rewritten.
+        fs::remove_file(&path).unwrap();
     };
     for offset in 0..good.len() {
         let mut bytes = good.clone();

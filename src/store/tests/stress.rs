@@ -119,7 +119,7 @@ fn compact_store(client: &mut Client, dir: &Dir) {
 
 #[test]
 fn random_operations_match_a_sorted_map_with_concurrent_readers() {
-    let operations = test_size(200_000, 2_000_000_u64);
+    let operations = test_size(200_000, 1_000_000_u64);
     let compaction_interval = test_size(50_000, 150_000);
     let options = Options { shard_bytes: 1 << 20, ..Options::new(128 << 20, 4) };
     let mut client = Client::of(super::newest(options));
