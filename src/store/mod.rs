@@ -90,7 +90,7 @@ pub struct Options {
     pub split_bytes_max: u64,
     /// The size of the chunk files into which snapshots divide an arena; a multiple of 64.
     pub chunk_bytes: u32,
-    /// The size of the long values that stay in memory after a snapshot has written them.
+    /// The most bytes of long values that stay in memory after a snapshot has written them.
     pub cache_bytes: u64,
 }
 

@@ -17,6 +17,7 @@ use super::snapshot::{Copies, Dir, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::{Level, Revision};
 use crate::raft::Index;
 use crate::store::keys::count::SizeCounts;
+use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::frozen::FrozenKeys;
 use crate::store::state::authors::FrozenStamps;
 use crate::store::state::history::History;
@@ -56,6 +57,14 @@ impl Store {
         self.space.sum(|tree| tree.arena().used_bytes()) + self.metadata_bytes()
     }
 
+    /// A store that far exceeds its cache gains little from a full one, so a snapshot leaves space
+    /// in the cache for the values that are written until the next snapshot.
+    fn cached_bytes_after_snapshot(&self) -> u64 {
+        let cache_bytes = self.options.cache_bytes;
+        let space_max = cache_bytes.min(4 * EXTENT_BYTES as u64) / 4 * 3;
+        cache_bytes - space_max.min(self.uncached_bytes() / 2)
+    }
+
     /// Freezes the store. The sessions and the lease table are copied, but the keys are shared.
     ///
     /// # Panics
@@ -82,7 +91,7 @@ impl Store {
             counts: self.space.counts(),
             retained_from: Revision(self.space.shards().retained_from()),
             chunk_bytes: self.options.chunk_bytes,
-            cache_bytes: if evicts { self.options.cache_bytes } else { u64::MAX },
+            cache_bytes: if evicts { self.cached_bytes_after_snapshot() } else { u64::MAX },
             verify_all: false,
             copies: Copies::Two,
         }
