@@ -1,23 +1,24 @@
 //! Temporary files without a name, which the kernel frees when they are closed.
 
 use std::fs::File;
-use std::io::Write;
+use std::io::{self, Write};
 use std::path::Path;
-use std::sync::Arc;
 
-use super::{Error, Result};
+use super::process;
 
 /// Writes `parts` to a new file in the directory `near`, or else in its closest existing ancestor.
 ///
 /// # Errors
-/// [`Error::Io`], even for a full disk, because nothing waits for space to be freed.
-pub fn write_unnamed(near: &Path, parts: &[&[u8]]) -> Result<File> {
+/// I/O errors. A nearly full disk counts as full, because other programs may be using it.
+pub fn write_unnamed(near: &Path, parts: &[&[u8]]) -> io::Result<File> {
     let dir = near.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
-    let written = tempfile::tempfile_in(dir).and_then(|mut file| {
-        parts.iter().try_for_each(|part| file.write_all(part))?;
-        // Dirty pages would count against a container's memory limit.
-        file.sync_data().map(|()| file)
-    });
-    let op = "write a temporary file in";
-    written.map_err(|source| Error::Io { op, path: dir.to_owned(), source: Arc::new(source) })
+    if process::space(dir).is_ok_and(|it| it.free_bytes < FREE_BYTES_MIN.min(it.size_bytes / 16)) {
+        return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is nearly full"));
+    }
+    let mut file = tempfile::tempfile_in(dir)?;
+    parts.iter().try_for_each(|part| file.write_all(part))?;
+    // Dirty pages would count against a container's memory limit.
+    file.sync_data().map(|()| file)
 }
+
+const FREE_BYTES_MIN: u64 = 128 << 20;

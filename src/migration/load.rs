@@ -17,9 +17,9 @@ use crate::disk::{Disk, File};
 use crate::proto;
 use crate::proto::command::Revision;
 use crate::proto::lease::LeaseId;
-use crate::raft::{INDEX_MAX, Term};
-use crate::store::snapshot::{Dir, Label, SnapshotInfo, SnapshotMeta};
-use crate::store::{self, ClusterMetadata, Import, Options, Pace, Scratch, Store};
+use crate::raft::INDEX_MAX;
+use crate::store::snapshot::Label;
+use crate::store::{ClusterMetadata, Import, Options, Scratch, Store};
 
 /// A summary of the content of an etcd snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,16 +40,6 @@ pub struct ImportSummary {
 /// Whether a file that starts with `prefix` may be an etcd snapshot. Needs the first 20 bytes.
 pub fn is_snapshot(prefix: &[u8]) -> bool {
     is_database(prefix)
-}
-
-/// Writes an imported store as a Quicraft snapshot in `to`. `cluster` is the ID of the source
-/// cluster, or 0 for an etcd snapshot.
-pub fn write(mut store: Store, cluster: [u8; 16], to: &Dir) -> Result<SnapshotInfo, store::Error> {
-    // Leave the membership empty, because a restore replaces it.
-    let membership = Vec::new();
-    let meta = SnapshotMeta { cluster, index: store.applied_index(), term: Term(1), membership };
-    store.compact_now()?;
-    store.checkpoint().write(to, &meta, &Pace::default(), &mut || ())
 }
 
 /// Reads and verifies a file created by `etcdctl snapshot save`. With `skip_hash_check`, the file

@@ -1,7 +1,7 @@
 //! Import and export of etcd snapshots, and import of data from older Quicraft versions.
 //!
-//! `load` reads a file from `etcdctl snapshot save` into a [`Store`], and [`write()`] saves that as
-//! a Quicraft snapshot. A [`Snapshot`] exports a store as a file for `etcdutl snapshot restore`.
+//! `load` reads a file from `etcdctl snapshot save` into a [`Store`]. A [`Snapshot`] exports a store
+//! as a file for `etcdutl snapshot restore`.
 //! [`load_backup`] and [`load_directory`] read data from older versions.
 //! An [`EtcdDatabase`] yields the [`Batch`]es of a live migration. [`EtcdFiles`] reads etcd's data
 //! directory and replays its WAL, and a [`MemberWriter`] writes one.
@@ -53,7 +53,7 @@ pub use batch::{Batch, Oversized};
 pub use database::{EtcdDatabase, KnownVersions};
 pub use error::Error;
 pub use legacy::{load_backup, load_directory};
-pub use load::{ImportSummary, is_snapshot, load, write};
+pub use load::{ImportSummary, is_snapshot, load};
 pub use member::{EtcdFiles, EtcdMember, MemberState, MembershipChange};
 pub use replay::{Imported, LoadOptions};
 pub use save::Snapshot;

@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::records::{KEYS, KeyValue, RevisionKey};
 use super::save::History;
-use super::{Error, ImportSummary, Snapshot, load, write};
+use super::{Error, ImportSummary, Snapshot, load};
 use crate::bolt::{Layout, Writer};
 use crate::disk::{Disk, MemDisk, OsDisk};
 use crate::proto::command::{Command, Op, Outcome, Principal, Revision};
@@ -21,7 +21,7 @@ use crate::proto::range::KeyRange;
 use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::proto::users::{CertificateOwner, MetadataOp, Permission, Revocation, Secret};
 use crate::raft::Index;
-use crate::store::snapshot::{Dir, Label};
+use crate::store::snapshot::Label;
 use crate::store::{Options, Range, Scratch, Store};
 
 const OPTIONS: Options = Options::new(64 << 20, 7);
@@ -393,16 +393,9 @@ fn an_old_version_keeps_its_expired_lease() {
 }
 
 #[test]
-fn every_node_writes_the_same_snapshot() {
-    let digest_of = |name: &str| {
-        let disk = Arc::new(MemDisk::new());
-        let to = Dir::new(disk, PathBuf::from(name));
-        to.create().unwrap();
-        let info =
-            write(load(&OsDisk, &golden(), false, &Scratch::Memory).unwrap().0, [0; 16], &to)
-                .unwrap();
-        assert_eq!((info.index, info.revision), (Index(15), Revision(15)));
-        to.digest(&info.path).unwrap()
-    };
-    assert_eq!(digest_of("/first"), digest_of("/second"));
+fn every_node_imports_the_same_state() {
+    let [first, second] = [Scratch::Memory, Scratch::Discard]
+        .map(|scratch| load(&OsDisk, &golden(), false, &scratch).unwrap().0);
+    assert_eq!((first.applied_index(), first.revision()), (Index(15), Revision(15)));
+    assert_eq!(first.digest([0; 16]), second.digest([0; 16]));
 }

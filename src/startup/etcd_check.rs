@@ -49,7 +49,7 @@ pub fn check(
         migration::Error::Rejected { .. } => {
             format!("{error}. Delete it in etcd, and run `etcdctl compaction`")
         }
-        migration::Error::Store(store::Error::Disk(_)) => format!("{error}. {DISK_ADVICE}"),
+        migration::Error::Store(store::Error::Scratch { .. }) => format!("{error}. {DISK_ADVICE}"),
         error => error.to_string(),
     })?;
     if imported.has_corrupt_alarm {
@@ -99,6 +99,7 @@ fn check_size(imported: &Imported, settings: &Settings) -> Result<(), String> {
             human_bytes(settings.store_bytes_max)
         ));
     }
+    settings.check_total_size(imported.bytes).map_err(|why| format!("its data {why}"))?;
     match settings.quota_bytes {
         Some(quota) if imported.bytes > quota => Err(format!(
             "its keys and history need {}, and the store is limited to {}. Raise \

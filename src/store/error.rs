@@ -32,6 +32,9 @@ pub enum Error {
     /// A file operation failed.
     #[error(transparent)]
     Disk(#[from] disk::Error),
+    /// Values cannot be moved to [`Scratch::Files`](super::Scratch::Files).
+    #[error("cannot write temporary files on the disk of {}: {source}", path.display())]
+    Scratch { path: PathBuf, source: io::Error },
     /// The file is corrupt or is not a snapshot.
     #[error("{} is corrupt at offset {offset}: {reason}", path.display())]
     Corrupt {
@@ -105,6 +108,7 @@ impl Error {
             Error::Disk(error) => error.is_data_loss() || error.is_not_found(),
             Error::Reserve { .. }
             | Error::ArenaTooSmall { .. }
+            | Error::Scratch { .. }
             | Error::LocalCopyCorrupt { .. }
             | Error::Version { .. }
             | Error::Section { .. }

@@ -10,7 +10,7 @@ use quicraft::node::{self, Error, NewCluster, OpenOptions, Opening, State};
 use quicraft::proto::command::{Command, Op, Principal, Revision, SessionId};
 use quicraft::proto::users::{ALL_NODES, CertificateOwner, MetadataOp, Revocation, revocation_of};
 use quicraft::raft::{Index, Term};
-use quicraft::store::snapshot::{Dir, Label, SnapshotMeta};
+use quicraft::store::snapshot::{Dir, Label, SnapshotInfo, SnapshotMeta};
 use quicraft::store::{Options, Pace, Rebase, Store};
 
 use crate::cluster::{Cluster, bootstrap};
@@ -45,6 +45,11 @@ fn assert_restored(disk: &MemDisk) {
     assert_eq!((reader.oldest(), reader.latest()), (newest, newest));
     let found = reader.get(b"key", reader.latest()).expect("the key is in the snapshot");
     assert_eq!((&*found.value.to_vec(), found.revision), (&b"value"[..], Revision(2)));
+}
+
+fn save(mut store: Store, dir: &Dir) -> SnapshotInfo {
+    let meta = store.describe([9; 16]).meta;
+    store.checkpoint().write(dir, &meta, &Pace::default(), &mut || ()).unwrap()
 }
 
 fn file(dir: &Dir, path: &Path) -> State {
@@ -122,7 +127,7 @@ fn a_file_and_a_store_keep_revocations_and_logins_only_under_the_same_ca() {
         let mut state = if is_file {
             let dir = Dir::new(Arc::new(MemDisk::new()), "/snapshots".into());
             dir.create().unwrap();
-            let path = quicraft::migration::write(store, [9; 16], &dir).unwrap().path;
+            let path = save(store, &dir).path;
             State::File { dir, path }
         } else {
             State::Store { store: Box::new(store), cluster: [9; 16] }
@@ -174,7 +179,7 @@ fn a_label_is_verified_and_does_not_change_the_snapshot() {
     let disk = MemDisk::new();
     let dir = Dir::new(Arc::new(disk.clone()), "/snapshots".into());
     dir.create().unwrap();
-    let info = quicraft::migration::write(store_with_credentials(), [9; 16], &dir).unwrap();
+    let info = save(store_with_credentials(), &dir);
     let digest = dir.digest(&info.path).unwrap();
     let label = Label { taken_ms: 1234, cluster: "demo-00c0ffee".to_owned() };
     let file = disk.open(&info.path).unwrap();

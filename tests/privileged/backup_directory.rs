@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use quicraft::backup::{Location, Options, Target, Timeline};
 use quicraft::disk::OsDisk;
-use quicraft::migration;
 use quicraft::store::snapshot::Dir;
-use quicraft::store::{self, Store};
+use quicraft::store::{self, Pace, Store};
 
 use crate::mounts::{Mount, TMPFS, fill};
 
@@ -16,9 +15,11 @@ pub(crate) async fn full_or_unmounted() {
     let mount_point = dir.path().join("backups");
     fs::create_dir(&mount_point).unwrap();
     let mount = Mount::create(&TMPFS, &dir.path().join("image"), &mount_point).unwrap();
-    let store = Store::new(store::Options::new(64 << 20, 7)).unwrap();
+    let mut store = Store::new(store::Options::new(64 << 20, 7)).unwrap();
     let snapshots = Dir::new(Arc::new(OsDisk), dir.path().to_owned());
-    let snapshot = fs::read(migration::write(store, [1; 16], &snapshots).unwrap().path).unwrap();
+    let meta = store.describe([1; 16]).meta;
+    let written = store.checkpoint().write(&snapshots, &meta, &Pace::default(), &mut || ());
+    let snapshot = fs::read(written.unwrap().path).unwrap();
     let location = Location::Directory(mount_point.clone());
     let target = Target::open(&location, Options::default()).unwrap();
     let timeline = Timeline { cluster: "prod".to_owned(), id: 1 };

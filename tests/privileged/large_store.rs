@@ -1,17 +1,20 @@
 //! A store that exceeds the memory limit is converted to etcd, taken over, backed up and restored,
 //! with every process in the same cgroup.
 
-use std::fs;
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use libtest_mimic::{Completion, Trial};
+use quicraft::datadir;
 use rustix::process::Signal;
 use serde_json::json;
 
 use crate::cgroup::Cgroup;
+use crate::harness::backups::printed;
 use crate::harness::drop_in::DropIn;
 use crate::harness::{IS_OPTIMIZED, QUICRAFT, clear_env};
 
@@ -41,7 +44,10 @@ async fn round_trip(group: &Cgroup) {
     let root = member.data().with_file_name("");
     let endpoint = format!("--endpoints http://{}", member.client);
     let own = format!("--data-dir data --name n1 --initial-cluster {}", member.initial_cluster);
-    let run = |line: &str| run(group, &root, line);
+    let run = |line: &str| {
+        let output = output(group, &root, line);
+        assert!(output.status.success(), "{line}: {output:?}");
+    };
 
     member.start_with(QUICRAFT, |command| confine(group, command));
     for key in 0..KEYS {
@@ -62,7 +68,24 @@ async fn round_trip(group: &Cgroup) {
         run(&format!("snapshot restore {source} {own}"));
         verify(group, &mut member).await;
     }
+    export_with_a_corrupt_file(group, &member.data());
     assert_eq!(group.oom_kills(), 0);
+}
+
+/// The export loses only the values that are corrupt.
+fn export_with_a_corrupt_file(group: &Cgroup, data: &Path) {
+    let files = fs::read_dir(datadir::snapshots_dir(&datadir::node_dir(data))).unwrap();
+    for path in files.map(|file| file.unwrap().path()) {
+        let mut bytes = fs::read(&path).unwrap();
+        if bytes.len() > 3 * VALUE_BYTES {
+            bytes[VALUE_BYTES..].chunks_mut(512).take(4000).for_each(|block| block[0] ^= 1);
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    let output = output(group, data, "log export --data . keys.jsonl");
+    assert!(printed(&output).contains("keys with corrupt values"), "{output:?}");
+    let exported = BufReader::new(File::open(data.join("keys.jsonl")).unwrap()).lines().count();
+    assert!((KEYS / 2..KEYS).contains(&exported), "{exported} keys");
 }
 
 fn encoded_value(key: usize) -> String {
@@ -79,12 +102,11 @@ async fn verify(group: &Cgroup, member: &mut DropIn) {
     member.stop(Signal::KILL).await;
 }
 
-fn run(group: &Cgroup, dir: &Path, line: &str) {
+fn output(group: &Cgroup, dir: &Path, line: &str) -> Output {
     let mut command = Command::new(QUICRAFT);
     clear_env(&mut command);
     confine(group, &mut command);
-    let output = command.args(line.split(' ')).current_dir(dir).output().unwrap();
-    assert!(output.status.success(), "{line}: {output:?}");
+    command.args(line.split(' ')).current_dir(dir).output().unwrap()
 }
 
 /// Runs the command in the cgroup with the default sizes, and without a temporary directory.

@@ -154,11 +154,14 @@ pub(crate) fn run(command: SnapshotCommand) -> Result {
 
 fn inspect(path: &Path, flags: &PointFlags, format: Format) -> Result {
     let backup = Backup::open_local(path, flags, &Scratch::Discard)?;
-    if let (Some(found), node::State::Store { store, .. }) = (&backup.etcd, &backup.state) {
-        return print_line(etcd::summary(path, store, found, format));
-    }
-    let log_time_ms = backup.about.time_ms;
-    print_line(summary(path, &describe(&backup.into_file(path)?, path)?, log_time_ms, format))
+    let about = match &backup.state {
+        node::State::File { dir, path } => describe(dir, path)?,
+        node::State::Store { store, cluster } => store.describe(*cluster),
+    };
+    print_line(match backup.etcd {
+        Some(found) => etcd::summary(path, &about, &found, format),
+        None => summary(path, &about, backup.about.time_ms, format),
+    })
 }
 
 /// Downloads a snapshot to a staging file, verifies it, and only then moves or copies it to `path`.

@@ -17,7 +17,9 @@ use bytes::Bytes;
 use clap::{Args, Subcommand};
 use serde_json::{Value as Json, json};
 
-use crate::cli::console::{Failure, Format, Output, Result, Target, eprint_line, keys};
+use crate::cli::console::{
+    Failure, Format, Output, Result, Target, eprint_line, keys, terminal_text,
+};
 use crate::cli::keys::scan::json_row;
 use crate::client::{LeaseId, Row};
 use crate::datadir;
@@ -220,7 +222,10 @@ fn export_keys(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Re
     let reader = found.store.reader();
     let at = found.store.revision();
     for row in reader.scan(Range::ALL, at) {
-        let mut line = json_row(&owned_row(&row)?);
+        let Some(mut line) = owned_row(&row).as_ref().map(json_row) else {
+            eprint_line(format_args!("the value of {} is corrupt", terminal_text(row.key)));
+            continue;
+        };
         count += 1;
         if row.revision > found.committed_revision {
             line["uncommitted"] = true.into();
@@ -231,6 +236,7 @@ fn export_keys(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Re
     }
     let staged = lines.into_inner().map_err(|error| error.into_error());
     let staged = staged.map_err(|error| target.staging_failure(Failure::Output(error)))?;
+    let unreadable = found.store.keys() - count;
     let Salvaged { last: (index, term), committed, corruption, loss, .. } = found;
     let text = format!("{} at revision {at}, up to entry {index} of term {term}", keys(count));
     let json = || {
@@ -250,20 +256,20 @@ fn export_keys(data: &Path, file: &Path, overwrite: bool, output: &Output) -> Re
             keys(uncommitted)
         ));
     }
-    let causes: Vec<String> = loss.into_iter().chain(corruption.map(|it| it.to_string())).collect();
-    if causes.is_empty() {
-        return Ok(());
+    let mut causes = Vec::from_iter(loss.into_iter().chain(corruption.map(|it| it.to_string())));
+    if !causes.is_empty() {
+        causes.push(format!("entries after {index} may be lost and were not exported"));
     }
-    let causes = causes.join("; ");
-    Err(Failure::Partial(format!(
-        "{causes}; entries after {index} may be lost and were not exported"
-    )))
+    if unreadable > 0 {
+        causes.push(format!("the export lacks {} with corrupt values", keys(unreadable)));
+    }
+    if causes.is_empty() { Ok(()) } else { Err(Failure::Partial(causes.join("; "))) }
 }
 
-fn owned_row(row: &store::Row<'_>) -> Result<Row> {
-    Ok(Row {
+fn owned_row(row: &store::Row<'_>) -> Option<Row> {
+    Some(Row {
         key: Bytes::copy_from_slice(row.key),
-        value: row.value.read().map_err(Failure::refused)?.to_vec().into(),
+        value: row.value.read().ok()?.to_vec().into(),
         revision: row.revision.0,
         create_revision: row.create_revision.0,
         version: row.version,

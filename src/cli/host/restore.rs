@@ -66,6 +66,8 @@ impl Request<'_> {
                 human_bytes(available)
             )));
         }
+        let total = limits.check_total_size(backup.about.memory_bytes(u64::MAX));
+        total.map_err(|why| Failure::usage(format!("the backup {why}. Nothing was changed")))?;
         Ok(backup)
     }
 

@@ -48,7 +48,15 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
     if wal::identity(&**disk, &datadir::wal_dir(dir))?.data == DataId(0) {
         return Err(Error::Older(dir.to_owned()));
     }
-    let found = offline_snapshots(disk, dir).newest(Options::OFFLINE)?;
+    salvage_from(disk, dir, &offline_snapshots(disk, dir))
+}
+
+fn salvage_from(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    snapshots: &snapshot::Dir,
+) -> Result<Salvaged, Error> {
+    let found = snapshots.newest(Options::OFFLINE)?;
     let (store, covered) = match found.loaded {
         Some((store, meta)) => (store, Some((meta.index, meta.term))),
         None => (Store::new(Options::OFFLINE)?, None),
@@ -58,7 +66,8 @@ pub fn salvage(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Error> {
 }
 
 /// Like [`salvage`], but if no intact snapshot reaches the WAL, uses the intact shards of the
-/// newest snapshot. The WAL is then replayed until a command depends on a lost key.
+/// newest snapshot. The WAL is then replayed until a command depends on a lost key. Some values of
+/// the result may be unreadable.
 ///
 /// # Errors
 /// As [`salvage`], but [`Error::Gap`] only if no snapshot has an intact main file.
@@ -67,6 +76,10 @@ pub fn salvage_intact(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Salvaged, Erro
         Err(gap @ Error::Gap { .. }) => gap,
         salvaged => return salvaged,
     };
+    // Values that stay in files are verified one by one, so a corrupt file loses only some keys.
+    if let Ok(salvaged) = salvage_from(disk, dir, &snapshots_dir(disk, dir)) {
+        return Ok(salvaged);
+    }
     let snapshot =
         SnapshotRepair::open_newest(&offline_snapshots(disk, dir), Index(0), Options::OFFLINE)?;
     let snapshot = snapshot.ok_or(gap)?;

@@ -202,6 +202,15 @@ impl Settings {
         self.value_cache_bytes < self.store_bytes_max
     }
 
+    /// Checks that the node can open a store of this size, which includes the values in files.
+    pub(crate) fn check_total_size(&self, bytes: u64) -> Result<(), String> {
+        if bytes <= self.store_address_bytes {
+            return Ok(());
+        }
+        let [bytes, max] = [bytes, self.store_address_bytes].map(crate::text::human_bytes);
+        Err(format!("takes {bytes}, but this node can address at most {max}"))
+    }
+
     /// The default of `snapshot_after`, with which the cost of replay also triggers snapshots.
     pub(crate) const SNAPSHOT_LOG_BYTES: u64 = 256 << 20;
 

@@ -15,11 +15,12 @@ use super::sections::{BLOCK_BYTES, Section, Tag};
 use super::shared::chunks::ChunkLayout;
 use super::shared::file::{FileSource, in_parallel};
 use super::shared::writer::Writer;
-use super::snapshot::{self, Preview, SnapshotInfo, SnapshotMeta};
+use super::snapshot::{self, Description, Preview, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::Revision;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::level;
 use crate::proto::users::{ALL_NODES, Revocations};
+use crate::raft::Term;
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::records;
 use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
@@ -104,7 +105,7 @@ impl Store {
     /// Identifies this state of the cluster with the ID `cluster`. Unlike the digest of a snapshot,
     /// it does not depend on memory compactions, which differ between machines.
     pub fn digest(&self, cluster: [u8; 16]) -> [u8; 16] {
-        // The state hash does not cover imported data, but an import derives its seed from it.
+        // The state hash does not cover imported data. An etcd snapshot's hash is in the seed.
         let seed = records::seed(self.space.trees()[0].arena());
         let keys = (cluster, self.applied.0, self.revision.0, self.state_hash, seed);
         let Store { level, sessions, once, leases, users, history, .. } = self;
@@ -114,6 +115,22 @@ impl Store {
             hasher.update(&section);
         }
         *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
+    }
+
+    /// Describes the snapshot that a restore would create from this store. The size is an estimate.
+    pub fn describe(&self, cluster: [u8; 16]) -> Description {
+        let membership = Vec::new();
+        Description {
+            meta: SnapshotMeta { cluster, index: self.applied, term: Term(1), membership },
+            keys: self.keys(),
+            live_bytes: self.live_bytes(),
+            revision: self.revision,
+            oldest: self.oldest(),
+            level: self.level,
+            state_hash: self.state_hash,
+            bytes: self.bytes(),
+            label: None,
+        }
     }
 
     /// Summarizes this store, which belongs to the cluster with the ID `cluster`.
@@ -135,7 +152,7 @@ impl Store {
 }
 
 impl Dir {
-    /// Summarizes a snapshot. Reads and verifies only the sections that precede the keys.
+    /// Summarizes a snapshot. Reads and verifies neither its keys nor its values.
     ///
     /// # Errors
     /// As [`Dir::verify`].

@@ -38,8 +38,7 @@ pub struct Import {
 }
 
 impl Import {
-    /// Starts an empty import. Nodes that import the same data must use the same `options` to
-    /// produce identical snapshots.
+    /// Starts an empty import. The hash seed is part of [`Store::digest`].
     ///
     /// # Errors
     /// [`Error::Reserve`].
@@ -111,7 +110,7 @@ impl Import {
     /// it separately must agree on it.
     ///
     /// # Errors
-    /// [`Error::Disk`].
+    /// [`Error::Scratch`].
     pub fn reserve(&mut self, value_bytes: usize, scratch: &Scratch) -> Result<(), Error> {
         self.value_bytes += value_bytes as u64;
         if self.value_bytes > EXTENT_BYTES as u64 {

@@ -15,6 +15,7 @@ use crate::migration::{self, ImportSummary, Snapshot};
 use crate::node::State;
 use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::startup::Backup;
+use crate::store::snapshot::Description;
 use crate::store::{Options, Scratch, Store};
 
 /// Loads `file` as an etcd snapshot, returning its data and a summary of its other contents.
@@ -79,16 +80,20 @@ pub(super) fn not_imported(found: &ImportSummary) -> Option<String> {
 }
 
 /// Formats the summary of an etcd snapshot as text or JSON.
-pub(super) fn summary(path: &Path, store: &Store, found: &ImportSummary, format: Format) -> String {
-    let (keys, live_bytes) = (store.keys(), store.live_bytes());
-    let (revision, oldest) = (store.revision(), store.oldest());
+pub(super) fn summary(
+    path: &Path,
+    about: &Description,
+    found: &ImportSummary,
+    format: Format,
+) -> String {
+    let Description { keys, live_bytes, revision, oldest, .. } = about;
     let ImportSummary { bytes, leases, users, roles, has_auth, label, alarms } = found;
     match format {
         Format::Text => format!(
             "{}: OK (etcd snapshot)\nrevision {revision} (oldest readable: {oldest})\n{keys} \
              keys, {} of keys and values, file size {}\n{}, {}, {}, authentication {}{}{}",
             path.display(),
-            human_bytes(live_bytes),
+            human_bytes(*live_bytes),
             human_bytes(*bytes),
             counted(*leases, "lease"),
             counted(*users, "user"),

@@ -2,7 +2,6 @@
 //! data directory of a stopped node.
 
 use std::fs::File;
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,7 +11,7 @@ use super::etcd;
 use crate::cli::console::{Failure, HistoryPoint, Result, source};
 use crate::config::REVISION;
 use crate::datadir;
-use crate::disk::{Disk, OsDisk, ReadDisk, parent};
+use crate::disk::{Disk, ReadDisk, parent};
 use crate::migration;
 use crate::node::{self, State};
 use crate::startup::Backup;
@@ -119,14 +118,6 @@ impl Backup {
         let highest_revision = about.revision;
         Backup { state, about, etcd: None, highest_revision }
     }
-
-    /// Returns a directory in which `path` is the backup as a snapshot file.
-    pub(super) fn into_file(self, path: &Path) -> Result<Dir> {
-        match self.state {
-            State::File { dir, .. } => Ok(dir),
-            State::Store { store, cluster } => Ok(dir_of(path, snapshot_of(*store, cluster)?)),
-        }
-    }
 }
 
 /// A directory in which `path` refers to the open `file`.
@@ -160,21 +151,4 @@ fn from_directory(path: &Path) -> Result<Backup> {
     let membership = node::known_membership(&disk, path, identity);
     backup.about.last_member_id = membership.map_or(0, |membership| membership.last_id);
     Ok(backup)
-}
-
-/// Writes `store` as a snapshot to an unnamed temporary file.
-fn snapshot_of(store: Store, cluster: [u8; 16]) -> Result<File> {
-    let temporary = |error: io::Error| {
-        let dir = std::env::temp_dir();
-        Failure::usage(format!(
-            "cannot use the temporary directory {}: {error}; set TMPDIR to use another one",
-            dir.display()
-        ))
-    };
-    // The open file remains readable after the temporary directory is removed.
-    let temp_dir = tempfile::tempdir().map_err(temporary)?;
-    let to = Dir::new(Arc::new(OsDisk), temp_dir.path().to_owned());
-    let written = migration::write(store, cluster, &to);
-    let written = written.map_err(Failure::refused)?;
-    File::open(written.path).map_err(temporary)
 }

@@ -89,9 +89,14 @@ impl FileSource {
 
     /// Creates the extent of this file for [`Dir::offline`](crate::store::snapshot::Dir::offline).
     pub(crate) fn offline_extent(&self, scratch: &Scratch) -> Result<Arc<Extent>, Error> {
-        let extent = self.extent(true)?;
-        let checked = if extent.is_evicted() { self.check() } else { scratch.evict(&extent) };
-        checked.map(|()| extent)
+        // A corrupt file is recovered into memory once, because its disk may be read-only.
+        let is_intact = matches!(&self.location, Location::External(dir, set, _)
+            if self.file_id.verify(dir, *set).is_ok());
+        let extent = self.extent(is_intact)?;
+        if !extent.is_evicted() {
+            scratch.evict(&extent)?;
+        }
+        Ok(extent)
     }
 
     /// Opens either copy; `None` if the file is embedded, missing, truncated or without parity.

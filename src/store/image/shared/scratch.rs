@@ -3,7 +3,7 @@
 //!
 //! Each extent becomes an unnamed file in the format of a shared file, so its reads are verified,
 //! and a killed process leaves nothing behind. The file is freed as soon as a snapshot has its own
-//! copy, so the values never take their disk space twice.
+//! copy, so a restore needs the disk space only once.
 
 use std::ops::Range;
 use std::path::PathBuf;
@@ -37,7 +37,8 @@ impl Scratch {
                 let contents = extent.read(0..extent.len())?;
                 let id = FileId { bytes: extent.len() as u32, hash: extent.hash(extent.len())? };
                 let trailer = Parity::of(&contents, id.hash).trailer();
-                let file = disk::write_unnamed(near, &[&contents, &trailer])?;
+                let file = disk::write_unnamed(near, &[&contents, &trailer])
+                    .map_err(|source| Error::Scratch { path: near.clone(), source })?;
                 let disk = Arc::new(ReadDisk::with(&near.join(id.name(Set::A)), file));
                 extent.evict(ValueFile::open(&Dir::new(disk, near.clone()), id, Set::A)?);
             }
@@ -65,7 +66,7 @@ impl Store {
     /// Moves the long values to `scratch` if they exceed the cache by an extent.
     ///
     /// # Errors
-    /// [`Error::Disk`].
+    /// [`Error::Scratch`].
     pub fn maybe_spill(&mut self, scratch: &Scratch) -> Result<(), Error> {
         let is_due = self.unsaved_bytes() > EXTENT_BYTES as u64;
         if is_due { scratch.evict_all(&mut self.space) } else { Ok(()) }

@@ -53,8 +53,8 @@ struct Run<'a> {
 #[test]
 fn random_commands_of_every_kind_match_the_reference_model() {
     let configured = std::env::var("MODEL_COMMANDS").ok();
-    let commands = configured
-        .map_or(test_size(40_000, 500_000_u64), |count| count.parse().expect("a number"));
+    let commands =
+        configured.map_or(test_size(40_000, 500_000_u64), |count| count.parse().expect("a number"));
     let corpus = Corpus::new();
     let mut generator = Generator::new(31, &corpus);
     let options = Options { shard_bytes: 4 << 10, ..OPTIONS };
