@@ -61,6 +61,7 @@ pub struct Activity {
     phase: watch::Sender<Phase>,
     is_taking_over: AtomicBool,
     takeover_finished: Notify,
+    is_in_long_transfer: AtomicBool,
     /// Start time of the last event-loop iteration, in [`clock_ms`] time.
     last_turn_ms: AtomicU64,
     /// The last index applied during [`Phase::Replaying`].
@@ -134,6 +135,7 @@ impl Default for Activity {
             phase: watch::Sender::new(Phase::Reading),
             is_taking_over: false.into(),
             takeover_finished: Notify::new(),
+            is_in_long_transfer: false.into(),
             last_turn_ms: now.into(),
             replayed: 0.into(),
             repairs: Counter::default(),
@@ -175,6 +177,17 @@ impl Activity {
         if self.is_taking_over() {
             finished.await;
         }
+    }
+
+    /// Whether the node is receiving a snapshot for which requests should not wait.
+    pub fn is_in_long_transfer(&self) -> bool {
+        self.is_in_long_transfer.load(Ordering::Relaxed)
+    }
+
+    /// Sets [`Activity::is_in_long_transfer`] until the result is dropped.
+    pub(super) fn start_long_transfer(&self) -> impl Sized + '_ {
+        self.is_in_long_transfer.store(true, Ordering::Relaxed);
+        scopeguard::guard(&self.is_in_long_transfer, |it| it.store(false, Ordering::Relaxed))
     }
 
     /// The progress of the current recovery, or `None` if the node is not recovering.

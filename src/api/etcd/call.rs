@@ -241,8 +241,20 @@ impl Call {
         self.service().users().ok_or_else(|| errors::NO_LEADER.into())
     }
 
-    /// Waits until a former standby can serve requests. Returns false on timeout.
-    pub(super) async fn wait_for_takeover(&self) -> bool {
+    /// Whether the node has served nothing since it started, and is still receiving its data.
+    pub(super) fn awaits_data(&self) -> bool {
+        let activity = &self.service().activity;
+        activity.is_taking_over()
+            || activity.is_in_long_transfer() && !self.service().has_caught_up()
+    }
+
+    /// Waits until a former standby can serve requests. Returns false on timeout, which is short
+    /// for any other node, because its peers can serve the request.
+    pub(super) async fn wait_for_data(&self) -> bool {
+        if !self.service().activity.is_taking_over() {
+            tokio::time::sleep(RETRY_DELAY).await;
+            return !self.awaits_data();
+        }
         let deadline = self.deadline.min(Instant::now() + STARTUP_TIMEOUT);
         tokio::time::timeout_at(deadline, self.service().activity.takeover_finished()).await.is_ok()
     }
@@ -387,3 +399,5 @@ const STREAM_CATCH_UP_PAUSE: Duration = Duration::from_secs(10);
 /// How long a request waits for a newly started node to find a leader. Shorter than the 5-second
 /// timeout of `etcdctl`, so that the client sees the error.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// Spreads the 100 retries of an etcd client with one endpoint over a request timeout.
+const RETRY_DELAY: Duration = Duration::from_millis(50);

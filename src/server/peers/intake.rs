@@ -132,6 +132,7 @@ impl Receiver {
         let dir = self.dir.clone();
         let interrupted = unfinished.take().map(|(transfer, _)| transfer);
         let bytes = header.bytes;
+        let _long = (bytes > LONG_TRANSFER_BYTES).then(|| service.activity.start_long_transfer());
         let started = blocking(move || Transfer::start(header, interrupted, &dir)).await?;
         let mut transfer = started.map_err(|error| disk_error(error, bytes))?;
         let offset = transfer.offset();
@@ -294,3 +295,5 @@ pub(super) fn add(transfer: &mut Transfer, chunks: &[Frame]) -> Result<(), Error
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an interrupted transfer is kept for resuming.
 const UNFINISHED_TTL: Duration = Duration::from_secs(60);
+/// The snapshot size above which a starting node sends its etcd clients to other members.
+const LONG_TRANSFER_BYTES: u64 = 16 << 20;

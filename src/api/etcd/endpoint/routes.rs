@@ -64,10 +64,7 @@ pub(crate) async fn respond(mut inbound: Box<CallRequest>, index: usize) -> Resp
     let method = &ALL[index];
     let version = request.headers().get("client-api-version").and_then(|it| it.to_str().ok());
     call.shared.calls.versions.count(version, method.is_stream());
-    if call.service().activity.is_taking_over()
-        && reports_revision(method)
-        && !Box::pin(call.wait_for_takeover()).await
-    {
+    if call.awaits_data() && reports_revision(method) && !Box::pin(call.wait_for_data()).await {
         CallRecorder::of(call, index).finish(Code::Unavailable);
         return Status::unavailable(NOT_SENT).into_http();
     }
