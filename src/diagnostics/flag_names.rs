@@ -9,7 +9,11 @@ pub fn with_flag_names(message: &str) -> String {
             None => word.to_owned(),
         }
     };
-    let message = message.replace("history_age or history_revisions", "history_age");
+    let mut message = message.replace("history_age or history_revisions", "history_age");
+    if message.contains("(auto, from available memory") {
+        // This is not the quota, which also counts the values in files.
+        message = message.replace("store_max", "the limit on keys and cached values");
+    }
     message.split(' ').map(translate).collect::<Vec<_>>().join(" ")
 }
 

@@ -148,6 +148,15 @@ impl ClusterState {
         if self.has_etcd_flags() { "--quota-backend-bytes" } else { "store_max" }
     }
 
+    /// What the operator can raise if the store is full.
+    pub(super) fn store_limits(&self) -> &'static str {
+        if self.has_etcd_flags() {
+            "--quota-backend-bytes or the memory limit"
+        } else {
+            "store_max"
+        }
+    }
+
     /// The members that responded, with their reports.
     pub(super) fn responding(&self) -> impl Iterator<Item = (&MemberView, &Report)> {
         self.members.iter().filter_map(|view| Some((view, view.report.as_ref().ok()?)))

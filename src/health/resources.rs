@@ -18,8 +18,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
         let name = text::sanitize_fragment(&seen.member.name);
         let of_one = [
             stalled(&name, report, quorum),
-            store(&name, report, facts.store_setting())
-                .filter(|_| limiting != Some(seen.member.id)),
+            store(&name, report, facts.store_limits()).filter(|_| limiting != Some(seen.member.id)),
             too_small(&name, report, facts.store_setting()),
             disk(&name, report),
             snapshots(&name, report),
@@ -81,7 +80,7 @@ fn smallest_store(facts: &ClusterState, id: u64) -> Option<Finding> {
     let text = format!(
         "{name}'s store is full: only deletes and reads succeed. Delete keys, or raise {} \
          on {name}, which has the smallest",
-        facts.store_setting()
+        facts.store_limits()
     );
     let found = finding(Name::StoreFull, Severity::Bad, vec![name], text);
     Some(with_command(found, "quicraft du", "anywhere"))

@@ -1,10 +1,10 @@
 //! Import and export of etcd snapshots, and import of data from older Quicraft versions.
 //!
-//! `load` reads a file from `etcdctl snapshot save` into a [`Store`]. A [`Snapshot`] exports a store
-//! as a file for `etcdutl snapshot restore`.
-//! [`load_backup`] and [`load_directory`] read data from older versions.
-//! An [`EtcdDatabase`] yields the [`Batch`]es of a live migration. [`EtcdFiles`] reads etcd's data
-//! directory and replays its WAL, and a [`MemberWriter`] writes one.
+//! `load` reads a file from `etcdctl snapshot save` into a [`Store`]. A [`Snapshot`] exports a
+//! store as a file for `etcdutl snapshot restore`. [`load_backup`] and [`load_directory`] read data
+//! from older versions. An [`EtcdDatabase`] yields the [`Batch`]es of a live migration.
+//! [`EtcdFiles`] reads etcd's data directory and replays its WAL, and a [`MemberWriter`] writes
+//! one.
 //!
 //! Keys keep their revisions, versions and leases, and the readable history is preserved, as are
 //! users, roles and whether authentication is enabled. Alarms and members are never imported. A

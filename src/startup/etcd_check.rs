@@ -90,25 +90,21 @@ pub fn rollout_warning(state: &MemberState) -> Option<String> {
 }
 
 fn check_size(imported: &Imported, settings: &Settings) -> Result<(), String> {
+    let exceeded = |needed: String, max, advice| {
+        let max = human_bytes(max);
+        Err(format!(
+            "its keys and history need {needed}, and the store is limited to {max}. {advice}"
+        ))
+    };
+    if let Some(quota) = settings.quota_bytes.filter(|quota| imported.bytes > *quota) {
+        return exceeded(human_bytes(imported.bytes), quota, QUOTA_ADVICE);
+    }
     let memory = imported.store.counted_bytes();
     if memory > settings.store_bytes_max {
-        return Err(format!(
-            "its keys and history need {} of memory, and the store is limited to {}. \
-             {MEMORY_ADVICE}",
-            human_bytes(memory),
-            human_bytes(settings.store_bytes_max)
-        ));
+        let needed = format!("{} of memory", human_bytes(memory));
+        return exceeded(needed, settings.store_bytes_max, MEMORY_ADVICE);
     }
-    settings.check_total_size(imported.bytes).map_err(|why| format!("its data {why}"))?;
-    match settings.quota_bytes {
-        Some(quota) if imported.bytes > quota => Err(format!(
-            "its keys and history need {}, and the store is limited to {}. Raise \
-             --quota-backend-bytes, or run `etcdctl compaction` on etcd",
-            human_bytes(imported.bytes),
-            human_bytes(quota)
-        )),
-        Some(_) | None => Ok(()),
-    }
+    settings.check_total_size(imported.bytes).map_err(|why| format!("its data {why}"))
 }
 
 /// A node needs space for two snapshots, two WAL segments and the ballast file. The first snapshot
@@ -128,5 +124,5 @@ fn check_disk(store_bytes: u64, scratch_bytes: u64, settings: &Settings) -> Resu
 
 const DISK_ADVICE: &str =
     "Enlarge the volume, or run `etcdctl compaction` and `etcdctl defrag` on etcd";
-const MEMORY_ADVICE: &str =
-    "Raise the memory limit and --quota-backend-bytes, or run `etcdctl compaction` on etcd";
+const QUOTA_ADVICE: &str = "Raise --quota-backend-bytes, or run `etcdctl compaction` on etcd";
+const MEMORY_ADVICE: &str = "Raise the memory limit, or run `etcdctl compaction` on etcd";

@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
@@ -16,7 +17,7 @@ use serde_json::json;
 use crate::cgroup::Cgroup;
 use crate::harness::backups::printed;
 use crate::harness::drop_in::DropIn;
-use crate::harness::{IS_OPTIMIZED, QUICRAFT, clear_env};
+use crate::harness::{IS_OPTIMIZED, QUICRAFT, clear_env, until, web};
 
 const MEMORY_BYTES: u64 = 160 << 20;
 const VALUE_BYTES: usize = 1 << 20;
@@ -63,13 +64,38 @@ async fn round_trip(group: &Cgroup) {
     assert!(member.log().contains("took over etcd's data"));
 
     run("snapshot convert saved.snap etcd.db");
+    // A member must not start empty after a restore has failed.
+    fs::remove_dir_all(member.data()).unwrap();
+    let saved = File::options().write(true).open(root.join("saved.snap")).unwrap();
+    saved.write_all_at(b"corrupt", 10 << 20).unwrap();
+    assert!(!output(group, &root, &format!("snapshot restore saved.snap {own}")).status.success());
+    member.start(QUICRAFT);
+    member.exit().await;
+    assert!(member.log().contains("restore that was interrupted"), "{}", member.log());
+
     for source in ["etcd.db", "backups"] {
         fs::remove_dir_all(member.data()).unwrap();
         run(&format!("snapshot restore {source} {own}"));
         verify(group, &mut member).await;
     }
+    join_slowly(&mut member).await;
     export_with_a_corrupt_file(group, &member.data());
     assert_eq!(group.oom_kills(), 0);
+}
+
+/// A new member sends its clients elsewhere while it receives the snapshot.
+async fn join_slowly(first: &mut DropIn) {
+    first.start_with(QUICRAFT, |command| _ = command.env("QUICRAFT_TRANSFER_RATE", "1MiB"));
+    let [_, mut second] = DropIn::cluster();
+    second.initial_cluster = format!("{},n2={}", first.initial_cluster, second.peer_url);
+    first.has("key").await;
+    first.call("cluster/member/add", json!({"peerURLs": [second.peer_url]})).await;
+    second.start_with(QUICRAFT, |command| _ = command.arg("--initial-cluster-state=existing"));
+    let put = "POST /v3/kv/put HTTP/1.0\r\ncontent-length: 14\r\n\r\n{\"key\":\"a2V5\"}";
+    let is_redirected =
+        || web::send(second.client, put).filter(|it| it.body.contains("no connection available"));
+    until("a retryable error", async || is_redirected()).await;
+    first.stop(Signal::KILL).await;
 }
 
 /// The export loses only the values that are corrupt.
@@ -82,7 +108,7 @@ fn export_with_a_corrupt_file(group: &Cgroup, data: &Path) {
             fs::write(path, bytes).unwrap();
         }
     }
-    let output = output(group, data, "log export --data . keys.jsonl");
+    let output = output(group, data, "log salvage . --keys keys.jsonl");
     assert!(printed(&output).contains("keys with corrupt values"), "{output:?}");
     let exported = BufReader::new(File::open(data.join("keys.jsonl")).unwrap()).lines().count();
     assert!((KEYS / 2..KEYS).contains(&exported), "{exported} keys");

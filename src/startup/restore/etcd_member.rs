@@ -6,7 +6,6 @@
 
 use std::path::Path;
 
-use super::recorded;
 use crate::datadir::{self, EtcdDir, MemberFile};
 use crate::proto::command::Revision;
 use crate::server::{self, Settings};
@@ -33,12 +32,13 @@ pub fn init_etcd_from_backup(
     let id = pki::cluster_id(&format!("{} {digest:x} {skipped}", member.cluster));
     let id = u128::from_be_bytes(id);
     member.cluster = format!("etcd-{:08x}-{:08x}", (id >> 32) as u32, id as u32);
-    let revision =
-        recorded(&dir.node_dir(), &format!("snapshot restore {}", file.display()), || {
-            member.write(&dir.node_dir())?;
-            let options = server::load_options(settings)?;
-            Ok(node::restore(&options, initial_members(settings), state, skipped)?)
-        })?;
+    // The record outlasts a failure, because the member's usual flags would bootstrap an empty
+    // store.
+    datadir::start_restore(&dir.node_dir(), &format!("snapshot restore {}", file.display()))?;
+    member.write(&dir.node_dir())?;
+    let options = server::load_options(settings)?;
+    let revision = node::restore(&options, initial_members(settings), state, skipped)?;
+    datadir::finish_restore(&dir.node_dir())?;
     dir.claim()?;
     Ok(revision)
 }

@@ -105,7 +105,7 @@ impl Import {
 
     /// Prepares for a value of this size, moving earlier long values to `scratch`.
     ///
-    /// An import with more values than fit in one extent starts at [`level::PARITY`], so that a
+    /// An import with more than 1 MiB of values starts at [`level::PARITY`], so that a
     /// node can leave them in files. The level depends only on the data, as the nodes that import
     /// it separately must agree on it.
     ///
@@ -113,7 +113,7 @@ impl Import {
     /// [`Error::Scratch`].
     pub fn reserve(&mut self, value_bytes: usize, scratch: &Scratch) -> Result<(), Error> {
         self.value_bytes += value_bytes as u64;
-        if self.value_bytes > EXTENT_BYTES as u64 {
+        if self.value_bytes > FIRST_LEVEL_BYTES_MAX {
             self.level = level::PARITY;
             self.space.use_extents(true);
         }
@@ -243,6 +243,8 @@ impl Import {
 #[error("{0}")]
 pub struct ImportError(pub &'static str);
 
+/// The most bytes of values that an import keeps in the arena, as the first feature level does.
+const FIRST_LEVEL_BYTES_MAX: u64 = EXTENT_BYTES as u64 / 8;
 /// The worst-case memory for one change, excluding its key and value: a skiplist node, a version, a
 /// change-log chunk and a hash-index segment.
 const CHANGE_BYTES_MAX: u64 = 5 << 20;
