@@ -136,7 +136,7 @@ pub(super) enum DataCommand {
     /// Check whether nodes are ready to serve clients
     ///
     /// Checks the nodes in --endpoints. Exits with code 0 if all are ready, 3 if one is
-    /// unreachable, and 4 if one is not ready (it has no quorum, is repairing its WAL, or is
+    /// unreachable, and 4 if one is not ready (it has no quorum, is repairing its data, or is
     /// shutting down). To check the cluster as a whole, use `quicraft status --check`.
     ///
     /// A node certificate is sufficient, so a container can check its own node.

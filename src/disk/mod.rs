@@ -187,6 +187,8 @@ pub trait File: Debug + Send + Sync {
     fn read_cached(&self, _offset: u64, _buffer: &mut [u8]) -> bool {
         false
     }
+    /// Starts reading a range into the page cache, without waiting for the data.
+    fn start_read(&self, _offset: u64, _bytes: u64) {}
     /// Writes all of `bytes` at `offset`, growing the file where needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<()>;
     /// Makes all written data durable (fdatasync). After a failure the file must not be written.

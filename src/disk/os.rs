@@ -222,6 +222,11 @@ impl File for OsFile {
         self.done("sync", self.file.sync_data())
     }
 
+    fn start_read(&self, offset: u64, bytes: u64) {
+        // Ignore errors: this is only a hint to the kernel.
+        let _ = rustix::fs::fadvise(&*self.file, offset, bytes.try_into().ok(), Advice::WillNeed);
+    }
+
     fn disable_readahead(&self) {
         // Ignore errors: disabling readahead is only a hint to the kernel.
         let _ = rustix::fs::fadvise(&*self.file, 0, None, Advice::Random);

@@ -86,7 +86,7 @@ fn missing(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
         (false, false) => "are unreachable",
     };
     let state = |voter: &&MemberView| match voter.status() {
-        Some(_) => format!("{} is repairing its WAL", text::sanitize_fragment(&voter.member.name)),
+        Some(_) => format!("{} is repairing its data", text::sanitize_fragment(&voter.member.name)),
         None => text::sanitize_fragment(&voter.member.name),
     };
     let count = missing.len();

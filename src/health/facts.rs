@@ -65,7 +65,7 @@ impl MemberView {
         self.member.kind == MemberKind::Voter
     }
 
-    /// The member's status, unless it is repairing its WAL and therefore not voting.
+    /// The member's status, unless it is repairing its data and therefore not voting.
     pub(super) fn active_status(&self) -> Option<&Status> {
         self.status().filter(|status| status.role != RoleName::Repairing)
     }

@@ -77,6 +77,8 @@ pub enum Name {
     BackupsSuspended,
     /// A client uses a certificate although its renewal is overdue.
     ClientCertificateExpiring,
+    /// A member cannot read some values, and no peer has supplied them.
+    ValuesUnreadable,
 }
 
 impl Name {
@@ -107,6 +109,7 @@ impl Name {
             Name::StoreNearlyFull => ("store_nearly_full", "alerts/StoreNearlyFull.md"),
             Name::TooSmall => ("too_small", "members.md#a-member-is-too-small"),
             Name::SnapshotFails => ("snapshot_fails", "alerts/DiskNearlyFull.md"),
+            Name::ValuesUnreadable => ("values_unreadable", "recover.md#values-are-unreadable"),
             Name::CertificateExpired => {
                 ("certificate_expired", "recover.md#certificates-have-expired")
             }

@@ -22,6 +22,7 @@ pub(super) fn findings(facts: &ClusterState, quorum: &Quorum<'_>) -> Vec<Finding
             too_small(&name, report, facts.store_setting()),
             disk(&name, report),
             snapshots(&name, report),
+            unreadable_values(&name, report),
             alarm(report),
             backup_target(&name, report),
             rejected(&name, &report.status.doors),
@@ -148,6 +149,16 @@ fn snapshots(name: &str, report: &Report) -> Option<Finding> {
         reasons: vec![format!("{name}: {}", text::sanitize_fragment(&failure.why))],
         ..found
     })
+}
+
+fn unreadable_values(name: &str, report: &Report) -> Option<Finding> {
+    let count = grouped(Some(report.unreadable_values).filter(|count| *count > 0)?);
+    let text = format!(
+        "{name} cannot read {count} of its values, and no reachable node has a copy: check its \
+         disk, and start any stopped nodes"
+    );
+    let found = finding(Name::ValuesUnreadable, Severity::Warning, vec![name.to_owned()], text);
+    Some(with_command(found, "quicraft manual recover.md#values-are-unreadable", "anywhere"))
 }
 
 fn on_machine(name: &str) -> String {

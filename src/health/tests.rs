@@ -219,7 +219,7 @@ fn a_repairing_node_does_not_vote() {
     let repairs = |report: &mut Report| report.status.role = RoleName::Repairing;
     check(
         &healthy(3).with(2, repairs).dies(3),
-        "Wait 3\nBad majority_down: no quorum: 2 of 3 voters are down (n2 is repairing its WAL, \
+        "Wait 3\nBad majority_down: no quorum: 2 of 3 voters are down (n2 is repairing its data, \
          n3); writes are blocked\n  n3: nothing is listening\n  > quicraft node (on the machine of \
          n3)",
     );

@@ -1,6 +1,10 @@
 //! Applies committed entries to the store at the end of each event-loop iteration.
 
+use bytes::Bytes;
+
+use super::value_reads::Backlog;
 use super::{Node, Output, Response};
+use crate::proto;
 use crate::proto::author::EntryStamp;
 use crate::proto::command::{Command, Level, Outcome, Principal, decode_stamped_entry};
 use crate::proto::level::Levels;
@@ -33,20 +37,36 @@ impl Node {
     pub(super) fn apply_committed(&mut self, output: &mut Output) {
         let commit_index = self.raft.hard_state().commit_index;
         let applied = self.store.applied_index();
-        if applied >= commit_index {
+        if applied >= commit_index || self.value_reads.is_paused_at(applied.next()) {
             return;
         }
         let Some(store_bytes_max) = self.apply_bytes_max() else { return };
         let last = commit_index.min(applied.plus(APPLY_ENTRIES_MAX));
         let bytes_max = self.settings.memory.unsynced_bytes_max / 8;
-        let batches = match self.log.read(applied.next(), last, bytes_max) {
-            Ok(batches) => batches,
-            Err(error) => {
-                output.failure = Some(error);
-                return;
+        let backlog = self.value_reads.resume(applied.next()).map(Ok).unwrap_or_else(|| {
+            let batches = self.log.read(applied.next(), last, bytes_max)?;
+            Ok(Backlog { batches, last, prepared: None })
+        });
+        match backlog {
+            Ok(mut backlog) => {
+                if let Some(command) = self.apply_backlog(&mut backlog, store_bytes_max, output) {
+                    self.pause_applying(backlog, command, output);
+                }
             }
-        };
-        let entries = batches.iter().flat_map(Batch::borrowed);
+            Err(error) => output.failure = Some(error),
+        }
+    }
+
+    /// Applies entries. Stops at a command whose values are slow to read, and returns it.
+    fn apply_backlog(
+        &mut self,
+        backlog: &mut Backlog,
+        store_bytes_max: u64,
+        output: &mut Output,
+    ) -> Option<Bytes> {
+        let (applied, last) = (self.store.applied_index(), backlog.last);
+        let entries = backlog.batches.iter().flat_map(Batch::borrowed);
+        let entries = entries.skip_while(|(entry, _)| entry.index <= applied);
         let mut entries = entries.take_while(|(entry, _)| entry.index <= last).peekable();
         let mut batch = Vec::with_capacity(PREFETCH_ENTRIES);
         let levels = self.settings.levels;
@@ -58,18 +78,12 @@ impl Node {
                 let outcome = match decoded {
                     DecodedEntry::Unknown => {
                         output.unknown = Some(index);
-                        return;
+                        return None;
                     }
                     DecodedEntry::Raised(to) => {
                         output.level = Some(to);
-                        return;
+                        return None;
                     }
-                    // The outcome depends on a lost value, so wait until a peer has supplied it.
-                    DecodedEntry::Command(
-                        _,
-                        Command::Write { op, .. } | Command::WriteOnce { op, .. },
-                        _,
-                    ) if self.store.check_values(&op).is_err() => return,
                     DecodedEntry::Command(owner, command @ Command::Clock { .. }, stamp) => {
                         let outcome = self.store.apply_stamped(index, owner, &command, stamp);
                         self.on_clock(index);
@@ -81,7 +95,21 @@ impl Node {
                         outcome
                     }
                     DecodedEntry::Command(owner, command, stamp) => {
-                        self.store.apply_stamped(index, owner, &command, stamp)
+                        let ready = backlog.prepared.take().map(Some).map(Ok);
+                        let Ok(mut prepared) =
+                            ready.unwrap_or_else(|| self.store.try_prepare(&command))
+                        else {
+                            let mut encoded = Vec::new();
+                            proto::encode(&command, &mut encoded);
+                            return Some(encoded.into());
+                        };
+                        self.store.apply_prepared(
+                            index,
+                            owner,
+                            &command,
+                            stamp,
+                            prepared.as_deref_mut(),
+                        )
                     }
                     DecodedEntry::Nothing => {
                         self.store.advance(index);
@@ -94,7 +122,8 @@ impl Node {
                 }
             }
         }
-        output.has_more_work = self.store.applied_index() < commit_index;
+        output.has_more_work = self.store.applied_index() < self.raft.hard_state().commit_index;
+        None
     }
 
     /// Updates log time (the replicated clock) after applying the clock entry at `index`. A leader

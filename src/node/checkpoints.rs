@@ -336,7 +336,7 @@ impl Node {
         self.snapshots.log_bytes >= QUIET_LOG_BYTES.max(self.store.memory_bytes() / 4)
     }
 
-    fn start_checkpoint(&mut self, is_for_growth: bool) -> Option<CheckpointJob> {
+    pub(super) fn start_checkpoint(&mut self, is_for_growth: bool) -> Option<CheckpointJob> {
         let applied = self.store.applied_index();
         let term = self.raft.term_at(applied)?;
         // Record the headroom now: the previous checkpoint may have ended in this same turn.

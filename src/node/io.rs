@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::archive::ArchiveHold;
 use super::divergence::Divergence;
-use super::{ClientIdentity, Responder};
+use super::{ClientIdentity, Responder, ValueReadJob, ValueReadResult};
 use crate::proto::client::Manage;
 use crate::proto::command::Level;
 use crate::proto::lease::{LeaseId, LeaseRequest};
@@ -56,6 +56,8 @@ pub struct Input {
     pub exit_hints: Vec<ExitHint>,
     /// Compacted shards that are ready to replace the originals; `None` for a failed compaction.
     pub compacted: Vec<Option<CompactedShards>>,
+    /// The finished jobs of [`Output::value_reads`].
+    pub value_reads: Vec<ValueReadResult>,
     /// Checkpoints that are durable now; `None` if one failed.
     pub checkpoints: Vec<Option<SnapshotAt>>,
     /// Results of snapshots that were sent to peers.
@@ -214,6 +216,8 @@ pub struct Output {
     pub checkpoint: Option<CheckpointJob>,
     /// A compacted shard that the checkpoint thread must bring up to date with later writes.
     pub catch_up: Option<CatchUp>,
+    /// Reads that may wait for the disk. The node limits their number.
+    pub value_reads: Vec<ValueReadJob>,
     /// Memory that no reader uses, to be freed on a thread where latency does not matter.
     pub unused_arenas: Vec<UnusedArena>,
     /// The number of client writes that were proposed.

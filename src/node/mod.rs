@@ -40,6 +40,8 @@ mod settings;
 mod stamps;
 mod status;
 mod transfer;
+mod value_read_job;
+mod value_reads;
 mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -68,6 +70,7 @@ pub use response::{Mailbox, ReadView, Responder, Response, Slot};
 pub use settings::{MemoryLimits, Retention, Settings};
 pub use status::{Outcomes, Stats};
 pub use transfer::{InstallError, Transfer};
+pub use value_read_job::{ValueReadJob, ValueReadResult};
 pub use wire::{check_membership, decode_message};
 
 use crate::proto::client::Refusal;
@@ -92,6 +95,7 @@ use log_time::LogTime;
 use members::{LeaderTransfer, WaitingChange};
 use reads::Reads;
 use requests::{Growth, Proposal};
+use value_reads::ValueReads;
 
 /// The state of one node: its Raft core, WAL and store, and the requests in progress.
 pub struct Node {
@@ -107,6 +111,7 @@ pub struct Node {
     growth: Growth,
     restrictions: Restrictions,
     reads: Reads,
+    value_reads: ValueReads,
     /// Membership changes in progress.
     changes: Vec<WaitingChange>,
     /// The value of [`Raft::membership_changes`] when the membership was last recorded.
@@ -165,14 +170,16 @@ impl Node {
             let index = self.snapshots.on_sent(sent);
             self.step(Event::SnapshotSent { to, index }, None, output);
         }
-        self.snapshots.is_corrupt |= std::mem::take(&mut input.snapshot_is_corrupt);
         self.archive_hold = input.archive_hold.take().unwrap_or(self.archive_hold);
         self.snapshots.queue_compacted(&mut input.compacted);
         for checkpoint in input.checkpoints.drain(..) {
             self.on_checkpoint(checkpoint, output);
         }
+        // The corruption may have been found in a snapshot that has just been rewritten.
+        self.snapshots.is_corrupt |= std::mem::take(&mut input.snapshot_is_corrupt);
         let ticks = std::mem::take(&mut input.ticks);
         self.snapshots.advance(ticks);
+        self.value_reads.advance(ticks);
         self.count_pinned_ticks(ticks);
         if std::mem::take(&mut input.was_read) {
             self.snapshots.on_read();
@@ -189,6 +196,7 @@ impl Node {
             self.step(Event::Transfer(None), None, output);
         }
         self.take_requests(input, output);
+        self.start_value_reads(output);
         output.log_work.extend(self.log.take_pending());
         self.publish_commit_index(ticks, output);
         output.log_work.extend(self.log.take_pending());

@@ -317,6 +317,7 @@ fn assemble(
         settings,
         recorded_changes: raft.membership_changes(),
         commit_demand: Default::default(),
+        value_reads: Default::default(),
         commit_hints: CommitHints::recovered(raft.hard_state().commit_index),
         raft,
         log,

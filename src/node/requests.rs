@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::reads::{ReadKind, WaitingRead};
+use super::value_read_job::ClientWrite;
 use super::{
     ClientIdentity, Forward, Forwarded, Input, Node, Origin, Output, Request, RequestBody,
     Responder, Response,
@@ -135,9 +136,11 @@ impl Node {
         let mut writes = Vec::new();
         let mut reads = Vec::new();
         let mut read = |responder, kind| reads.push(WaitingRead { responder, kind });
-        if !input.requests.is_empty() {
+        let deferred = self.take_value_reads(input);
+        if !input.requests.is_empty() || !deferred.is_empty() {
             self.update_restrictions();
         }
+        writes.extend(deferred.into_iter().filter_map(|write| self.admit_write(write, true)));
         for Request { responder, body } in input.requests.drain(..) {
             let Some((responder, body)) = self.maybe_forward(responder, body, output) else {
                 continue;
@@ -149,7 +152,9 @@ impl Node {
             match body {
                 RequestBody::Write { client, command }
                 | RequestBody::WriteAnywhere { client, command } => {
-                    writes.extend(self.admit_write(responder, client, command));
+                    writes.extend(
+                        self.admit_write(ClientWrite { responder, client, command }, false),
+                    );
                 }
                 RequestBody::Manage { manage, .. } | RequestBody::ManageAnywhere { manage, .. } => {
                     self.manage(responder, manage, output);
@@ -193,15 +198,15 @@ impl Node {
         self.start_reads(reads, output);
     }
 
-    /// Checks a client's write, and either rejects it or counts it toward the store's growth.
-    fn admit_write(
-        &mut self,
-        responder: Responder,
-        client: Arc<ClientIdentity>,
-        command: Bytes,
-    ) -> Option<PendingWrite> {
-        match self.check_command(&client, &command) {
-            Ok((growth, grants)) => {
+    /// Checks a client's write, and rejects it, defers it, or counts it toward the store's growth.
+    fn admit_write(&mut self, write: ClientWrite, was_deferred: bool) -> Option<PendingWrite> {
+        let ClientWrite { responder, client, command } = write;
+        match self.check_command(&client, &command, was_deferred) {
+            Ok(None) => {
+                self.defer_write(ClientWrite { responder, client, command });
+                None
+            }
+            Ok(Some((growth, grants))) => {
                 self.growth.add(growth);
                 Some(PendingWrite { responder, client: Some(client), command, growth, grants })
             }
@@ -390,12 +395,13 @@ impl Node {
     }
 
     /// Validates and authorizes a command. Returns the store capacity that it may need, and the
-    /// leases that it may grant.
+    /// leases that it may grant; `None` if it must be deferred until its values have been read.
     fn check_command(
         &mut self,
         client: &ClientIdentity,
         bytes: &[u8],
-    ) -> Result<(Growth, Vec<LeaseId>), Refusal> {
+        was_deferred: bool,
+    ) -> Result<Option<(Growth, Vec<LeaseId>)>, Refusal> {
         let command: Command<'_> =
             proto::decode(bytes, "command").map_err(|error| invalid(&error.to_string()))?;
         if command.is_internal() {
@@ -404,7 +410,7 @@ impl Node {
         self.authorize(client, || accesses::of_command(&command))?;
         self.check_level(&command)?;
         let (Command::Write { op, .. } | Command::WriteOnce { op, .. }) = &command else {
-            return Ok(Default::default());
+            return Ok(Some(Default::default()));
         };
         self.authorize_leases(client, op)?;
         // Another node may not have applied the end of the migration yet.
@@ -421,8 +427,11 @@ impl Node {
         };
         let need = self.need_of(op)?;
         self.check_alarms(op, need.adds)?;
-        if self.raft.role() == RoleKind::Leader {
-            self.store.check_values(op)?;
+        if self.raft.role() == RoleKind::Leader
+            && !was_deferred
+            && !self.store.has_cached_values(op)
+        {
+            return Ok(None);
         }
         let growth = self.check_capacity(need)?;
         if (need.adds || matches!(op, Op::Transact(_))) && self.has_inherited_backlog() {
@@ -435,7 +444,7 @@ impl Node {
             self.check_memory(growth.store_bytes - need.deleted_keys * DELETION_BYTES)?;
         }
         self.restrictions.record(&command, self.store.users());
-        Ok((growth, grants))
+        Ok(Some((growth, grants)))
     }
 
     /// The rejection of a write that an alarm forbids.

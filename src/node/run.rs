@@ -5,6 +5,7 @@
 //! which collects them in its next turn. A slow disk therefore never delays a heartbeat, read or
 //! tick.
 
+mod file_check;
 mod scrubber;
 mod spare_memory;
 
@@ -13,9 +14,10 @@ use std::sync::{Arc, Condvar, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use self::file_check::FileCheck;
 use self::scrubber::Scrubber;
 use self::spare_memory::{SPARE_RETENTION, SpareMemory};
-use super::{CheckpointJob, CompactionJob, SnapshotAt};
+use super::{CheckpointJob, CompactionJob, Node, SnapshotAt};
 use crate::lock::Mutex;
 use crate::metrics::{Metrics, WalMetrics};
 use crate::proto;
@@ -107,6 +109,8 @@ pub struct Threads {
     reports: Arc<Mutex<Reports>>,
     cancel: Arc<AtomicBool>,
     handles: Vec<JoinHandle<()>>,
+    snapshots: snapshot::Dir,
+    cluster: [u8; 16],
 }
 
 impl Threads {
@@ -135,7 +139,7 @@ impl Threads {
         })?);
         let queue = Arc::clone(&checkpoint);
         let mut checkpointer = Checkpointer {
-            dir: snapshots,
+            dir: snapshots.clone(),
             cluster,
             reports: Arc::clone(&reports),
             pace: Pace {
@@ -146,10 +150,11 @@ impl Threads {
             },
             notifier,
             spare_memory: SpareMemory::default(),
+            file_check: FileCheck::default(),
             metrics: Arc::clone(metrics),
         };
         handles.push(spawn("checkpoint", move || checkpointer.run(&queue))?);
-        Ok(Threads { sync, checkpoint, reports, cancel, handles })
+        Ok(Threads { sync, checkpoint, reports, cancel, handles, snapshots, cluster })
     }
 
     /// Queues records for the sync thread, in order.
@@ -191,6 +196,24 @@ impl Threads {
     /// The reports since the last call.
     pub fn take_reports(&self) -> Reports {
         std::mem::take(&mut self.reports.lock())
+    }
+
+    /// Like [`Threads::stop`], and then rewrites any deleted snapshot files, whose contents would
+    /// otherwise be lost with the process.
+    pub(crate) fn shut_down(self, finishes_checkpoints: bool, node: &mut Node) -> Reports {
+        let (dir, cluster) = (self.snapshots.clone(), self.cluster);
+        let reports = self.stop(finishes_checkpoints);
+        if reports.failure.is_none()
+            && FileCheck::default().step(&dir)
+            && let Some(mut job) = node.start_checkpoint(false)
+        {
+            // Reading all intact files would take too long.
+            job.checkpoint.verify_all = false;
+            if let Err(error) = write(job, cluster, &dir, &Pace::default(), &mut || {}) {
+                tracing::error!(%error, "the snapshot could not be rewritten");
+            }
+        }
+        reports
     }
 
     /// Drains the sync thread's queue and joins both threads. Checkpoints are canceled unless
@@ -280,6 +303,7 @@ struct Checkpointer {
     pace: Pace,
     notifier: Notifier,
     spare_memory: SpareMemory,
+    file_check: FileCheck,
     metrics: Arc<Metrics>,
 }
 
@@ -290,7 +314,8 @@ impl Checkpointer {
         }
         let mut worked_ns = clock_ns();
         let mut scrubber = Scrubber::new(worked_ns);
-        while let Some(jobs) = queue.take(SPARE_RETENTION.min(scrubber.due_in(clock_ns()))) {
+        while let Some(jobs) = queue.take(self.file_check.due_in().min(scrubber.due_in(clock_ns())))
+        {
             for job in jobs {
                 self.work(job, queue);
                 worked_ns = clock_ns();
@@ -298,7 +323,7 @@ impl Checkpointer {
             if Duration::from_nanos(clock_ns() - worked_ns) >= SPARE_RETENTION {
                 self.spare_memory.release();
             }
-            if scrubber.step(&self.dir, clock_ns()) {
+            if self.file_check.step(&self.dir) || scrubber.step(&self.dir, clock_ns()) {
                 self.report(|reports| reports.snapshot_is_corrupt = true);
             }
         }
@@ -365,6 +390,7 @@ impl Checkpointer {
         let mut while_waiting =
             || queue.waiting().into_iter().for_each(|job| self.work(job, queue));
         let written = write(job, cluster, &dir, &pace, &mut while_waiting);
+        self.file_check.on_checkpoint();
         let counts = &self.metrics.checkpoints;
         counts.duration.observe(clock_ns().saturating_sub(started_ns), 1);
         let error = written.as_ref().err().map(|error| {

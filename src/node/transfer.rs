@@ -139,6 +139,9 @@ pub enum InstallError {
 impl InstallError {
     /// Whether the received data is corrupt, as opposed to a local disk failure.
     pub fn is_corruption(&self) -> bool {
-        matches!(self, InstallError::Store(store::Error::Corrupt { .. }))
+        matches!(
+            self,
+            InstallError::Store(store::Error::Corrupt { .. } | store::Error::SharedFileLost { .. })
+        )
     }
 }

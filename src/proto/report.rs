@@ -75,6 +75,8 @@ pub struct Report {
     pub accepts_tokens: bool,
     /// Set while the node's snapshots are failing.
     pub snapshot_failure: Option<Failure>,
+    /// The number of values that the node has found unreadable, and no peer has supplied yet.
+    pub unreadable_values: u64,
     /// When the node is due to renew its certificate; `None` unless it does so automatically.
     pub certificate_renewal_ms: Option<u64>,
     /// The certificate files from an external CA that the node uses.

@@ -119,7 +119,7 @@ impl fmt::Display for Activity {
             Phase::Standby => "is in standby for etcd",
             Phase::Reading => "is loading its data",
             Phase::Replaying => "is replaying its WAL",
-            Phase::Repairing => "is repairing its WAL",
+            Phase::Repairing => "is repairing its data",
             Phase::Running => "is running",
             Phase::Stopping => "is shutting down",
         })?;

@@ -44,6 +44,9 @@ pub enum Error {
         /// The check that failed.
         reason: &'static str,
     },
+    /// A shared file of the snapshot at `path` is missing or corrupt, and cannot be recovered.
+    #[error("{} is corrupt, because one of its shared files is lost: {cause}", path.display())]
+    SharedFileLost { path: PathBuf, cause: Box<Error> },
     /// A snapshot transfer skipped a file whose local copy was corrupt. The copy has been removed.
     #[error("{} was corrupt and will be fetched again: check the disk", path.display())]
     LocalCopyCorrupt { path: PathBuf },
@@ -104,7 +107,7 @@ impl Error {
     /// error, the file may still be intact.
     pub fn is_lost(&self) -> bool {
         match self {
-            Error::Corrupt { .. } => true,
+            Error::Corrupt { .. } | Error::SharedFileLost { .. } => true,
             Error::Disk(error) => error.is_data_loss() || error.is_not_found(),
             Error::Reserve { .. }
             | Error::ArenaTooSmall { .. }

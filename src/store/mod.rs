@@ -47,12 +47,14 @@ pub use self::keys::dictionaries::Dictionaries;
 pub use self::keys::extents::ValueBytes;
 pub use self::keys::key_history::HistoryCursor;
 use self::keys::keyspace::Keyspace;
+pub use self::keys::read_ahead::{LoadedValues, ReadAhead};
 pub use self::keys::reader::{Range, Reader, Row, Scan, Versioned};
 pub use self::keys::sizes::SizeCursor;
 use self::keys::stamps::RawStamp;
 pub(crate) use self::keys::stamps::RevisionAtTime;
 use self::keys::tree::Tree;
-pub use self::keys::value::{ReadAhead, Value};
+pub(crate) use self::keys::value::ReadMode;
+pub use self::keys::value::Value;
 pub use self::state::audit::{AuditLog, Recovery};
 use self::state::authors::{FrozenStamps, LastStamp};
 pub use self::state::certificates::CertificateTable;
@@ -62,6 +64,7 @@ use self::state::leases::Leases;
 pub use self::state::leases::{Keys, Lease};
 pub use self::state::migration::Migration;
 use self::state::once::DedupTable;
+pub(crate) use self::state::prepare::PreparedWrite;
 pub use self::state::range_view::RangeView;
 pub use self::state::select::Rows;
 use self::state::session::{Sessions, WriteId};
@@ -181,6 +184,18 @@ impl Store {
         command: &Command<'_>,
         stamp: Option<EntryStamp<'_>>,
     ) -> Outcome {
+        self.apply_prepared(index, owner, command, stamp, None)
+    }
+
+    /// Like [`Store::apply_stamped`], but reads no value if the write has been `prepared`.
+    pub(crate) fn apply_prepared(
+        &mut self,
+        index: Index,
+        owner: Principal,
+        command: &Command<'_>,
+        stamp: Option<EntryStamp<'_>>,
+        prepared: Option<&mut PreparedWrite>,
+    ) -> Outcome {
         assert!(index > self.applied, "entry {index} is not after applied index {}", self.applied);
         let mut writing = WriteContext {
             space: &mut self.space,
@@ -192,6 +207,7 @@ impl Store {
             stamp: self.last_stamp.resolve(stamp),
             level: self.level,
             owner,
+            prepared,
         };
         let outcome = match *command {
             Command::Clock { now_ms } => {

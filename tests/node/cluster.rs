@@ -52,6 +52,8 @@ pub(crate) struct Cluster {
     pub(crate) store_bytes_peak: u64,
     /// A node whose compactions do not report back, and their results.
     pub(crate) delayed_compactions: Option<(usize, Vec<Option<store::CompactedShards>>)>,
+    /// A node whose value reads do not run, and those reads.
+    pub(crate) delayed_reads: Option<(usize, Vec<node::ValueReadJob>)>,
     /// The nodes that start with another store limit.
     pub(crate) smaller_stores: std::collections::BTreeMap<usize, u64>,
     next_request: u64,
@@ -121,6 +123,7 @@ impl Cluster {
             retention: node::Retention { revisions: 1000, age_ms: 3_600_000, interval_ms: 0 },
             store_bytes_peak: 0,
             delayed_compactions: None,
+            delayed_reads: None,
             smaller_stores: std::collections::BTreeMap::new(),
             next_request: 1,
             starts: 0,
@@ -328,6 +331,10 @@ impl Cluster {
         if let Some(shard) = output.catch_up.take() {
             cell.input.compacted.push(Some(shard.run()));
         }
+        if let Some((_, delayed)) = self.delayed_reads.as_mut().filter(|it| it.0 == at) {
+            delayed.append(&mut output.value_reads);
+        }
+        cell.input.value_reads.extend(output.value_reads.drain(..).map(|job| job.run()));
         let term = node.term();
         if let Some(job) = output.compaction.take() {
             compact(cell, job, self.lost);

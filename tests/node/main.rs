@@ -21,6 +21,7 @@ mod rollback;
 mod sessions;
 mod snapshots;
 mod traffic;
+mod value_reads;
 
 use cluster::Cluster;
 use quicraft::proto::client::{Refusal, Status};

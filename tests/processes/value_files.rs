@@ -31,15 +31,20 @@ async fn until_readable(client: &Client, i: usize) {
     }
 }
 
-/// Overwrites the start of a value in every file that has it.
-fn corrupt(cluster: &Cluster, i: usize, number: usize, bytes: usize) {
+/// The files that have a value, each with its offset.
+fn locate(cluster: &Cluster, i: usize, number: usize) -> Vec<(PathBuf, usize)> {
     let value = value(number);
     let files = fs::read_dir(cluster.path(&format!("data/n{}/snapshots", i + 1))).unwrap();
     let find = |path: PathBuf| {
         let position = fs::read(&path).ok()?.chunks(value.len()).position(|it| it == value)?;
         Some((path, position * value.len()))
     };
-    let found: Vec<_> = files.filter_map(|file| find(file.unwrap().path())).collect();
+    files.filter_map(|file| find(file.unwrap().path())).collect()
+}
+
+/// Overwrites the start of a value in every file that has it.
+fn corrupt(cluster: &Cluster, i: usize, number: usize, bytes: usize) {
+    let (value, found) = (value(number), locate(cluster, i, number));
     assert!(!found.is_empty());
     let inverted: Vec<u8> = value[..bytes].iter().map(|byte| !byte).collect();
     for (path, offset) in found {
@@ -82,4 +87,34 @@ async fn a_store_above_its_memory_is_transferred_and_repaired_on_all_nodes() {
     let save =
         async || cluster.cli(&["snapshot", "save", "all.snap"]).status.success().then_some(());
     until("an intact snapshot", save).await;
+}
+
+#[tokio::test]
+async fn a_sole_node_rewrites_deleted_files_and_reports_truncated_ones() {
+    let mut cluster = Cluster::start_with(1, &format!("{SETTINGS}snapshot_copies = 1\n")).await;
+    let client = cluster.client().await;
+    let is_raised = async || client.local_status().await.ok().filter(|it| it.level.0 >= 11);
+    until("the feature level", is_raised).await;
+    for number in 0..KEYS {
+        client.put(key(number), value(number)).await.unwrap();
+    }
+    let (path, _) = locate(&cluster, 0, 0).remove(0);
+    fs::remove_file(&path).unwrap();
+    until("the rewritten file", async || path.exists().then_some(())).await;
+    fs::remove_file(&path).unwrap();
+    assert!(cluster.term(0).await.success());
+    assert!(path.exists());
+    cluster.spawn(0);
+    cluster.leader().await;
+    until_readable(&cluster.client().await, 0).await;
+
+    fs::write(&path, "").unwrap();
+    let status = || String::from_utf8(cluster.cli(&["status"]).stdout).unwrap();
+    until("the finding", async || status().contains("n1 cannot read").then_some(())).await;
+    cluster.kill9(0);
+    cluster.spawn(0);
+    assert!(!cluster.exit(0).await.success());
+    let log = cluster.log(0);
+    let (_, error) = log.rsplit_once("one of its shared files is lost").unwrap();
+    assert!(error.contains(path.file_name().unwrap().to_str().unwrap()), "{error}");
 }

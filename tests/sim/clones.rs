@@ -90,6 +90,7 @@ impl RunningClone {
         let compacted = output.compaction.take().map(|it| it.compaction.run(&Pace::default()).ok());
         self.input.compacted.extend(compacted);
         self.input.compacted.extend(output.catch_up.take().map(|part| Some(part.run())));
+        self.input.value_reads.extend(output.value_reads.drain(..).map(|job| job.run()));
         self.input.checkpoints.extend(output.checkpoint.take().map(|_| None));
         Ok(output)
     }

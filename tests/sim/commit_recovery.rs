@@ -149,8 +149,10 @@ fn replay(node: &mut Node) {
         let compacted = output.compaction.map(|job| job.compaction.run(&Pace::default()).ok());
         input.compacted.extend(compacted);
         input.compacted.extend(output.catch_up.map(|part| Some(part.run())));
+        input.value_reads.extend(output.value_reads.into_iter().map(|job| job.run()));
         input.checkpoints.extend(output.checkpoint.map(|_| None));
-        if !output.has_more_work && input.compacted.is_empty() && input.checkpoints.is_empty() {
+        let is_busy = output.has_more_work || !input.value_reads.is_empty();
+        if !is_busy && input.compacted.is_empty() && input.checkpoints.is_empty() {
             if node.applied().0 >= node.core().hard_state().commit_index {
                 return;
             }
@@ -160,4 +162,4 @@ fn replay(node: &mut Node) {
     }
 }
 
-const REPLAY_TURNS_MAX: usize = 1000;
+const REPLAY_TURNS_MAX: usize = 5000;

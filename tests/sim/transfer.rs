@@ -210,7 +210,7 @@ impl Host {
 
 /// The result of a transfer whose sender cannot read the snapshot. A corrupt snapshot is retaken.
 fn unreadable(error: &store::Error) -> SendResult {
-    if matches!(error, store::Error::Corrupt { .. }) {
+    if matches!(error, store::Error::Corrupt { .. } | store::Error::SharedFileLost { .. }) {
         SendResult::Corrupt
     } else {
         SendResult::Lost

@@ -253,8 +253,9 @@ impl World {
         process.node.step_out(&mut output);
         let responses = process.take_responses();
         process.input.compacted.extend(output.catch_up.take().map(|part| Some(part.run())));
+        process.input.value_reads.extend(output.value_reads.drain(..).map(|job| job.run()));
         process.spare = output.unused_arenas.pop().or(process.spare.take());
-        if output.has_more_work {
+        if output.has_more_work || !process.input.value_reads.is_empty() {
             self.wake(at, 1);
         }
         if let Some(found) = output.divergences.first() {

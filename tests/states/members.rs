@@ -100,7 +100,7 @@ async fn a_wal_is_repaired(bootstrap: Bootstrap) {
     fs::remove_file(&segments[segments.len() / 2]).unwrap();
     deployment.start_node(0);
     let repairs =
-        ["majority_down: no quorum: 2 of 2 voters are down (n1 is repairing its WAL, n2); \
+        ["majority_down: no quorum: 2 of 2 voters are down (n1 is repairing its data, n2); \
          writes are blocked"];
     let state = State { name: "one WAL in repair, one node down", findings: &repairs, ..HEALTHY };
     if deployment.has_etcd_flags() {

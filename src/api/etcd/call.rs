@@ -221,7 +221,10 @@ impl Call {
         // Only the revisions requested by the branch that is taken have to be valid.
         let choose = || view.reader.txn_path(txn, view.at);
         // Choosing the branch may be a long read, because comparisons can cover many keys.
-        let chosen = long_reads::read(&view.reader, long_reads::ranges(txn), choose)?;
+        let is_long = view.reader.has_many(long_reads::ranges(txn), long_reads::SHORT_KEYS);
+        let scans_values = long_reads::compares_many_values(txn);
+        let chosen =
+            long_reads::run_limited(is_long, scans_values, self.deadline, choose).await??;
         for index in chosen.steps {
             if let Step::Select(Select { revision: Some(at), .. }) = txn.steps[index] {
                 // Revision 0 here means that the client requested a negative revision.

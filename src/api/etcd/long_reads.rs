@@ -4,17 +4,21 @@
 
 use tokio::sync::Semaphore;
 use tokio::task::block_in_place;
+use tokio::time::{Instant, timeout_at};
 
 use super::errors::{self, Result};
 use crate::api::blocking::spawn_blocking_with;
 use crate::auth::accesses;
-use crate::proto::range::KeyRange;
-use crate::proto::txn::Txn;
+use crate::proto::range::{End, KeyRange};
+use crate::proto::txn::{Operand, Step, Txn};
 use crate::store::Reader;
 
 static LONG_READS: Semaphore = Semaphore::const_new(LONG_READS_MAX);
 /// Limits concurrent scans of the entire store. The native port has a separate limit for its reads.
 static FULL_SCANS: Semaphore = Semaphore::const_new(FULL_SCANS_MAX);
+/// Limits the reads that compare many values. Each holds up to two values that it has decompressed
+/// or read from files, and that no response accounts for.
+static VALUE_SCANS: Semaphore = Semaphore::const_new(VALUE_SCANS_MAX);
 
 /// Runs `work`, using `block_in_place` if the ranges contain many keys and a permit is free.
 pub(super) fn read<'a, T>(
@@ -34,6 +38,30 @@ pub(super) fn run<T>(is_long: bool, work: impl FnOnce() -> T) -> T {
         Ok(_permit) => block_in_place(work),
         Err(_) => work(),
     }
+}
+
+/// Like [`run`], but work that `scans_values` is always long, and waits for a permit.
+pub(super) async fn run_limited<T>(
+    is_long: bool,
+    scans_values: bool,
+    deadline: Instant,
+    work: impl FnOnce() -> T,
+) -> Result<T> {
+    if !scans_values {
+        return Ok(run(is_long, work));
+    }
+    // Boxed, so that this branch does not enlarge the future of every request.
+    let permit = Box::pin(timeout_at(deadline, VALUE_SCANS.acquire())).await;
+    let _permit = permit.map_err(|_| errors::TOO_MANY_REQUESTS)?;
+    Ok(block_in_place(work))
+}
+
+/// Whether a transaction compares the values of a key range.
+pub(super) fn compares_many_values(txn: &Txn<'_>) -> bool {
+    txn.steps.iter().any(|step| {
+        let Step::If { compares, .. } = step else { return false };
+        compares.iter().any(|it| it.keys.to != End::One && matches!(it.operand, Operand::Value(_)))
+    })
 }
 
 /// Runs work that reads the entire store on a blocking thread, after waiting for a permit.
@@ -57,6 +85,7 @@ pub(super) const SHORT_KEYS: usize = 4096;
 const LONG_READS_MAX: usize = 4;
 /// The maximum number of concurrent scans of the entire store.
 const FULL_SCANS_MAX: usize = 2;
+const VALUE_SCANS_MAX: usize = 2;
 
 #[cfg(test)]
 mod tests {
@@ -66,6 +95,15 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn only_value_scans_wait_for_other_value_scans() {
+        let others = VALUE_SCANS.acquire_many(VALUE_SCANS_MAX as u32).await;
+        let read = |scans_values| run_limited(false, scans_values, Instant::now(), || ());
+        assert!(read(false).await.is_ok() && read(true).await.is_err());
+        drop(others);
+        assert!(read(true).await.is_ok());
+    }
 
     #[tokio::test]
     async fn cancelled_work_keeps_its_permit() {

@@ -10,7 +10,7 @@ use crate::proto::limits::LARGE_BYTES;
 use crate::proto::usage::Load;
 use crate::quic::MeterGuard;
 use crate::server::{Account, Caller, PrefixSampler};
-use crate::store::ReadAhead;
+use crate::store::{LoadedValues, ReadAhead};
 
 /// A batch of gets that share a read view.
 #[derive(Default)]
@@ -23,10 +23,15 @@ pub(super) struct Gets {
     replied: usize,
     /// The file reads for which the next get is waiting.
     pub(super) file_reads: Option<ReadAhead>,
-    /// The number of gets whose values have been read ahead, or replied to.
-    prefetched: usize,
     /// Counts the batch's memory against the client's memory limit until dropped.
     memory_charge: Option<MeterGuard>,
+}
+
+/// The client and the stream that receive the replies, and the sampler that records their sizes.
+pub(super) struct Recipient<'a> {
+    pub(super) caller: &'a Caller,
+    pub(super) is_shared: bool,
+    pub(super) prefixes: &'a PrefixSampler,
 }
 
 struct PendingGet {
@@ -72,12 +77,12 @@ impl Gets {
     pub(super) fn read(
         &mut self,
         view: &ReadView,
-        caller: &Caller,
-        is_shared: bool,
+        loaded: &LoadedValues,
+        recipient: Recipient<'_>,
         capacity: usize,
-        prefixes: &PrefixSampler,
         buffer: &mut Vec<u8>,
     ) {
+        let Recipient { caller, is_shared, prefixes } = recipient;
         let full = buffer.len() + capacity;
         let mut start = self.key_start(self.replied);
         let is_restricted = caller.is_restricted_at(view);
@@ -95,9 +100,8 @@ impl Gets {
             let response = match found {
                 Ok(Some(found)) if is_shared && found.value.len() > LARGE_BYTES => Reply::Large,
                 Ok(Some(found)) => {
-                    value = match found.value.read_cached() {
-                        Some(value) => Ok(value),
-                        None if self.replied < self.prefetched => found.value.read(),
+                    value = match loaded.try_read(found.value) {
+                        Some(value) => value,
                         None => return self.plan_file_reads(view),
                     };
                     match &value {
@@ -118,16 +122,16 @@ impl Gets {
 
     fn plan_file_reads(&mut self, view: &ReadView) {
         let (mut values, mut bytes) = (Vec::new(), 0);
-        self.prefetched = self.replied;
+        let mut next = self.replied;
         while bytes < READ_AHEAD_BYTES
-            && let Some(request) = self.requests.get(self.prefetched)
+            && let Some(request) = self.requests.get(next)
         {
-            let key = &self.keys[self.key_start(self.prefetched)..request.key_end];
+            let key = &self.keys[self.key_start(next)..request.key_end];
             let found = view.at(request.revision).ok().and_then(|at| view.reader.get(key, at));
             values.extend(found.map(|found| found.value).inspect(|value| bytes += value.len()));
-            self.prefetched += 1;
+            next += 1;
         }
-        self.file_reads = ReadAhead::of(values);
+        self.file_reads = ReadAhead::of(values.into_iter());
     }
 
     /// Prefetches into the CPU cache the store memory that the remaining gets will read.

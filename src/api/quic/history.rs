@@ -53,8 +53,8 @@ async fn respond(
         let mut stamps = reader.stamps(page.iter().map(Change::revision));
         view.users.certificates.resolve_common_names(&mut stamps);
         permit.end().await;
-        read_ahead(watch::file_reads(&page, false)).await;
-        let changes = watch::changes(&page, false)?;
+        let (loaded, _permit) = read_ahead(watch::file_reads(&page, false)).await;
+        let changes = watch::changes(&page, false, &loaded)?;
         if stream.reply(request_id, &Reply::History { changes, stamps }).is_err() {
             break;
         }

@@ -2,7 +2,7 @@
 
 use crate::proto::client::{self, Meta, StepResult};
 use crate::proto::lease::LeaseId;
-use crate::store::{self, Unreadable, Versioned};
+use crate::store::{self, LoadedValues, Unreadable, Versioned};
 
 /// Returns the metadata of a value: its revisions, version and lease.
 pub(super) fn meta(found: &Versioned<'_>) -> Meta {
@@ -15,15 +15,19 @@ pub(super) fn meta(found: &Versioned<'_>) -> Meta {
 }
 
 /// Converts a store row to a wire row.
-pub(super) fn row<'a>(row: &store::Row<'a>) -> Result<client::Row<'a>, Unreadable> {
+pub(super) fn row<'a>(
+    row: &store::Row<'a>,
+    loaded: &LoadedValues,
+) -> Result<client::Row<'a>, Unreadable> {
     Ok(client::Row {
         key: row.key,
-        value: row.value.read()?.into_cow(),
+        value: loaded.read(row.value)?.into_cow(),
         meta: meta(&row.versioned()),
     })
 }
 
-pub(super) fn result(result: store::StepResult<'_>) -> Result<StepResult<'_>, Unreadable> {
+pub(super) fn result<'a>(result: store::StepResult<'a>) -> Result<StepResult<'a>, Unreadable> {
+    let row = |found: &store::Row<'a>| row(found, &LoadedValues::default());
     let all = |rows: Vec<_>| rows.iter().map(row).collect::<Result<_, _>>();
     Ok(match result {
         store::StepResult::If(holds) => StepResult::If(holds),

@@ -77,8 +77,9 @@ async fn respond(request_id: u64, scan: &Scan<'_>, stream: &Stream) -> Option<Re
         };
         let rows = page(scan, &ready, at, &mut cursor);
         let reads = ReadAhead::of(rows.iter().map(|row| row.value));
-        read_ahead(reads).await;
-        let rows = match rows.iter().map(rows::row).collect::<Result<Vec<_>, _>>() {
+        let (loaded, _permit) = read_ahead(reads).await;
+        let rows = match rows.iter().map(|it| rows::row(it, &loaded)).collect::<Result<Vec<_>, _>>()
+        {
             Ok(rows) => rows,
             Err(error) => return Some(Reply::Refused(error.into())),
         };

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::gets::{Gets, reply};
+use super::gets::{Gets, Recipient, reply};
 use crate::api::blocking::read_ahead;
 use crate::lock::Mutex;
 use crate::metrics::{Op, RequestResult};
@@ -26,7 +26,7 @@ use crate::proto::usage::Load;
 use crate::proto::{STREAM_PARTIAL_FRAME, STREAM_REPLIES_UNREAD};
 use crate::quic::{CLIENT_STREAMS_MAX, Connection, FrameWriter, IdMap, Progress, PushError};
 use crate::server::{Awaited, Caller, Service};
-use crate::store::ReadAhead;
+use crate::store::{LoadedValues, ReadAhead};
 
 /// The registry of all open streams on the native port.
 pub(super) struct Streams {
@@ -264,7 +264,11 @@ impl Stream {
     }
 
     /// Replies to as many gets as there is buffer space for, and defers the rest.
-    pub(super) fn read(&self, mut gets: Gets, view: &ReadView) {
+    pub(super) fn read(&self, gets: Gets, view: &ReadView) {
+        self.read_with(gets, view, &LoadedValues::default());
+    }
+
+    fn read_with(&self, mut gets: Gets, view: &ReadView, loaded: &LoadedValues) {
         gets.warm_up(view);
         while gets.remaining() > 0 {
             let capacity = self.writer.available_bytes(STREAM_REPLY_BYTES);
@@ -278,9 +282,8 @@ impl Stream {
             }
             let before = gets.remaining();
             let prefixes = &self.service.monitoring.prefixes;
-            let read = |buffer: &mut Vec<u8>| {
-                gets.read(view, &self.caller, self.is_shared, capacity, prefixes, buffer)
-            };
+            let recipient = Recipient { caller: &self.caller, is_shared: self.is_shared, prefixes };
+            let read = |buffer: &mut Vec<u8>| gets.read(view, loaded, recipient, capacity, buffer);
             if self.push(read).is_err() {
                 return self.complete(before);
             }
@@ -299,13 +302,13 @@ impl Stream {
 
     /// Reads the deferred gets from the current state. That state is at least as new as the view
     /// that they were granted, so linearizability is preserved.
-    pub(super) fn read_deferred(&self) {
+    pub(super) fn read_deferred(&self, loaded: &LoadedValues) {
         let deferred = std::mem::take(&mut self.state.lock().deferred);
         for gets in deferred {
             let count = &self.service.limits.accounts.counts.deferred_reads;
             count.fetch_sub(gets.remaining() as u64, Ordering::Relaxed);
             match self.service.read_now() {
-                Ok(view) => self.read(gets, &view),
+                Ok(view) => self.read_with(gets, &view, loaded),
                 Err(refusal) => self.reject(gets, &refusal),
             }
         }
@@ -453,14 +456,12 @@ pub(super) async fn send_replies(stream: &Stream) {
             biased;
             () = stream.mailbox.notifier().notified() => {}
             _ = stream.wait_for_capacity(STREAM_REPLY_BYTES / 2), if has_deferred => {
-                while let reads @ Some(_) = stream.take_file_reads() {
-                    read_ahead(reads).await;
-                }
-                stream.read_deferred();
+                let (loaded, _permit) = read_ahead(stream.take_file_reads()).await;
+                stream.read_deferred(&loaded);
             }
         }
         if stream.writer.is_closed() && stream.has_deferred() {
-            stream.read_deferred();
+            stream.read_deferred(&LoadedValues::default());
         }
         stream.mailbox.take(&mut mail);
         if !mail.is_empty() {

@@ -25,7 +25,7 @@ use crate::proto::range::KeyRange;
 use crate::proto::txn::{Operand, Select, Sort, Step, Txn};
 use crate::proto::{self, Malformed};
 use crate::server::{Caller, Reservation, Service};
-use crate::store::{StepResult, TxnOutcome, Unreadable};
+use crate::store::{ReadMode, StepResult, TxnOutcome, Unreadable};
 
 /// Handles a transaction request, which is an encoded command or a read-only [`Query`].
 pub(super) async fn run(frame: Frame, stream: Arc<Stream>) {
@@ -65,7 +65,7 @@ async fn respond(frame: Frame, stream: &Arc<Stream>) -> Result<(), Reply<'static
     let txn = txn_of(&frame).map_err(|error| Reply::Refused(invalid(&error)))?;
     // Results on a dedicated stream can be large, so they wait for earlier replies to be read.
     let may_send = stream.is_shared || !stream.caller.account.replies.is_full();
-    if may_send && !is_long(&txn, &applied.view) && !applied.may_read_files(&txn) {
+    if may_send && !is_long(&txn, &applied.view) && !applied.has_slow_values(&txn) {
         applied.send(request_id, &txn, stream);
         return Ok(());
     }
@@ -154,20 +154,25 @@ struct Applied {
 }
 
 impl Applied {
-    /// Whether the results may depend on a value in a file. The ranges must be short.
-    fn may_read_files(&self, txn: &Txn<'_>) -> bool {
+    /// Whether the results may depend on a value in a file, or need much decompression. The ranges
+    /// must be short.
+    fn has_slow_values(&self, txn: &Txn<'_>) -> bool {
         let before = self.done.before();
-        let has_file = |keys, at| {
-            self.view.reader.range(keys, at).rows(false).any(|row| row.value.is_in_file())
+        let mut bytes = 0;
+        let mut is_slow = |keys, at| {
+            self.view.reader.range(keys, at).rows(false).any(|row| {
+                bytes += row.value.read_bytes();
+                bytes > ReadMode::INLINE_BYTES || row.value.is_in_file()
+            })
         };
         txn.steps.iter().any(|step| match *step {
             Step::If { ref compares, .. } => compares
                 .iter()
-                .any(|it| matches!(it.operand, Operand::Value(_)) && has_file(it.keys, before)),
-            Step::Put { key, previous, .. } => previous && has_file(KeyRange::key(key), before),
-            Step::Delete { keys, previous } => previous && has_file(keys, before),
+                .any(|it| matches!(it.operand, Operand::Value(_)) && is_slow(it.keys, before)),
+            Step::Put { key, previous, .. } => previous && is_slow(KeyRange::key(key), before),
+            Step::Delete { keys, previous } => previous && is_slow(keys, before),
             Step::Select(Select { keys, mode, revision, .. }) => {
-                mode == ScanMode::Rows && has_file(keys, revision.map_or(before, Revision))
+                mode == ScanMode::Rows && is_slow(keys, revision.map_or(before, Revision))
             }
         })
     }

@@ -20,7 +20,7 @@ use crate::proto::command::Revision;
 use crate::proto::frame::Frame;
 use crate::proto::limits::VALUE_BYTES_CEILING;
 use crate::proto::usage::Load;
-use crate::store::{self, ReadAhead, Reader, Unreadable};
+use crate::store::{self, LoadedValues, ReadAhead, Reader, Unreadable};
 use crate::watch::ChangeBatch;
 
 /// Reports changes until the client or the node cancels the watch.
@@ -48,22 +48,22 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
     let mut is_open = stream.reply(number, &begins).is_ok();
     let mut reported = Revision(0);
     let mut last = Instant::now();
-    while is_open {
-        if stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_err() {
-            break;
-        }
-        let mut permit = service.watch_permit().await;
+    while is_open && stream.wait_for_capacity(QUEUED_BYTES_MAX).await.is_ok() {
+        let mut permit = Some(service.watch_permit().await);
         let mut sent_bytes = 0;
         let users = if has_stamps { service.users() } else { None };
         {
             let view = service.read_changes()?;
             let batch = subscription.next_batch(&stream.caller, &view)?;
-            if let reads @ Some(_) = file_reads(&batch.changes, previous) {
-                // Other watches must not wait for the disk.
-                permit.end().await;
-                Box::pin(read_ahead(reads)).await;
-                permit = service.watch_permit().await;
-            }
+            let reads = file_reads(&batch.changes, previous);
+            let (loaded, _read_permit) = match permit.take_if(|_| reads.is_some()) {
+                Some(permit) => {
+                    // Other watches must not wait for the disk.
+                    permit.end().await;
+                    Box::pin(read_ahead(reads)).await
+                }
+                None => Default::default(),
+            };
             let is_time = !batch.more && last.elapsed() >= PROGRESS_INTERVAL;
             let has_changes = !batch.changes.is_empty() || batch.ends_fragments;
             if is_time || has_changes {
@@ -72,7 +72,7 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
             if has_changes || is_time && batch.until > reported {
                 reported = batch.until;
                 let mut changes =
-                    changes_reply(&batch, previous, has_stamps.then_some(&view.reader))?;
+                    changes_reply(&batch, previous, &loaded, has_stamps.then_some(&view.reader))?;
                 if let Some(users) = &users
                     && let Reply::StampedChanges { stamps, .. } = &mut changes
                 {
@@ -91,7 +91,9 @@ async fn watch(frame: Frame, stream: &Stream) -> Result<(), Refusal> {
             let key = subscription.watching.watcher.first_key();
             service.monitoring.prefixes.record(key, Load::response(sent_bytes));
         }
-        permit.end().await;
+        if let Some(permit) = permit {
+            permit.end().await;
+        }
         if subscription.has_more {
             continue;
         }
@@ -116,9 +118,10 @@ pub(super) fn decode(body: &[u8]) -> Result<(Watch<'_>, bool), Refusal> {
 fn changes_reply<'a>(
     batch: &ChangeBatch<'a>,
     previous: bool,
+    loaded: &LoadedValues,
     stamps: Option<&Reader>,
 ) -> Result<Reply<'a>, Unreadable> {
-    let changes = changes(&batch.changes, previous)?;
+    let changes = changes(&batch.changes, previous, loaded)?;
     let (until, fragment) = (batch.until.0, batch.is_fragment);
     let Some(reader) = stamps else { return Ok(Reply::Changes { until, fragment, changes }) };
     let stamps = reader.stamps(batch.changes.iter().map(store::Change::revision));
@@ -136,14 +139,19 @@ pub(super) fn file_reads(all: &[store::Change<'_>], previous: bool) -> Option<Re
 pub(super) fn changes<'a>(
     all: &[store::Change<'a>],
     previous: bool,
+    loaded: &LoadedValues,
 ) -> Result<Vec<Change<'a>>, Unreadable> {
-    all.iter().map(|found| change(found, previous)).collect()
+    all.iter().map(|found| change(found, previous, loaded)).collect()
 }
 
-fn change<'a>(change: &store::Change<'a>, previous: bool) -> Result<Change<'a>, Unreadable> {
+fn change<'a>(
+    change: &store::Change<'a>,
+    previous: bool,
+    loaded: &LoadedValues,
+) -> Result<Change<'a>, Unreadable> {
     let key = change.key();
     let row = |found: store::Versioned<'a>| {
-        found.value.read().map(|value| Row {
+        loaded.read(found.value).map(|value| Row {
             key,
             value: value.into_cow(),
             meta: rows::meta(&found),

@@ -112,7 +112,7 @@ impl Driver {
         if waits && let Some(last) = self.node.last_checkpoint() {
             self.threads.checkpoint(last);
         }
-        match self.threads.stop(waits).failure {
+        match self.threads.shut_down(waits, &mut self.node).failure {
             Some(error) => Err(Error::Log(error)),
             None => Ok(()),
         }
@@ -276,7 +276,7 @@ impl Driver {
         }
     }
 
-    /// Dispatches work to the checkpoint thread, and sends the state hash to peers.
+    /// Dispatches work to the background threads, and sends the state hash to peers.
     fn dispatch(&self, output: &mut Output) {
         // Free unused memory before the next compaction allocates more.
         self.threads.free(std::mem::take(&mut output.unused_arenas));
@@ -288,6 +288,16 @@ impl Driver {
         }
         if let Some(shard) = output.catch_up.take() {
             self.threads.catch_up(shard);
+        }
+        for job in output.value_reads.drain(..) {
+            // A hung read must not keep the ports open after the event loop has stopped.
+            let service = Arc::downgrade(&self.service);
+            task::spawn_blocking(move || {
+                let result = job.run();
+                if let Some(service) = service.upgrade() {
+                    service.inbox.update(|input| input.value_reads.push(result));
+                }
+            });
         }
         if let Some(hash) = output.state_hash.take() {
             self.links.send_state_hash(hash);

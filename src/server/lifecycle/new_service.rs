@@ -75,6 +75,7 @@ impl Service {
             start: overview.start.clone(),
             started: Instant::now(),
             lost_address: Mutex::default(),
+            unreadable_values: Default::default(),
             backup_target_error: Mutex::default(),
         };
         let enrollment = EnrollmentServices {

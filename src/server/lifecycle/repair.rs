@@ -141,12 +141,12 @@ fn take(repair: &mut Repair, from: NodeId, received: RepairData, service: &Servi
             keys.is_ok_and(|keys| repair.on_keys(from, &keys) && keys != FetchedKeys::End)
         }
         RepairData::Snapshot(Ok(index)) => {
-            tracing::info!("fetched the snapshot at index {index} from member {from}");
+            tracing::info!("fetched the snapshot at index {index} from {from}");
             repair.on_snapshot(index);
             false
         }
         RepairData::Snapshot(Err(why)) => {
-            let text = format!("cannot fetch a snapshot from member {from}: {why}");
+            let text = format!("cannot fetch a snapshot from {from}: {why}");
             service.limits.gates.peer.refusals.warn(&format!("{from}: snapshot"), text);
             false
         }

@@ -132,7 +132,7 @@ impl CheckInputs {
             Check::Started => (self.phase.is_started(), "the node is joining or recovering"),
             Check::NotStopping => (self.phase != Phase::Stopping, "the node is shutting down"),
             Check::NotRepairing => {
-                (self.phase != Phase::Repairing, "the node is repairing its WAL")
+                (self.phase != Phase::Repairing, "the node is repairing its data")
             }
             Check::NonLearner => (!node.is_learner, "the node is a learner"),
             Check::DataCorruption => (!node.alarms.corrupt, "the CORRUPT alarm is raised"),

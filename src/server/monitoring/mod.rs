@@ -17,6 +17,7 @@ pub(super) mod traffic;
 pub(super) mod trends;
 pub(super) mod undelivered;
 
+use std::sync::atomic::AtomicU64;
 use std::time::Instant;
 
 use crate::lock::Mutex;
@@ -49,6 +50,8 @@ pub struct Monitoring {
     pub(crate) started: Instant,
     /// The node's peer address, while its machine does not have it.
     pub(crate) lost_address: Mutex<Option<String>>,
+    /// The number of lost values that the last attempt to repair them has left.
+    pub(crate) unreadable_values: AtomicU64,
     /// Why the backups to `backup_target` could not be enabled.
     pub(crate) backup_target_error: Mutex<Option<String>>,
 }

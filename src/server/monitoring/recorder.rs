@@ -137,7 +137,7 @@ fn changes(before: &RecordedStatus, now: &RecordedStatus, status: &Status) -> Ve
     if before.role != now.role {
         match now.role {
             RoleName::Leader => found.push((false, format!("{own} became leader in term {term}"))),
-            RoleName::Repairing => found.push((true, format!("{own} is repairing its WAL"))),
+            RoleName::Repairing => found.push((true, format!("{own} is repairing its data"))),
             _ => {}
         }
     }

@@ -1,6 +1,7 @@
 //! Fetches the values of corrupt files from peers, while this node keeps serving all other keys.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quinn::Connection;
@@ -31,10 +32,12 @@ impl ValueRepair {
         self.due_ns = now_ns + CHECK_INTERVAL_NS;
         self.running.try_join_next();
         let reader = service.published().view.as_ref().map(|view| view.reader.clone());
-        if self.running.is_empty()
-            && let Some(reader) = reader.filter(Reader::has_corrupt_files)
-        {
-            self.running.spawn(repair(Arc::clone(service), reader, links.connections()));
+        match reader.filter(Reader::has_corrupt_files) {
+            Some(reader) if self.running.is_empty() => {
+                self.running.spawn(repair(Arc::clone(service), reader, links.connections()));
+            }
+            Some(_) => {}
+            None => service.monitoring.unreadable_values.store(0, Ordering::Relaxed),
         }
     }
 }
@@ -42,16 +45,24 @@ impl ValueRepair {
 async fn repair(service: Arc<Service>, reader: Reader, mut peers: Vec<Connection>) {
     let find = move || Vec::from_iter(reader.lost_values().take(VALUES_MAX));
     let Ok(lost) = task::spawn_blocking(find).await else { return };
-    let mut fetched = 0;
-    for value in &lost {
+    let mut left = Vec::new();
+    'values: for value in &lost {
         for _ in 0..peers.len() {
             if fetch_value(&peers[0], value).await.is_some() {
-                fetched += 1;
-                break;
+                continue 'values;
             }
             peers.rotate_left(1);
         }
+        left.push(value);
     }
+    let count = left.len() as u64;
+    if service.monitoring.unreadable_values.swap(count, Ordering::Relaxed) != count {
+        for LostValue { want, revision, .. } in left.iter().take(LOGGED_KEYS_MAX) {
+            // Not a warning, because clients that may not read keys can see warnings.
+            tracing::info!(key = %want.from.escape_ascii(), revision, "a value is unreadable");
+        }
+    }
+    let fetched = lost.len() - left.len();
     if fetched > 0 {
         tracing::warn!("replaced {fetched} unreadable values with copies from other nodes");
     }
@@ -74,3 +85,4 @@ const CHECK_INTERVAL_NS: u64 = 500_000_000;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The most values that are fetched per search.
 const VALUES_MAX: usize = 16_384;
+const LOGGED_KEYS_MAX: usize = 20;

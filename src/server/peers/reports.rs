@@ -7,6 +7,7 @@
 //! responds.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quinn::{Connection, SendStream};
@@ -130,6 +131,7 @@ impl Service {
             etcd_ids: Some(self.etcd_ids().clone()),
             accepts_tokens: self.keyring.current().signer().is_some(),
             snapshot_failure,
+            unreadable_values: self.monitoring.unreadable_values.load(Ordering::Relaxed),
             certificate_renewal_ms: self.certificate_renewal_ms(),
             external_certificates: self.monitoring.external_certificates.current(),
             expiring_clients: self.expiring_clients(now_ms),

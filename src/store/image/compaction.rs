@@ -191,6 +191,7 @@ impl CompactedShards {
     }
 
     /// Replays into the compacted shards the writes made since the copy, up to revision `until.0`.
+    /// Their values are still in memory, because a node takes no snapshot during a compaction.
     fn add(&mut self, until: (Revision, u64)) -> Result<(), Unreadable> {
         let old = &self.shards.all()[self.range.clone()];
         let mut changes = Changes::between(old, self.newest.next().0, until.0.0, 0);

@@ -18,7 +18,7 @@ use crate::store::keys::skiplist;
 pub struct LostValue {
     /// The request for the key at the last revision that has this version.
     pub want: FetchKeys,
-    revision: u64,
+    pub revision: u64,
     compression: Option<Compression>,
     extent: Arc<Extent>,
     range: Range<usize>,

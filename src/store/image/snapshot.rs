@@ -220,7 +220,7 @@ impl Dir {
     pub fn quarantine(&self, corrupt: &[Error]) -> Result<(), Error> {
         for error in corrupt {
             // Leave unreadable files alone, since they may be intact.
-            if let Error::Corrupt { path, .. } = error {
+            if let Error::Corrupt { path, .. } | Error::SharedFileLost { path, .. } = error {
                 self.remove_corrupt_files(path)?;
                 self.rename(path, &path.with_extension(CORRUPT_EXTENSION))?;
             }

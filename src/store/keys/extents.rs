@@ -57,13 +57,17 @@ pub(crate) trait ExtentFile: Send + Sync {
     /// Reads a range if that does not have to wait for the device.
     fn read_cached(&self, range: Range<usize>) -> Option<Vec<u8>>;
     fn read(&self, range: Range<usize>) -> Result<Vec<u8>, Error>;
+    /// Starts reading a range into the page cache.
+    fn start_read(&self, _range: Range<usize>) {}
     /// Repairs the file from local redundancy after a failed read, and repeats the read.
     fn recover(&self, range: Range<usize>) -> Result<Vec<u8>, Error>;
 }
 
 /// The bytes of a value. They stay valid if the value's extent is evicted.
+#[derive(Clone)]
 pub struct ValueBytes<'a>(Buffer<'a>);
 
+#[derive(Clone)]
 enum Buffer<'a> {
     Slice(Cow<'a, [u8]>),
     /// A completely written range of an extent's memory.
@@ -222,6 +226,14 @@ impl Extent {
     pub(crate) fn read(&self, range: Range<usize>) -> Result<ValueBytes<'static>, Unreadable> {
         self.read_or_file(range.clone())
             .or_else(|file| task::block_on_io(|| self.read_file(&*file, range)).map(ValueBytes::of))
+    }
+
+    /// Starts reading a range into the page cache, if the extent has been evicted.
+    pub(crate) fn start_read(&self, range: Range<usize>) {
+        let storage = self.storage.lock().clone();
+        if let Storage::File(file) = storage {
+            file.start_read(range);
+        }
     }
 
     #[inline]

@@ -34,6 +34,7 @@ pub(super) mod keyspace;
 mod offset;
 mod overwritten;
 pub(super) mod prefetch;
+pub(super) mod read_ahead;
 pub(super) mod reader;
 pub(super) mod records;
 pub(super) mod shards;

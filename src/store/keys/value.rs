@@ -23,25 +23,25 @@ pub(super) enum Stored<'a> {
     InExtent { extent: &'a Arc<Extent>, offset: u32, len: u32 },
 }
 
-/// The file reads that some values need. Running them on another thread fills the page cache, so
-/// that reading the values afterwards does not wait for the device.
-pub struct ReadAhead(Vec<(Arc<Extent>, Range<usize>)>);
+/// Whether a series of reads may be slow.
+#[derive(Clone, Copy)]
+pub(crate) enum ReadMode {
+    Blocking,
+    /// A read fails if it would wait for the disk, or exceed the budget for [`Value::read_bytes`].
+    NonBlocking {
+        budget_bytes: usize,
+    },
+}
 
-impl ReadAhead {
-    /// Returns `None` if all values are in memory.
-    pub fn of<'a>(values: impl IntoIterator<Item = Value<'a>>) -> Option<ReadAhead> {
-        let reads = values.into_iter().filter_map(|value| value.file_range());
-        let reads: Vec<_> = reads.map(|(extent, range)| (Arc::clone(extent), range)).collect();
-        (!reads.is_empty()).then_some(ReadAhead(reads))
-    }
+impl ReadMode {
+    /// The most that one request may copy from files or decompress on the event loop's thread.
+    pub(crate) const INLINE_BYTES: usize = 256 << 10;
+    pub(crate) const INLINE: ReadMode = ReadMode::NonBlocking { budget_bytes: Self::INLINE_BYTES };
 
-    pub fn run(self) {
-        // A miss starts the read without waiting, so the device works on all of them in parallel.
-        let misses = self.0.iter().filter(|(extent, at)| extent.read_cached(at.clone()).is_none());
-        for (extent, range) in Vec::from_iter(misses) {
-            // Ignore errors: the later read reports them.
-            let _ = extent.read(range.clone());
-        }
+    pub(crate) fn read<'a>(&mut self, value: Value<'a>) -> Result<ValueBytes<'a>, Unreadable> {
+        let ReadMode::NonBlocking { budget_bytes } = self else { return value.read() };
+        *budget_bytes = budget_bytes.checked_sub(value.read_bytes()).ok_or(Unreadable)?;
+        value.read_cached().ok_or(Unreadable)
     }
 }
 
@@ -77,7 +77,7 @@ impl<'a> Value<'a> {
         if self.compressed.is_some() || self.is_in_file() { self.len() } else { 0 }
     }
 
-    /// The plain value. This may wait for the disk; see [`ReadAhead`].
+    /// The plain value. This may wait for the disk; see [`ReadAhead`](crate::store::ReadAhead).
     ///
     /// # Errors
     /// If the value's file is corrupt or cannot be read.
@@ -106,10 +106,15 @@ impl<'a> Value<'a> {
     }
 
     #[inline]
-    fn decompress(&self, stored: ValueBytes<'a>) -> ValueBytes<'a> {
+    pub(super) fn decompress(&self, stored: ValueBytes<'a>) -> ValueBytes<'a> {
         let Some((compression, dictionaries)) = self.compressed else { return stored };
         let plain = dictionaries.decompress(CompressedValue { compression, frame: &stored });
         ValueBytes::of(plain.expect("a stored value can be decompressed"))
+    }
+
+    /// A handle that reads the stored bytes, without decompressing them.
+    pub(in crate::store) fn as_stored(&self) -> Value<'a> {
+        Value { compressed: None, ..*self }
     }
 
     /// The value as it is stored, which may be compressed.
@@ -137,8 +142,13 @@ impl<'a> Value<'a> {
 
     /// The value's extent and its range there, if the extent has been evicted.
     pub(in crate::store) fn file_range(&self) -> Option<(&'a Arc<Extent>, Range<usize>)> {
+        self.extent_range().filter(|(extent, _)| extent.is_evicted())
+    }
+
+    #[inline]
+    pub(super) fn extent_range(&self) -> Option<(&'a Arc<Extent>, Range<usize>)> {
         let Stored::InExtent { extent, offset, len } = self.stored else { return None };
-        extent.is_evicted().then(|| (extent, range(offset, len)))
+        Some((extent, range(offset, len)))
     }
 
     #[inline]

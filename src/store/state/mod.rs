@@ -1,5 +1,5 @@
 //! Command execution: `write` applies operations to keys and leases, and `txn` evaluates
-//! transactions.
+//! transactions. `prepare` reads the values that a write depends on.
 //!
 //! Besides the keys, the replicated state consists of `users`, `leases`, the revision `history`,
 //! and the tables that deduplicate retried writes (`session`, and `once` for sessionless writes).
@@ -17,6 +17,7 @@ pub(super) mod leases;
 mod migrate;
 pub(super) mod migration;
 pub(super) mod once;
+pub(super) mod prepare;
 pub(super) mod range_view;
 mod read_only;
 pub(super) mod select;

@@ -15,6 +15,7 @@ use crate::proto::range::{End, KeyRange};
 use crate::proto::txn::{Compare, Operand, Relation, Select, Step, Txn};
 use crate::store::Unreadable;
 use crate::store::keys::reader::{Range, Reader, Row, Versioned};
+use crate::store::keys::value::ReadMode;
 
 /// The steps of a transaction that its comparisons select.
 pub struct TxnPath {
@@ -74,8 +75,17 @@ impl TxnPath {
         reader: &Reader,
         before: Revision,
     ) -> Result<TxnPath, Unreadable> {
+        TxnPath::find_with(txn, reader, before, &mut ReadMode::Blocking)
+    }
+
+    pub(super) fn find_with(
+        txn: &Txn<'_>,
+        reader: &Reader,
+        before: Revision,
+        mode: &mut ReadMode,
+    ) -> Result<TxnPath, Unreadable> {
         let mut path = TxnPath { steps: Vec::new(), succeeded: true, conditions: Vec::new() };
-        path.walk(txn, 0..txn.steps.len(), reader, before)?;
+        path.walk(txn, 0..txn.steps.len(), reader, before, mode)?;
         if let Some(Step::If { .. }) = txn.steps.first() {
             path.succeeded = path.conditions[0];
         }
@@ -88,17 +98,19 @@ impl TxnPath {
         branch: std::ops::Range<usize>,
         reader: &Reader,
         before: Revision,
+        mode: &mut ReadMode,
     ) -> Result<(), Unreadable> {
         let mut at = branch.start;
         while at < branch.end {
             self.steps.push(at);
             let mut next = at + 1;
             if let Step::If { compares, then, otherwise } = &txn.steps[at] {
-                let holds = all(compares.iter().map(|compare| holds(compare, reader, before)))?;
+                let holds =
+                    all(compares.iter().map(|compare| holds(compare, reader, before, mode)))?;
                 self.conditions.push(holds);
                 let [first, second] = Txn::branches(at, *then, *otherwise);
                 next = second.end;
-                self.walk(txn, if holds { first } else { second }, reader, before)?;
+                self.walk(txn, if holds { first } else { second }, reader, before, mode)?;
             }
             at = next;
         }
@@ -111,8 +123,13 @@ fn all(mut results: impl Iterator<Item = Result<bool, Unreadable>>) -> Result<bo
 }
 
 /// Whether a comparison holds at a revision.
-fn holds(compare: &Compare<'_>, reader: &Reader, at: Revision) -> Result<bool, Unreadable> {
-    let fits = |found| compare_one(compare, found);
+fn holds(
+    compare: &Compare<'_>,
+    reader: &Reader,
+    at: Revision,
+    mode: &mut ReadMode,
+) -> Result<bool, Unreadable> {
+    let mut fits = |found| compare_one(compare, found, mode);
     if compare.keys.to == End::One {
         return fits(reader.get(compare.keys.from, at));
     }
@@ -123,14 +140,18 @@ fn holds(compare: &Compare<'_>, reader: &Reader, at: Revision) -> Result<bool, U
     }
 }
 
-fn compare_one(compare: &Compare<'_>, found: Option<Versioned<'_>>) -> Result<bool, Unreadable> {
+fn compare_one(
+    compare: &Compare<'_>,
+    found: Option<Versioned<'_>>,
+    mode: &mut ReadMode,
+) -> Result<bool, Unreadable> {
     let is_equality = matches!(compare.relation, Relation::Equal | Relation::NotEqual);
     let number = |of: fn(Versioned<'_>) -> u64| found.map_or(0, of);
     let order = match compare.operand {
         Operand::Value(value) => match found {
             // Values of different lengths differ without being read.
             Some(found) if is_equality && found.value.len() != value.len() => Ordering::Less,
-            Some(found) => (*found.value.read()?).cmp(value),
+            Some(found) => (*mode.read(found.value)?).cmp(value),
             // A missing key has no value, so every value comparison fails.
             None => return Ok(false),
         },

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::authors;
 use super::history::History;
 use super::leases::Leases;
+use super::prepare::{PreparedValue, PreparedWrite};
 use super::txn::TxnPath;
 use super::users::ClusterMetadata;
 use crate::proto::author::Author;
@@ -52,6 +53,7 @@ pub(crate) struct WriteContext<'s> {
     pub(crate) level: Level,
     /// The sender of the command.
     pub(crate) owner: Principal,
+    pub(crate) prepared: Option<&'s mut PreparedWrite>,
 }
 
 impl WriteContext<'_> {
@@ -126,6 +128,7 @@ impl WriteContext<'_> {
             stamp: RawStamp { time_ms, author: &author },
             level: self.level,
             owner: self.owner,
+            prepared: None,
         };
         let existed = expiry.remove_lease(id);
         self.counts.expired_leases += u64::from(existed);
@@ -193,6 +196,8 @@ impl WriteContext<'_> {
         if let NewLease::Own { id, ttl_s } = lease {
             self.leases.grant_implicit(id, ttl_s, self.lease_owner());
         }
+        let prepared = self.prepared.as_mut().and_then(|it| it.values.remove(key));
+        let value = prepared.as_ref().map_or(value, PreparedValue::as_new);
         let (old, new) = self.space.put(self.revision.next().0, key, value, lease);
         self.leases.move_key(key, old.unwrap_or_default(), new);
         old.is_some()
@@ -222,7 +227,9 @@ impl WriteContext<'_> {
             return Outcome::TxnInvalid;
         }
         let reader = self.space.reader();
-        let path = TxnPath::find(txn, &reader, *self.revision)
+        let prepared = self.prepared.as_mut().and_then(|it| it.path.take());
+        let path = prepared
+            .map_or_else(|| TxnPath::find(txn, &reader, *self.revision), Ok)
             .expect("the values were readable just before the write: check the disk");
         let steps = || path.steps.iter().map(|&at| &txn.steps[at]);
         // As in etcd, an invalid put is reported before errors in other steps.

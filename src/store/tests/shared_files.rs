@@ -163,7 +163,9 @@ fn a_corrupt_file_falls_back_to_its_second_copy_and_is_rewritten() {
     // If both copies are corrupt, the error is reported for the snapshot itself.
     fixture.corrupt(corrupt);
     fixture.corrupt(&corrupt.replace(".b.", ".a."));
-    let Err(Error::Corrupt { path, .. }) = fixture.dir.verify(&newest.path) else { panic!() };
+    let Err(Error::SharedFileLost { path, .. }) = fixture.dir.verify(&newest.path) else {
+        panic!()
+    };
     assert_eq!(path, newest.path);
     assert!(fixture.dir.load_newest(OPTIONS).unwrap().loaded.is_none());
 }
@@ -241,7 +243,7 @@ fn no_changed_shortened_or_lengthened_file_is_loaded() {
     let mut header = ImageReader::open(&fixture.dir, &info.path).unwrap().header().unwrap();
     header.sections.last_mut().unwrap().bytes = u64::MAX;
     fixture.disk.tamper(&info.path, |bytes| *bytes = header.encode());
-    assert!(matches!(fixture.dir.verify(&info.path), Err(Error::Corrupt { .. })));
+    assert!(matches!(fixture.dir.verify(&info.path), Err(Error::SharedFileLost { .. })));
 }
 
 #[test]

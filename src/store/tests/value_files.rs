@@ -7,7 +7,7 @@ use crate::disk::MemDisk;
 use crate::proto::command::{Op, Revision};
 use crate::proto::txn::Sort;
 use crate::store::keys::extents::EXTENT_BYTES;
-use crate::store::{Adoption, Options, Range, Row, Store, Unreadable};
+use crate::store::{Adoption, Options, Range, ReadAhead, Row, Store, Unreadable};
 
 const CACHED: Options = Options { cache_bytes: EXTENT_BYTES as u64, ..OPTIONS };
 const KEYS: u64 = 1000;
@@ -93,6 +93,22 @@ fn a_read_repairs_a_file_from_its_parity_or_its_second_copy() {
         assert!(fixture.disk.dump(&path).unwrap() == bad, "the restart has read the values");
         assert_intact(&fixture);
         assert!(fixture.disk.dump(&path).unwrap() == good);
+    }
+}
+
+#[test]
+fn loaded_values_are_not_read_again() {
+    let fixture = saved();
+    let reader = fixture.client.store.reader();
+    let all = ReadAhead::rows(|| reader.scan(Range::ALL, reader.latest()));
+    let all: Vec<_> = all.map(Result::unwrap).collect();
+    assert_eq!(all.len(), fixture.model.len());
+    let loaded = ReadAhead::of(all.iter().map(|(row, _)| row.value)).unwrap().run();
+    let path = fixture.dir.path().join(file_name(&fixture, 0, "a"));
+    fixture.disk.tamper(&path, Vec::clear);
+    assert_eq!(fixture.dir.missing_files(), [path]);
+    for (row, value) in all {
+        assert!(*loaded.try_read(row.value).unwrap().unwrap() == *value);
     }
 }
 

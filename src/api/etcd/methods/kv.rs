@@ -44,7 +44,9 @@ pub(crate) async fn range(call: Call, request: pb::RangeRequest) -> Result<Unary
         let sort_bytes = sort_bytes(&request, &rows, &query);
         let mut reservation = Reservation::default();
         large_responses::reserve(&call, &mut reservation, sort_bytes).await?;
-        let message = long_reads::run(is_long, || range_response(&request, header, rows, query))?;
+        let is_by_value = request.sort_target == SortTarget::Value as i32;
+        let build = || range_response(&request, header, rows, query);
+        let message = long_reads::run_limited(is_long, is_by_value, call.deadline, build).await??;
         call.count_response(&request.key, message.bytes());
         output.send(&call, &message, reservation, sort_bytes).await
     }))

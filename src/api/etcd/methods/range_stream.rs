@@ -16,7 +16,7 @@ use crate::node::ReadView;
 use crate::proto::client::ScanMode;
 use crate::proto::command::Revision;
 use crate::proto::txn::Sort;
-use crate::store::Range;
+use crate::store::{Range, ReadAhead, Row, Value};
 use crate::task;
 
 /// Streams the keys. Only the last chunk carries the header, `count` and `more`.
@@ -46,6 +46,7 @@ pub(crate) async fn range_stream(
                 range.from = Bound::Excluded(&last);
             }
             let mut rows = view.reader.scan(range, at);
+            let mut page = Vec::new();
             while bytes < CHUNK_BYTES
                 && left > 0
                 && let Some(mut row) = rows.next()
@@ -55,7 +56,12 @@ pub(crate) async fn range_stream(
                 }
                 bytes += row.key.len() + row.value.len() + ROW_BYTES;
                 left -= 1;
-                chunk.kvs.push(keys::row(&row)?);
+                page.push(row);
+            }
+            for read in ReadAhead::rows(|| page.iter().copied()) {
+                let (row, value) = read?;
+                let empty = keys::row(&Row { value: Value::default(), ..row })?;
+                chunk.kvs.push(KeyValue { value: value.into_cow().into_owned().into(), ..empty });
             }
             left == 0 || rows.next().is_none()
         };

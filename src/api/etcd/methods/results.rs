@@ -123,7 +123,9 @@ async fn measure<'a>(
     reservation: &mut Reservation,
 ) -> Result<Option<(RowMessage<'a>, usize)>> {
     let is_long = view.reader.has_many(long_reads::ranges(txn), long_reads::SHORT_KEYS);
-    let Some(views) = long_reads::run(is_long, || view.reader.step_views(txn, done)) else {
+    let compares = long_reads::compares_many_values(txn);
+    let find = || view.reader.step_views(txn, done);
+    let Some(views) = long_reads::run_limited(is_long, compares, call.deadline, find).await? else {
         return Ok(None);
     };
     let collects_all = request.sorts_after_reading();
@@ -136,8 +138,12 @@ async fn measure<'a>(
     let sort_bytes = views.iter().map(sort_bytes).sum();
     large_responses::reserve(call, reservation, sort_bytes).await?;
     let header = call.shared.header(done.revision);
+    let may_sort_values = collects_all
+        || views.iter().any(|it| matches!(it, StepView::Rows(_, Select { sort: Sort::Value, .. })));
     let encode = || request.encode_results(header, &mut Steps::new(views, done));
-    Ok(Some((long_reads::run(is_long, encode)?, sort_bytes)))
+    let message =
+        long_reads::run_limited(is_long, may_sort_values, call.deadline, encode).await??;
+    Ok(Some((message, sort_bytes)))
 }
 
 /// The error for results that do not match the request's structure, which indicates a bug.

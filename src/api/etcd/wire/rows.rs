@@ -14,7 +14,7 @@ use crate::api::etcd::errors::Result;
 use crate::api::etcd::messages::etcdserverpb::{RangeResponse, ResponseHeader};
 use crate::api::etcd::messages::mvccpb::KeyValue;
 use crate::proto::txn::Select;
-use crate::store::{RangeView, Row};
+use crate::store::{RangeView, ReadAhead, Row};
 
 /// A protobuf message with lists of `KeyValue` rows. Concatenated messages merge, so its groups of
 /// fields are added separately.
@@ -115,7 +115,10 @@ impl<'a> RowMessage<'a> {
             let mut start = 0;
             for RowField { offset, tag, list } in &self.lists {
                 frame.put_slice(&self.fields[start..*offset]);
-                list.iter().try_for_each(|row| put_row(*tag, &row, frame))?;
+                for read in ReadAhead::rows(|| list.iter()) {
+                    let (row, value) = read?;
+                    put_row(*tag, &row, &value, frame);
+                }
                 start = *offset;
             }
             frame.put_slice(&self.fields[start..]);
@@ -131,9 +134,9 @@ impl<'a> RowMessage<'a> {
         let mut start = 0;
         for RowField { offset, tag, list } in &self.lists {
             out.write(&self.fields[start..*offset]).await?;
-            for row in list.iter() {
+            for read in ReadAhead::rows(|| list.iter()) {
+                let (row, value) = read?;
                 put_head(*tag, &row, out.buffer());
-                let value = row.value.read()?;
                 if value.len() <= CHUNK_BYTES && out.would_wait(value.len()) {
                     // A slow client must not keep the memory of a whole evicted extent.
                     out.write(&value.into_cow()).await?;
@@ -156,7 +159,9 @@ pub(crate) fn frame_one(header: ResponseHeader, row: Option<Row<'_>>) -> Result<
     let row_bytes = row.map_or(0, |row| field_len(RANGE_ROWS, row_len(&row)));
     frame_of(before.encoded_len() + row_bytes + after.encoded_len(), |frame| {
         before.encode_raw(frame);
-        row.iter().try_for_each(|row| put_row(RANGE_ROWS, row, frame))?;
+        if let Some(row) = &row {
+            put_row(RANGE_ROWS, row, &row.value.read()?, frame);
+        }
         after.encode_raw(frame);
         Ok(())
     })
@@ -171,11 +176,10 @@ fn row_len(row: &Row<'_>) -> usize {
 }
 
 /// Encodes a [`KeyValue`] as the field `tag`.
-fn put_row(tag: u32, row: &Row<'_>, into: &mut BytesMut) -> Result<()> {
+fn put_row(tag: u32, row: &Row<'_>, value: &[u8], into: &mut BytesMut) {
     put_head(tag, row, into);
-    into.put_slice(&row.value.read()?);
+    into.put_slice(value);
     put_tail(row, into);
-    Ok(())
 }
 
 /// Encodes everything that precedes the bytes of a row's value. Empty fields are omitted.

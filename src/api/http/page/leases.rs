@@ -17,7 +17,7 @@ use crate::node::{self, ReadView};
 use crate::proto::client::Refusal;
 use crate::proto::lease::{LeaseId, LeaseReply, LeaseRequest};
 use crate::proto::queue::Queue;
-use crate::store::Range;
+use crate::store::{Range, Versioned};
 
 pub(super) async fn respond(request: &ApiRequest<'_>) -> Result<Response<Body>, Refusal> {
     let _permit = query_permit()?;
@@ -50,8 +50,14 @@ pub(super) async fn respond(request: &ApiRequest<'_>) -> Result<Response<Body>, 
     for name in names {
         if request.caller.allows(&[Access::range(Verb::Read, Queue::of(&name).keys())]) {
             let permit = request.service.watch_permit().await;
-            locks.extend(lock(&request.service.read_now()?, &name));
+            let view = request.service.read_now()?;
+            let entries = queue_entries(&view, &name);
+            // Watches must not wait while the holder's value is read from a file.
             permit.end().await;
+            locks.extend(match entries {
+                Some(entries) => lock(&view, &name, &entries),
+                None => Some(json!({"name": base64url(&name), "holder": null})),
+            });
         }
     }
     let next = leases.last().filter(|_| has_more).map(|last| last.id.to_string());
@@ -71,19 +77,20 @@ fn lock_name(key: &[u8], lease: LeaseId) -> Option<Vec<u8>> {
     Queue::of(name).is_waiter_key(key, lease, u64::MAX).then(|| name.to_vec())
 }
 
-/// Describes a lock that is held. Its holder is `null` if there are too many keys to search.
-fn lock(view: &ReadView, name: &[u8]) -> Option<Json> {
+/// The holder and the waiters of a lock; `None` if there are too many keys to search.
+fn queue_entries<'a>(view: &'a ReadView, name: &[u8]) -> Option<Vec<(&'a [u8], Versioned<'a>)>> {
     let queue = Queue::of(name);
     let mut scan = view.reader.scan(Range::of(&queue.keys()), view.at);
     let (mut entries, mut steps) = (Vec::new(), STEPS_MAX);
-    loop {
-        match scan.next_within(&mut steps) {
-            Ok(Some(row)) => entries.push((row.key, row.versioned())),
-            Ok(None) => break,
-            Err(_) => return Some(json!({"name": base64url(name), "holder": null})),
-        }
+    while let Some(row) = scan.next_within(&mut steps).ok()? {
+        entries.push((row.key, row.versioned()));
     }
     entries.retain(|(key, it)| queue.is_waiter_key(key, LeaseId(it.lease), it.version));
+    Some(entries)
+}
+
+/// Describes a lock that is held.
+fn lock(view: &ReadView, name: &[u8], entries: &[(&[u8], Versioned<'_>)]) -> Option<Json> {
     let (key, holder) = entries.iter().min_by_key(|(_, it)| it.create_revision)?;
     Some(json!({
         "name": base64url(name), "holder": value(key, holder, PREVIEW_BYTES).ok(),

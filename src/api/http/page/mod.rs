@@ -240,7 +240,7 @@ pub(super) fn error_response(refusal: Refusal) -> Response<Body> {
             (StatusCode::SERVICE_UNAVAILABLE, "too many open requests".to_owned())
         }
         _ => {
-            let reason = "the node has no leader or is repairing its WAL";
+            let reason = "the node has no leader or is repairing its data";
             (StatusCode::SERVICE_UNAVAILABLE, reason.to_owned())
         }
     };

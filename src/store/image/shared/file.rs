@@ -230,9 +230,9 @@ impl FileSource {
         read: impl FnOnce(&mut SequentialReader) -> Result<(), Error>,
     ) -> Result<Option<Vec<u8>>, Error> {
         let file_id = &self.file_id;
-        let (dir, set) = match &self.location {
+        let (dir, set, snapshot) = match &self.location {
             Location::Inline(source) => return read(&mut source.clone()).map(|()| None),
-            Location::External(dir, set, _) => (dir, *set),
+            Location::External(dir, set, snapshot) => (dir, *set, snapshot),
         };
         let error = match file_id.open(dir, set).and_then(|mut source| read(&mut source)) {
             Err(error) if error.is_lost() => error,
@@ -253,7 +253,7 @@ impl FileSource {
                 Ok(Some(contents))
             }
             Err(other_copy) if other_copy.is_lost() => {
-                Err(self.corrupt("one of its shared key or value files is missing or corrupt"))
+                Err(Error::SharedFileLost { path: snapshot.clone(), cause: Box::new(error) })
             }
             Err(other) => Err(other),
         }

@@ -1,5 +1,7 @@
 //! Verifies the shared files of a running node, which snapshots reuse without reading them.
 
+use std::path::PathBuf;
+
 use super::file::{FileId, Set};
 use crate::store::Error;
 use crate::store::image::files::Dir;
@@ -18,6 +20,25 @@ pub struct ScrubStep {
 }
 
 impl Dir {
+    /// The shared files of the newest snapshot that have been deleted or truncated. This reads only
+    /// their lengths.
+    pub fn missing_files(&self) -> Vec<PathBuf> {
+        let newest = || self.list().ok()?.into_iter().next().map(|(_, path)| path);
+        let Some(snapshot) = newest() else { return Vec::new() };
+        let Ok(Some(list)) = self.file_list(&snapshot) else { return Vec::new() };
+        let missing = list.files.iter().filter_map(|id| {
+            let path = id.path(self, list.set);
+            let is_missing = match self.disk.open(&path).and_then(|file| file.bytes()) {
+                Ok(bytes) => bytes != u64::from(id.bytes) && bytes != id.bytes_with_parity(),
+                Err(error) => error.is_not_found(),
+            };
+            is_missing.then_some(path)
+        });
+        let missing: Vec<_> = missing.collect();
+        // A received snapshot may have replaced this one in the meantime.
+        if missing.is_empty() || newest() == Some(snapshot) { missing } else { Vec::new() }
+    }
+
     /// Starts a pass over the files that the snapshots reference now.
     pub fn scrub(&self) -> Scrub {
         let mut left = self.referenced_files().concat();

@@ -81,6 +81,14 @@ impl ExtentFile for ValueFile {
         value.ok_or_else(|| self.corrupt(range.start, "value checksum mismatch"))
     }
 
+    fn start_read(&self, range: Range<usize>) {
+        let blocks = range.start / BLOCK_BYTES..range.end.div_ceil(BLOCK_BYTES);
+        for (base, bytes) in [(0, BLOCK_BYTES), (self.id.bytes as usize, CRC_BYTES)] {
+            self.file
+                .start_read((base + blocks.start * bytes) as u64, (blocks.len() * bytes) as u64);
+        }
+    }
+
     fn recover(&self, range: Range<usize>) -> Result<Vec<u8>, Error> {
         // A recovery holds the whole file in memory, so only one runs at a time.
         static RECOVERY: Mutex<()> = Mutex::new(());

@@ -1,0 +1,124 @@
+//! Moves the slow value reads of comparisons and appends off the event loop.
+//!
+//! The leader reads a write's values before it proposes the write. Only that write waits for the
+//! disk, and it is rejected if a value is lost. A committed entry cannot be rejected or overtaken,
+//! so applying pauses until its values have been read, or supplied by a peer.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::value_read_job::{ClientWrite, Purpose, ValueReadJob, ValueReadResult};
+use super::{Input, Node, Output};
+use crate::proto::client::Refusal;
+use crate::raft::Index;
+use crate::store::PreparedWrite;
+use crate::wal::Batch;
+
+/// Committed entries that have been read from the log, in order to apply them up to `last`.
+pub(super) struct Backlog {
+    pub(super) batches: Vec<Batch>,
+    pub(super) last: Index,
+    /// Belongs to the first entry that has not been applied.
+    pub(super) prepared: Option<Box<PreparedWrite>>,
+}
+
+#[derive(Default)]
+pub(super) struct ValueReads {
+    /// The writes that wait for a job, and their total size.
+    waiting: VecDeque<ClientWrite>,
+    waiting_bytes: usize,
+    /// The number of jobs for writes that have not been proposed.
+    running: usize,
+    pause: Option<Pause>,
+}
+
+/// Applying waits for the values of the entry at `index`.
+struct Pause {
+    index: Index,
+    backlog: Backlog,
+    /// Ticks until applying resumes; `None` while the job is running.
+    ticks: Option<u32>,
+}
+
+impl ValueReads {
+    pub(super) fn advance(&mut self, ticks: u32) {
+        if let Some(Pause { ticks: Some(left), .. }) = &mut self.pause {
+            *left = left.saturating_sub(ticks);
+        }
+    }
+
+    pub(super) fn is_paused_at(&self, next: Index) -> bool {
+        self.pause.as_ref().is_some_and(|it| it.index == next && it.ticks != Some(0))
+    }
+
+    /// Ends the pause. Returns its entries, unless a snapshot has been installed in the meantime.
+    pub(super) fn resume(&mut self, next: Index) -> Option<Backlog> {
+        self.pause.take().filter(|it| it.index == next).map(|it| it.backlog)
+    }
+}
+
+impl Node {
+    /// Pauses applying until the values of the next entry, which has this command, have been read.
+    pub(super) fn pause_applying(&mut self, backlog: Backlog, command: Bytes, output: &mut Output) {
+        let index = self.store.applied_index().next();
+        self.value_reads.pause = Some(Pause { index, backlog, ticks: None });
+        output.value_reads.push(self.value_read_job(Purpose::Apply(index, command)));
+    }
+
+    /// Queues a write until its values have been read, or rejects it if the queue is full.
+    pub(super) fn defer_write(&mut self, write: ClientWrite) {
+        let reads = &mut self.value_reads;
+        let bytes_max = self.settings.memory.unsynced_bytes_max / 8;
+        if reads.waiting.len() >= WAITING_MAX || reads.waiting_bytes > bytes_max {
+            self.outcomes.refused += 1;
+            return write.responder.refuse(Refusal::BUSY);
+        }
+        reads.waiting_bytes += write.command.len();
+        reads.waiting.push_back(write);
+    }
+
+    pub(super) fn start_value_reads(&mut self, output: &mut Output) {
+        while self.value_reads.running < RUNNING_MAX
+            && let Some(write) = self.value_reads.waiting.pop_front()
+        {
+            self.value_reads.waiting_bytes -= write.command.len();
+            self.value_reads.running += 1;
+            output.value_reads.push(self.value_read_job(Purpose::Propose(write)));
+        }
+    }
+
+    /// Handles the finished jobs. Returns the deferred writes whose values are readable.
+    pub(super) fn take_value_reads(&mut self, input: &mut Input) -> Vec<ClientWrite> {
+        let mut readable = Vec::new();
+        for ValueReadResult { purpose, prepared } in input.value_reads.drain(..) {
+            match purpose {
+                Purpose::Propose(write) => {
+                    self.value_reads.running -= 1;
+                    self.outcomes.refused += u64::from(prepared.is_err());
+                    match prepared {
+                        Ok(_) => readable.push(write),
+                        Err(error) => write.responder.refuse(error.into()),
+                    }
+                }
+                Purpose::Apply(index, _) => {
+                    let pause = self.value_reads.pause.as_mut();
+                    let Some(pause) = pause.filter(|it| it.index == index) else { continue };
+                    pause.ticks = Some(if prepared.is_ok() { 0 } else { RETRY_TICKS });
+                    pause.backlog.prepared = prepared.unwrap_or_default();
+                }
+            }
+        }
+        readable
+    }
+
+    fn value_read_job(&self, purpose: Purpose) -> ValueReadJob {
+        ValueReadJob { reader: self.store.reader(), at: self.store.revision(), purpose }
+    }
+}
+
+/// The most concurrent jobs for writes that have not been proposed. Each occupies a thread.
+const RUNNING_MAX: usize = 4;
+const WAITING_MAX: usize = 4096;
+/// Ticks until an unreadable value of a committed entry is read again.
+const RETRY_TICKS: u32 = 10;

@@ -1,0 +1,106 @@
+//! Writes that depend on values in files. The simulated disk has no page cache.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use quicraft::disk::Disk;
+use quicraft::proto::client::Refusal;
+use quicraft::proto::command::{Command, Op, Outcome, SessionId};
+use quicraft::proto::range::KeyRange;
+use quicraft::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Txn};
+
+use crate::cluster::Cluster;
+use crate::put;
+use crate::responses::Response;
+
+const OLD: &[u8] = &[b'v'; 20_000];
+
+/// Returns a cluster in which `k1` and `k2` are in files, its leader and a session.
+fn evicted() -> (Cluster, usize, SessionId) {
+    let mut cluster = Cluster::with_snapshots_every(3, 100_000);
+    cluster.store.cache_bytes = 0;
+    for node in 0..3 {
+        cluster.crash(node);
+        cluster.start(node);
+    }
+    let leader = cluster.elect();
+    cluster.raise_level(leader);
+    let session = cluster.open_session(leader);
+    for seq in 1..=6 {
+        cluster.write(leader, &put(session, seq, &format!("k{seq}"), str::from_utf8(OLD).unwrap()));
+    }
+    cluster.expect_equal_states();
+    (cluster, leader, session)
+}
+
+/// Compares `k1`, appends to it, and keeps the value of `k2`.
+fn update(session: SessionId) -> Command<'static> {
+    let (keys, operand) = (KeyRange::key(b"k1"), Operand::Value(OLD));
+    let compares = vec![Compare { keys, relation: Relation::Equal, operand }];
+    let put = |key, value| Step::Put { key, value, lease: NewLease::None, previous: false };
+    let steps = vec![
+        Step::If { compares, then: 2, otherwise: 0 },
+        put(&b"k1"[..], NewValue::Append(b"!")),
+        put(&b"k2"[..], NewValue::Keep),
+    ];
+    Command::Write { session, seq: 100, acked_below: 1, op: Op::Transact(Txn { steps }) }
+}
+
+fn finish_read(cluster: &mut Cluster) {
+    let (node, jobs) = cluster.delayed_reads.take().unwrap();
+    assert_eq!(jobs.len(), 1);
+    cluster.cells[node].input.value_reads.extend(jobs.into_iter().map(|job| job.run()));
+}
+
+/// Corrupts all value files of a node. A second call restores them.
+fn invert_files(cluster: &Cluster, node: usize) {
+    let (disk, dir) = (&cluster.cells[node].disk, cluster.cells[node].dir.join("snapshots"));
+    for name in disk.list(&dir).unwrap().iter().filter(|name| name.ends_with(".values")) {
+        disk.tamper(&dir.join(name), |bytes| bytes.iter_mut().for_each(|byte| *byte = !*byte));
+    }
+}
+
+#[test]
+fn other_writes_overtake_a_slow_read_on_the_leader() {
+    let (mut cluster, leader, session) = evicted();
+    cluster.delayed_reads = Some((leader, Vec::new()));
+    let slow = cluster.send_write(leader, &update(session));
+    cluster.write(leader, &put(session, 7, "k1", "new"));
+    assert_eq!(cluster.response(leader, slow), None);
+    finish_read(&mut cluster);
+    let response = cluster.wait(leader, slow);
+    assert!(matches!(response, Response::Outcome(Outcome::Transacted { succeeded: false, .. })));
+}
+
+#[test]
+fn a_follower_replicates_during_a_read_and_applies_what_it_has_read() {
+    let (mut cluster, leader, session) = evicted();
+    let follower = (leader + 1) % 3;
+    cluster.crash((leader + 2) % 3);
+    cluster.delayed_reads = Some((follower, Vec::new()));
+    let revision = cluster.status(follower).revision;
+    cluster.write(leader, &update(session));
+    cluster.write(leader, &put(session, 7, "other", "v"));
+    cluster.run(30);
+    assert_eq!(cluster.status(follower).revision, revision);
+    finish_read(&mut cluster);
+    invert_files(&cluster, follower);
+    cluster.expect_equal_states();
+    assert!(cluster.get(follower, "k1") == Response::Value([OLD, b"!"].concat()));
+    assert!(cluster.get(follower, "k2") == Response::Value(OLD.to_vec()));
+}
+
+#[test]
+fn an_unreadable_value_is_an_error_on_the_leader_and_is_retried_on_a_follower() {
+    let (mut cluster, leader, session) = evicted();
+    let follower = (leader + 1) % 3;
+    invert_files(&cluster, leader);
+    let request = cluster.send_write(leader, &update(session));
+    assert!(matches!(cluster.wait(leader, request), Response::Refused(Refusal::Invalid { .. })));
+    invert_files(&cluster, leader);
+    invert_files(&cluster, follower);
+    cluster.write(leader, &update(session));
+    cluster.run(30);
+    assert!(cluster.status(follower).revision < cluster.status(leader).revision);
+    invert_files(&cluster, follower);
+    cluster.expect_equal_states();
+}
