@@ -6,17 +6,17 @@ use std::path::Path;
 
 use super::process;
 
-/// Writes `parts` to a new file in the directory `near`, or else in its closest existing ancestor.
+/// Writes `bytes` to a new file in the directory `near`, or else in its closest existing ancestor.
 ///
 /// # Errors
 /// I/O errors. A nearly full disk counts as full, because other programs may be using it.
-pub fn write_unnamed(near: &Path, parts: &[&[u8]]) -> io::Result<File> {
+pub fn write_unnamed(near: &Path, bytes: &[u8]) -> io::Result<File> {
     let dir = near.ancestors().find(|path| path.is_dir()).unwrap_or(Path::new("."));
     if process::space(dir).is_ok_and(|it| it.free_bytes < FREE_BYTES_MIN.min(it.size_bytes / 16)) {
         return Err(io::Error::new(io::ErrorKind::StorageFull, "the disk is nearly full"));
     }
     let mut file = tempfile::tempfile_in(dir)?;
-    parts.iter().try_for_each(|part| file.write_all(part))?;
+    file.write_all(bytes)?;
     // Dirty pages would count against a container's memory limit.
     file.sync_data().map(|()| file)
 }

@@ -32,8 +32,8 @@ pub enum Error {
     /// A file operation failed.
     #[error(transparent)]
     Disk(#[from] disk::Error),
-    /// Values cannot be moved to [`Scratch::Files`](super::Scratch::Files).
-    #[error("cannot write temporary files on the disk of {}: {source}", path.display())]
+    /// Values cannot be moved to or read from [`Scratch::Files`](super::Scratch::Files).
+    #[error("cannot use temporary files on the disk of {}: {source}", path.display())]
     Scratch { path: PathBuf, source: io::Error },
     /// The file is corrupt or is not a snapshot.
     #[error("{} is corrupt at offset {offset}: {reason}", path.display())]

@@ -5,7 +5,8 @@
 //! until the next snapshot evicts them. The node limits the unsaved values separately.
 
 use crate::proto::level;
-use crate::store::Store;
+use crate::store::keys::extents::EXTENT_BYTES;
+use crate::store::{Error, Scratch, Store};
 
 impl Store {
     pub fn uncached_bytes(&self) -> u64 {
@@ -27,6 +28,15 @@ impl Store {
     /// The memory of the shards with a full cache and no unsaved values.
     pub fn memory_bytes(&self) -> u64 {
         self.bytes() - self.uncached_bytes()
+    }
+
+    /// Moves the long values to `scratch` if they exceed the cache by an extent.
+    ///
+    /// # Errors
+    /// [`Error::Scratch`].
+    pub fn maybe_spill(&mut self, scratch: &Scratch) -> Result<(), Error> {
+        let is_due = self.unsaved_bytes() > EXTENT_BYTES as u64;
+        if is_due { scratch.evict_all(&mut self.space) } else { Ok(()) }
     }
 
     /// Accounts for the values that a checkpoint has evicted, even if it then failed.

@@ -34,4 +34,3 @@ mod shared;
 pub mod snapshot;
 
 pub(super) use self::copying::copied_bytes;
-pub use self::shared::scratch::Scratch;

@@ -55,12 +55,16 @@ enum Storage {
 /// The file of an evicted extent. Its methods return only verified bytes.
 pub(crate) trait ExtentFile: Send + Sync {
     /// Reads a range if that does not have to wait for the device.
-    fn read_cached(&self, range: Range<usize>) -> Option<Vec<u8>>;
+    fn read_cached(&self, _range: Range<usize>) -> Option<Vec<u8>> {
+        None
+    }
     fn read(&self, range: Range<usize>) -> Result<Vec<u8>, Error>;
     /// Starts reading a range into the page cache.
     fn start_read(&self, _range: Range<usize>) {}
     /// Repairs the file from local redundancy after a failed read, and repeats the read.
-    fn recover(&self, range: Range<usize>) -> Result<Vec<u8>, Error>;
+    fn recover(&self, range: Range<usize>) -> Result<Vec<u8>, Error> {
+        self.read(range)
+    }
 }
 
 /// The bytes of a value. They stay valid if the value's extent is evicted.

@@ -37,6 +37,7 @@ pub(super) mod prefetch;
 pub(super) mod read_ahead;
 pub(super) mod reader;
 pub(super) mod records;
+pub(super) mod scratch;
 pub(super) mod shards;
 pub(super) mod sizes;
 pub(super) mod skiplist;

@@ -105,8 +105,8 @@ impl Import {
 
     /// Prepares for a value of this size, moving earlier long values to `scratch`.
     ///
-    /// An import with more than 1 MiB of values starts at [`level::PARITY`], so that a
-    /// node can leave them in files. The level depends only on the data, as the nodes that import
+    /// An import with more than 1 MiB of values starts at [`level::PARITY`], so that a node can
+    /// leave them in files. The level depends only on the data, because the nodes that import
     /// it separately must agree on it.
     ///
     /// # Errors

@@ -1,8 +1,6 @@
-//! Reads etcd snapshots for `snapshot restore` and `inspect`; writes them for `snapshot convert`.
+//! Describes etcd snapshots for `snapshot inspect`, and writes them for `snapshot convert`.
 
-use std::fs::File;
 use std::io::{self, IsTerminal};
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -10,33 +8,13 @@ use serde_json::json;
 
 use super::{PointFlags, label_line, time_text};
 use crate::cli::console::{Failure, Format, Result, Target, counted, human_bytes, keys};
-use crate::disk::{PacedWriter, ReadDisk};
-use crate::migration::{self, ImportSummary, Snapshot};
+use crate::disk::PacedWriter;
+use crate::migration::{ImportSummary, Snapshot};
 use crate::node::State;
 use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::startup::Backup;
 use crate::store::snapshot::Description;
 use crate::store::{Options, Scratch, Store};
-
-/// Loads `file` as an etcd snapshot, returning its data and a summary of its other contents.
-/// Returns `None` if it is not an etcd snapshot.
-pub(super) fn read(
-    path: &Path,
-    file: &File,
-    skip_hash_check: bool,
-    scratch: &Scratch,
-) -> Result<Option<(Store, ImportSummary)>> {
-    let mut header = [0; 20];
-    let is_etcd = file.read_exact_at(&mut header, 0).is_ok() && migration::is_snapshot(&header);
-    if !is_etcd {
-        return Ok(None);
-    }
-    let disk = ReadDisk::with(path, file.try_clone()?);
-    let loaded = migration::load(&disk, path, skip_hash_check, scratch);
-    let loaded =
-        loaded.map_err(|error| Failure::refused(format!("{}: {error}", path.display())))?;
-    Ok(Some(loaded))
-}
 
 /// Converts a Quicraft snapshot to an etcd snapshot.
 pub(super) fn convert(file: &Path, to: &Path, overwrite: bool) -> Result {

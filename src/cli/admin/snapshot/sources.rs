@@ -2,17 +2,17 @@
 //! data directory of a stopped node.
 
 use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use clap::Args;
 
-use super::etcd;
 use crate::cli::console::{Failure, HistoryPoint, Result, source};
 use crate::config::REVISION;
 use crate::datadir;
 use crate::disk::{Disk, ReadDisk, parent};
-use crate::migration;
+use crate::migration::{self, ImportSummary};
 use crate::node::{self, State};
 use crate::startup::Backup;
 use crate::store::snapshot::{Dir, Preview};
@@ -93,7 +93,7 @@ impl Backup {
         }
         let file = source::open_seekable(path)?;
         source::check_uncompressed(path, &file)?;
-        if let Some((store, found)) = etcd::read(path, &file, flags.skip_hash_check, scratch)? {
+        if let Some((store, found)) = read_etcd(path, &file, flags.skip_hash_check, scratch)? {
             let mut backup = Backup::of_store(store, [0; 16]);
             if let Some(label) = &found.label {
                 backup.about.cluster = pki::cluster_id(&label.cluster);
@@ -118,6 +118,26 @@ impl Backup {
         let highest_revision = about.revision;
         Backup { state, about, etcd: None, highest_revision }
     }
+}
+
+/// Loads `file` as an etcd snapshot, returning its data and a summary of its other contents.
+/// Returns `None` if it is not an etcd snapshot.
+fn read_etcd(
+    path: &Path,
+    file: &File,
+    skip_hash_check: bool,
+    scratch: &Scratch,
+) -> Result<Option<(Store, ImportSummary)>> {
+    let mut header = [0; 20];
+    let is_etcd = file.read_exact_at(&mut header, 0).is_ok() && migration::is_snapshot(&header);
+    if !is_etcd {
+        return Ok(None);
+    }
+    let disk = ReadDisk::with(path, file.try_clone()?);
+    let loaded = migration::load(&disk, path, skip_hash_check, scratch);
+    let loaded =
+        loaded.map_err(|error| Failure::refused(format!("{}: {error}", path.display())))?;
+    Ok(Some(loaded))
 }
 
 /// A directory in which `path` refers to the open `file`.

@@ -5,12 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::file::{FileId, FileSource, Location};
-use super::scratch::Scratch;
 use super::value_file::ValueFile;
 use super::writer::Writer;
-use crate::store::Error;
 use crate::store::keys::extents::Extent;
 use crate::store::keys::frozen::FrozenKeys;
+use crate::store::{Error, Scratch};
 
 /// For each extent of each shard, its position among the extent files and the shard's portion of
 /// it: the contents of the `XREF` section.

@@ -17,7 +17,6 @@ pub(super) mod chunks;
 pub(super) mod extents;
 pub(super) mod file;
 pub(super) mod parity;
-pub(super) mod scratch;
 pub(super) mod scrub;
 mod value_file;
 pub(super) mod writer;
