@@ -142,9 +142,10 @@ impl Shared {
                     responded = Some(Instant::now());
                     response
                 }
-                Ok(Err(quic::Error::NothingListening { .. } | quic::Error::TimedOut { .. }))
-                | Err(_) => StartResponse::Unavailable(ABSENT.to_owned()),
-                Ok(Err(error)) => StartResponse::Unavailable(error.to_string()),
+                Ok(Err(error)) if !is_absent(&error) => {
+                    StartResponse::Unavailable(error.to_string())
+                }
+                Ok(Err(_)) | Err(_) => StartResponse::Unavailable(ABSENT.to_owned()),
             };
             self.responses.send_if_modified(|all| {
                 all.insert(target.clone(), response.clone()) != Some(response)
@@ -161,6 +162,19 @@ impl Shared {
     }
 }
 
+/// Whether none of a member's addresses responded to QUIC, as is the case while it runs etcd.
+fn is_absent(error: &quic::Error) -> bool {
+    use quic::Error::{NoRoute, NothingListening, Nowhere, OtherFamily, TimedOut};
+    let is_unusable = |error: &quic::Error| matches!(error, NoRoute { .. } | OtherFamily { .. });
+    match error {
+        NothingListening { .. } | TimedOut { .. } => true,
+        Nowhere(errors) => {
+            errors.iter().any(is_absent) && errors.iter().all(|it| is_absent(it) || is_unusable(it))
+        }
+        _ => false,
+    }
+}
+
 pub(super) const ABSENT: &str = "runs etcd, or is unreachable";
 const FENCED_INTERVAL: Duration = Duration::from_millis(25);
 const STANDBY_INTERVAL: Duration = Duration::from_millis(100);
@@ -169,3 +183,19 @@ const ETCD_INTERVAL: Duration = Duration::from_secs(2);
 const RECENT: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quic::Error::{NothingListening, Nowhere, OtherFamily, TimedOut, Truncated};
+
+    #[test]
+    fn a_member_with_several_addresses_is_absent_if_none_responds() {
+        let addr = SocketAddr::from(([127, 0, 0, 1], 2380));
+        let unusable = || OtherFamily { addr, local: addr };
+        assert!(is_absent(&Nowhere(vec![NothingListening { addr }, TimedOut { addr }])));
+        assert!(is_absent(&Nowhere(vec![unusable(), NothingListening { addr }])));
+        assert!(!is_absent(&Nowhere(vec![unusable(), unusable()])));
+        assert!(!is_absent(&Nowhere(vec![NothingListening { addr }, Truncated])));
+    }
+}
