@@ -146,12 +146,14 @@ spec:
           securityContext: {{- toYaml .Values.securityContext | nindent 12 }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/quicraft }
+            - { name: tmp, mountPath: /tmp }
             - { name: config, mountPath: /etc/quicraft/node.toml, subPath: node.toml, readOnly: true }
             - { name: certs, mountPath: /etc/quicraft/certs, readOnly: true }
             {{- if .Values.backup.existingClaim }}
             - { name: backups, mountPath: /backups }
             {{- end }}
       volumes:
+        - { name: tmp, emptyDir: {} }
         {{- with .Values.backup.existingClaim }}
         - name: backups
           persistentVolumeClaim: { claimName: {{ . }} }
