@@ -172,6 +172,7 @@ pub(super) fn of_write(refusal: Refusal) -> Status {
         _ if refusal.denial() == Some(Denial::Unauthenticated) => AUTH_OLD_REVISION,
         Refusal::Denied { .. } => DENIED,
         _ if refusal == Refusal::corrupt_alarm() => CORRUPT,
+        _ if refusal == Refusal::from(Unreadable) => return Unreadable.into(),
         Refusal::Invalid { reason } => {
             return Status::invalid_argument(format!("etcdserver: {reason}"));
         }

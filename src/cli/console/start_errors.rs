@@ -66,7 +66,7 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
             "nothing was changed. To restore, move the directory away or choose another --data-dir"
         }
         (Obstacle::HasData, _) => return node::Error::NotEmpty(dir.to_owned()).to_string(),
-        (Obstacle::LostWal | Obstacle::Restoring, _) if has_etcd_flags => &format!(
+        (Obstacle::LostWal, _) if has_etcd_flags => &format!(
             "if the other members have a quorum, {ADD_AGAIN}. Otherwise restore a backup into an \
              empty --data-dir"
         ),
