@@ -359,7 +359,8 @@ impl Node {
         self.raft.term_at(self.store.applied_index()) == Some(self.raft.hard_state().term)
     }
 
-    /// Transfers leadership if the disk is full, subject to the delays in the module documentation.
+    /// Transfers leadership if the disk is full or a read hangs, subject to the delays in the
+    /// module documentation.
     pub(super) fn maybe_transfer_leadership(&mut self, now_ms: u64, output: &mut Output) {
         let is_leader = self.raft.role() == RoleKind::Leader;
         if is_leader && self.leader_transfer.leader_since.0 != self.term() {
@@ -377,10 +378,11 @@ impl Node {
             }
             self.leader_transfer.last = None;
         }
-        if !is_leader || self.disk_space == DiskSpace::Available {
+        let is_new = now_ms < self.leader_transfer.leader_since.1 + RESPONSE_TIMEOUT_MS;
+        let is_stalled = !is_new && self.is_stalled_by_read();
+        if !is_leader || self.disk_space == DiskSpace::Available && !is_stalled {
             return;
         }
-        let is_new = now_ms < self.leader_transfer.leader_since.1 + RESPONSE_TIMEOUT_MS;
         match self.next_transferee() {
             Some(transferee) if self.is_next(transferee) || !is_new => {
                 self.leader_transfer.last = Some((now_ms, self.term()));

@@ -351,6 +351,7 @@ impl Node {
             && self.raft.role() != RoleKind::Leader;
         if lost_leadership {
             self.abandon_proposals();
+            self.abandon_deferred_writes();
             self.abandon_changes();
             self.renewals.drain(..).for_each(|(responder, _)| responder.refuse(Refusal::Unknown));
         }

@@ -295,7 +295,7 @@ impl Node {
         let term = self.raft.hard_state().term;
         let mut own = self.internal_commands(wall_ms);
         own.extend(self.raise_level_command(!writes.is_empty()));
-        if self.lessor.is_due() {
+        if self.lessor.is_due() && !self.is_stalled_by_read() {
             let granted = self.proposals.iter().flat_map(|proposal| &proposal.grants);
             let granted = granted.copied().collect();
             own.extend(self.lessor.due(&self.store, &granted));

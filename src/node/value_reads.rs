@@ -31,6 +31,8 @@ pub(super) struct ValueReads {
     /// The number of jobs for writes that have not been proposed.
     running: usize,
     pause: Option<Pause>,
+    /// The entry at which applying last paused, and the ticks since its first pause.
+    paused_since: (Index, u32),
 }
 
 /// Applying waits for the values of the entry at `index`.
@@ -43,6 +45,7 @@ struct Pause {
 
 impl ValueReads {
     pub(super) fn advance(&mut self, ticks: u32) {
+        self.paused_since.1 = self.paused_since.1.saturating_add(ticks);
         if let Some(Pause { ticks: Some(left), .. }) = &mut self.pause {
             *left = left.saturating_sub(ticks);
         }
@@ -62,8 +65,27 @@ impl Node {
     /// Pauses applying until the values of the next entry, which has this command, have been read.
     pub(super) fn pause_applying(&mut self, backlog: Backlog, command: Bytes, output: &mut Output) {
         let index = self.store.applied_index().next();
+        if self.value_reads.paused_since.0 != index {
+            self.value_reads.paused_since = (index, 0);
+        }
         self.value_reads.pause = Some(Pause { index, backlog, ticks: None });
         output.value_reads.push(self.value_read_job(Purpose::Apply(index, command)));
+    }
+
+    /// Whether applying has waited so long that another node should lead. Keep-alives wait too, so
+    /// no lease may expire in the meantime.
+    pub(super) fn is_stalled_by_read(&self) -> bool {
+        let (index, ticks) = self.value_reads.paused_since;
+        index == self.store.applied_index().next() && ticks >= STALL_TICKS
+    }
+
+    /// Redirects the writes that wait for a job, after the loss of leadership.
+    pub(super) fn abandon_deferred_writes(&mut self) {
+        self.value_reads.waiting_bytes = 0;
+        for write in std::mem::take(&mut self.value_reads.waiting) {
+            self.outcomes.refused += 1;
+            write.responder.refuse(self.not_leader());
+        }
     }
 
     /// Queues a write until its values have been read, or rejects it if the queue is full.
@@ -122,3 +144,5 @@ const RUNNING_MAX: usize = 4;
 const WAITING_MAX: usize = 4096;
 /// Ticks until an unreadable value of a committed entry is read again.
 const RETRY_TICKS: u32 = 10;
+/// One second.
+const STALL_TICKS: u32 = 100;

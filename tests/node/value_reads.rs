@@ -72,6 +72,20 @@ fn other_writes_overtake_a_slow_read_on_the_leader() {
 }
 
 #[test]
+fn a_leader_whose_read_hangs_transfers_its_leadership() {
+    let (mut cluster, leader, session) = evicted();
+    cluster.delayed_reads = Some((leader, Vec::new()));
+    cluster.send_write(leader, &update(session));
+    cluster.run(2);
+    finish_read(&mut cluster);
+    cluster.delayed_reads = Some((leader, Vec::new()));
+    cluster.run(300);
+    assert_ne!(cluster.elect(), leader);
+    finish_read(&mut cluster);
+    cluster.expect_equal_states();
+}
+
+#[test]
 fn a_follower_replicates_during_a_read_and_applies_what_it_has_read() {
     let (mut cluster, leader, session) = evicted();
     let follower = (leader + 1) % 3;

@@ -4,10 +4,8 @@
 //! Each extent becomes an unnamed file, so a killed process leaves nothing behind. The file is
 //! freed as soon as a snapshot has its own copy, so a restore needs the disk space only once.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -64,7 +62,7 @@ impl Scratch {
 }
 
 struct ScratchFile {
-    file: File,
+    file: Arc<dyn disk::File>,
     len: usize,
     checksums: Vec<u32>,
     near: PathBuf,
@@ -76,7 +74,7 @@ impl ExtentFile for ScratchFile {
         let first = range.start / BLOCK_BYTES;
         let start = first * BLOCK_BYTES;
         let mut bytes = vec![0; range.end.next_multiple_of(BLOCK_BYTES).min(self.len) - start];
-        self.file.read_exact_at(&mut bytes, start as u64).map_err(failed)?;
+        self.file.read_at(start as u64, &mut bytes).map_err(io::Error::other).map_err(failed)?;
         let mut blocks = bytes.chunks(BLOCK_BYTES).zip(&self.checksums[first..]);
         if blocks.any(|(block, checksum)| crc32fast::hash(block) != *checksum) {
             return Err(failed(io::Error::other("checksum mismatch")));

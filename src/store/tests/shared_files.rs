@@ -243,7 +243,7 @@ fn no_changed_shortened_or_lengthened_file_is_loaded() {
     let mut header = ImageReader::open(&fixture.dir, &info.path).unwrap().header().unwrap();
     header.sections.last_mut().unwrap().bytes = u64::MAX;
     fixture.disk.tamper(&info.path, |bytes| *bytes = header.encode());
-    assert!(matches!(fixture.dir.verify(&info.path), Err(Error::SharedFileLost { .. })));
+    assert!(matches!(fixture.dir.verify(&info.path), Err(Error::Corrupt { .. })));
 }
 
 #[test]

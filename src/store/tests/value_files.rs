@@ -80,6 +80,17 @@ fn splits_share_files_and_compactions_free_them() {
 }
 
 #[test]
+fn no_snapshot_refers_to_a_truncated_file() {
+    let mut fixture = saved();
+    fixture.disk.tamper(&fixture.dir.path().join(file_name(&fixture, 0, "a")), Vec::clear);
+    let store = &mut fixture.client.store;
+    let meta = store.describe([0; 16]).meta;
+    assert!(
+        store.checkpoint().write(&fixture.dir, &meta, &Default::default(), &mut || ()).is_err()
+    );
+}
+
+#[test]
 fn a_read_repairs_a_file_from_its_parity_or_its_second_copy() {
     let mut fixture = saved();
     save(&mut fixture);

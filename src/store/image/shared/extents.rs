@@ -60,8 +60,9 @@ impl PlannedExtent {
         let file_id = FileId { bytes: *len as u32, hash: extent.hash(*len)? };
         if !extent.is_evicted() || !writer.reuse(&file_id)? {
             match extent.read(0..*len) {
-                // The corrupt file still has the other values, and snapshots must not stop.
-                Err(_) if extent.is_corrupt() && writer.has(&file_id) => return Ok(file_id),
+                // The corrupt file still has the other values, and snapshots must not stop. With a
+                // truncated file, however, this snapshot could not be loaded.
+                Err(_) if extent.is_corrupt() && writer.can_open(&file_id) => return Ok(file_id),
                 contents => writer.add(file_id, &contents?)?,
             }
         }

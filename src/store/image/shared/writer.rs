@@ -60,6 +60,12 @@ impl Writer {
         [Set::A, Set::B].iter().any(|&set| self.existing.contains(&file_id.name(set)))
     }
 
+    /// Whether a restart could open either copy of the file in order to read values from it.
+    pub(super) fn can_open(&self, file_id: &FileId) -> bool {
+        let copies = [Set::A, Set::B].map(|set| file_id.open(&self.group.dir, set));
+        copies.into_iter().flatten().any(|file| file.len == file_id.bytes_with_parity())
+    }
+
     /// Writes `bytes` as a data file of this snapshot, unless an intact file with that hash exists.
     pub(crate) fn add(&mut self, file_id: FileId, bytes: &[u8]) -> Result<(), Error> {
         self.used.push(self.group.dir.pin(&[file_id]));
