@@ -47,6 +47,8 @@ pub(super) struct Snapshots {
     pub(super) log_bytes: u64,
     /// The store's count of changed keys when the last checkpoint started.
     changes: u64,
+    /// The store size at the start of the last two checkpoints, whose files are retained.
+    retained_bytes: [u64; 2],
     /// The store size at the start of the latest round, minus the bytes freed since.
     start_bytes: u64,
     /// Ticks since the last appended entry or client read.
@@ -138,6 +140,7 @@ impl Snapshots {
             newest,
             log_bytes,
             start_bytes: store.bytes(),
+            retained_bytes: [store.bytes(), 0],
             last_round: LastRound::new(store),
             ..Snapshots::default()
         }
@@ -251,7 +254,7 @@ impl Node {
         let is_quiet = self.snapshots.quiet_ticks >= QUIET_TICKS && self.would_start_faster();
         let is_due_again = self.snapshots.last_round.has_failed
             && self.snapshots.last_round.age_ticks >= COMPACTION_RETRY_TICKS;
-        let is_needed = is_due_again || self.should_retry_checkpoint();
+        let is_needed = is_due_again || self.should_retry_checkpoint() || self.has_shrunk();
         let needs_file = (is_long || is_wanted || is_quiet || is_needed) && self.needs_snapshot();
         let needs_resharding =
             !self.snapshots.last_round.has_failed && self.store.needs_resharding();
@@ -314,6 +317,13 @@ impl Node {
         self.snapshots.backoff.pause_ticks == 0 && (is_wanted || self.limits.needs_snapshot)
     }
 
+    /// Whether most of a retained snapshot is obsolete, so that replacing it frees disk space.
+    fn has_shrunk(&self) -> bool {
+        let least = 2 * self.store.bytes() + SHRINK_BYTES_MIN;
+        self.snapshots.retained_bytes.iter().any(|&bytes| bytes > least)
+            && self.snapshots.backoff.pause_ticks == 0
+    }
+
     /// Whether the store is small enough that shutdown may wait for a checkpoint.
     pub fn can_checkpoint_at_shutdown(&self) -> bool {
         self.store.bytes() <= LAST_BYTES_MAX
@@ -348,6 +358,7 @@ impl Node {
         };
         self.snapshots.log_bytes = 0;
         self.snapshots.changes = self.changes();
+        self.snapshots.retained_bytes = [self.store.bytes(), self.snapshots.retained_bytes[0]];
         let mut checkpoint = self.store.checkpoint();
         checkpoint.copies = self.snapshot_copies();
         checkpoint.verify_all = self.snapshots.is_corrupt;
@@ -677,6 +688,8 @@ const RETRY_TICKS: u32 = 100;
 const RETRY_DOUBLINGS: u32 = 6;
 /// An idle node takes no snapshot for less log than this, which a restart replays quickly.
 const QUIET_LOG_BYTES: u64 = 16 << 20;
+/// The least disk space that justifies a snapshot of a store that has shrunk.
+const SHRINK_BYTES_MIN: u64 = 16 << 20;
 /// The largest store for which shutdown waits for a final checkpoint.
 const LAST_BYTES_MAX: u64 = 512 << 20;
 /// The maximum snapshot interval, as a multiple of the configured `snapshot_log_bytes`.

@@ -118,3 +118,27 @@ fn an_unreadable_value_is_an_error_on_the_leader_and_is_retried_on_a_follower() 
     invert_files(&cluster, follower);
     cluster.expect_equal_states();
 }
+
+#[test]
+fn the_files_of_deleted_values_are_removed_without_much_new_data() {
+    let mut cluster = Cluster::with_snapshots_every(1, 1 << 30);
+    cluster.elect();
+    cluster.raise_level(0);
+    let session = cluster.open_session(0);
+    let file_bytes = |cluster: &Cluster| -> u64 {
+        let (disk, dir) = (&cluster.cells[0].disk, cluster.cells[0].dir.join("snapshots"));
+        let bytes = |name| disk.open(&dir.join(name)).unwrap().bytes().unwrap();
+        disk.list(&dir).unwrap().into_iter().map(bytes).sum()
+    };
+    for seq in 1..=400 {
+        cluster.write(0, &put(session, seq, "key", &format!("{seq:05}").repeat(10_000)));
+    }
+    cluster.run(400);
+    assert!(file_bytes(&cluster) > 16 << 20);
+    let op = Op::Compact { revision: cluster.status(0).revision };
+    cluster.write(0, &Command::Write { session, seq: 401, acked_below: 401, op });
+    cluster.run(3100);
+    cluster.write(0, &put(session, 402, "other", "v"));
+    cluster.run(30);
+    assert!(file_bytes(&cluster) < 1 << 20);
+}
