@@ -79,6 +79,7 @@ fn a_leader_whose_read_hangs_transfers_its_leadership() {
     cluster.run(2);
     finish_read(&mut cluster);
     cluster.delayed_reads = Some((leader, Vec::new()));
+    cluster.now_ms += 3000;
     cluster.run(300);
     assert_ne!(cluster.elect(), leader);
     finish_read(&mut cluster);

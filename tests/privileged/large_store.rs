@@ -56,6 +56,7 @@ async fn round_trip(group: &Cgroup) {
         member.call("kv/put", put).await;
     }
     run(&format!("snapshot save saved.snap {endpoint}"));
+    fs::create_dir(root.join("backups")).unwrap();
     run(&format!("backup now --to {} {endpoint}", root.join("backups").display()));
     member.stop(Signal::TERM).await;
 
