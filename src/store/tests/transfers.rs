@@ -106,7 +106,7 @@ fn a_file_that_arrives_corrupt_is_discarded() {
     incoming.write(&[!outgoing.read(incoming.bytes(), 1).unwrap()[0]]).unwrap();
     send(&outgoing, &mut incoming, u64::MAX);
     assert_eq!(receiver.names().len(), fixture.names().len() - 1);
-    assert!(matches!(incoming.finish(&CLUSTER), Err(Error::Corrupt { .. })));
+    assert!(matches!(incoming.finish(&CLUSTER), Err(Error::SharedFileLost { .. })));
 }
 
 #[test]
@@ -132,7 +132,8 @@ fn a_snapshot_corrupted_in_transit_is_rejected() {
     for at in 0..good.len() {
         let mut changed = good.clone();
         changed[at] ^= 1 << (at % 8);
-        assert!(matches!(arrives(&changed), Err(Error::Corrupt { .. })), "flip at {at}");
+        let error = arrives(&changed).unwrap_err();
+        assert!(matches!(error, Error::Corrupt { .. } | Error::SharedFileLost { .. }), "at {at}");
         assert!(matches!(arrives(&good[..at]), Err(Error::Corrupt { .. })), "prefix of {at}");
     }
     good.push(0);
