@@ -66,8 +66,12 @@ fn look_up(reference: &str) -> Option<&'static str> {
     let path = MOVED.iter().find(|(old, _)| *old == reference).map_or(path, |(_, page)| page);
     let path = path.trim_start_matches("docs/").trim_start_matches("../");
     let stem = |path: &str| path.trim_end_matches(".md").to_lowercase();
-    // Released versions refer to this page, whose sections have moved.
-    let path = if stem(path) == "etcd-cluster" { "drop-in.md" } else { path };
+    // Released versions have these pages, whose sections have moved.
+    let (path, anchor) = match &*stem(path) {
+        "etcd-cluster" => ("drop-in.md", anchor),
+        "etcd-flags" => ("drop-in.md", "etcd-flags"),
+        _ => (path, anchor),
+    };
     let is_page = |name: &str| stem(name) == stem(path) || name == format!("alerts/{path}");
     let &(_, page) = pages().iter().find(|(name, _)| is_page(name))?;
     if anchor.is_empty() {

@@ -229,10 +229,10 @@ fn the_manual_has_the_table_of_flags() {
         };
         format!("| {} | {treatment} | {} |", flags.join(", "), row.note)
     });
-    let manual = include_str!("../../../docs/etcd-flags.md").lines();
+    let manual = include_str!("../../../docs/drop-in.md").lines();
     let documented: Vec<_> = manual.filter(|line| line.starts_with("| `--")).collect();
     let rows: Vec<_> = rows.collect();
-    assert!(documented == rows, "docs/etcd-flags.md must have these rows:\n{}", rows.join("\n"));
+    assert!(documented == rows, "docs/drop-in.md must have these rows:\n{}", rows.join("\n"));
 }
 
 #[test]
