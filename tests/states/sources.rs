@@ -102,6 +102,10 @@ pub(crate) fn logs(text: &str) -> BTreeSet<String> {
         let name = rest.split([' ', '"']).next().unwrap_or_default();
         *open.entry(name).or_insert(0) += if is_warning { 1 } else { -1 };
     }
+    // A voter that went down before the quorum was lost is not logged as resolved.
+    if open.get("majority_down").is_some_and(|&count| count > 0) {
+        open.remove("voter_down");
+    }
     open.into_iter().filter(|(_, count)| *count > 0).map(|(name, _)| name.to_owned()).collect()
 }
 

@@ -140,8 +140,7 @@ fn subjects(finding: &Finding) -> Vec<String> {
 
 /// Whether `finding` is the same problem as a logged finding, even if more voters are now down.
 fn continues(finding: &Finding, (name, members): &Key) -> bool {
-    let is_down = |name: &str| ["voter_down", "majority_down"].contains(&name);
-    let is_same = finding.name == *name || is_down(&finding.name) && is_down(name);
+    let is_same = finding.name == *name || finding.name == "majority_down" && name == "voter_down";
     let current = subjects(finding);
     is_same && (current == *members || members.iter().any(|it| current.contains(it)))
 }
@@ -182,5 +181,24 @@ mod tests {
             }
         }
         assert_eq!(logged, ["4: 2", "9: resolved after 12"]);
+    }
+
+    #[test]
+    fn a_restored_quorum_is_resolved_although_a_voter_is_still_down() {
+        let finding = |name: &str, members: &[&str]| Finding {
+            name: name.to_owned(),
+            members: members.iter().map(|&it| it.to_owned()).collect(),
+            severity: Severity::Warning,
+            ..Finding::default()
+        };
+        let one = finding("voter_down", &["n3"]);
+        let two = finding("majority_down", &["n2", "n3"]);
+        let mut log = FindingLog::default();
+        let now = Instant::now();
+        let rounds = [&one, &one, &two, &two, &one, &one].map(std::slice::from_ref);
+        let lines: Vec<Line> = rounds.iter().flat_map(|it| log.next(it, |_| true, now)).collect();
+        let Finding { name, members, .. } = two.clone();
+        let resolved = Line::Resolved { name, members, after_s: 0 };
+        assert_eq!(lines, [Line::Raised(one), Line::Raised(two), resolved]);
     }
 }
