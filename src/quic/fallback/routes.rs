@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::wire;
 use crate::lock::Mutex;
 use crate::quic::Error;
+use crate::quic::resolve::race;
 use crate::quic::tunnel::{Batch, Tunnel};
 use crate::task;
 
@@ -164,11 +165,19 @@ impl Routes {
     /// The task of a route. It also exits when the socket is dropped.
     async fn run(self: Arc<Self>, route: Arc<Route>, head_start: Duration) {
         let work = async {
-            while let Some(stream) = self.choose(&route, head_start).await
+            let mut next = self.choose(&route, head_start).await;
+            while let Some(stream) = next
                 && self.carry(&route, stream).await
             {
                 route.state.send_replace(State::Testing);
-                sleep(UDP_HEAD_START).await;
+                next = tokio::select! {
+                    biased;
+                    () = self.probe(&route) => None,
+                    new = timeout(CONNECT_TIMEOUT, reconnect(self.local, route.addr)) => match new {
+                        Ok(Some(stream)) => Some(stream),
+                        Ok(None) | Err(_) => self.choose(&route, UDP_HEAD_START).await,
+                    },
+                };
             }
         };
         tokio::select! {
@@ -285,12 +294,32 @@ impl Route {
     }
 }
 
+/// Replaces a TCP connection that has worked. The attempts overlap, because TCP retransmits a lost
+/// SYN only after a second, which is the default election timeout.
+async fn reconnect(local: SocketAddr, addr: SocketAddr) -> Option<TcpStream> {
+    let attempt = move |_: &()| async move {
+        let mut stream = wire::connect(local, addr).await?;
+        let greeted = wire::greet(&mut stream, local.port()).await;
+        if greeted.is_err() {
+            sleep(RESET_DELAY).await;
+        }
+        greeted.map(|()| stream)
+    };
+    sleep(RECONNECT_DELAY).await;
+    race(&[(); RECONNECT_ATTEMPTS], attempt).await.ok()
+}
+
 /// The time from the start of a dial to its first probe, and from a probe to the TCP connection.
 const UDP_HEAD_START: Duration = Duration::from_millis(50);
 const LAST_PROBE_TIMEOUT_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(3);
+/// Limits the rate of connections if the network resets each one.
+const RECONNECT_DELAY: Duration = Duration::from_millis(10);
+const RECONNECT_ATTEMPTS: usize = 8;
+/// Spreads the attempts over a burst of resets.
+const RESET_DELAY: Duration = Duration::from_millis(40);
 /// The delay after a rejected greeting. The server may be etcd, which logs each attempt.
 const OTHER_PROTOCOL_DELAY: Duration = Duration::from_secs(1);
 /// Lets an abandoned handshake send its last packet over UDP. Over TCP, the server would count that
@@ -301,3 +330,26 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The consecutive probes that must succeed, so that a lossy path does not alternate.
 const RESPONSES_BEFORE_RETURN: usize = 3;
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_reconnection_passes_a_closed_and_a_stalled_attempt() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let addr = listener.local_addr().unwrap();
+        let server = async {
+            drop(listener.accept().await.unwrap());
+            let stalled = listener.accept().await.unwrap();
+            let (mut stream, from) = listener.accept().await.unwrap();
+            stream.write_all(wire::GREETING).await.unwrap();
+            (from, stream, stalled)
+        };
+        let (stream, (from, ..)) = tokio::join!(reconnect(addr, addr), server);
+        assert_eq!(stream.unwrap().local_addr().unwrap(), from);
+    }
+}
