@@ -71,6 +71,14 @@ impl Process {
         Ok(Process(command.spawn().with_context(|| format!("cannot start {command:?}"))?))
     }
 
+    fn stop(&mut self, signal: libc::c_int) -> Result<()> {
+        ensure!(self.0.try_wait()?.is_none(), "the process has exited");
+        // SAFETY: the call takes no pointers. The child has not been reaped, so the ID is its own.
+        unsafe { libc::kill(self.0.id() as libc::pid_t, signal) };
+        self.0.wait()?;
+        Ok(())
+    }
+
     /// Retries `attempt` until it succeeds. Fails if this process exits first.
     pub fn wait_until<T>(&mut self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let deadline = Instant::now() + START_TIMEOUT;
@@ -257,15 +265,19 @@ impl<'a> Cluster<'a> {
     /// Stops a follower with `signal`, and returns the time from its start until it serves reads.
     pub fn restart_follower(&mut self, signal: libc::c_int) -> Result<Duration> {
         let node = self.follower_number();
-        let child = &mut self.nodes[node].0;
-        ensure!(child.try_wait()?.is_none(), "node {node} has exited");
-        // SAFETY: the call takes no pointers. The child has not been reaped, so the ID is its own.
-        unsafe { libc::kill(child.id() as libc::pid_t, signal) };
-        child.wait()?;
+        self.nodes[node].stop(signal).with_context(|| format!("cannot stop node {node}"))?;
         let started = Instant::now();
         self.nodes[node] = self.spawn(node)?;
         self.wait_for_reads(node)?;
         Ok(started.elapsed())
+    }
+
+    /// Shuts the nodes down gracefully, so that an instrumented binary writes its profile.
+    pub fn stop(mut self) -> Result<()> {
+        if !matches!(self.system.kind, Kind::Quicraft(_)) {
+            return Ok(());
+        }
+        self.nodes.iter_mut().try_for_each(|node| node.stop(libc::SIGTERM))
     }
 
     pub fn is_floor(&self) -> bool {

@@ -5,7 +5,7 @@
 //! one, etcd, and the [`floor`]. Clients and peers use mutual TLS, except in the floor. CPU times
 //! are the sum over all nodes.
 //!
-//! The output is the source of the tables in `docs/performance.md`.
+//! `packaging/train` uses the same workloads for profile-guided optimization.
 
 mod apiserver;
 mod client;
@@ -226,7 +226,8 @@ fn run_cluster(
             let result = run_row(&mut cluster, row, args, &mut figures);
             report.add(round, &system.name, figures)?;
             result.with_context(|| format!("row {row:?}"))
-        })
+        })?;
+        cluster.stop()
     });
     let logs = args.results.join("failed");
     if result.is_err() {
