@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{self, ExitCode};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use clap::Args;
 use tokio::runtime::{Builder, Runtime};
@@ -238,7 +238,14 @@ pub(crate) fn launch(
     diagnostics::start(about(config), config.log_format, config.log_level, etcd)
         .map_err(|error| startup::Error::Invalid(format!("cannot open --log-outputs: {error}")))?;
     install_sigbus_handler(diagnostics::fatal_line(BUS_ERROR)).map_err(runtime_failure)?;
-    let shutdown = stop::shutdown(how.is_supervised).map_err(runtime_failure)?;
+    let phases = Arc::new(OnceLock::new());
+    let prepare: Prepare<'_> = Box::new(|overview| {
+        phases.get_or_init(|| overview.activity().phases());
+        prepare(overview)
+    });
+    let phase = Arc::clone(&phases);
+    let is_running = move || phase.get().is_some_and(|it| *it.borrow() == server::Phase::Running);
+    let shutdown = stop::shutdown(how.is_supervised, is_running).map_err(runtime_failure)?;
     config.notes.iter().for_each(|note| info!("{note}"));
     config.warnings.iter().for_each(|warning| warn!("{warning}"));
     // Joining and the checks before it connect to other nodes with the certificate.

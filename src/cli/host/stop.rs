@@ -35,14 +35,18 @@ pub(crate) fn received_signal() -> Option<Number> {
 
 /// Returns a future that completes when the node should shut down: on a signal or, if
 /// `on_stdin_end` is set, when standard input closes.
-pub(crate) fn shutdown(on_stdin_end: bool) -> io::Result<impl Future<Output = ()>> {
+pub(crate) fn shutdown(
+    on_stdin_end: bool,
+    is_running: impl Fn() -> bool + Send + 'static,
+) -> io::Result<impl Future<Output = ()>> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let (terminate, interrupt) = {
         let _context = runtime.enter();
         (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?)
     };
     let (stop, stopped) = oneshot::channel::<oneshot::Sender<()>>();
-    let listen = move || runtime.block_on(listen(terminate, interrupt, on_stdin_end, stop));
+    let listen =
+        move || runtime.block_on(listen(terminate, interrupt, on_stdin_end, is_running, stop));
     thread::Builder::new().name("signals".to_owned()).spawn(listen)?;
     Ok(async move {
         match stopped.await {
@@ -58,6 +62,7 @@ async fn listen(
     mut terminate: Signal,
     mut interrupt: Signal,
     on_stdin_end: bool,
+    is_running: impl Fn() -> bool,
     stop: oneshot::Sender<oneshot::Sender<()>>,
 ) {
     let mut next = async || {
@@ -77,23 +82,42 @@ async fn listen(
     let (ack, acked) = oneshot::channel();
     // Ignore the error: the node may be exiting on its own.
     let _ = stop.send(ack);
-    if timeout(ACK_TIMEOUT, acked).await.is_err() {
-        info!("stopped before startup had completed");
-        exit_after_timeout(|| process::exit(0));
-        diagnostics::finish();
-        process::exit(0);
-    }
-    let rest = async {
-        loop {
-            next().await;
-        }
+    let second_signal = async {
+        let repeated = async {
+            loop {
+                next().await;
+            }
+        };
+        let _ = timeout(SIGNAL_DEBOUNCE, repeated).await;
+        next().await;
     };
-    let _ = timeout(SIGNAL_DEBOUNCE, rest).await;
-    next().await;
+    tokio::select! {
+        Err(when) = wait_for_ack(acked, is_running) => {
+            info!("stopped {when}");
+            exit_after_timeout(|| process::exit(0));
+            diagnostics::finish();
+            process::exit(0);
+        }
+        () = second_signal => {}
+    }
     exit_after_timeout(|| process::exit(1));
     diagnostics::finish();
     eprint_line("error: a second signal aborted the graceful shutdown");
     process::exit(1);
+}
+
+/// Waits until the node starts its graceful shutdown. The error says why it has not.
+async fn wait_for_ack(
+    mut acked: oneshot::Receiver<()>,
+    is_running: impl Fn() -> bool,
+) -> Result<(), &'static str> {
+    if timeout(ACK_TIMEOUT, &mut acked).await.is_ok() {
+        return Ok(());
+    }
+    if !is_running() {
+        return Err("before startup had completed");
+    }
+    timeout(STALL_TIMEOUT, acked).await.map(drop).map_err(|_| "while the event loop was stalled")
 }
 
 /// Calls `end` to terminate the process if it is still running after [`EXIT_TIMEOUT`]. Writing the
@@ -118,8 +142,29 @@ async fn stdin_closed() {
     let _ = end.await;
 }
 
-/// How long to wait for the node to acknowledge a shutdown request. A running node does so within
-/// one event-loop iteration, so a node that does not is still starting.
+/// How long to wait for a starting node to acknowledge a shutdown request.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The additional time for a running node, which may have to transfer leadership or save values.
+const STALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long an exiting process may spend writing its final log lines.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_running_node_may_acknowledge_late() {
+        for (is_running, delay_s, is_graceful) in
+            [(false, 0, true), (false, 5, false), (true, 5, true), (true, 60, false)]
+        {
+            let (ack, acked) = oneshot::channel();
+            let node = async {
+                tokio::time::sleep(Duration::from_secs(delay_s)).await;
+                let _ = ack.send(());
+            };
+            let (result, ()) = tokio::join!(wait_for_ack(acked, || is_running), node);
+            assert_eq!(result.is_ok(), is_graceful, "running: {is_running}, {delay_s} s");
+        }
+    }
+}
