@@ -173,9 +173,9 @@ impl Routes {
                 next = tokio::select! {
                     biased;
                     () = self.probe(&route) => None,
-                    new = timeout(CONNECT_TIMEOUT, reconnect(self.local, route.addr)) => match new {
-                        Ok(Some(stream)) => Some(stream),
-                        Ok(None) | Err(_) => self.choose(&route, UDP_HEAD_START).await,
+                    new = route.await_connection(reconnect(self.local, route.addr)) => match new {
+                        Some(stream) => Some(stream),
+                        None => self.choose(&route, UDP_HEAD_START).await,
                     },
                 };
             }
@@ -214,14 +214,8 @@ impl Routes {
 
     /// Connects and exchanges greetings. The error is the time to wait before another attempt.
     async fn connect(&self, route: &Route) -> Result<TcpStream, Duration> {
-        let mut connecting = pin!(wire::connect(self.local, route.addr));
-        let mut connected = timeout(RETRY_DELAY, &mut connecting).await;
-        if connected.is_err() {
-            // A firewall that drops TCP must not delay the report that a node is down.
-            route.state.send_replace(State::NoTcp);
-            connected = timeout(CONNECT_TIMEOUT, connecting).await;
-        }
-        let Ok(Ok(mut stream)) = connected else { return Err(Duration::ZERO) };
+        let connecting = async { wire::connect(self.local, route.addr).await.ok() };
+        let mut stream = route.await_connection(connecting).await.ok_or(Duration::ZERO)?;
         match timeout(GREETING_TIMEOUT, wire::greet(&mut stream, self.local.port())).await {
             Ok(Ok(())) => Ok(stream),
             Ok(Err(_)) => Err(OTHER_PROTOCOL_DELAY),
@@ -288,6 +282,19 @@ impl Routes {
 }
 
 impl Route {
+    async fn await_connection(
+        &self,
+        connecting: impl Future<Output = Option<TcpStream>>,
+    ) -> Option<TcpStream> {
+        let mut connecting = pin!(connecting);
+        if let Ok(stream) = timeout(RETRY_DELAY, &mut connecting).await {
+            return stream;
+        }
+        // A firewall that drops TCP must not delay the report that a node is down.
+        self.state.send_replace(State::NoTcp);
+        timeout(CONNECT_TIMEOUT, connecting).await.ok()?
+    }
+
     async fn wait_for(&self, condition: impl Fn(&State) -> bool) -> State {
         let mut states = self.state.subscribe();
         states.wait_for(condition).await.map_or(State::Removed, |state| state.clone())
