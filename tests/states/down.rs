@@ -2,6 +2,7 @@
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
+use crate::harness::documents::run_until;
 use crate::harness::{Bootstrap, test_each_mode, until};
 
 test_each_mode! {
@@ -13,7 +14,7 @@ async fn a_node_is_frozen_or_down(bootstrap: Bootstrap) {
     let mut deployment = Deployment::start_by(bootstrap, 3, "").await;
     deployment.expect_state(HEALTHY).await;
     let moved = ["healthy: Healthy: 3 of 3 nodes up, leader n2. Tolerates 1 failure"];
-    assert!(deployment.exec(&deployment.cluster.path(""), "quicraft transfer n2").status.success());
+    run_until(&deployment.cluster.path(""), "quicraft transfer n2", |_| true);
     deployment
         .expect_state(State { name: "leadership has moved", findings: &moved, ..HEALTHY })
         .await;

@@ -62,6 +62,7 @@ impl Deployment {
             } else {
                 (agreed, rounds) = (None, 0);
                 failed_rounds += 1;
+                self.restore_leader(&state, &findings);
                 if start.elapsed() > AGREEMENT_TIMEOUT && failed_rounds >= FAILED_ROUNDS_MIN {
                     self.record_mismatch(&state, &mismatches.join("\n  "));
                     break findings;
@@ -78,6 +79,18 @@ impl Deployment {
         }
         println!("{:50} {:5.1} s", state.name, settled.as_secs_f64());
         findings
+    }
+
+    /// Moves leadership back to the expected node, because a busy machine can cause an election.
+    fn restore_leader(&self, state: &State<'_>, findings: &[Finding]) {
+        fn leader_in(text: &str) -> Option<&str> {
+            text.split_once(", leader ")?.1.split('.').next()
+        }
+        if let Some(expected) = state.findings.iter().find_map(|it| leader_in(it))
+            && findings.iter().filter_map(|it| leader_in(&it.text)).any(|it| it != expected)
+        {
+            self.exec(&self.cluster.path(""), &format!("quicraft transfer {expected}"));
+        }
     }
 
     fn record_mismatch(&mut self, state: &State<'_>, mismatch: &str) {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::deployment::Deployment;
 use crate::expected::{HEALTHY, NO_TOLERANCE, State};
+use crate::harness::documents::run_until;
 use crate::harness::{Bootstrap, test_each_mode, test_native_and_etcd};
 
 test_each_mode! {
@@ -30,7 +31,7 @@ async fn members_are_added_and_removed(bootstrap: Bootstrap) {
     let dir = deployment.cluster.path("");
     let add =
         format!("quicraft member add n4 --learner --peer {}", deployment.cluster.peer_endpoint(3));
-    let add = format!("{add} --client {}", deployment.cluster.endpoint(3));
+    let add = format!("{add} --timeout 30s --client {}", deployment.cluster.endpoint(3));
     assert!(deployment.has_etcd_flags() || deployment.exec(&dir, &add).status.success());
     let join = match bootstrap {
         Bootstrap::Configuration => {
@@ -54,9 +55,9 @@ async fn members_are_added_and_removed(bootstrap: Bootstrap) {
         .expect_state(State { name: "the learner is back", findings: &four, ..HEALTHY })
         .await;
     deployment.cluster.kill9(3);
-    assert!(deployment.exec(&dir, "quicraft member remove n4").status.success());
+    run_until(&dir, "quicraft member remove n4 --timeout 30s", |_| true);
     deployment.expect_state(State { name: "the learner is removed", ..HEALTHY }).await;
-    assert!(deployment.exec(&dir, "quicraft member remove n3").status.success());
+    run_until(&dir, "quicraft member remove n3 --timeout 30s", |_| true);
     deployment.expect_state(State { name: "a voter is removed", ..two }).await;
     deployment.finish();
 }

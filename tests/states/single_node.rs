@@ -24,17 +24,17 @@ async fn one_node_fills_up(bootstrap: Bootstrap) {
     // Make snapshots fail by replacing their directory with a file.
     let snapshots = deployment.data_path(0, "snapshots");
     let aside = snapshots.with_extension("aside");
-    trigger_snapshot(&client).await;
+    trigger_snapshot(&client, 200).await;
     until("a snapshot", async || fs::read_dir(&snapshots).ok()?.next().map(|_| ())).await;
     fs::rename(&snapshots, &aside).unwrap();
     fs::write(&snapshots, "").unwrap();
-    trigger_snapshot(&client).await;
+    trigger_snapshot(&client, 270).await;
     let fails =
         ["snapshot_fails: n1's snapshots … failing…: its WAL will grow until the disk is full"];
     deployment.expect_state(State { name: "snapshots fail", findings: &fails, ..HEALTHY }).await;
     fs::remove_file(&snapshots).unwrap();
     fs::rename(&aside, &snapshots).unwrap();
-    trigger_snapshot(&client).await;
+    trigger_snapshot(&client, 200).await;
     deployment.expect_state(State { name: "snapshots succeed again", ..one }).await;
 
     for bytes in [64 << 10, 1 << 10, 0] {
@@ -60,9 +60,9 @@ async fn one_node_fills_up(bootstrap: Bootstrap) {
     deployment.finish();
 }
 
-/// Writes enough to the Raft log to trigger a snapshot.
-async fn trigger_snapshot(client: &Client) {
-    for _ in 0..200 {
+/// Writes to the Raft log to trigger a snapshot. The interval grows with the store, up to 256 KiB.
+async fn trigger_snapshot(client: &Client, kilobytes: usize) {
+    for _ in 0..kilobytes {
         client.put("same", vec![b'v'; 1000]).await.unwrap();
     }
 }
