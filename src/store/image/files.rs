@@ -6,12 +6,14 @@
 //! On a full disk, a new snapshot first releases the node's ballast file and then removes all but
 //! the newest snapshot, because finishing the new snapshot allows the WAL to be truncated.
 
+pub(crate) mod pins;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::in_use::PinnedFiles;
+use self::pins::PinnedFiles;
 use crate::disk::{self, Disk, File, Reserve, ReserveLoan, Space};
 use crate::lock::Mutex;
 use crate::raft::Index;

@@ -10,27 +10,12 @@
 //! `label` dates a backup, and `rebase` turns one into the first snapshot of a new cluster.
 
 mod cache;
-pub(super) mod checkpoint;
 pub(super) mod compaction;
-mod content;
-mod copying;
-pub(super) mod export;
 pub(super) mod files;
 pub(super) mod format;
-mod header;
-mod headroom;
-mod in_use;
-pub(super) mod incoming;
-mod label;
-pub(super) mod legacy;
-mod load;
-pub(super) mod lost_values;
-pub(super) mod outgoing;
-pub(super) mod partial;
-pub(super) mod rebase;
 pub(super) mod repair;
-pub(super) mod sections;
 mod shared;
 pub mod snapshot;
+pub(super) mod transfer;
 
-pub(super) use self::copying::copied_bytes;
+pub(super) use self::compaction::copy::copied_bytes;

@@ -9,8 +9,8 @@ use crate::disk::OsDisk;
 use crate::proto::command::{Command, Level, Op, Outcome, Principal, SessionId};
 use crate::raft::{Index, Term};
 use crate::store::image::files::NewFile;
+use crate::store::image::format::sections::{Section, Tag};
 use crate::store::image::format::{ImageReader, ImageWriter};
-use crate::store::image::sections::{Section, Tag};
 use crate::store::image::snapshot::{Dir, SnapshotInfo, SnapshotMeta, name};
 use crate::store::{Error, Options, Pace, Range, Store};
 

@@ -11,7 +11,7 @@ use crate::disk;
 use crate::lock::Mutex;
 use crate::store::Error;
 use crate::store::image::files::{Dir, SequentialReader};
-use crate::store::image::sections::BLOCK_BYTES;
+use crate::store::image::format::sections::BLOCK_BYTES;
 
 /// One of two independent sets of snapshot data files. Each holds one copy of the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

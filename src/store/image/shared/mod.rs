@@ -27,11 +27,11 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use self::file::{FileId, FileSource, Location, SUFFIXES, Set};
+use super::files::pins::PinGuard;
 use super::files::{CORRUPT_EXTENSION, Dir};
 use super::format::ImageReader;
-use super::header::Header;
-use super::in_use::PinGuard;
-use super::sections::Tag;
+use super::format::header::Header;
+use super::format::sections::Tag;
 use crate::raft::Index;
 use crate::store::Error;
 

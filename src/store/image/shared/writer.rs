@@ -11,8 +11,8 @@ use super::parity::Parity;
 use crate::proto::command::Level;
 use crate::proto::level;
 use crate::store::Error;
+use crate::store::image::files::pins::PinGuard;
 use crate::store::image::files::{FileGroup, NewFile, SequentialReader};
-use crate::store::image::in_use::PinGuard;
 
 /// Writes the shared files of one snapshot, and pins them until it is dropped.
 pub(crate) struct Writer {

@@ -22,12 +22,12 @@ use std::path::Path;
 
 use serde::Deserialize;
 
-use super::files::Dir;
-use super::format::ImageReader;
-use super::header::{END_BYTES, HEADER_BYTES, number};
-use super::sections::BLOCK_BYTES;
 use crate::proto::command::{Outcome, Principal, Revision, SessionId};
 use crate::raft::{INDEX_MAX, Index, Term};
+use crate::store::image::files::Dir;
+use crate::store::image::format::ImageReader;
+use crate::store::image::format::header::{END_BYTES, HEADER_BYTES, number};
+use crate::store::image::format::sections::BLOCK_BYTES;
 use crate::store::keys::arena::UNIT_BYTES;
 use crate::store::meta::{FORMAT_VERSION, RESTORE_VERSION_MIN};
 use crate::store::state::session::Sessions;

@@ -16,7 +16,7 @@ impl Store {
     }
 
     /// Updates [`Store::retired_bytes`]. Extents that a live shard shares are not included.
-    pub(super) fn measure_retired(&mut self) {
+    pub(crate) fn measure_retired(&mut self) {
         let extents = self.retired.iter().flat_map(|arena| arena.extents().iter());
         let mut extents: BTreeMap<_, _> = extents
             .filter(|it| !it.is_evicted())

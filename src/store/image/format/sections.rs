@@ -33,10 +33,10 @@
 //! | `DICT` | the compression dictionaries in order, in postcard; omitted if there are none, as before feature level 11 |
 //! | `SAVE` | for each shard, how much larger it would be without compression, in postcard; omitted if no value is compressed |
 //! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
-//! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](super::shared::FileList) |
-//! | `PART` | the statistics of each shard, in postcard ([`ShardStats`](super::content::ShardStats)); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
-//! | `PIEC` | how the arenas are divided into shared files, in postcard ([`ChunkLayout`](super::shared::chunks::ChunkLayout)); replaces `KEYS` since feature level 7 if there are shared files |
-//! | `XREF` | which extent files each shard uses, in postcard ([`References`](super::shared::extents::References)); omitted if no split has divided an extent, as before feature level 11 |
+//! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](crate::store::image::shared::FileList) |
+//! | `PART` | the statistics of each shard, in postcard ([`ShardStats`](crate::store::image::snapshot::content::ShardStats)); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
+//! | `PIEC` | how the arenas are divided into shared files, in postcard ([`ChunkLayout`](crate::store::image::shared::chunks::ChunkLayout)); replaces `KEYS` since feature level 7 if there are shared files |
+//! | `XREF` | which extent files each shard uses, in postcard ([`References`](crate::store::image::shared::extents::References)); omitted if no split has divided an extent, as before feature level 11 |
 //! | `HELD` | the oldest completely retained revision, in postcard; present only if a repair has made it later than the header's oldest revision |
 //! | `KEYS` | the raw arena (format: `records`, `versions`, `bucket` and `change_log` in `keys`); one section per shard, in key order |
 //! | `VALS` | the long values: all extents, concatenated; omitted if there are no extents. In format version 6 it contains all shared files, which are not divided into blocks and may be stored next to the snapshot instead |

@@ -3,18 +3,18 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::compaction::shard_address_bytes;
+use super::SnapshotMeta;
 use super::content::{SectionData, ShardStats};
-use super::files::Dir;
-use super::format::{self, ImageReader};
-use super::header::Header;
-use super::sections::{Section, Tag};
-use super::shared::chunks::{self, ChunkLayout};
-use super::shared::extents::References;
-use super::shared::file::{self, FileSource};
-use super::snapshot::SnapshotMeta;
 use crate::proto::command::{Level, Revision};
 use crate::proto::level;
+use crate::store::image::compaction::shard_address_bytes;
+use crate::store::image::files::Dir;
+use crate::store::image::format::header::Header;
+use crate::store::image::format::sections::{Section, Tag};
+use crate::store::image::format::{self, ImageReader};
+use crate::store::image::shared::chunks::{self, ChunkLayout};
+use crate::store::image::shared::extents::References;
+use crate::store::image::shared::file::{self, FileSource};
 use crate::store::keys::arena::{Arena, ArenaWriter};
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::extents::{Extent, ExtentRef};
@@ -37,28 +37,28 @@ impl Store {
 }
 
 /// The contents of a snapshot that has been read into memory.
-pub(super) struct LoadedSnapshot {
+pub(crate) struct LoadedSnapshot {
     input: ImageReader,
-    pub(super) header: Header,
-    pub(super) options: Options,
+    pub(crate) header: Header,
+    pub(crate) options: Options,
     /// The snapshot sections that hold metadata rather than keys or values.
     small: Vec<SectionData>,
-    pub(super) shards: Vec<LoadedShard>,
+    pub(crate) shards: Vec<LoadedShard>,
     /// The oldest revision for which the loaded shards have every key version.
-    pub(super) retained_from: Revision,
+    pub(crate) retained_from: Revision,
 }
 
-pub(super) struct LoadedShard {
+pub(crate) struct LoadedShard {
     /// The inclusive lower bound of the shard's key range.
-    pub(super) from: Box<[u8]>,
-    pub(super) counts: SizeCounts,
+    pub(crate) from: Box<[u8]>,
+    pub(crate) counts: SizeCounts,
     /// The shard's data, or `None` if one of its files is corrupt.
-    pub(super) tree: Option<Tree>,
+    pub(crate) tree: Option<Tree>,
 }
 
 /// How a load handles a corrupt shared file of a shard.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OnCorruption {
+pub(crate) enum OnCorruption {
     Fail,
     SkipShard,
 }
@@ -81,7 +81,7 @@ struct Values {
 }
 
 impl LoadedSnapshot {
-    pub(super) fn read(
+    pub(crate) fn read(
         dir: &Dir,
         path: &Path,
         options: Options,
@@ -109,7 +109,7 @@ impl LoadedSnapshot {
 
     /// Reads the sections that precede the keys. Returns a store without keys, the header, and a
     /// reader for the remaining sections.
-    pub(super) fn read_state(
+    pub(crate) fn read_state(
         dir: &Dir,
         path: &Path,
     ) -> Result<(Store, Header, ImageReader), Error> {
@@ -129,7 +129,7 @@ impl LoadedSnapshot {
     }
 
     /// Builds the store. Fails if a shard is missing or a section is invalid.
-    pub(super) fn store(mut self) -> Result<(Store, SnapshotMeta), Error> {
+    pub(crate) fn store(mut self) -> Result<(Store, SnapshotMeta), Error> {
         let shards = std::mem::take(&mut self.shards).into_iter();
         let shards: Option<Vec<NewShard>> = shards.map(|it| Some((it.from, it.tree?))).collect();
         let store =
@@ -268,7 +268,7 @@ impl LoadedSnapshot {
     }
 
     /// Whether long values of this size are not loaded into memory.
-    pub(super) fn leaves_values_in_files(&self, bytes: u64) -> bool {
+    pub(crate) fn leaves_values_in_files(&self, bytes: u64) -> bool {
         let level = self.section(Tag::LEVEL).and_then(format::decode_level);
         bytes > self.options.cache_bytes && level >= Some(level::PARITY)
     }

@@ -14,16 +14,22 @@
 //!
 //! [`Checkpoint::write`]: crate::store::Checkpoint::write
 
+pub(crate) mod checkpoint;
+mod content;
+pub(crate) mod legacy;
+pub(crate) mod load;
+pub(crate) mod rebase;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::files::CORRUPT_EXTENSION;
 pub use super::files::Dir;
+pub(crate) use super::format::header::Header;
+use super::format::header::{DIGEST_BYTES, END_BYTES};
+pub use super::format::label::Label;
+use super::format::sections::Tag;
 use super::format::{self, ImageReader, ImageWriter};
-pub(crate) use super::header::Header;
-use super::header::{DIGEST_BYTES, END_BYTES};
-pub use super::label::Label;
-use super::sections::Tag;
 pub use super::shared::Copies;
 use super::shared::file::{FileSource, in_parallel};
 pub use super::shared::scrub::{Scrub, ScrubStep};

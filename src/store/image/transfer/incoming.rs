@@ -13,15 +13,15 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use super::files::{Dir, NewFile, Pace};
-use super::format::ImageReader;
-use super::header::{END_BYTES, Header};
-use super::sections::Tag;
-use super::shared::file::FileId;
-use super::shared::parity::Parity;
-use super::shared::writer::Writer;
-use super::snapshot::{self, SnapshotMeta};
 use crate::proto::command::Level;
+use crate::store::image::files::{Dir, NewFile, Pace};
+use crate::store::image::format::ImageReader;
+use crate::store::image::format::header::{END_BYTES, Header};
+use crate::store::image::format::sections::Tag;
+use crate::store::image::shared::file::FileId;
+use crate::store::image::shared::parity::Parity;
+use crate::store::image::shared::writer::Writer;
+use crate::store::image::snapshot::{self, SnapshotMeta};
 use crate::store::{Error, Options, Store};
 
 /// A snapshot being received. Dropping it before [`Incoming::finish`] leaves only complete shared

@@ -10,12 +10,12 @@
 use std::sync::Arc;
 
 use super::content::{self, Image};
-use super::files::Pace;
-use super::header::Header;
-use super::sections::Tag;
-use super::snapshot::{Copies, Dir, SnapshotInfo, SnapshotMeta};
+use super::{Copies, Dir, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::{Level, Revision};
 use crate::raft::Index;
+use crate::store::image::files::Pace;
+use crate::store::image::format::header::Header;
+use crate::store::image::format::sections::Tag;
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::frozen::FrozenKeys;
@@ -117,7 +117,7 @@ impl Checkpoint {
     ///
     /// # Panics
     /// If `meta.index` is not [`Checkpoint::index`], or the membership is longer than
-    /// [`MEMBERSHIP_BYTES_MAX`](super::snapshot::MEMBERSHIP_BYTES_MAX).
+    /// [`MEMBERSHIP_BYTES_MAX`](super::MEMBERSHIP_BYTES_MAX).
     pub fn write(
         self,
         dir: &Dir,

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use super::files::Pace;
+use crate::store::image::files::Pace;
 use crate::store::keys::arena::{Arena, ArenaWriter};
 use crate::store::keys::change_log::{self, ChangeId, ChangeRef, Cursor};
 use crate::store::keys::extents::{EXTENT_BYTES, ExtentRef, ValueAt};

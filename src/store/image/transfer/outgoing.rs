@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::files::Dir;
-use super::header::{DIGEST_BYTES, END_BYTES};
-use super::in_use::PinGuard;
-use super::shared::file::FileSource;
 use crate::disk::File;
 use crate::lock::Mutex;
 use crate::raft::Index;
 use crate::store::Error;
+use crate::store::image::files::Dir;
+use crate::store::image::files::pins::PinGuard;
+use crate::store::image::format::header::{DIGEST_BYTES, END_BYTES};
+use crate::store::image::shared::file::FileSource;
 
 /// A snapshot being sent. It stays readable even if the snapshot is removed in the meantime.
 pub struct Outgoing {
@@ -35,7 +35,7 @@ impl Outgoing {
     /// Opens the snapshot at `index`, if it exists.
     ///
     /// # Errors
-    /// As [`Dir::verify`](super::snapshot::Dir::verify), for the portions that are read.
+    /// As [`Dir::verify`](crate::store::image::snapshot::Dir::verify), for the portions that are read.
     pub fn open(dir: &Dir, index: Index) -> Result<Option<Outgoing>, Error> {
         let Some((_, path)) = dir.list()?.into_iter().find(|found| found.0 == index) else {
             return Ok(None);

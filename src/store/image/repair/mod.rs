@@ -13,16 +13,20 @@
 //! peer's history starts later than the snapshot's, the repaired store rejects reads at the earlier
 //! revisions: they were compacted by a committed entry that this node has not applied yet.
 //!
-//! [`Export`]: super::export::Export
+//! [`Export`]: self::export::Export
+
+pub(crate) mod export;
+pub(crate) mod lost_values;
+pub(crate) mod partial;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use self::partial::{IntactKeys, KeySpan, PartialStore};
 use super::compaction::shard_address_bytes;
 use super::files::{Dir, Pace};
-use super::load::{LoadedSnapshot, OnCorruption};
-use super::partial::{IntactKeys, KeySpan, PartialStore};
 use super::snapshot::SnapshotMeta;
+use super::snapshot::load::{LoadedSnapshot, OnCorruption};
 use crate::proto::Malformed;
 use crate::proto::command::Revision;
 use crate::proto::compression::{CompressedValue, Compression};

@@ -6,19 +6,19 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::compaction::DEAD_BYTES_MIN;
-use super::files::{NewFile, Pace};
-use super::format::ImageWriter;
-use super::header::Header;
-use super::sections::{BLOCK_BYTES, Section, Tag};
-use super::shared::chunks::{self, ChunkLayout};
-use super::shared::extents;
-use super::shared::file::FileId;
-use super::shared::writer::Writer;
-use super::shared::{Copies, FileList};
-use super::snapshot::{self, Dir, SnapshotInfo};
 use crate::proto::command::Level;
 use crate::proto::level;
+use crate::store::image::compaction::DEAD_BYTES_MIN;
+use crate::store::image::files::{NewFile, Pace};
+use crate::store::image::format::ImageWriter;
+use crate::store::image::format::header::Header;
+use crate::store::image::format::sections::{BLOCK_BYTES, Section, Tag};
+use crate::store::image::shared::chunks::{self, ChunkLayout};
+use crate::store::image::shared::extents;
+use crate::store::image::shared::file::FileId;
+use crate::store::image::shared::writer::Writer;
+use crate::store::image::shared::{Copies, FileList};
+use crate::store::image::snapshot::{self, Dir, SnapshotInfo};
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::frozen::{FrozenKeys, FrozenShard};
 use crate::store::state::enrollment::Enrollment;

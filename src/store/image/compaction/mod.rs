@@ -13,12 +13,15 @@
 //! Existing readers keep the old arenas. Once an arena has no readers, [`Store::take_unused`]
 //! returns it, to be unmapped or reused by the next compaction ([`Compaction::reuse`]).
 
+pub(crate) mod copy;
+mod headroom;
+
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::copying::{self, Effort, ShardBuilder, Sizing};
+use self::copy::{Effort, ShardBuilder, Sizing};
+use self::headroom::arena_copy_bytes_max;
 use super::files::Pace;
-use super::headroom::arena_copy_bytes_max;
 use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::store::keys::arena::Arena;
@@ -142,7 +145,7 @@ impl Compaction {
             arena_bytes: self.arena_bytes,
             value_bytes_max: self.value_bytes_max,
         };
-        copying::copy(old, &(oldest.0..=newest.0), &mut new, self.effort, pace)?;
+        copy::copy(old, &(oldest.0..=newest.0), &mut new, self.effort, pace)?;
         let mut new = new.shards;
         new.iter_mut().for_each(|(_, tree)| tree.complete());
         if let [(_, only)] = &mut new[..] {

@@ -32,14 +32,18 @@
 //! crc over its number in the file (8 bytes, from 0) and its contents. In version 6, `VALS` is not
 //! divided into blocks; the digest covers it through the file hashes in `EXTE`.
 
+pub(crate) mod header;
+pub(crate) mod label;
+pub(crate) mod sections;
+
 use std::path::Path;
 
-use super::files::{Dir, NewFile, SequentialReader};
-use super::header::{
+use self::header::{
     DIGEST_BYTES, Digest, END_MAGIC, HEADER_BYTES, Header, MAGIC, SECTIONS_AT, SECTIONS_MAX, number,
 };
-use super::label::{LABEL_BYTES_MAX, Label};
-use super::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
+use self::label::{LABEL_BYTES_MAX, Label};
+use self::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
+use super::files::{Dir, NewFile, SequentialReader};
 use crate::proto::command::Level;
 use crate::raft::INDEX_MAX;
 use crate::store::Error;
