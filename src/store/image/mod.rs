@@ -18,4 +18,4 @@ mod shared;
 pub mod snapshot;
 pub(super) mod transfer;
 
-pub(super) use self::compaction::copy::copied_bytes;
+pub(super) use self::compaction::copied_bytes;

@@ -2,7 +2,7 @@
 //! so that a memory compaction copies the keys but only a few of the long values.
 //!
 //! Any thread can read an arena's [`Extents`], and a single [`ValueWriter`] appends to them. `tree`
-//! decides which values are long, and `image::compaction::copy` which extents a compaction keeps.
+//! decides which values are long, and `image::compaction` which extents a compaction keeps.
 //!
 //! An extent starts in memory. A snapshot that has written it may *evict* it, after which its
 //! values are read from that file.

@@ -1,6 +1,6 @@
 //! The copy phase of a memory compaction: copies the readable versions of shards into new arenas.
 //!
-//! [`copy`] reads arenas that may be written concurrently and fills a [`ShardBuilder`]. Keys are
+//! [`ShardBuilder::copy`] reads arenas that the writer thread may change concurrently. Keys are
 //! copied in order, each followed by the versions that are visible at a readable revision, oldest
 //! first. Writes after the newest readable revision are not copied.
 //!
@@ -10,22 +10,22 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use super::sharing::{Effort, Sharing, Usage};
 use crate::store::image::files::Pace;
 use crate::store::keys::arena::{Arena, ArenaWriter};
 use crate::store::keys::change_log::{self, ChangeId, ChangeRef, Cursor};
-use crate::store::keys::extents::{EXTENT_BYTES, ExtentRef, ValueAt};
 use crate::store::keys::keyspace::NewShard;
 use crate::store::keys::prefetch::Prefetch;
-use crate::store::keys::records::Node;
+use crate::store::keys::records::{self, Node};
 use crate::store::keys::shards::Shard;
 use crate::store::keys::skiplist;
 use crate::store::keys::tree::Tree;
-use crate::store::keys::versions::{Content, CopiedValue, Version};
+use crate::store::keys::versions::Version;
 use crate::store::{Error, Unreadable};
 
 /// The measure by which shards are split and merged.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Sizing {
+pub(super) enum Sizing {
     /// The arena and the extents. A split copies the extents that mix several new shards.
     Total,
     /// Only the arena, in a store with values in files. A split shares all extents.
@@ -33,7 +33,7 @@ pub(crate) enum Sizing {
 }
 
 impl Sizing {
-    pub(crate) fn of(self, tree: &Tree) -> u64 {
+    pub(super) fn of(self, tree: &Tree) -> u64 {
         match self {
             Sizing::Total => tree.bytes(),
             Sizing::Arena => tree.arena().used_bytes(),
@@ -41,38 +41,84 @@ impl Sizing {
     }
 }
 
-/// How the readable versions of an arena use its extents.
-struct Usage {
-    /// For each new shard, the bytes of its values in each extent.
-    by_shard: Vec<Vec<u64>>,
-    /// The numbers of the extents that cannot be copied, because a value is lost.
-    unreadable: BTreeSet<usize>,
+/// How a memory compaction builds its new shards.
+#[derive(Clone, Copy)]
+pub(super) struct CopyOptions {
+    /// The target size of the new shards, if the compaction is a split.
+    pub(super) split_bytes: Option<u64>,
+    pub(super) sizing: Sizing,
+    pub(super) effort: Effort,
+    /// The most bytes of long values to copy. A split may copy all of them regardless.
+    pub(super) value_bytes_max: u64,
+    /// The address space to reserve for each new arena.
+    pub(super) arena_bytes: u64,
+    pub(super) uses_extents: bool,
 }
 
 /// Builds the output shards of a memory compaction.
-pub(crate) struct ShardBuilder {
-    pub(crate) shards: Vec<NewShard>,
+pub(super) struct ShardBuilder {
+    options: CopyOptions,
+    shards: Vec<NewShard>,
+    shards_max: usize,
     /// The expected number of keys per new shard. `bytes` is the expected arena size.
-    pub(crate) keys: u64,
-    pub(crate) bytes: u64,
-    /// The size at which a shard is closed and the next one is started, up to `shards_max` shards.
-    pub(crate) split_bytes: u64,
-    pub(crate) shards_max: usize,
-    pub(crate) sizing: Sizing,
-    pub(crate) hash_seed: u64,
-    pub(crate) uses_extents: bool,
+    keys: u64,
+    bytes: u64,
+    hash_seed: u64,
     /// The memory of a replaced shard, to be reused for the first new shard.
-    pub(crate) spare: Option<ArenaWriter>,
-    pub(crate) arena_bytes: u64,
-    /// The most bytes of long values to copy out of extents that could be shared instead.
-    pub(crate) value_bytes_max: u64,
+    spare: Option<ArenaWriter>,
 }
 
 impl ShardBuilder {
+    /// Prepares to copy the `old` shards, which have `keys` keys and a total size of `bytes`.
+    pub(super) fn new(
+        old: &[Shard],
+        keys: u64,
+        bytes: u64,
+        options: CopyOptions,
+        spare: Option<ArenaWriter>,
+    ) -> ShardBuilder {
+        let used: u64 = old.iter().map(|shard| shard.arena.used_bytes()).sum();
+        let size = if options.sizing == Sizing::Arena { used } else { bytes };
+        let outputs = options.split_bytes.map_or(1, |split| size.div_ceil(split.max(1)));
+        ShardBuilder {
+            options,
+            shards: Vec::new(),
+            shards_max: outputs as usize,
+            keys: keys.div_ceil(outputs),
+            bytes: used.div_ceil(outputs),
+            hash_seed: records::seed(&old[0].arena),
+            spare,
+        }
+    }
+
+    /// Copies the versions that are visible at the `readable` revisions.
+    pub(super) fn copy(
+        mut self,
+        old: &[Shard],
+        readable: &RangeInclusive<u64>,
+        pace: &Pace,
+    ) -> Result<Vec<NewShard>, Error> {
+        self.start_shard(&old[0].from)?;
+        // Allocate for the worst case: growing would copy the list, and unused pages cost nothing.
+        let old_bytes: u64 = old.iter().map(|shard| shard.arena.used_bytes()).sum();
+        let mut copied = Vec::with_capacity((old_bytes / CHANGE_BYTES_MIN) as usize);
+        for Shard { arena, .. } in old {
+            let usage = self.divide(arena, readable, pace)?;
+            let sharing = self.share_extents(arena, &usage);
+            let start = copied.len();
+            walk(arena, readable, pace, |keys| self.add(keys, &sharing, readable, &mut copied))?;
+            find_change_ids(arena, &mut copied[start..], &self.shards);
+        }
+        self.add_change_logs(copied);
+        self.shards.iter_mut().for_each(|(_, tree)| tree.complete());
+        Ok(self.shards)
+    }
+
     fn start_shard(&mut self, from: &[u8]) -> Result<(), Error> {
-        let writer = self.spare.take().map_or_else(|| Arena::reserve(self.arena_bytes), Ok)?;
+        let CopyOptions { arena_bytes, uses_extents, .. } = self.options;
+        let writer = self.spare.take().map_or_else(|| Arena::reserve(arena_bytes), Ok)?;
         let mut tree = Tree::with_capacity(writer, self.hash_seed, self.keys, self.bytes);
-        tree.use_extents(self.uses_extents);
+        tree.use_extents(uses_extents);
         self.shards.push((from.into(), tree));
         Ok(())
     }
@@ -81,7 +127,7 @@ impl ShardBuilder {
         self.shards[1..].partition_point(|(from, _)| **from <= *key)
     }
 
-    /// Starts the further shards that the keys of `arena` need.
+    /// Starts the further shards that the keys of `arena` need, and measures their use of extents.
     fn divide(
         &mut self,
         arena: &Arena,
@@ -95,10 +141,11 @@ impl ShardBuilder {
         if extents == 0 && self.shards_max == 1 {
             return Ok(Usage { by_shard: usage, unreadable });
         }
+        let split_bytes = self.options.split_bytes.unwrap_or(u64::MAX);
         let mut shard_bytes = 0;
         walk(arena, readable, pace, |walkers| {
             for walker in walkers.iter().filter(|walker| !walker.kept.is_empty()) {
-                if shard_bytes >= self.split_bytes && self.shards.len() < self.shards_max {
+                if shard_bytes >= split_bytes && self.shards.len() < self.shards_max {
                     self.start_shard(walker.key)?;
                     usage.push(vec![0; extents]);
                     shard_bytes = 0;
@@ -108,7 +155,7 @@ impl ShardBuilder {
                 for version in &walker.kept {
                     let bytes = version.value_bytes() as u64;
                     let extent = version.value_at().map(|at| at.extent as usize);
-                    let is_counted = extent.is_none() || self.sizing == Sizing::Total;
+                    let is_counted = extent.is_none() || self.options.sizing == Sizing::Total;
                     shard_bytes += VERSION_BYTES + if is_counted { bytes } else { 0 };
                     if let Some(used) = extent.and_then(|number| usage.get_mut(number)) {
                         *used += bytes;
@@ -119,6 +166,51 @@ impl ShardBuilder {
             Ok(())
         })?;
         Ok(Usage { by_shard: usage, unreadable })
+    }
+
+    fn share_extents(&mut self, arena: &Arena, usage: &Usage) -> Vec<Sharing> {
+        let CopyOptions { sizing, effort, value_bytes_max, .. } = self.options;
+        let sharing = self.shards.iter_mut().zip(&usage.by_shard).map(|((_, tree), readable)| {
+            if usage.by_shard.len() == 1 {
+                Sharing::choose(arena, usage, tree, effort, value_bytes_max)
+            } else if sizing == Sizing::Arena || !usage.unreadable.is_empty() {
+                Sharing::apportion(arena, usage, readable, tree)
+            } else {
+                Sharing::inherit(arena, readable, tree)
+            }
+        });
+        sharing.collect()
+    }
+
+    /// Adds a batch of keys to the new shards, and their readable changes to `copied`.
+    fn add(
+        &mut self,
+        walkers: &[VersionCollector<'_>],
+        sharing: &[Sharing],
+        readable: &RangeInclusive<u64>,
+        copied: &mut Vec<CopiedChange>,
+    ) -> Result<(), Error> {
+        let number = self.shard_index(walkers[0].key);
+        walkers.iter().for_each(|walker| self.shards[number].1.prefetch(walker.key));
+        for walker in walkers {
+            let number = self.shard_index(walker.key);
+            walker.finish(&mut self.shards[number].1, &sharing[number], |revision, change| {
+                if revision >= *readable.start() {
+                    let sub = copied.len() as u32;
+                    copied.push(CopiedChange { revision, sub, shard: number as u32, change });
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    fn add_change_logs(&mut self, mut copied: Vec<CopiedChange>) {
+        copied.sort_unstable_by_key(|it| (it.shard, it.revision, it.sub));
+        for changes in copied.chunk_by(|a, b| a.shard == b.shard) {
+            let logged =
+                |it: &CopiedChange| (ChangeId { revision: it.revision, sub: it.sub }, it.change);
+            self.shards[changes[0].shard as usize].1.add_changes(changes.iter().map(logged));
+        }
     }
 }
 
@@ -132,77 +224,6 @@ struct CopiedChange {
     /// The index of the new shard that holds the version.
     shard: u32,
     change: ChangeRef,
-}
-
-/// How much copying a memory compaction accepts in order to free the dead values in extents.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Effort {
-    /// Memory and disk space are plentiful.
-    Low,
-    Normal,
-    /// The store is nearly full.
-    Aggressive,
-}
-
-/// Copies the versions that are visible at the `readable` revisions into `new`.
-///
-/// # Errors
-/// [`Error::Cancelled`] if `pace` is cancelled, [`Error::Reserve`], or [`Error::Unreadable`].
-pub(crate) fn copy(
-    old: &[Shard],
-    readable: &RangeInclusive<u64>,
-    new: &mut ShardBuilder,
-    effort: Effort,
-    pace: &Pace,
-) -> Result<(), Error> {
-    new.start_shard(&old[0].from)?;
-    // Allocate for the worst case: growing would copy the list, and unused pages cost nothing.
-    let old_bytes: u64 = old.iter().map(|shard| shard.arena.used_bytes()).sum();
-    let mut copied = Vec::with_capacity((old_bytes / CHANGE_BYTES_MIN) as usize);
-    for Shard { arena, .. } in old {
-        let usage = new.divide(arena, readable, pace)?;
-        let shards = new.shards.iter_mut().zip(&usage.by_shard);
-        let sharing = shards.map(|((_, tree), readable)| match usage.by_shard.len() {
-            1 => Sharing::choose(arena, &usage, tree, effort, new.value_bytes_max),
-            _ if new.sizing == Sizing::Arena || !usage.unreadable.is_empty() => {
-                Sharing::apportion(arena, &usage, readable, tree)
-            }
-            _ => Sharing::inherit(arena, readable, tree),
-        });
-        let sharing: Vec<Sharing> = sharing.collect();
-        let start = copied.len();
-        walk(arena, readable, pace, |walkers| {
-            let number = new.shard_index(walkers[0].key);
-            walkers.iter().for_each(|walker| new.shards[number].1.prefetch(walker.key));
-            for walker in walkers {
-                let number = new.shard_index(walker.key);
-                walker.finish(
-                    &mut new.shards[number].1,
-                    &sharing[number],
-                    |revision, change| {
-                        if revision >= *readable.start() {
-                            let sub = copied.len() as u32;
-                            copied.push(CopiedChange {
-                                revision,
-                                sub,
-                                shard: number as u32,
-                                change,
-                            });
-                        }
-                    },
-                )?;
-            }
-            Ok(())
-        })?;
-        find_change_ids(arena, &mut copied[start..], &new.shards);
-    }
-    copied.sort_unstable_by_key(|it| (it.shard, it.revision, it.sub));
-    for changes in copied.chunk_by(|a, b| a.shard == b.shard) {
-        let logged =
-            |it: &CopiedChange| (ChangeId { revision: it.revision, sub: it.sub }, it.change);
-        new.shards[changes[0].shard as usize].1.add_changes(changes.iter().map(logged));
-    }
-    Ok(())
 }
 
 /// Passes the keys and their readable versions to `each` in batches, in key order.
@@ -335,124 +356,6 @@ impl<'a> VersionCollector<'a> {
     }
 }
 
-/// Maps an arena's extents to those of its compacted copy.
-///
-/// [`Sharing::choose`] decides from the number of readable bytes in each extent.
-/// [`Sharing::content`] then maps a version's value to a shared location or to bytes to copy.
-///
-/// At most 1/8 of the long values is copied, or 1/2 if the store is nearly full, starting with the
-/// sparsest extents. The remaining extents are shared along with their dead values, which later
-/// compactions reclaim.
-pub(crate) struct Sharing {
-    /// For each old extent (region of long values), its number in the new shard if it is kept.
-    numbers: Vec<Option<u32>>,
-}
-
-/// The size and utilization of one extent.
-struct ExtentUsage<'a> {
-    number: usize,
-    reference: &'a ExtentRef,
-    bytes: u64,
-    /// The bytes in the extent that belong to readable versions.
-    readable: u64,
-}
-
-impl ExtentUsage<'_> {
-    /// The per mille of the extent still in use. Small extents report 0, so that they are merged.
-    fn share(&self) -> u64 {
-        let is_short = (self.reference.extent.len() as u64) < SHORT_BYTES;
-        if is_short { 0 } else { self.readable * 1000 / self.bytes.max(1) }
-    }
-}
-
-impl Sharing {
-    /// Selects the extents to share and adds them to `tree`.
-    fn choose(
-        arena: &Arena,
-        Usage { by_shard, unreadable }: &Usage,
-        tree: &mut Tree,
-        effort: Effort,
-        copied_bytes_max: u64,
-    ) -> Sharing {
-        let full_share = match effort {
-            Effort::Low => SPARSE_PERMILLE,
-            Effort::Normal => FULL_PERMILLE,
-            Effort::Aggressive => AGGRESSIVE_PERMILLE,
-        };
-        let extents = arena.extents().references().zip(&by_shard[0]).enumerate();
-        let mut extents: Vec<ExtentUsage<'_>> = extents
-            .map(|(number, (reference, &readable))| ExtentUsage {
-                number,
-                reference,
-                bytes: reference.bytes(),
-                readable,
-            })
-            .collect();
-        extents.sort_by_key(ExtentUsage::share);
-        let bytes = extents.iter().map(|extent| extent.bytes).sum();
-        let mut left = copied_bytes(bytes, effort == Effort::Aggressive).min(copied_bytes_max);
-        let mut numbers = vec![None; extents.len()];
-        for usage in extents {
-            let is_sparse = usage.share() <= full_share && usage.readable <= left;
-            if (is_sparse || usage.reference.extent.is_corrupt())
-                && !unreadable.contains(&usage.number)
-            {
-                left = left.saturating_sub(usage.readable);
-                continue;
-            }
-            let dead = usage.bytes.saturating_sub(usage.readable);
-            let is_full = usage.share() > FULL_PERMILLE;
-            numbers[usage.number] = tree.share(usage.reference.clone(), dead, is_full);
-        }
-        Sharing { numbers }
-    }
-
-    /// Gives one shard of a split the extents that consist mostly of its values. The values in
-    /// extents that mix several shards are copied.
-    fn inherit(arena: &Arena, readable: &[u64], tree: &mut Tree) -> Sharing {
-        let numbers = arena.extents().references().zip(readable).map(|(extent, &readable)| {
-            let bytes = extent.bytes();
-            let is_full = readable * 1000 > bytes * FULL_PERMILLE;
-            is_full
-                .then(|| tree.share(extent.clone(), bytes.saturating_sub(readable), true))
-                .flatten()
-        });
-        Sharing { numbers: numbers.collect() }
-    }
-
-    /// Gives one shard of a split every extent that has any of its values. The size of an extent is
-    /// divided among the shards in proportion to their readable values.
-    fn apportion(arena: &Arena, usage: &Usage, readable: &[u64], tree: &mut Tree) -> Sharing {
-        let extents = arena.extents().references().zip(readable).enumerate();
-        let numbers = extents.map(|(number, (old, &own))| {
-            let all: u64 = usage.by_shard.iter().map(|shard| shard[number]).sum();
-            let bytes = (own > 0).then(|| old.bytes() * own / all)?;
-            let portion = if own == all { old.portion } else { Some(bytes as u32) };
-            let is_full = own * 1000 > bytes * FULL_PERMILLE;
-            tree.share(ExtentRef { portion, ..old.clone() }, bytes.saturating_sub(own), is_full)
-        });
-        Sharing { numbers: numbers.collect() }
-    }
-
-    /// The value to give a copied version: a reference into a retained extent, or bytes to copy.
-    pub(crate) fn content<'a>(&self, version: Version<'a>) -> Result<CopiedValue<'a>, Unreadable> {
-        let shared = version.value_at().and_then(|at| {
-            let extent = self.numbers.get(at.extent as usize).copied().flatten()?;
-            Some(ValueAt { extent, ..at })
-        });
-        match shared {
-            Some(at) => Ok(CopiedValue::Content(Content::InExtent(at, version.value_bytes()))),
-            None => version.plain().stored().map(CopiedValue::Bytes),
-        }
-    }
-}
-
-/// How many bytes of long values a memory compaction may copy, out of a total of `bytes`.
-pub(crate) fn copied_bytes(bytes: u64, aggressive: bool) -> u64 {
-    let share = if aggressive { 2 } else { COPIED_DIVISOR };
-    (bytes / share).max(COPIED_BYTES_MIN).min(bytes)
-}
-
 /// The least memory of a change in an arena: its version record and its change log entry.
 const CHANGE_BYTES_MIN: u64 = 24;
 /// The typical memory of a key and of a version in an arena, without the key and the value.
@@ -462,15 +365,3 @@ const VERSION_BYTES: u64 = 40;
 const WALKERS: usize = 16;
 /// The number of versions visited between checks of the cancel flag.
 const STEPS_PER_CHECK: usize = 4096;
-/// A non-aggressive memory compaction copies at most 1/8 of a shard's long values, by size.
-const COPIED_DIVISOR: u64 = 8;
-/// A memory compaction may always copy this many bytes of long values, since that is quick.
-const COPIED_BYTES_MIN: u64 = 2 * EXTENT_BYTES as u64;
-/// The utilization, in per mille, up to which copying an extent frees twice as much as it copies.
-/// Each copied byte is later written to the snapshot files again.
-const SPARSE_PERMILLE: u64 = 333;
-/// The utilization, in per mille, above which an extent is considered full and not worth copying.
-const FULL_PERMILLE: u64 = 875;
-/// The utilization, in per mille, up to which an aggressive compaction copies an extent.
-const AGGRESSIVE_PERMILLE: u64 = 999;
-const SHORT_BYTES: u64 = EXTENT_BYTES as u64 / 4;
