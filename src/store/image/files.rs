@@ -38,21 +38,6 @@ impl Pace {
     pub(crate) fn check(&self) -> Result<(), Error> {
         if self.cancel.load(Ordering::Relaxed) { Err(Error::Cancelled) } else { Ok(()) }
     }
-
-    /// Sleeps until the rate limit allows `bytes` more. `next` is the earliest time at which more
-    /// I/O is allowed, and is advanced accordingly.
-    fn throttle(&self, bytes: usize, next: &mut Option<Instant>) -> Result<(), Error> {
-        self.check()?;
-        if let Some(rate) = self.bytes_per_second.filter(|&rate| rate > 0) {
-            let now = Instant::now();
-            // Idle time does not permit a later burst, because the rate is an upper limit.
-            let start = next.map_or(now, |next| next.max(now));
-            let nanos = (bytes as u64).saturating_mul(1_000_000_000) / rate;
-            *next = Some(start + Duration::from_nanos(nanos));
-            std::thread::sleep(start - now);
-        }
-        Ok(())
-    }
 }
 
 /// A handle to a snapshot directory. Clones refer to the same directory.
@@ -179,16 +164,23 @@ impl Dir {
         Ok(self.disk.list(&self.path)?)
     }
 
-    /// Durably renames a file.
-    pub(crate) fn rename(&self, from: &Path, to: &Path) -> Result<(), Error> {
-        self.disk.rename(from, to)?;
+    /// Fsyncs the directory, which makes all renames and removals durable.
+    pub(crate) fn sync(&self) -> Result<(), Error> {
         Ok(self.disk.sync_dir(&self.path)?)
+    }
+
+    /// Removes the file `name` if it exists, without an fsync.
+    pub(crate) fn unlink(&self, name: &str) -> Result<(), Error> {
+        match self.disk.remove(&self.path.join(name)) {
+            Err(error) if !error.is_not_found() => Err(error.into()),
+            Ok(()) | Err(_) => Ok(()),
+        }
     }
 
     /// Durably removes a file.
     pub(crate) fn remove(&self, path: &Path) -> Result<(), Error> {
         self.disk.remove(path)?;
-        Ok(self.disk.sync_dir(&self.path)?)
+        self.sync()
     }
 }
 
@@ -230,7 +222,17 @@ impl FileGroup {
 
     /// Sleeps until the rate limit allows `bytes` more to be read or written.
     pub(crate) fn throttle(&self, bytes: usize) -> Result<(), Error> {
-        self.pace.throttle(bytes, &mut self.state.lock().next)
+        let next = &mut self.state.lock().next;
+        self.pace.check()?;
+        if let Some(rate) = self.pace.bytes_per_second.filter(|&rate| rate > 0) {
+            let now = Instant::now();
+            // Idle time does not permit a later burst, because the rate is an upper limit.
+            let start = next.map_or(now, |next| next.max(now));
+            let nanos = (bytes as u64).saturating_mul(1_000_000_000) / rate;
+            *next = Some(start + Duration::from_nanos(nanos));
+            std::thread::sleep(start - now);
+        }
+        Ok(())
     }
 
     /// Frees disk space for this snapshot. Returns false if nothing is left to free.
@@ -324,7 +326,7 @@ impl NewFile {
     pub(crate) fn publish_as(self, name: &str) -> Result<PathBuf, Error> {
         let dir = self.group.dir.clone();
         let path = self.rename_to(name)?;
-        dir.disk.sync_dir(&dir.path)?;
+        dir.sync()?;
         Ok(path)
     }
 
@@ -365,14 +367,8 @@ impl SequentialReader {
         if dir.low_priority {
             file.disable_readahead();
         }
-        Ok(SequentialReader {
-            dir: dir.clone(),
-            file,
-            path: path.to_owned(),
-            offset: 0,
-            len,
-            is_uncached: false,
-        })
+        let (dir, path) = (dir.clone(), path.to_owned());
+        Ok(SequentialReader { dir, file, path, offset: 0, len, is_uncached: false })
     }
 
     /// Makes the reader fetch from the device instead of the page cache.
@@ -415,6 +411,37 @@ impl SequentialReader {
     }
 }
 
+/// Maps `work`, which totals `bytes`, on all CPUs. Returns the results in order or the first error.
+pub(crate) fn in_parallel<W: Send, T: Send>(
+    work: Vec<W>,
+    bytes: u64,
+    each: impl Fn(W) -> Result<T, Error> + Sync,
+) -> Result<Vec<T>, Error> {
+    if bytes < PARALLEL_BYTES_MIN {
+        return work.into_iter().map(each).collect();
+    }
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(work.len());
+    let mut results: Vec<_> = work.iter().map(|_| None).collect();
+    let work = Mutex::new(work.into_iter().zip(&mut results));
+    let run = || {
+        loop {
+            let Some((next, result)) = work.lock().next() else { return };
+            if result.insert(each(next)).is_err() {
+                return;
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        (1..threads).for_each(|_| _ = scope.spawn(run));
+        run();
+    });
+    drop(work);
+    // A result can be missing only after an earlier error.
+    results.into_iter().flatten().collect()
+}
+
+/// The minimum amount of data that justifies spawning threads.
+const PARALLEL_BYTES_MIN: u64 = 4 << 20;
 /// The file extension given to a corrupt snapshot.
 pub(super) const CORRUPT_EXTENSION: &str = "damaged";
 /// The free disk space above which the disk is not low on space: enough to rewrite the entire WAL.

@@ -15,7 +15,6 @@ mod withdrawals;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::confinement::Confinements;
@@ -128,21 +127,6 @@ impl Default for ClusterMetadata {
 }
 
 impl ClusterMetadata {
-    /// Decodes the user and enrollment sections of a snapshot. A missing section means empty state.
-    pub(crate) fn decode(
-        users: Option<&[u8]>,
-        enrollment: Option<&[u8]>,
-        creators: Option<&[u8]>,
-        backup: Option<&[u8]>,
-    ) -> Option<ClusterMetadata> {
-        let users: ClusterMetadata =
-            users.map_or(Some(ClusterMetadata::default()), decode_exact)?;
-        let enrollment = enrollment.map_or(Some(Enrollment::default()), decode_exact)?;
-        let creators = creators.map_or(Some(BTreeMap::new()), decode_exact)?;
-        let backup = backup.map_or(Some(None), |bytes| decode_exact(bytes).map(Some))?;
-        Some(ClusterMetadata { enrollment: Enrollment { creators, ..enrollment }, backup, ..users })
-    }
-
     /// Encodes what is known about CAs for its snapshot section; `None` if nothing is.
     pub(crate) fn encode_authorities(&self) -> Option<Vec<u8>> {
         let of_records = self.certificates.authorities();
@@ -156,7 +140,7 @@ impl ClusterMetadata {
     /// Loads the output of [`ClusterMetadata::encode_authorities`], after the certificates.
     pub(crate) fn decode_authorities(&mut self, bytes: &[u8]) -> Option<()> {
         let of_records;
-        (self.authorities, of_records) = decode_exact(bytes)?;
+        (self.authorities, of_records) = crate::proto::decode(bytes, "authorities").ok()?;
         Arc::make_mut(&mut self.certificates).set_authorities(of_records)
     }
 
@@ -427,12 +411,6 @@ impl ClusterMetadata {
     fn role(&mut self, name: &str) -> Result<&mut Vec<Permission>, UsersRefusal> {
         self.roles.get_mut(name).ok_or(UsersRefusal::RoleUnknown)
     }
-}
-
-/// Decodes a value that occupies all of `bytes`.
-fn decode_exact<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    let (value, rest) = postcard::take_from_bytes(bytes).ok()?;
-    rest.is_empty().then_some(value)
 }
 
 fn check_capacity(len: usize, max: usize) -> Result<(), UsersRefusal> {

@@ -97,6 +97,15 @@ impl Header {
         }
     }
 
+    pub(crate) fn has(&self, tag: Tag) -> bool {
+        self.sections.iter().any(|section| section.tag == tag)
+    }
+
+    /// The table entries of the replicated state, and the entries of the keys and values.
+    pub(crate) fn split_sections(&self) -> (&[Section], &[Section]) {
+        self.sections.split_at(self.sections.iter().take_while(|it| !it.tag.is_for_keys()).count())
+    }
+
     /// The total size of the snapshot's shared files.
     pub(crate) fn shared_bytes(&self) -> u64 {
         let values = self.sections.iter().find(|section| section.tag == Tag::VALUES);
@@ -112,7 +121,7 @@ impl Header {
             let blocks = if has_blocks { section.bytes.div_ceil(BLOCK_BYTES as u64) } else { 0 };
             sum = sum.checked_add(section.bytes)?.checked_add(blocks * 4)?;
         }
-        sum.checked_add((DIGEST_BYTES + END_MAGIC.len()) as u64)
+        sum.checked_add(END_BYTES)
     }
 }
 

@@ -35,6 +35,7 @@
 pub(crate) mod header;
 pub(crate) mod label;
 pub(crate) mod sections;
+pub(crate) mod state;
 
 use std::path::Path;
 
@@ -43,7 +44,7 @@ use self::header::{
 };
 use self::label::{LABEL_BYTES_MAX, Label};
 use self::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
-use super::files::{Dir, NewFile, SequentialReader};
+use super::files::{Dir, NewFile, SequentialReader, in_parallel};
 use crate::proto::command::Level;
 use crate::raft::INDEX_MAX;
 use crate::store::Error;
@@ -110,6 +111,7 @@ impl ImageReader {
         Ok(ImageReader::from(SequentialReader::open(dir, path)?))
     }
 
+    /// Reads and validates the header and the label. This must be the first read.
     pub(crate) fn header(&mut self) -> Result<Header, Error> {
         let (prefix, version) = self.read_prefix()?;
         if !SUPPORTED_VERSIONS.contains(&version) {
@@ -245,15 +247,8 @@ impl ImageReader {
         }
     }
 
-    /// Reads and verifies the next block, which must have the length of `block`.
-    fn block(&mut self, block: &mut [u8]) -> Result<(), Error> {
-        let crc = self.checked_block(block)?;
-        self.digest.add(block);
-        self.digest.add(&crc);
-        Ok(())
-    }
-
-    fn checked_block(&mut self, block: &mut [u8]) -> Result<[u8; 4], Error> {
+    /// Reads and verifies the next block. Returns the hashes of the block and of its checksum.
+    fn read_block(&mut self, block: &mut [u8]) -> Result<[[u64; 2]; 2], Error> {
         let at = self.source.offset;
         self.source.read(block)?;
         let mut crc = [0; 4];
@@ -262,7 +257,7 @@ impl ImageReader {
             return Err(self.source.corrupt(at, "block checksum mismatch"));
         }
         self.block += 1;
-        Ok(crc)
+        Ok([Digest::hash(block), Digest::hash(&crc)])
     }
 
     /// Reads the next section, which is `bytes` long, into a new buffer.
@@ -278,52 +273,25 @@ impl ImageReader {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let blocks = section.len().div_ceil(BLOCK_BYTES);
         let per_thread = blocks.div_ceil(threads).max(BLOCKS_PER_THREAD_MIN);
+        let bytes = section.len() as u64;
         let mut batches = Vec::new();
         for buffer in section.chunks_mut(per_thread * BLOCK_BYTES) {
-            let source = self.source.split_off(self.block_end(buffer.len()))?;
-            let block = self.block;
-            self.block += buffer.len().div_ceil(BLOCK_BYTES) as u64;
-            batches.push((ImageReader { block, ..ImageReader::from(source) }, buffer));
+            batches.push((self.split_off(buffer.len() as u64)?, buffer));
         }
-        let last = batches.pop();
-        let checked = std::thread::scope(|scope| {
-            let run = |(mut input, buffer): (ImageReader, &mut [u8])| input.read_blocks(buffer);
-            let others: Vec<_> =
-                batches.into_iter().map(|work| scope.spawn(move || run(work))).collect();
-            let last = last.map(run);
-            let others = others.into_iter().map(|other| match other.join() {
-                Ok(result) => result,
-                Err(panic) => std::panic::resume_unwind(panic),
-            });
-            others.chain(last).collect::<Vec<_>>()
-        });
-        for hashes in checked {
-            hashes?.into_iter().for_each(|hash| self.digest.add_hash(hash));
-        }
+        let hashes = in_parallel(batches, bytes, |(mut input, buffer)| {
+            let blocks = buffer.chunks_mut(BLOCK_BYTES);
+            blocks.map(|block| input.read_block(block)).collect::<Result<Vec<_>, _>>()
+        })?;
+        hashes.concat().into_iter().flatten().for_each(|hash| self.digest.add_hash(hash));
         Ok(())
     }
 
-    /// Reads consecutive blocks into `buffer`. Returns the hashes of each block and its checksum,
-    /// in file order, for the digest.
-    fn read_blocks(&mut self, buffer: &mut [u8]) -> Result<Vec<[u64; 2]>, Error> {
-        let mut hashes = Vec::with_capacity(2 * buffer.len().div_ceil(BLOCK_BYTES));
-        for block in buffer.chunks_mut(BLOCK_BYTES) {
-            let crc = self.checked_block(block)?;
-            hashes.extend([Digest::hash(block), Digest::hash(&crc)]);
-        }
-        Ok(hashes)
-    }
-
-    /// The on-disk length, including checksums, of `bytes` bytes that start at a block boundary.
-    fn block_end(&self, bytes: usize) -> u64 {
-        (bytes + 4 * bytes.div_ceil(BLOCK_BYTES)) as u64
-    }
-
-    /// Skips the next section, which is `bytes` long. The digest cannot be verified afterward.
-    pub(crate) fn skip(&mut self, bytes: u64) -> Result<(), Error> {
-        let blocks = bytes.div_ceil(BLOCK_BYTES as u64);
+    /// Skips the blocks of the next `bytes` bytes, and returns a reader for them. The digest does
+    /// not include them.
+    pub(crate) fn split_off(&mut self, bytes: u64) -> Result<ImageReader, Error> {
+        let (block, blocks) = (self.block, bytes.div_ceil(BLOCK_BYTES as u64));
         self.block += blocks;
-        self.source.split_off(bytes + 4 * blocks).map(drop)
+        Ok(ImageReader { block, ..self.source.split_off(bytes + 4 * blocks)?.into() })
     }
 
     /// Reads and verifies a section, and passes its blocks to `each`.
@@ -333,17 +301,15 @@ impl ImageReader {
         mut each: impl FnMut(&[u8]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut scratch = vec![0; bytes.min(BLOCK_BYTES as u64) as usize];
-        let mut left = bytes;
-        while left > 0 {
-            let len = left.min(BLOCK_BYTES as u64);
-            scratch.truncate(len as usize);
-            self.block(&mut scratch)?;
+        for offset in (0..bytes).step_by(BLOCK_BYTES) {
+            scratch.truncate((bytes - offset).min(BLOCK_BYTES as u64) as usize);
+            self.read_block(&mut scratch)?.into_iter().for_each(|hash| self.digest.add_hash(hash));
             each(&scratch)?;
-            left -= len;
         }
         Ok(())
     }
 
+    /// Verifies the footer, after all sections have been read.
     pub(crate) fn end(&mut self) -> Result<(), Error> {
         let at = self.source.offset;
         let mut footer = [0; DIGEST_BYTES + END_MAGIC.len()];
@@ -361,8 +327,7 @@ impl ImageReader {
 
 /// Decodes the feature level section. Returns `None` if it is invalid.
 pub(crate) fn decode_level(bytes: &[u8]) -> Option<Level> {
-    let (level, rest) = postcard::take_from_bytes(bytes).ok()?;
-    rest.is_empty().then_some(level)
+    crate::proto::decode(bytes, "feature level").ok()
 }
 
 fn block_crc(block: u64, bytes: &[u8]) -> u32 {

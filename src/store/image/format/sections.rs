@@ -24,8 +24,10 @@
 //! | `CERT` | the known client certificates, in postcard; omitted if empty, as before feature level 9 |
 //! | `TOKC` | the creators of the join tokens, in postcard; omitted if empty, as before feature level 8 |
 //! | `TOKG` | the ranges that unused join tokens grant, in postcard; omitted if empty, as before feature level 10 |
+//! | `RDON` | the read-only clients, in postcard; omitted if empty; readers may skip it |
 //! | `AUTH` | the trusted and dropped CAs, and the CA of each certificate in `CERT`, in postcard; omitted if empty; readers may skip it |
 //! | `BKUP` | the backup schedule, in postcard; omitted if there is none, as before feature level 8 |
+//! | `EIDS` | the IDs for etcd clients, in postcard; omitted if there are none; readers may skip it |
 //! | `AUDT` | the audit log, in postcard; omitted if empty; readers may skip it |
 //! | `CONF` | the clients that are confined to key ranges, in postcard; omitted if empty, as before feature level 9 |
 //! | `HIST` | the marks that map times to revisions, in postcard |
@@ -34,7 +36,7 @@
 //! | `SAVE` | for each shard, how much larger it would be without compression, in postcard; omitted if no value is compressed |
 //! | `DEAD` | estimate of the bytes that a memory compaction would free if all history were discarded, in postcard; omitted below 64 KiB or if there is a `PART` section; readers may skip it |
 //! | `EXTE` | the lengths of the extents, and the dead bytes in full extents, in postcard; omitted if there are no extents, as before feature level 4. In format version 6 it follows the keys and contains a [`FileList`](crate::store::image::shared::FileList) |
-//! | `PART` | the statistics of each shard, in postcard ([`ShardStats`](crate::store::image::snapshot::content::ShardStats)); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
+//! | `PART` | the statistics of each shard, in postcard ([`ShardStats`]); omitted if there is one shard and no `PIEC` section, as before feature level 6 |
 //! | `PIEC` | how the arenas are divided into shared files, in postcard ([`ChunkLayout`](crate::store::image::shared::chunks::ChunkLayout)); replaces `KEYS` since feature level 7 if there are shared files |
 //! | `XREF` | which extent files each shard uses, in postcard ([`References`](crate::store::image::shared::extents::References)); omitted if no split has divided an extent, as before feature level 11 |
 //! | `HELD` | the oldest completely retained revision, in postcard; present only if a repair has made it later than the header's oldest revision |
@@ -46,6 +48,11 @@
 //! level that earlier releases reject, because the first releases ignore the section version.
 
 use std::fmt;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::store::keys::count::SizeCounts;
 
 /// An entry of the section table in a snapshot's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,67 +70,53 @@ pub(crate) struct Section {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tag(pub(crate) [u8; 4]);
 
+/// Defines a constant for each tag, and a list of these tags.
+macro_rules! tags {
+    ($list:ident: $($name:ident = $tag:literal,)*) => {
+        $(pub(crate) const $name: Tag = Tag(*$tag);)*
+        const $list: &[Tag] = &[$(Tag::$name),*];
+    };
+}
+
 impl Tag {
-    pub(crate) const LEVEL: Tag = Tag(*b"LEVL");
-    pub(crate) const SESSIONS: Tag = Tag(*b"SESS");
-    pub(crate) const ONCE: Tag = Tag(*b"ONCE");
-    pub(crate) const LEASES: Tag = Tag(*b"LEAS");
-    pub(crate) const IMPLICIT_LEASES: Tag = Tag(*b"OWNL");
-    pub(crate) const USERS: Tag = Tag(*b"USER");
-    pub(crate) const MIGRATION: Tag = Tag(*b"MIGR");
-    pub(crate) const CONFINEMENTS: Tag = Tag(*b"CONF");
-    pub(crate) const ENROLLMENT: Tag = Tag(*b"NEWC");
-    pub(crate) const CERTIFICATES: Tag = Tag(*b"CERT");
-    pub(crate) const TOKEN_CREATORS: Tag = Tag(*b"TOKC");
-    pub(crate) const TOKEN_GRANTS: Tag = Tag(*b"TOKG");
-    pub(crate) const LEASE_OWNERS: Tag = Tag(*b"LOWN");
-    pub(crate) const READ_ONLY: Tag = Tag(*b"RDON");
-    pub(crate) const AUTHORITIES: Tag = Tag(*b"AUTH");
-    pub(crate) const BACKUP_SCHEDULE: Tag = Tag(*b"BKUP");
-    pub(crate) const ETCD_IDS: Tag = Tag(*b"EIDS");
-    pub(crate) const AUDIT: Tag = Tag(*b"AUDT");
-    pub(crate) const HISTORY: Tag = Tag(*b"HIST");
-    pub(crate) const STAMPS: Tag = Tag(*b"STMP");
-    pub(crate) const DICTIONARIES: Tag = Tag(*b"DICT");
-    pub(crate) const SAVINGS: Tag = Tag(*b"SAVE");
-    pub(crate) const DEAD: Tag = Tag(*b"DEAD");
-    pub(crate) const EXTENTS: Tag = Tag(*b"EXTE");
-    pub(crate) const SHARDS: Tag = Tag(*b"PART");
-    pub(crate) const CHUNKS: Tag = Tag(*b"PIEC");
-    pub(crate) const REFERENCES: Tag = Tag(*b"XREF");
-    pub(crate) const RETAINED: Tag = Tag(*b"HELD");
-    pub(crate) const IMAGE: Tag = Tag(*b"KEYS");
-    pub(crate) const VALUES: Tag = Tag(*b"VALS");
+    tags! { FOR_STATE:
+        LEVEL = b"LEVL",
+        SESSIONS = b"SESS",
+        ONCE = b"ONCE",
+        LEASES = b"LEAS",
+        IMPLICIT_LEASES = b"OWNL",
+        USERS = b"USER",
+        MIGRATION = b"MIGR",
+        CONFINEMENTS = b"CONF",
+        ENROLLMENT = b"NEWC",
+        CERTIFICATES = b"CERT",
+        TOKEN_CREATORS = b"TOKC",
+        TOKEN_GRANTS = b"TOKG",
+        LEASE_OWNERS = b"LOWN",
+        READ_ONLY = b"RDON",
+        AUTHORITIES = b"AUTH",
+        BACKUP_SCHEDULE = b"BKUP",
+        ETCD_IDS = b"EIDS",
+        AUDIT = b"AUDT",
+        HISTORY = b"HIST",
+        STAMPS = b"STMP",
+        DICTIONARIES = b"DICT",
+    }
+    tags! { FOR_KEYS:
+        SAVINGS = b"SAVE",
+        DEAD = b"DEAD",
+        EXTENTS = b"EXTE",
+        SHARDS = b"PART",
+        CHUNKS = b"PIEC",
+        REFERENCES = b"XREF",
+        RETAINED = b"HELD",
+        IMAGE = b"KEYS",
+        VALUES = b"VALS",
+    }
 
     /// Whether the section describes the keys and values. These sections follow all others.
     pub(crate) fn is_for_keys(self) -> bool {
-        let layout = [Tag::DEAD, Tag::SHARDS, Tag::CHUNKS, Tag::RETAINED, Tag::EXTENTS];
-        layout.contains(&self)
-            || [Tag::SAVINGS, Tag::REFERENCES, Tag::IMAGE, Tag::VALUES].contains(&self)
-    }
-
-    fn is_known(self) -> bool {
-        let state = [
-            Tag::LEVEL,
-            Tag::SESSIONS,
-            Tag::ONCE,
-            Tag::USERS,
-            Tag::CONFINEMENTS,
-            Tag::CERTIFICATES,
-            Tag::TOKEN_GRANTS,
-            Tag::LEASE_OWNERS,
-            Tag::AUTHORITIES,
-            Tag::READ_ONLY,
-            Tag::HISTORY,
-            Tag::STAMPS,
-            Tag::MIGRATION,
-            Tag::AUDIT,
-            Tag::ETCD_IDS,
-            Tag::DICTIONARIES,
-            Tag::BACKUP_SCHEDULE,
-        ];
-        let others = [Tag::LEASES, Tag::IMPLICIT_LEASES, Tag::ENROLLMENT, Tag::TOKEN_CREATORS];
-        state.contains(&self) || others.contains(&self) || self.is_for_keys()
+        Tag::FOR_KEYS.contains(&self)
     }
 }
 
@@ -138,7 +131,7 @@ impl Section {
 
     /// Whether this build supports the section's tag and version.
     pub(crate) fn is_known(&self) -> bool {
-        self.tag.is_known() && self.version == 0
+        (Tag::FOR_STATE.contains(&self.tag) || self.tag.is_for_keys()) && self.version == 0
     }
 
     pub(crate) fn encode(&self) -> [u8; SECTION_BYTES] {
@@ -164,6 +157,64 @@ impl fmt::Display for Tag {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.escape_ascii().fmt(f)
     }
+}
+
+/// The contents of the sections that hold metadata rather than keys or values, in file order.
+#[derive(Default)]
+pub(crate) struct Sections(pub(crate) Vec<(Tag, Vec<u8>)>);
+
+impl Sections {
+    pub(crate) fn add(&mut self, tag: Tag, value: &impl Serialize) {
+        self.0.push((tag, encode(value)));
+    }
+
+    pub(crate) fn add_if(&mut self, is_needed: bool, tag: Tag, value: &impl Serialize) {
+        self.add_encoded(tag, is_needed.then(|| encode(value)));
+    }
+
+    pub(crate) fn add_encoded(&mut self, tag: Tag, bytes: Option<Vec<u8>>) {
+        self.0.extend(bytes.map(|bytes| (tag, bytes)));
+    }
+
+    pub(crate) fn get(&self, tag: Tag) -> Option<&[u8]> {
+        self.0.iter().find(|(found, _)| *found == tag).map(|(_, bytes)| &bytes[..])
+    }
+
+    /// Decodes a section, ignoring any further fields. Returns `None` if it is missing or invalid.
+    pub(crate) fn decode<T: DeserializeOwned>(&self, tag: Tag) -> Option<T> {
+        postcard::from_bytes(self.get(tag)?).ok()
+    }
+
+    /// The entries for the section table.
+    pub(crate) fn table(&self) -> impl Iterator<Item = Section> {
+        self.0.iter().map(|(tag, bytes)| Section::of(*tag, bytes.len() as u64))
+    }
+
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES))
+    }
+}
+
+/// The statistics of one shard, as stored in a snapshot.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ShardStats {
+    pub(crate) nodes: u64,
+    pub(crate) keys: u64,
+    pub(crate) live_bytes: u64,
+    pub(crate) dead_bytes: u64,
+    /// The number of extents (memory regions for long values) that belong to the shard.
+    pub(crate) extents: u32,
+    pub(crate) fragmented_bytes: u64,
+}
+
+impl ShardStats {
+    pub(crate) fn counts(&self) -> SizeCounts {
+        SizeCounts { nodes: self.nodes, keys: self.keys, live_bytes: self.live_bytes }
+    }
+}
+
+pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
+    postcard::to_allocvec(value).expect("serializing to memory cannot fail")
 }
 
 /// The size of the checksummed blocks into which a section is divided.

@@ -83,30 +83,26 @@ impl SnapshotRepair {
     /// # Errors
     /// As [`Store::load`], except for corrupt files of a shard.
     pub fn open(dir: &Dir, path: &Path, options: Options) -> Result<SnapshotRepair, Error> {
-        let mut content = LoadedSnapshot::read(dir, path, options, OnCorruption::SkipShard)?;
-        let shards = content.shards.len();
+        let mut loaded = LoadedSnapshot::read(dir, path, options, OnCorruption::SkipShard)?;
+        let shards = loaded.shards.len();
         let empty_bytes = shard_address_bytes(options.arena_bytes, 0, shards == 1);
         let mut corrupt = Vec::new();
         let mut intact = IntactKeys::default();
         for number in 0..shards {
-            let before = content.shards.get(number + 1).map(|next| next.from.to_vec());
-            let shard = &mut content.shards[number];
+            let before = loaded.shards.get(number + 1).map(|next| next.from.to_vec());
+            let shard = &mut loaded.shards[number];
             if shard.tree.is_none() {
                 shard.tree = Some(Tree::new(empty_bytes, options.hash_seed)?);
                 let keys = KeySpan { from: shard.from.to_vec(), before };
                 intact.exclude(keys.clone());
-                corrupt.push(CorruptShard {
-                    number,
-                    keys,
-                    counts: shard.counts,
-                    replacement: None,
-                });
+                let counts = shard.counts;
+                corrupt.push(CorruptShard { number, keys, counts, replacement: None });
             }
         }
-        let retained_from = content.retained_from;
-        let exceeds_memory = content.leaves_values_in_files(content.header.shared_bytes())
-            && content.header.shared_bytes() > options.split_bytes_max / 2;
-        let (store, meta) = content.store()?;
+        let retained_from = loaded.retained_from;
+        let exceeds_memory = loaded.leaves_values_in_files(loaded.header.shared_bytes())
+            && loaded.header.shared_bytes() > options.split_bytes_max / 2;
+        let (store, meta) = loaded.store()?;
         Ok(SnapshotRepair {
             path: path.to_owned(),
             options,
@@ -217,15 +213,15 @@ impl SnapshotRepair {
     pub fn write(self, dir: &Dir) -> Result<(), Error> {
         // Entries may have been replayed on the intact shards, so they are loaded again.
         drop(self.intact);
-        let mut content =
+        let mut loaded =
             LoadedSnapshot::read(dir, &self.path, self.options, OnCorruption::SkipShard)?;
-        content.retained_from = self.retained_from;
+        loaded.retained_from = self.retained_from;
         for CorruptShard { number, replacement, .. } in self.corrupt {
-            if let Some(shard) = content.shards.get_mut(number) {
+            if let Some(shard) = loaded.shards.get_mut(number) {
                 shard.tree = replacement;
             }
         }
-        let (mut store, meta) = content.store()?;
+        let (mut store, meta) = loaded.store()?;
         let mut checkpoint = store.checkpoint();
         // Verify reused files: a repaired shard's file may have the same name as a corrupt file.
         checkpoint.verify_all = true;

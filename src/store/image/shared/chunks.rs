@@ -18,9 +18,10 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::file::{self, FileId, FileSource};
+use super::file::{FileId, FileSource};
 use super::writer::Writer;
 use crate::store::Error;
+use crate::store::image::files::in_parallel;
 use crate::store::keys::arena::UNIT_BYTES;
 use crate::store::keys::baseline::{Baseline, LINE_BYTES, LINE_UNITS};
 use crate::store::keys::frozen::FrozenShard;
@@ -166,7 +167,7 @@ pub(crate) fn restore(
 ) -> Result<Baseline, Error> {
     let bytes = memory.len() as u64;
     let work = chunks.iter().zip(memory.chunks_mut(chunk_bytes as usize));
-    let patched = file::in_parallel(work.collect(), bytes, |((base, patch), chunk)| {
+    let patched = in_parallel(work.collect(), bytes, |((base, patch), chunk)| {
         base.fill(&mut chunk[..base.file_id.bytes as usize])?;
         let Some(patch) = patch else { return Ok(Vec::new()) };
         apply(&patch.bytes()?, chunk).ok_or_else(|| patch.corrupt("invalid patch file"))

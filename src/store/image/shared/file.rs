@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::parity::{self, Parity};
 use crate::disk;
-use crate::lock::Mutex;
 use crate::store::Error;
 use crate::store::image::files::{Dir, SequentialReader};
 use crate::store::image::format::sections::BLOCK_BYTES;
@@ -75,9 +74,9 @@ impl FileId {
     }
 
     /// Reads and verifies this file's contents from `source`.
-    pub(super) fn read(&self, source: &mut SequentialReader) -> Result<Vec<u8>, Error> {
+    pub(super) fn read(&self, mut source: SequentialReader) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; self.bytes as usize];
-        self.fill(source, &mut bytes).map(|()| bytes)
+        self.fill(&mut source, &mut bytes).map(|()| bytes)
     }
 
     /// Verifies this file's contents in `source` without keeping them.
@@ -170,14 +169,6 @@ impl FileId {
             && self.correct(dir, set).is_err_and(|error| error.is_lost())
     }
 
-    /// Removes this file from the given set, if it exists.
-    pub(super) fn remove(&self, dir: &Dir, set: Set) -> Result<(), Error> {
-        match dir.disk.remove(&self.path(dir, set)) {
-            Err(error) if !error.is_not_found() => Err(error.into()),
-            Ok(()) | Err(_) => Ok(()),
-        }
-    }
-
     pub(super) fn open(&self, dir: &Dir, set: Set) -> Result<SequentialReader, Error> {
         SequentialReader::open(dir, &self.path(dir, set))
     }
@@ -242,7 +233,7 @@ impl FileSource {
             Err(error) if error.is_lost() => {}
             corrected => return corrected.map(Some),
         }
-        match file_id.open(dir, set.other()).and_then(|mut source| file_id.read(&mut source)) {
+        match file_id.open(dir, set.other()).and_then(|source| file_id.read(source)) {
             Ok(contents) => {
                 tracing::warn!(%error, "using the second copy of a snapshot file: check the disk");
                 // Check again, because the file may have been rewritten in the meantime.
@@ -260,36 +251,5 @@ impl FileSource {
     }
 }
 
-/// Maps `work`, which totals `bytes`, on all CPUs. Returns the results in order or the first error.
-pub(crate) fn in_parallel<W: Send, T: Send>(
-    work: Vec<W>,
-    bytes: u64,
-    each: impl Fn(W) -> Result<T, Error> + Sync,
-) -> Result<Vec<T>, Error> {
-    if bytes < PARALLEL_BYTES_MIN {
-        return work.into_iter().map(each).collect();
-    }
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(work.len());
-    let mut results: Vec<_> = work.iter().map(|_| None).collect();
-    let work = Mutex::new(work.into_iter().zip(&mut results));
-    let run = || {
-        loop {
-            let Some((next, result)) = work.lock().next() else { return };
-            if result.insert(each(next)).is_err() {
-                return;
-            }
-        }
-    };
-    std::thread::scope(|scope| {
-        (1..threads).for_each(|_| _ = scope.spawn(run));
-        run();
-    });
-    drop(work);
-    // A result can be missing only after an earlier error.
-    results.into_iter().flatten().collect()
-}
-
-/// The minimum amount of data that justifies spawning threads.
-const PARALLEL_BYTES_MIN: u64 = 4 << 20;
 /// The file name suffix for each file set.
 pub(super) const SUFFIXES: [&str; 2] = [".a.values", ".b.values"];

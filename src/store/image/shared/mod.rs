@@ -53,6 +53,10 @@ pub(crate) struct FileList {
 }
 
 impl FileList {
+    pub(super) fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| u64::from(file.bytes)).sum()
+    }
+
     /// The sources for the listed files, stored next to the snapshot at `path`.
     pub(super) fn external_sources(&self, dir: &Dir, path: &Path) -> Vec<FileSource> {
         let location = || Location::External(dir.clone(), self.set, path.to_owned());
@@ -64,13 +68,9 @@ impl ImageReader {
     /// Decodes and validates the file list in the `EXTE` section.
     pub(super) fn file_list(&self, header: &Header, section: &[u8]) -> Result<FileList, Error> {
         let bytes = header.shared_bytes();
-        let list = postcard::take_from_bytes(section).ok().filter(|(list, rest)| {
-            let FileList { fragmented_bytes, files, .. } = list;
-            let sum: u64 = files.iter().map(|file| u64::from(file.bytes)).sum();
-            rest.is_empty() && sum == bytes && *fragmented_bytes <= bytes
-        });
-        let invalid = || self.source.corrupt(0, "invalid list of shared files");
-        list.map(|(list, _)| list).ok_or_else(invalid)
+        let list = crate::proto::decode::<FileList>(section, "file list").ok();
+        list.filter(|list| list.bytes() == bytes && list.fragmented_bytes <= bytes)
+            .ok_or_else(|| self.source.corrupt(0, "invalid list of shared files"))
     }
 
     /// Locates the data files listed in `EXTE`. The reader must be at the start of section `VALS`.
@@ -101,7 +101,7 @@ impl ImageReader {
                 let list = self.read_section(section.bytes)?;
                 return self.file_list(&header, &list).map(Some);
             }
-            self.skip(section.bytes)?;
+            self.split_off(section.bytes)?;
         }
         Err(self.source.corrupt(0, "missing list of shared files"))
     }
@@ -165,8 +165,8 @@ impl Dir {
     pub(super) fn remove_corrupt_files(&self, path: &Path) -> Result<(), Error> {
         let Ok(Some(FileList { set, files, .. })) = self.file_list(path) else { return Ok(()) };
         let mut lost = files.iter().filter(|file_id| file_id.is_lost(self, set));
-        lost.try_for_each(|file_id| file_id.remove(self, set))?;
-        Ok(self.disk.sync_dir(&self.path)?)
+        lost.try_for_each(|file_id| self.unlink(&file_id.name(set)))?;
+        self.sync()
     }
 
     /// Durably removes the shared files that are neither referenced by a snapshot nor pinned.
@@ -202,12 +202,7 @@ impl Dir {
             }
         }
         files.retain(|name| !needed.contains(*name) && !in_use.contains_key(*name));
-        for name in files.iter().copied() {
-            match self.disk.remove(&self.path.join(name)) {
-                Err(error) if !error.is_not_found() => return Err(error.into()),
-                Ok(()) | Err(_) => {}
-            }
-        }
-        if files.is_empty() { Ok(()) } else { Ok(self.disk.sync_dir(&self.path)?) }
+        files.iter().try_for_each(|name| self.unlink(name))?;
+        if files.is_empty() { Ok(()) } else { self.sync() }
     }
 }

@@ -74,7 +74,7 @@ impl Scrub {
             && !self.is_last_copy(file_id, set)
         {
             // A later snapshot would reuse the file. If this fails, the next pass tries again.
-            let _ = file_id.remove(&self.dir, set);
+            let _ = self.dir.unlink(&file_id.name(set));
         }
         is_corrupt()
     }

@@ -56,7 +56,7 @@ impl ValueFile {
 
     /// Overwrites this file with its second copy, and returns the contents.
     fn restore_from_copy(&self) -> Result<Vec<u8>, Error> {
-        let mut contents = self.id.read(&mut self.id.open(&self.dir, self.set.other())?)?;
+        let mut contents = self.id.read(self.id.open(&self.dir, self.set.other())?)?;
         let path = self.id.path(&self.dir, self.set);
         tracing::warn!(?path, "using the second copy of a snapshot file: check the disk");
         contents.extend(Parity::of(&contents, self.id.hash).trailer());

@@ -32,14 +32,15 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Creates a writer for the given file set, and pins the `known` files so they can be reused.
+    /// Creates a writer for the snapshot in `main`, and pins the `known` files for reuse.
     pub(crate) fn new(
-        group: FileGroup,
+        main: &NewFile,
         set: Set,
         unfinished: &'static str,
         level: Level,
         known: &[FileId],
     ) -> Result<Writer, Error> {
+        let group = main.group.clone();
         let used = vec![group.dir.pin(known)];
         let existing = group.dir.names()?.into_iter().collect();
         let has_parity = level >= level::PARITY;
@@ -80,7 +81,7 @@ impl Writer {
         }
         let other_copy =
             file_id.open(&self.group.dir, self.set.other()).and_then(SequentialReader::uncached);
-        match other_copy.and_then(|mut other_copy| file_id.read(&mut other_copy)) {
+        match other_copy.and_then(|source| file_id.read(source)) {
             Ok(bytes) => self.write(file_id, &bytes).map(|()| true),
             Err(error) if error.is_lost() => Ok(false),
             Err(error) => Err(error),
@@ -120,14 +121,8 @@ impl Writer {
         if !sets.iter().all(|&set| file_id.is_lost(dir, set)) {
             return Ok(None);
         }
-        sets.iter().try_for_each(|&set| file_id.remove(dir, set))?;
+        sets.iter().try_for_each(|&set| dir.unlink(&file_id.name(set)))?;
         Ok(Some(file_id.path(dir, self.set)))
-    }
-
-    /// Fsyncs the directory, which makes all renames durable.
-    pub(crate) fn sync(&self) -> Result<(), Error> {
-        let dir = &self.group.dir;
-        Ok(dir.disk.sync_dir(&dir.path)?)
     }
 
     fn write(&mut self, file_id: &FileId, bytes: &[u8]) -> Result<(), Error> {

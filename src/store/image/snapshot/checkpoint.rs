@@ -5,40 +5,36 @@
 //! writes (see `frozen`).
 //!
 //! The snapshot therefore includes dead versions, unless a memory compaction has removed them
-//! first.
+//! first. It is a single file if the store is small and has no long values, if it is written
+//! outside a node's data directory, or if the feature level is below 5.
 
-use std::sync::Arc;
-
-use super::content::{self, Image};
-use super::{Copies, Dir, SnapshotInfo, SnapshotMeta};
-use crate::proto::command::{Level, Revision};
+use super::{SnapshotInfo, SnapshotMeta};
+use crate::proto::command::Revision;
+use crate::proto::level;
 use crate::raft::Index;
-use crate::store::image::files::Pace;
+use crate::store::image::compaction::DEAD_BYTES_MIN;
+use crate::store::image::files::{Dir, NewFile, Pace};
+use crate::store::image::format::ImageWriter;
 use crate::store::image::format::header::Header;
-use crate::store::image::format::sections::Tag;
+use crate::store::image::format::sections::{
+    BLOCK_BYTES, Section, Sections, ShardStats, Tag, encode,
+};
+use crate::store::image::format::state::FrozenState;
+use crate::store::image::shared::file::FileId;
+use crate::store::image::shared::writer::Writer;
+use crate::store::image::shared::{Copies, FileList, chunks, extents};
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::extents::EXTENT_BYTES;
-use crate::store::keys::frozen::FrozenKeys;
-use crate::store::state::authors::FrozenStamps;
-use crate::store::state::history::History;
-use crate::store::state::leases::Leases;
-use crate::store::state::once::DedupTable;
-use crate::store::state::session::Sessions;
-use crate::store::{ClusterMetadata, Dictionaries, Error, Store};
+use crate::store::keys::frozen::{FrozenKeys, FrozenShard};
+use crate::store::{Error, Store};
 
 /// A point-in-time view of the store after one log entry.
 pub struct Checkpoint {
     frozen: FrozenKeys,
-    sessions: Sessions,
-    once: DedupTable,
-    leases: Leases,
-    users: Arc<ClusterMetadata>,
-    history: History,
-    stamps: FrozenStamps,
-    dictionaries: Dictionaries,
-    level: Level,
+    state: FrozenState,
     applied: Index,
     revision: Revision,
+    oldest: Revision,
     state_hash: u64,
     counts: SizeCounts,
     /// The oldest revision for which the store still has every key version in memory.
@@ -77,16 +73,10 @@ impl Store {
         }
         Checkpoint {
             frozen: self.space.freeze(),
-            sessions: self.sessions.clone(),
-            once: self.once.clone(),
-            leases: self.leases.clone(),
-            users: Arc::clone(&self.users),
-            history: self.history.clone(),
-            stamps: self.freeze_stamps(),
-            dictionaries: self.space.dictionaries().clone(),
-            level: self.level,
+            state: FrozenState::of(self),
             applied: self.applied,
             revision: self.revision,
+            oldest: self.history.oldest(),
             state_hash: self.state_hash,
             counts: self.space.counts(),
             retained_from: Revision(self.space.shards().retained_from()),
@@ -126,35 +116,168 @@ impl Checkpoint {
         on_progress: &mut dyn FnMut(),
     ) -> Result<SnapshotInfo, Error> {
         assert_eq!(meta.index, self.applied, "the metadata matches the checkpoint's index");
-        let Checkpoint { sessions, once, leases, users, history, level, .. } = &self;
-        let mut small = content::state(*level, sessions, once, leases, users, history);
-        small.extend(self.stamps.encode().map(|section| (Tag::STAMPS, section)));
-        small.extend(self.dictionaries.encode().map(|section| (Tag::DICTIONARIES, section)));
-        let savings: Vec<u64> = self.frozen.shards.iter().map(|it| it.saved_bytes).collect();
-        if savings.iter().any(|&bytes| bytes > 0) {
-            small.push((Tag::SAVINGS, content::encode(&savings)));
-        }
-        if self.retained_from > history.oldest() {
-            small.push((Tag::RETAINED, content::encode(&self.retained_from.0)));
-        }
+        // Ignore errors of the cleanup: the next snapshot removes any leftover files.
+        self.write_files(dir, meta, pace, on_progress).inspect_err(|_| _ = dir.remove_unused())
+    }
+
+    fn write_files(
+        self,
+        dir: &Dir,
+        meta: &SnapshotMeta,
+        pace: &Pace,
+        on_progress: &mut dyn FnMut(),
+    ) -> Result<SnapshotInfo, Error> {
+        let Checkpoint { frozen, state, chunk_bytes, oldest, retained_from, .. } = self;
+        let level = state.level;
+        let has_values = frozen.extents().next().is_some();
+        let keys_bytes: u64 = frozen.shards.iter().map(FrozenShard::bytes).sum();
+        let can_share = dir.in_use.is_some();
+        let is_chunked =
+            can_share && level >= level::CHUNKS && (has_values || keys_bytes > chunk_bytes.into());
         let header = Header {
             meta: meta.clone(),
             state_hash: self.state_hash,
             counts: self.counts,
             revision: self.revision,
-            oldest: self.history.oldest(),
+            oldest,
             sections: Vec::new(),
-            has_files: false,
+            has_files: is_chunked || can_share && level >= level::VALUE_FILES && has_values,
         };
-        let Checkpoint {
-            frozen, level, chunk_bytes, cache_bytes, verify_all, copies, stamps, ..
-        } = self;
-        // Let a history compaction free the chunks while the snapshot is written.
-        drop(stamps);
-        Image { header, small, frozen, level, chunk_bytes, cache_bytes, verify_all, copies }.write(
-            dir,
-            pace,
-            on_progress,
-        )
+        let mut sections = state.encode();
+        let savings: Vec<u64> = frozen.shards.iter().map(|it| it.saved_bytes).collect();
+        sections.add_if(savings.iter().any(|&bytes| bytes > 0), Tag::SAVINGS, &savings);
+        sections.add_if(retained_from > oldest, Tag::RETAINED, &retained_from.0);
+        if !is_chunked && let [only] = &frozen.shards[..] {
+            sections.add_if(only.dead_bytes >= DEAD_BYTES_MIN, Tag::DEAD, &only.dead_bytes);
+        } else {
+            sections.add(Tag::SHARDS, &Vec::from_iter(frozen.shards.iter().map(shard_stats)));
+        }
+
+        let file = NewFile::create(dir, &super::name(meta.index), pace.clone())?;
+        let mut main = MainFile { header, sections, arenas: &frozen.shards, on_progress };
+        if !main.header.has_files {
+            return main.write_alone(file, &frozen);
+        }
+        let reusable = reusable_files(&frozen, chunk_bytes);
+        let set = file.group.dir.next_set(meta.index, self.copies)?;
+        let mut writer = Writer::new(&file, set, "checkpoint.values", level, &reusable)?;
+        writer.verify_all = self.verify_all;
+        let mut files = Vec::new();
+        // Write the keys first: until then, each write to the store must save the old bytes.
+        if is_chunked {
+            let write = |shard| {
+                chunks::write(shard, chunk_bytes, &mut writer, &mut files, main.on_progress)
+            };
+            let arenas = frozen.shards.iter().map(write).collect::<Result<_, _>>()?;
+            main.sections.add(Tag::CHUNKS, &chunks::ChunkLayout { chunk_bytes, arenas });
+            main.arenas = &[];
+        }
+        let (extents, references) = extents::plan(&frozen, self.cache_bytes);
+        main.sections.add_encoded(Tag::REFERENCES, references.as_ref().map(encode));
+        let list = FileList { set, fragmented_bytes: frozen.fragmented_bytes(), files };
+        main.write_with_extents(file, &mut writer, list, &extents)
     }
+}
+
+/// The contents of a snapshot's main file that precede the long values.
+struct MainFile<'a> {
+    header: Header,
+    sections: Sections,
+    /// The shards whose arenas are not stored in shared files.
+    arenas: &'a [FrozenShard],
+    on_progress: &'a mut dyn FnMut(),
+}
+
+impl MainFile<'_> {
+    /// Writes a snapshot without shared files (format version 5).
+    fn write_alone(mut self, file: NewFile, frozen: &FrozenKeys) -> Result<SnapshotInfo, Error> {
+        let lengths: Vec<u64> = frozen.extents().map(|(_, len)| len as u64).collect();
+        let has_values = !lengths.is_empty();
+        self.sections.add_if(has_values, Tag::EXTENTS, &(&lengths, frozen.fragmented_bytes()));
+        let values = has_values.then(|| Section::of(Tag::VALUES, lengths.iter().sum()));
+        let mut output = self.start(file, values.as_slice())?;
+        write_values(frozen, |block| {
+            (self.on_progress)();
+            output.block(block)
+        })?;
+        super::finish(output, &self.header)
+    }
+
+    /// Writes the main file and the extent files (format version 6). `list` has the chunk files.
+    fn write_with_extents(
+        mut self,
+        file: NewFile,
+        writer: &mut Writer,
+        mut list: FileList,
+        extents: &[extents::PlannedExtent],
+    ) -> Result<SnapshotInfo, Error> {
+        // The hashes are slow to compute, so the list follows the keys. The section table needs
+        // only the length of the list, which does not depend on the hashes.
+        let first = list.files.len();
+        list.files.extend(extents.iter().map(|it| FileId { bytes: it.len as u32, hash: [0; 32] }));
+        let rest = [
+            Section::of(Tag::EXTENTS, encode(&list).len() as u64),
+            Section::of(Tag::VALUES, list.bytes()),
+        ];
+        let mut output = self.start(file, &rest)?;
+        for (extent, file_id) in extents.iter().zip(&mut list.files[first..]) {
+            (self.on_progress)();
+            *file_id = extent.write(writer)?;
+        }
+        output.file.group.dir.sync()?;
+        encode(&list).chunks(BLOCK_BYTES).try_for_each(|block| output.block(block))?;
+        output.bytes += writer.new_bytes;
+        super::finish(output, &self.header)
+    }
+
+    /// Writes the header, the metadata and the arenas. The caller writes the sections in `rest`.
+    fn start(&mut self, file: NewFile, rest: &[Section]) -> Result<ImageWriter, Error> {
+        let arenas = self.arenas.iter().map(|shard| Section::of(Tag::IMAGE, shard.bytes()));
+        self.header.sections = self.sections.table().chain(arenas).collect();
+        self.header.sections.extend(rest);
+        let mut output = ImageWriter::create(file, &self.header)?;
+        let mut add = |block: &[u8]| {
+            (self.on_progress)();
+            output.block(block)
+        };
+        self.sections.blocks().try_for_each(&mut add)?;
+        self.arenas.iter().try_for_each(|shard| shard.read(BLOCK_BYTES, &mut add))?;
+        Ok(output)
+    }
+}
+
+/// The files of earlier snapshots that must not be removed to free space on a full disk.
+fn reusable_files(frozen: &FrozenKeys, chunk_bytes: u32) -> Vec<FileId> {
+    let extents = frozen.extents().filter_map(|(extent, len)| {
+        Some(FileId { bytes: len as u32, hash: extent.cached_hash(len)? })
+    });
+    frozen.shards.iter().flat_map(|it| chunks::bases(it, chunk_bytes)).chain(extents).collect()
+}
+
+fn shard_stats(shard: &FrozenShard) -> ShardStats {
+    let &FrozenShard { counts, dead_bytes, fragmented_bytes, .. } = shard;
+    let SizeCounts { nodes, keys, live_bytes } = counts;
+    let extents = shard.extents().count() as u32;
+    ShardStats { nodes, keys, live_bytes, dead_bytes, extents, fragmented_bytes }
+}
+
+/// Regroups the extents into full blocks and passes them to `add`. The last block may be shorter.
+fn write_values(
+    frozen: &FrozenKeys,
+    mut add: impl FnMut(&[u8]) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut block = Vec::with_capacity(BLOCK_BYTES);
+    for (extent, len) in frozen.extents() {
+        let mut bytes = &*extent.read(0..len)?;
+        while !bytes.is_empty() {
+            let next;
+            (next, bytes) = bytes.split_at(bytes.len().min(BLOCK_BYTES - block.len()));
+            block.extend_from_slice(next);
+            if block.len() == BLOCK_BYTES {
+                add(&block)?;
+                block.clear();
+            }
+        }
+    }
+    if block.is_empty() { Ok(()) } else { add(&block) }
 }

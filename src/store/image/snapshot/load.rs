@@ -1,32 +1,31 @@
-//! Loads a store from a snapshot.
+//! Loads a store from a snapshot in any of its three layouts.
+//!
+//! | layout | arenas | extents |
+//! |---|---|---|
+//! | chunked: version 6 with `PIEC` | shared files | shared files |
+//! | version 6 without `PIEC`, from feature levels 5 and 6 | `KEYS` sections | shared files |
+//! | version 5 | `KEYS` sections | the `VALS` section |
 
 use std::path::Path;
-use std::sync::Arc;
 
 use super::SnapshotMeta;
-use super::content::{SectionData, ShardStats};
-use crate::proto::command::{Level, Revision};
+use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::store::image::compaction::shard_address_bytes;
-use crate::store::image::files::Dir;
+use crate::store::image::files::{Dir, in_parallel};
 use crate::store::image::format::header::Header;
-use crate::store::image::format::sections::{Section, Tag};
+use crate::store::image::format::sections::{Section, Sections, ShardStats, Tag};
 use crate::store::image::format::{self, ImageReader};
 use crate::store::image::shared::chunks::{self, ChunkLayout};
 use crate::store::image::shared::extents::References;
-use crate::store::image::shared::file::{self, FileSource};
+use crate::store::image::shared::file::FileSource;
 use crate::store::keys::arena::{Arena, ArenaWriter};
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::extents::{Extent, ExtentRef};
 use crate::store::keys::keyspace::{Keyspace, NewShard};
 use crate::store::keys::skiplist;
 use crate::store::keys::tree::Tree;
-use crate::store::state::authors::{self, LastStamp};
-use crate::store::state::history::History;
-use crate::store::state::leases::Leases;
-use crate::store::state::once::DedupTable;
-use crate::store::state::session::Sessions;
-use crate::store::{ClusterMetadata, Dictionaries, Error, Options, Store};
+use crate::store::{Error, Options, Store};
 
 impl Store {
     /// Loads a store from a snapshot, verifying every byte that it reads. If the long values exceed
@@ -40,9 +39,8 @@ impl Store {
 pub(crate) struct LoadedSnapshot {
     input: ImageReader,
     pub(crate) header: Header,
-    pub(crate) options: Options,
-    /// The snapshot sections that hold metadata rather than keys or values.
-    small: Vec<SectionData>,
+    options: Options,
+    sections: Sections,
     pub(crate) shards: Vec<LoadedShard>,
     /// The oldest revision for which the loaded shards have every key version.
     pub(crate) retained_from: Revision,
@@ -81,68 +79,66 @@ struct Values {
 }
 
 impl LoadedSnapshot {
+    fn open(dir: &Dir, path: &Path, options: Options) -> Result<LoadedSnapshot, Error> {
+        let mut input = ImageReader::open(dir, path)?;
+        let header = input.header()?;
+        let (sections, retained_from) = (Sections::default(), header.oldest);
+        Ok(LoadedSnapshot { input, header, options, sections, shards: Vec::new(), retained_from })
+    }
+
     pub(crate) fn read(
         dir: &Dir,
         path: &Path,
         options: Options,
         on_corruption: OnCorruption,
     ) -> Result<LoadedSnapshot, Error> {
-        let mut input = ImageReader::open(dir, path)?;
-        let header = input.header()?;
-        let small = Vec::new();
-        let shards = Vec::new();
-        let retained_from = header.oldest;
-        let mut content = LoadedSnapshot { input, header, options, small, shards, retained_from };
-        content.read_sections(on_corruption)?;
-        let savings = content.decode::<Vec<u64>>(Tag::SAVINGS).unwrap_or_default();
-        for (shard, saved_bytes) in content.shards.iter_mut().zip(savings) {
+        let mut loaded = LoadedSnapshot::open(dir, path, options)?;
+        loaded.read_sections(on_corruption)?;
+        let savings: Vec<u64> = loaded.sections.decode(Tag::SAVINGS).unwrap_or_default();
+        for (shard, saved_bytes) in loaded.shards.iter_mut().zip(savings) {
             shard.tree.iter_mut().for_each(|tree| tree.saved_bytes = saved_bytes);
         }
-        if let Some(retained_from) = content.section(Tag::RETAINED) {
-            let retained_from = postcard::from_bytes(retained_from).ok().map(Revision);
-            let retained_from = retained_from.filter(|it| *it <= content.header.revision);
-            content.retained_from =
-                content.retained_from.max(retained_from.ok_or_else(|| content.invalid())?);
+        if loaded.sections.get(Tag::RETAINED).is_some() {
+            let from = loaded.sections.decode(Tag::RETAINED).map(Revision);
+            let from = loaded.require(from.filter(|it| *it <= loaded.header.revision))?;
+            loaded.retained_from = loaded.retained_from.max(from);
         }
-        Ok(content)
+        Ok(loaded)
     }
 
     /// Reads the sections that precede the keys. Returns a store without keys, the header, and a
     /// reader for the remaining sections.
-    pub(crate) fn read_state(
+    pub(super) fn read_state(
         dir: &Dir,
         path: &Path,
     ) -> Result<(Store, Header, ImageReader), Error> {
-        let mut input = ImageReader::open(dir, path)?;
-        let header = input.header()?;
-        let mut small = Vec::new();
-        for section in header.sections.iter().take_while(|section| !section.tag.is_for_keys()) {
-            small.push((section.tag, input.read_section(section.bytes)?));
+        let mut loaded = LoadedSnapshot::open(dir, path, Options::new(SPARE_BYTES, 0))?;
+        for section in loaded.header.split_sections().0 {
+            loaded.sections.0.push((section.tag, loaded.input.read_section(section.bytes)?));
         }
-        let options = Options::new(SPARE_BYTES, 0);
-        let shards = Vec::new();
-        let retained_from = header.oldest;
-        let content = LoadedSnapshot { input, header, options, small, shards, retained_from };
-        let empty = (Box::default(), Tree::new(options.arena_bytes, options.hash_seed)?);
-        let store = content.build_store(vec![empty]).ok_or_else(|| content.invalid())?;
-        Ok((store, content.header, content.input))
+        let store = loaded.build_store(vec![(Box::default(), Tree::new(SPARE_BYTES, 0)?)])?;
+        Ok((store, loaded.header, loaded.input))
     }
 
     /// Builds the store. Fails if a shard is missing or a section is invalid.
     pub(crate) fn store(mut self) -> Result<(Store, SnapshotMeta), Error> {
         let shards = std::mem::take(&mut self.shards).into_iter();
         let shards: Option<Vec<NewShard>> = shards.map(|it| Some((it.from, it.tree?))).collect();
-        let store =
-            shards.filter(|shards| !shards.is_empty()).and_then(|shards| self.build_store(shards));
-        Ok((store.ok_or_else(|| self.invalid())?, self.header.meta))
+        let shards = self.require(shards.filter(|shards| !shards.is_empty()))?;
+        Ok((self.build_store(shards)?, self.header.meta))
+    }
+
+    fn build_store(&self, shards: Vec<NewShard>) -> Result<Store, Error> {
+        let space = Keyspace::of(shards, self.retained_from);
+        self.require(self.sections.build_store(&self.header, space, self.options))
     }
 
     fn read_sections(&mut self, on_corruption: OnCorruption) -> Result<(), Error> {
         let sections = self.header.sections.clone();
         let count = |tag| sections.iter().filter(|section| section.tag == tag).count();
-        let images = count(Tag::IMAGE);
+        let shards = count(Tag::IMAGE);
         let is_chunked = count(Tag::CHUNKS) > 0;
-        let is_inconsistent = is_chunked && (images > 0 || !self.header.has_files);
+        let is_inconsistent = is_chunked && (shards > 0 || !self.header.has_files);
         if count(Tag::EXTENTS) != count(Tag::VALUES) || is_inconsistent {
             return Err(self.invalid());
         }
@@ -153,7 +149,7 @@ impl LoadedSnapshot {
             match tag {
                 _ if !section.is_known() => self.input.for_each_block(bytes, |_| Ok(()))?,
                 Tag::IMAGE => {
-                    let mut writer = self.reserve(bytes, images)?;
+                    let mut writer = self.reserve(bytes, shards)?;
                     self.input.section(writer.restore(bytes)?)?;
                     arenas.push(writer);
                 }
@@ -167,30 +163,26 @@ impl LoadedSnapshot {
                         return Err(Error::ArenaTooSmall { bytes: all, needed });
                     }
                     if is_chunked {
-                        self.shards = self.read_shards(on_corruption)?;
+                        self.shards = self.read_chunked_shards(on_corruption)?;
                     } else {
-                        values = self.read_values(bytes)?;
+                        values = self.read_unchunked_values(bytes)?;
                     }
                 }
-                _ => self.small.push((tag, self.input.read_section(bytes)?)),
+                _ => self.sections.0.push((tag, self.input.read_section(bytes)?)),
             }
         }
         self.input.end()?;
         if !is_chunked {
-            self.shards = self.join(arenas, &values).ok_or_else(|| self.invalid())?;
+            self.shards = self.require(self.unchunked_shards(arenas, &values))?;
         }
         Ok(())
     }
 
-    fn section(&self, tag: Tag) -> Option<&[u8]> {
-        self.small.iter().find(|(found, _)| *found == tag).map(|(_, bytes)| &bytes[..])
-    }
-
-    /// Reserves memory for a shard saved as `bytes` bytes, in a snapshot with `images` shards.
-    fn reserve(&self, bytes: u64, images: usize) -> Result<ArenaWriter, Error> {
+    /// Reserves memory for a shard saved as `bytes` bytes, in a snapshot with `shards` shards.
+    fn reserve(&self, bytes: u64, shards: usize) -> Result<ArenaWriter, Error> {
         let Options { arena_bytes, shard_bytes, .. } = self.options;
-        Arena::reserve(if images == 1 || shard_bytes < u64::MAX {
-            shard_address_bytes(arena_bytes, bytes, images == 1)
+        Arena::reserve(if shards == 1 || shard_bytes < u64::MAX {
+            shard_address_bytes(arena_bytes, bytes, shards == 1)
         } else {
             // Sharding is disabled, so these shards will soon be merged.
             bytes.saturating_mul(2).saturating_add(SPARE_BYTES)
@@ -198,17 +190,20 @@ impl LoadedSnapshot {
     }
 
     /// Reads the shards from their shared files, one shard at a time.
-    fn read_shards(&mut self, on_corruption: OnCorruption) -> Result<Vec<LoadedShard>, Error> {
-        let list = self.section(Tag::EXTENTS).ok_or_else(|| self.invalid())?.to_vec();
-        let files = self.input.files(&self.header, &list)?;
-        let layout =
-            self.decode::<ChunkLayout>(Tag::CHUNKS).zip(self.decode::<Vec<_>>(Tag::SHARDS));
-        let layout = layout.filter(|(chunks, shards)| chunks.arenas.len() == shards.len());
-        let (ChunkLayout { chunk_bytes, arenas }, shards) = layout.ok_or_else(|| self.invalid())?;
+    fn read_chunked_shards(
+        &mut self,
+        on_corruption: OnCorruption,
+    ) -> Result<Vec<LoadedShard>, Error> {
+        let list = self.require(self.sections.get(Tag::EXTENTS))?;
+        let files = self.input.files(&self.header, list)?;
+        let ChunkLayout { chunk_bytes, arenas } =
+            self.require(self.sections.decode(Tag::CHUNKS))?;
+        let shards: Option<Vec<ShardStats>> = self.sections.decode(Tag::SHARDS);
+        let shards = self.require(shards.filter(|shards| shards.len() == arenas.len()))?;
         let mut files = &files[..];
         let chunks = arenas.iter().map(|arena| arena.take(chunk_bytes, &mut files));
-        let chunks: Vec<_> = chunks.collect::<Option<_>>().ok_or_else(|| self.invalid())?;
-        let count: u64 = shards.iter().map(|shard: &ShardStats| u64::from(shard.extents)).sum();
+        let chunks: Vec<_> = self.require(chunks.collect())?;
+        let count: u64 = shards.iter().map(|shard| u64::from(shard.extents)).sum();
         let extents = self.read_extents(files, on_corruption)?;
         if count != extents.len() as u64 || !arenas.is_sorted_by(|a, b| a.from < b.from) {
             return Err(self.invalid());
@@ -221,7 +216,7 @@ impl LoadedSnapshot {
             let baseline = chunks::restore(&chunks, chunk_bytes, writer.restore(arena.bytes)?);
             let tree = match on_corruption.apply(baseline)? {
                 Some(baseline) if own.len() == shard.extents as usize => {
-                    let mut tree = tree(writer, shard, &own).ok_or_else(|| self.invalid())?;
+                    let mut tree = self.require(tree(writer, shard, &own))?;
                     // The next snapshot can reuse the files only if the chunk size is unchanged.
                     if chunk_bytes == self.options.chunk_bytes {
                         tree.set_baseline(baseline);
@@ -254,14 +249,14 @@ impl LoadedSnapshot {
         };
         let mut all = Vec::new();
         for files in files.chunks(if scratch.is_some() { SPILLING_FILES_MAX } else { usize::MAX }) {
-            all.extend(file::in_parallel(files.iter().collect(), bytes, read)?);
+            all.extend(in_parallel(files.iter().collect(), bytes, read)?);
         }
-        let references: References = match self.section(Tag::REFERENCES) {
-            Some(_) => self.decode(Tag::REFERENCES).ok_or_else(|| self.invalid())?,
+        let references: References = match self.sections.get(Tag::REFERENCES) {
+            Some(_) => self.require(self.sections.decode(Tag::REFERENCES))?,
             None => (0..all.len() as u32).map(|position| (position, None)).collect(),
         };
         let resolve = |(position, portion): (u32, Option<u32>)| {
-            let extent = all.get(position as usize).ok_or_else(|| self.invalid())?;
+            let extent = self.require(all.get(position as usize))?;
             Ok(extent.clone().map(|extent| ExtentRef { extent, portion }))
         };
         references.into_iter().map(resolve).collect()
@@ -269,26 +264,27 @@ impl LoadedSnapshot {
 
     /// Whether long values of this size are not loaded into memory.
     pub(crate) fn leaves_values_in_files(&self, bytes: u64) -> bool {
-        let level = self.section(Tag::LEVEL).and_then(format::decode_level);
+        let level = self.sections.get(Tag::LEVEL).and_then(format::decode_level);
         bytes > self.options.cache_bytes && level >= Some(level::PARITY)
     }
 
     /// Reads the long values, which total `bytes` bytes.
-    fn read_values(&mut self, bytes: u64) -> Result<Values, Error> {
+    fn read_unchunked_values(&mut self, bytes: u64) -> Result<Values, Error> {
         if self.header.has_files {
-            let list = self.section(Tag::EXTENTS).ok_or_else(|| self.invalid())?.to_vec();
-            let fragmented_bytes = self.input.file_list(&self.header, &list)?.fragmented_bytes;
-            let files = self.input.files(&self.header, &list)?;
+            let list = self.require(self.sections.get(Tag::EXTENTS))?;
+            let fragmented_bytes = self.input.file_list(&self.header, list)?.fragmented_bytes;
+            let files = self.input.files(&self.header, list)?;
             let all =
                 self.read_extents(&files, OnCorruption::Fail)?.into_iter().flatten().collect();
             return Ok(Values { all, fragmented_bytes });
         }
-        let extents =
-            self.decode::<(Vec<u32>, u64)>(Tag::EXTENTS).filter(|(lengths, fragmented)| {
+        let extents = self.sections.decode::<(Vec<u32>, u64)>(Tag::EXTENTS).filter(
+            |(lengths, fragmented)| {
                 lengths.iter().map(|&len| u64::from(len)).sum::<u64>() == bytes
                     && *fragmented <= bytes
-            });
-        let (lengths, fragmented_bytes) = extents.ok_or_else(|| self.invalid())?;
+            },
+        );
+        let (lengths, fragmented_bytes) = self.require(extents)?;
         let mut lengths = lengths.into_iter().map(|len| len as usize).peekable();
         let (mut all, mut pending) = (Vec::new(), Vec::new());
         self.input.for_each_block(bytes, |block| {
@@ -305,9 +301,13 @@ impl LoadedSnapshot {
     }
 
     /// Combines the arenas and extents into shards. Returns `None` if they are inconsistent.
-    fn join(&self, arenas: Vec<ArenaWriter>, values: &Values) -> Option<Vec<LoadedShard>> {
-        let stats = match self.section(Tag::SHARDS) {
-            Some(_) => self.decode(Tag::SHARDS)?,
+    fn unchunked_shards(
+        &self,
+        arenas: Vec<ArenaWriter>,
+        values: &Values,
+    ) -> Option<Vec<LoadedShard>> {
+        let stats = match self.sections.get(Tag::SHARDS) {
+            Some(_) => self.sections.decode(Tag::SHARDS)?,
             None => vec![self.only_shard(values)?],
         };
         let mut shards = Vec::new();
@@ -330,96 +330,16 @@ impl LoadedSnapshot {
 
     /// The statistics of the only shard in a snapshot that has no `PART` section.
     fn only_shard(&self, values: &Values) -> Option<ShardStats> {
-        let dead_bytes = self.section(Tag::DEAD).map_or(Some(0), |_| self.decode(Tag::DEAD))?;
+        let dead_bytes =
+            self.sections.get(Tag::DEAD).map_or(Some(0), |_| self.sections.decode(Tag::DEAD))?;
         let SizeCounts { nodes, keys, live_bytes } = self.header.counts;
         let extents = values.all.len() as u32;
         let fragmented_bytes = values.fragmented_bytes;
         Some(ShardStats { nodes, keys, live_bytes, dead_bytes, extents, fragmented_bytes })
     }
 
-    /// Builds a store from the given shards. Returns `None` if a section is missing or invalid.
-    fn build_store(&self, shards: Vec<NewShard>) -> Option<Store> {
-        let header = &self.header;
-        let index = header.meta.index.0;
-        let sessions = Sessions::decode(self.section(Tag::SESSIONS)?, index)?;
-        let once = DedupTable::decode(self.section(Tag::ONCE)?, index)?;
-        let mut leases = match self.section(Tag::LEASES) {
-            Some(leases) => Leases::decode(leases, self.section(Tag::IMPLICIT_LEASES))?,
-            None => Leases::default(),
-        };
-        if let Some(owners) = self.section(Tag::LEASE_OWNERS) {
-            leases.decode_owners(owners)?;
-        }
-        let users = self.metadata()?;
-        let level = self.section(Tag::LEVEL).map_or(Some(Level::FIRST), format::decode_level)?;
-        let history = self.section(Tag::HISTORY)?;
-        let history = History::decode(history, header.revision, header.oldest)?;
-        let mut space = Keyspace::of(shards, self.retained_from);
-        let last_stamp = match self.section(Tag::STAMPS) {
-            Some(section) => authors::restore(section, header.revision, &mut space.stamps)?,
-            None => LastStamp::default(),
-        };
-        if let Some(section) = self.section(Tag::DICTIONARIES) {
-            space.update_dictionaries(&Dictionaries::decode(section)?);
-        }
-        space.use_extents(level >= level::EXTENTS);
-        space.publish(header.revision);
-        Some(Store {
-            space,
-            sessions,
-            once,
-            leases,
-            users: Arc::new(users),
-            history,
-            last_stamp,
-            level,
-            applied: header.meta.index,
-            revision: header.revision,
-            state_hash: header.state_hash,
-            options: self.options,
-            compactions: 0,
-            retired: Vec::new(),
-            retired_bytes: 0,
-            operations: Default::default(),
-        })
-    }
-
-    fn metadata(&self) -> Option<ClusterMetadata> {
-        let mut users = ClusterMetadata::decode(
-            self.section(Tag::USERS),
-            self.section(Tag::ENROLLMENT),
-            self.section(Tag::TOKEN_CREATORS),
-            self.section(Tag::BACKUP_SCHEDULE),
-        )?;
-        if let Some(records) = self.section(Tag::CONFINEMENTS) {
-            users.confinements = crate::proto::decode(records, "confinements").ok()?;
-        }
-        if let Some(certificates) = self.section(Tag::CERTIFICATES) {
-            users.certificates = crate::proto::decode(certificates, "certificates").ok()?;
-        }
-        if let Some(names) = self.section(Tag::READ_ONLY) {
-            users.read_only = crate::proto::decode(names, "read-only clients").ok()?;
-        }
-        if let Some(authorities) = self.section(Tag::AUTHORITIES) {
-            users.decode_authorities(authorities)?;
-        }
-        if let Some(grants) = self.section(Tag::TOKEN_GRANTS) {
-            users.enrollment.grants = crate::proto::decode(grants, "token grants").ok()?;
-        }
-        if let Some(migration) = self.section(Tag::MIGRATION) {
-            users.migration = Some(crate::proto::decode(migration, "migration").ok()?);
-        }
-        if let Some(ids) = self.section(Tag::ETCD_IDS) {
-            users.etcd_ids = Some(crate::proto::decode(ids, "etcd IDs").ok()?);
-        }
-        if let Some(audit) = self.section(Tag::AUDIT) {
-            users.audit = crate::proto::decode(audit, "audit log").ok()?;
-        }
-        Some(users)
-    }
-
-    fn decode<T: serde::de::DeserializeOwned>(&self, tag: Tag) -> Option<T> {
-        postcard::from_bytes(self.section(tag)?).ok()
+    fn require<T>(&self, decoded: Option<T>) -> Result<T, Error> {
+        decoded.ok_or_else(|| self.invalid())
     }
 
     fn invalid(&self) -> Error {

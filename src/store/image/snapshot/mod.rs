@@ -15,7 +15,6 @@
 //! [`Checkpoint::write`]: crate::store::Checkpoint::write
 
 pub(crate) mod checkpoint;
-mod content;
 pub(crate) mod legacy;
 pub(crate) mod load;
 pub(crate) mod rebase;
@@ -23,15 +22,15 @@ pub(crate) mod rebase;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::files::CORRUPT_EXTENSION;
 pub use super::files::Dir;
+use super::files::{CORRUPT_EXTENSION, in_parallel};
 pub(crate) use super::format::header::Header;
 use super::format::header::{DIGEST_BYTES, END_BYTES};
 pub use super::format::label::Label;
 use super::format::sections::Tag;
 use super::format::{self, ImageReader, ImageWriter};
 pub use super::shared::Copies;
-use super::shared::file::{FileSource, in_parallel};
+use super::shared::file::FileSource;
 pub use super::shared::scrub::{Scrub, ScrubStep};
 use crate::proto::command::{Level, Revision};
 use crate::raft::{Index, Term};
@@ -163,8 +162,7 @@ impl Dir {
 
     /// Whether a snapshot contains a backup schedule. Reads only the header.
     pub(crate) fn has_backup_schedule(&self, path: &Path) -> Result<bool, Error> {
-        let header = ImageReader::open(self, path)?.header()?;
-        Ok(header.sections.iter().any(|section| section.tag == Tag::BACKUP_SCHEDULE))
+        Ok(ImageReader::open(self, path)?.header()?.has(Tag::BACKUP_SCHEDULE))
     }
 
     /// The metadata of an already verified snapshot. Reads only the header.
@@ -228,7 +226,8 @@ impl Dir {
             // Leave unreadable files alone, since they may be intact.
             if let Error::Corrupt { path, .. } | Error::SharedFileLost { path, .. } = error {
                 self.remove_corrupt_files(path)?;
-                self.rename(path, &path.with_extension(CORRUPT_EXTENSION))?;
+                self.disk.rename(path, &path.with_extension(CORRUPT_EXTENSION))?;
+                self.sync()?;
             }
         }
         Ok(())
@@ -241,7 +240,7 @@ pub fn name(index: Index) -> String {
 }
 
 /// Writes the footer, verifies the file by reading it back, and gives it its final name.
-pub(crate) fn finish(mut output: ImageWriter, header: &Header) -> Result<SnapshotInfo, Error> {
+fn finish(mut output: ImageWriter, header: &Header) -> Result<SnapshotInfo, Error> {
     output.end()?;
     if output.file.group.pace.is_loaded_next {
         output.file.sync_cached()?;
@@ -293,9 +292,7 @@ fn describe(mut input: ImageReader, with_files: bool) -> Result<Description, Err
 }
 
 fn index_of(name: &str) -> Option<Index> {
-    let digits = name.strip_suffix(SUFFIX)?;
-    let plain = digits.len() == 16 && !digits.starts_with('+');
-    let index = u64::from_str_radix(digits, 16).ok().filter(|_| plain)?;
+    let index = u64::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok()?;
     (self::name(Index(index)) == name).then_some(Index(index))
 }
 

@@ -6,21 +6,21 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::content;
 use super::load::LoadedSnapshot;
+use super::{Description, Preview, SnapshotInfo, SnapshotMeta};
 use crate::proto::command::Revision;
 use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::level;
 use crate::proto::users::{ALL_NODES, Revocations};
 use crate::raft::Term;
-use crate::store::image::files::{Dir, NewFile, Pace};
+use crate::store::image::files::{Dir, NewFile, Pace, in_parallel};
 use crate::store::image::format::header::Header;
-use crate::store::image::format::sections::{BLOCK_BYTES, Section, Tag};
+use crate::store::image::format::sections::{Sections, Tag, encode};
+use crate::store::image::format::state::FrozenState;
 use crate::store::image::format::{ImageReader, ImageWriter};
 use crate::store::image::shared::chunks::ChunkLayout;
-use crate::store::image::shared::file::{FileSource, in_parallel};
+use crate::store::image::shared::file::FileSource;
 use crate::store::image::shared::writer::Writer;
-use crate::store::image::snapshot::{self, Description, Preview, SnapshotInfo, SnapshotMeta};
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::records;
 use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
@@ -108,10 +108,9 @@ impl Store {
         // The state hash does not cover imported data. An etcd snapshot's hash is in the seed.
         let seed = records::seed(self.space.trees()[0].arena());
         let keys = (cluster, self.applied.0, self.revision.0, self.state_hash, seed);
-        let Store { level, sessions, once, leases, users, history, .. } = self;
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&content::encode(&keys));
-        for (_, section) in content::state(*level, sessions, once, leases, users, history) {
+        hasher.update(&encode(&keys));
+        for (_, section) in FrozenState::of(self).encode_tables().0 {
             hasher.update(&section);
         }
         *hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes")
@@ -190,37 +189,28 @@ impl Dir {
         rebase: Option<&Rebase>,
         meta: impl FnOnce(SnapshotMeta) -> SnapshotMeta,
     ) -> Result<SnapshotInfo, Error> {
-        let (mut input, mut header, state) = match rebase {
-            Some(rebase) => read_rebased(from, path, rebase)?,
-            None => {
-                let mut input = ImageReader::open(from, path)?;
-                let header = input.header()?;
-                (input, header, Vec::new())
-            }
-        };
+        let (mut input, mut header, state) = read_rebased(from, path, rebase)?;
         header.meta = meta(header.meta);
-        let SnapshotMeta { index, term, .. } = header.meta;
-        let file = NewFile::create(self, &snapshot::name(index), Pace::default())?;
+        let pace = Pace { is_loaded_next: true, ..Pace::default() };
+        let file = NewFile::create(self, &super::name(header.meta.index), pace)?;
         let mut output = ImageWriter::create(file, &header)?;
-        let mut blocks = state.iter().flat_map(|(_, bytes)| bytes.chunks(BLOCK_BYTES));
-        blocks.try_for_each(|block| output.block(block))?;
+        state.blocks().try_for_each(|block| output.block(block))?;
         // A node would have to load all values that are embedded in the snapshot file.
         let has_separate_files = self.in_use.is_some()
             && header.has_files
             && header.shared_bytes() > EMBEDDED_BYTES_MAX
             && from.level(path)? >= level::PARITY;
         let mut extents = Vec::new();
-        for section in &header.sections[state.len()..] {
+        for section in &header.sections[state.0.len()..] {
             match section.tag {
                 Tag::VALUES if has_separate_files => {
                     let set = input.file_list(&header, &extents)?.set;
-                    let group = output.file.group.clone();
                     let mut writer =
-                        Writer::new(group, set, "restored.values", level::PARITY, &[])?;
+                        Writer::new(&output.file, set, "restored.values", level::PARITY, &[])?;
                     for source in input.files(&header, &extents)? {
                         writer.add(source.file_id, &source.bytes()?)?;
                     }
-                    writer.sync()?;
+                    self.sync()?;
                     output.bytes += section.bytes;
                 }
                 Tag::VALUES if header.has_files => {
@@ -235,50 +225,43 @@ impl Dir {
             }
         }
         input.end()?;
-        output.end()?;
-        output.file.sync_cached()?;
-        let bytes = output.bytes;
-        let path = output.file.publish_as(&snapshot::name(index))?;
-        Ok(SnapshotInfo { path, index, term, revision: header.revision, bytes, new_bytes: bytes })
+        super::finish(output, &header)
     }
 }
 
 /// The size of a snapshot's shared files, less its arenas. `input` must have read the state.
 fn value_file_bytes(header: &Header, input: &mut ImageReader) -> Result<u64, Error> {
-    let rest = header.sections.iter().skip_while(|section| !section.tag.is_for_keys());
+    let rest = header.split_sections().1.iter();
     for section in rest.take_while(|section| ![Tag::IMAGE, Tag::VALUES].contains(&section.tag)) {
         let bytes = input.read_section(section.bytes)?;
         if section.tag == Tag::CHUNKS
             && let Ok(ChunkLayout { arenas, .. }) = postcard::from_bytes(&bytes)
         {
-            return Ok(arenas
-                .iter()
-                .map(|it| it.bytes)
-                .fold(header.shared_bytes(), u64::saturating_sub));
+            let sizes = arenas.iter().map(|it| it.bytes);
+            return Ok(sizes.fold(header.shared_bytes(), u64::saturating_sub));
         }
     }
     Ok(0)
 }
 
 /// Reads the sections that precede the keys. Returns a reader for the remaining sections, the
-/// header of the rebased snapshot, and its leading sections.
+/// header of the rebased snapshot, and its leading sections. Without `rebase`, reads no section.
 fn read_rebased(
     from: &Dir,
     path: &Path,
-    rebase: &Rebase,
-) -> Result<(ImageReader, Header, Vec<content::SectionData>), Error> {
+    rebase: Option<&Rebase>,
+) -> Result<(ImageReader, Header, Sections), Error> {
+    let Some(rebase) = rebase else {
+        let mut input = ImageReader::open(from, path)?;
+        return input.header().map(|header| (input, header, Sections::default()));
+    };
     let (mut store, mut header, input) = LoadedSnapshot::read_state(from, path)?;
     store.rebase(rebase);
-    let Store { level, sessions, once, leases, users, history, .. } = &store;
-    let mut state = content::state(*level, sessions, once, leases, users, history);
-    state.extend(store.freeze_stamps().encode().map(|section| (Tag::STAMPS, section)));
-    state.extend(store.space.dictionaries().encode().map(|section| (Tag::DICTIONARIES, section)));
-    let new = state.iter().map(|(tag, bytes)| Section::of(*tag, bytes.len() as u64));
-    let rest = header.sections.iter().copied().skip_while(|section| !section.tag.is_for_keys());
-    header.sections = new.chain(rest).collect();
+    let state = FrozenState::of(&store).encode();
+    header.sections = state.table().chain(header.split_sections().1.iter().copied()).collect();
     header.meta.index = store.applied;
     header.revision = store.revision;
-    header.oldest = history.oldest();
+    header.oldest = store.history.oldest();
     Ok((input, header, state))
 }
 

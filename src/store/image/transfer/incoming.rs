@@ -9,7 +9,6 @@
 //! survives an interrupted transfer, so the next transfer can skip it, even for a different
 //! snapshot. All data is read back and verified before the snapshot gets its final name.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
@@ -39,23 +38,30 @@ enum Stage {
     /// Receiving the sections that precede the shared files, which start at this offset.
     Sections(u64),
     /// Receiving the shared files and the footer.
-    IncomingFiles(Box<IncomingFiles>),
+    Files(Box<IncomingFiles>),
     /// Writing all remaining bytes to the main snapshot file.
     SingleFile,
 }
 
 struct IncomingFiles {
     writer: Writer,
-    /// The data files still to come, each with its end offset and whether a local copy exists.
-    next: VecDeque<(FileId, u64, bool)>,
+    /// All shared files in stream order, of which the first `done` have arrived or been skipped.
+    all: Vec<StreamedFile>,
+    done: usize,
     /// The partially received shared file. `hasher` covers its contents so far.
     current: Option<(NewFile, Parity)>,
     hasher: blake3::Hasher,
-    /// The files that the directory already had. `arrived` lists those received in this transfer.
-    existing: Vec<FileId>,
-    received: Vec<FileId>,
     /// The stream byte ranges of the files that the directory already had.
     skippable: Vec<Range<u64>>,
+}
+
+#[derive(Clone, Copy)]
+struct StreamedFile {
+    id: FileId,
+    /// The stream offset at which the file ends.
+    end: u64,
+    /// Whether the directory had the file before this transfer.
+    is_present: bool,
 }
 
 impl Incoming {
@@ -95,9 +101,9 @@ impl Incoming {
 
     /// The offset of the next byte that is needed. The sender may skip ahead to it.
     pub fn wanted(&self) -> u64 {
-        let Stage::IncomingFiles(files) = &self.stage else { return self.offset };
-        let existing = files.next.iter().take_while(|&&(.., is_present)| is_present);
-        existing.last().map_or(self.offset, |&(_, end, _)| end)
+        let Stage::Files(files) = &self.stage else { return self.offset };
+        let existing = files.pending().iter().take_while(|file| file.is_present);
+        existing.last().map_or(self.offset, |file| file.end)
     }
 
     /// Skips ahead to `offset` in the stream.
@@ -117,7 +123,7 @@ impl Incoming {
     /// The byte ranges that need not be sent, ascending, or `None` until the file list has arrived.
     /// Some of these bytes may already have arrived together with the list.
     pub fn skippable(&self) -> Option<&[Range<u64>]> {
-        let Stage::IncomingFiles(files) = &self.stage else { return None };
+        let Stage::Files(files) = &self.stage else { return None };
         Some(&files.skippable)
     }
 
@@ -157,11 +163,12 @@ impl Incoming {
     ) -> Result<(T, SnapshotMeta, PathBuf), Error> {
         let main = self.main.sync()?;
         let (content, meta) = match &mut self.stage {
-            Stage::IncomingFiles(files) if files.next.is_empty() => {
-                files.complete()?;
+            Stage::Files(files) if files.pending().is_empty() => {
+                files.reuse_skipped()?;
+                main.dir.sync()?;
                 read(&main.dir, &main.path).map_err(|error| files.diagnose(error))?
             }
-            Stage::IncomingFiles(_) => return Err(main.corrupt(main.len, "unexpected end of file")),
+            Stage::Files(_) => return Err(main.corrupt(main.len, "unexpected end of file")),
             Stage::Header(_) | Stage::Sections(_) | Stage::SingleFile => {
                 read(&main.dir, &main.path)?
             }
@@ -178,7 +185,7 @@ impl Incoming {
         match &self.stage {
             Stage::Header(header) => Header::bytes_of(header) as u64,
             Stage::Sections(end) => *end,
-            Stage::IncomingFiles(files) => files.next.front().map_or(u64::MAX, |&(_, end, _)| end),
+            Stage::Files(files) => files.pending().first().map_or(u64::MAX, |file| file.end),
             Stage::SingleFile => u64::MAX,
         }
     }
@@ -187,9 +194,9 @@ impl Incoming {
     fn add(&mut self, bytes: &[u8]) -> Result<(), Error> {
         match &mut self.stage {
             Stage::Header(header) => header.extend_from_slice(bytes),
-            Stage::IncomingFiles(files) => match files.next.front() {
-                Some((.., true)) => return Ok(()),
-                Some(&(file_id, _, false)) => return files.add(&file_id, bytes),
+            Stage::Files(files) => match files.pending().first() {
+                Some(file) if file.is_present => return Ok(()),
+                Some(&file) => return files.add(&file.id, bytes),
                 None => {}
             },
             Stage::Sections(_) | Stage::SingleFile => {}
@@ -205,7 +212,7 @@ impl Incoming {
                     self.stage = files_offset(header).map_or(Stage::SingleFile, Stage::Sections);
                 }
                 Stage::Sections(_) => self.stage = self.start_files()?,
-                Stage::IncomingFiles(files) => files.end_file()?,
+                Stage::Files(files) => files.end_file()?,
                 Stage::SingleFile => break,
             }
         }
@@ -224,26 +231,23 @@ impl Incoming {
         // An invalid level is reported when the complete snapshot is verified.
         let level = input.header().and_then(|header| input.read_level(&header));
         let level = level.ok().flatten().unwrap_or(Level::FIRST);
-        let group = self.main.group.clone();
-        let writer = Writer::new(group, list.set, "incoming.values", level, &list.files)?;
+        let writer = Writer::new(&self.main, list.set, "incoming.values", level, &list.files)?;
         // Remove the files left by earlier transfers that this transfer does not need.
         self.main.group.dir.remove_unused()?;
-        Ok(Stage::IncomingFiles(Box::new(IncomingFiles::new(writer, list.files, self.offset))))
+        Ok(Stage::Files(Box::new(IncomingFiles::new(writer, list.files, self.offset))))
     }
 }
 
 impl IncomingFiles {
-    /// Prepares to receive the files in `all`, the first of which starts at stream offset `offset`.
-    fn new(writer: Writer, all: Vec<FileId>, mut offset: u64) -> IncomingFiles {
-        let mut next = VecDeque::new();
-        let mut existing = Vec::new();
+    /// Prepares to receive the files in `ids`, the first of which starts at stream offset `offset`.
+    fn new(writer: Writer, ids: Vec<FileId>, mut offset: u64) -> IncomingFiles {
+        let mut all = Vec::new();
         let mut skippable: Vec<Range<u64>> = Vec::new();
-        for file_id in all {
-            let is_present = writer.has(&file_id);
-            let end = offset + u64::from(file_id.bytes);
-            next.push_back((file_id, end, is_present));
+        for id in ids {
+            let is_present = writer.has(&id);
+            let end = offset + u64::from(id.bytes);
+            all.push(StreamedFile { id, end, is_present });
             if is_present {
-                existing.push(file_id);
                 match skippable.last_mut() {
                     Some(last) if last.end == offset => last.end = end,
                     Some(_) | None => skippable.push(offset..end),
@@ -252,15 +256,11 @@ impl IncomingFiles {
             offset = end;
         }
         let hasher = blake3::Hasher::new();
-        IncomingFiles {
-            writer,
-            next,
-            current: None,
-            hasher,
-            existing,
-            received: Vec::new(),
-            skippable,
-        }
+        IncomingFiles { writer, all, done: 0, current: None, hasher, skippable }
+    }
+
+    fn pending(&self) -> &[StreamedFile] {
+        &self.all[self.done..]
     }
 
     /// Appends to the shared file that is being received.
@@ -280,9 +280,14 @@ impl IncomingFiles {
 
     /// Completes the current file. On a hash mismatch it is discarded, and verification fails.
     fn end_file(&mut self) -> Result<(), Error> {
-        let Some((file_id, _, false)) = self.next.pop_front() else { return Ok(()) };
+        let Some(&StreamedFile { id: file_id, is_present, .. }) = self.pending().first() else {
+            return Ok(());
+        };
+        self.done += 1;
+        if is_present {
+            return Ok(());
+        }
         let (mut file, parity) = self.take_current(&file_id)?;
-        self.received.push(file_id);
         if std::mem::take(&mut self.hasher).finalize() != file_id.hash {
             return Ok(());
         }
@@ -291,9 +296,9 @@ impl IncomingFiles {
     }
 
     /// Ensures that the snapshot has its local copy of each file that the sender skipped.
-    fn complete(&mut self) -> Result<(), Error> {
-        self.existing.iter().try_for_each(|file_id| self.writer.reuse(file_id).map(drop))?;
-        self.writer.sync()
+    fn reuse_skipped(&mut self) -> Result<(), Error> {
+        let mut skipped = self.all.iter().filter(|file| file.is_present);
+        skipped.try_for_each(|file| self.writer.reuse(&file.id).map(drop))
     }
 
     /// Removes corrupt files after a failed verification, so that the next transfer fetches them.
@@ -302,11 +307,12 @@ impl IncomingFiles {
         if !error.is_lost() {
             return error;
         }
-        let remove = |files: &[FileId]| {
-            let mut removed = files.iter().map(|file_id| self.writer.remove_corrupt(file_id));
+        let (skipped, received): (Vec<_>, Vec<_>) = self.all.iter().partition(|it| it.is_present);
+        let remove = |files: &[&StreamedFile]| {
+            let mut removed = files.iter().map(|file| self.writer.remove_corrupt(&file.id));
             removed.try_fold(None, |first, next| Ok(first.or(next?)))
         };
-        match (remove(&self.received), remove(&self.existing)) {
+        match (remove(&received), remove(&skipped)) {
             (Err(error), _) | (_, Err(error)) => error,
             (Ok(None), Ok(Some(path))) => Error::LocalCopyCorrupt { path },
             (Ok(_), Ok(_)) => error,
@@ -318,8 +324,8 @@ impl IncomingFiles {
 /// files. That snapshot is stored as one file, because its sender may be too old to skip files.
 fn files_offset(header: &[u8]) -> Option<u64> {
     let header = Header::of(header)?;
-    let has = |tag| header.sections.iter().any(|section| section.tag == tag);
+    let is_chunked = header.has_files && header.has(Tag::CHUNKS);
     let are_last = header.sections.last().is_some_and(|section| section.tag == Tag::VALUES);
-    let end = header.file_bytes().filter(|_| header.has_files && has(Tag::CHUNKS) && are_last)?;
+    let end = header.file_bytes().filter(|_| is_chunked && are_last)?;
     Some(end - END_BYTES - header.shared_bytes())
 }
