@@ -14,9 +14,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use self::pins::PinnedFiles;
-use crate::disk::{self, Disk, File, Reserve, ReserveLoan, Space};
+use crate::disk::{self, Disk, File, Reserve, ReserveLoan};
 use crate::lock::Mutex;
-use crate::raft::Index;
 use crate::store::{Error, Scratch};
 
 /// Rate limit, cancellation and caching options for writing a snapshot in the background.
@@ -45,7 +44,7 @@ impl Pace {
 pub struct Dir {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
-    reserve: Option<Arc<Reserve>>,
+    pub(super) reserve: Option<Arc<Reserve>>,
     /// The data files protected from removal; `None` if new snapshots are written as single files.
     pub(crate) in_use: Option<PinnedFiles>,
     /// Whether files are read and written in small steps, to avoid delaying WAL fsyncs.
@@ -102,58 +101,6 @@ impl Dir {
         self.disk.create_dir(&self.path)?;
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
         Ok(self.disk.sync_dir(parent.unwrap_or(Path::new(".")))?)
-    }
-
-    /// Estimates the space for a new snapshot: free space, reserved space and older snapshots.
-    pub fn available_bytes(&self) -> u64 {
-        let older = self.sizes().iter().skip(1).sum::<u64>().saturating_sub(self.common_bytes());
-        let reserved = self.reserve.as_ref().map_or(0, |reserve| reserve.reserved_bytes());
-        self.free_bytes().saturating_add(reserved).saturating_add(older)
-    }
-
-    pub(crate) fn free_bytes(&self) -> u64 {
-        let disk_space = self.path.ancestors().find_map(|path| self.disk.space(path).ok());
-        disk_space.map_or(u64::MAX, |space| space.free_bytes)
-    }
-
-    /// The size of each snapshot with its shared files, newest first; 0 if it is unreadable.
-    pub(crate) fn sizes(&self) -> Vec<u64> {
-        let all = self.list().unwrap_or_default();
-        all.iter().map(|(_, path)| self.total_bytes(path).unwrap_or(0)).collect()
-    }
-
-    /// Removes all but the newest snapshot, if that one is intact. Returns whether any was removed.
-    fn remove_older(&self) -> Result<bool, Error> {
-        let all = self.list()?;
-        let is_intact = all.len() > 1 && self.verify(&all[0].1).is_ok();
-        if is_intact {
-            self.retain(1)?;
-        }
-        Ok(is_intact)
-    }
-
-    /// Removes temporary files. Complete shared files that no snapshot references are kept, so that
-    /// an interrupted transfer can reuse them, unless the disk is low on space.
-    pub(crate) fn remove_unfinished(&self) -> Result<(), Error> {
-        let names = self.names()?;
-        let mut unfinished = names.iter().filter(|name| name.ends_with(TEMPORARY));
-        unfinished.try_for_each(|name| self.remove(&self.path.join(name)))?;
-        let is_short = |space: Space| space.free_bytes < (space.size_bytes / 4).min(AMPLE_BYTES);
-        if self.disk.space(&self.path).is_ok_and(is_short) { self.remove_unused() } else { Ok(()) }
-    }
-
-    /// Removes all but the `count` newest snapshots. Returns the indexes of the remaining
-    /// snapshots, newest first.
-    ///
-    /// # Errors
-    /// [`Error::Disk`].
-    pub fn retain(&self, count: usize) -> Result<Vec<Index>, Error> {
-        let all = self.list()?;
-        for (_, path) in all.iter().skip(count) {
-            self.remove(path)?;
-        }
-        self.remove_unused()?;
-        Ok(all.into_iter().take(count).map(|(index, _)| index).collect())
     }
 
     /// The sorted names of all files in the directory.
@@ -444,10 +391,8 @@ pub(crate) fn in_parallel<W: Send, T: Send>(
 const PARALLEL_BYTES_MIN: u64 = 4 << 20;
 /// The file extension given to a corrupt snapshot.
 pub(super) const CORRUPT_EXTENSION: &str = "damaged";
-/// The free disk space above which the disk is not low on space: enough to rewrite the entire WAL.
-const AMPLE_BYTES: u64 = 8 << 30;
 /// The suffix of a file that is still being written.
-const TEMPORARY: &str = ".tmp";
+pub(super) const TEMPORARY: &str = ".tmp";
 /// The default step size for reads, writes and writeback.
 const STEP_BYTES: usize = 1 << 20;
 /// The step size for low-priority I/O, which takes about as long as one WAL fsync.

@@ -18,6 +18,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod legacy;
 pub(crate) mod load;
 pub(crate) mod rebase;
+mod retention;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
