@@ -45,8 +45,8 @@ pub struct Dir {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
     pub(super) reserve: Option<Arc<Reserve>>,
-    /// The data files protected from removal; `None` if new snapshots are written as single files.
-    pub(crate) in_use: Option<PinnedFiles>,
+    /// The shared files protected from removal; `None` if new snapshots are written as single files.
+    pub(crate) pins: Option<PinnedFiles>,
     /// Whether files are read and written in small steps, to avoid delaying WAL fsyncs.
     low_priority: bool,
     /// See [`Dir::offline`].
@@ -56,7 +56,7 @@ pub struct Dir {
 impl Dir {
     /// Returns a handle to the directory at `path`, without accessing the disk.
     pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Dir {
-        Dir { disk, path, reserve: None, in_use: None, low_priority: false, scratch: None }
+        Dir { disk, path, reserve: None, pins: None, low_priority: false, scratch: None }
     }
 
     /// Allows new snapshots to use the given reserved space when the disk is full.
@@ -69,7 +69,7 @@ impl Dir {
     /// in use are protected from removal only by this handle and its clones, not by other handles.
     #[must_use]
     pub fn sharing_files(self) -> Dir {
-        Dir { in_use: Some(PinnedFiles::default()), ..self }
+        Dir { pins: Some(PinnedFiles::default()), ..self }
     }
 
     /// Prepares for loading a store that has no peers to repair it later. The values that stay in
@@ -132,7 +132,7 @@ impl Dir {
 }
 
 /// A file being written under a temporary name. Dropping it before it is published removes it.
-pub(crate) struct NewFile {
+pub(crate) struct TemporaryFile {
     pub(crate) group: FileGroup,
     file: Arc<dyn File>,
     temporary: PathBuf,
@@ -155,16 +155,16 @@ struct GroupState {
     /// The earliest time at which the rate limit allows more I/O.
     next: Option<Instant>,
     /// The node's reserved disk space (ballast), if a full disk forced this snapshot to use it.
-    lent: Option<ReserveLoan>,
+    loan: Option<ReserveLoan>,
 }
 
 impl FileGroup {
     /// Creates the file `name` with the [`TEMPORARY`] suffix.
-    pub(crate) fn create(&self, name: &str) -> Result<NewFile, Error> {
+    pub(crate) fn create(&self, name: &str) -> Result<TemporaryFile, Error> {
         let temporary = self.dir.path.join(format!("{name}{TEMPORARY}"));
         let group = self.clone();
         let file = self.dir.disk.create(&temporary)?;
-        Ok(NewFile { group, file, temporary, offset: 0, written_back: 0, published: false })
+        Ok(TemporaryFile { group, file, temporary, offset: 0, written_back: 0, published: false })
     }
 
     /// Sleeps until the rate limit allows `bytes` more to be read or written.
@@ -184,10 +184,10 @@ impl FileGroup {
 
     /// Frees disk space for this snapshot. Returns false if nothing is left to free.
     fn free_space(&self) -> Result<bool, Error> {
-        let lent = &mut self.state.lock().lent;
-        if lent.is_none() {
-            *lent = self.dir.reserve.as_ref().and_then(Reserve::lend);
-            if lent.is_some() {
+        let loan = &mut self.state.lock().loan;
+        if loan.is_none() {
+            *loan = self.dir.reserve.as_ref().and_then(Reserve::lend);
+            if loan.is_some() {
                 return Ok(true);
             }
         }
@@ -195,9 +195,9 @@ impl FileGroup {
     }
 }
 
-impl NewFile {
+impl TemporaryFile {
     /// Starts a new [`FileGroup`] and creates its first file.
-    pub(crate) fn create(dir: &Dir, name: &str, pace: Pace) -> Result<NewFile, Error> {
+    pub(crate) fn create(dir: &Dir, name: &str, pace: Pace) -> Result<TemporaryFile, Error> {
         // Skip low-priority I/O for short-lived snapshots: under heavy writes, speed matters more.
         let low_priority = pace.bytes_per_second.is_some() && !pace.is_short_lived;
         let dir = if low_priority { dir.with_low_priority() } else { dir.clone() };
@@ -233,7 +233,7 @@ impl NewFile {
         Ok(())
     }
 
-    /// Leaves the next `bytes` bytes to be written by [`NewFile::fill`], and returns their offset.
+    /// Leaves the next `bytes` bytes to be written by [`TemporaryFile::fill`], and returns their offset.
     pub(crate) fn skip(&mut self, bytes: u64) -> u64 {
         self.offset += bytes;
         self.written_back = self.offset;
@@ -286,7 +286,7 @@ impl NewFile {
     }
 }
 
-impl Drop for NewFile {
+impl Drop for TemporaryFile {
     fn drop(&mut self) {
         if !self.published {
             // Ignore errors: a leftover file is removed the next time the directory is opened.

@@ -8,7 +8,7 @@ use super::{Client, OPTIONS, Random};
 use crate::disk::{Disk, MemDisk};
 use crate::proto::command::Op;
 use crate::raft::{Index, Term};
-use crate::store::image::format::ImageReader;
+use crate::store::image::format::Decoder;
 use crate::store::image::snapshot::{Dir, SnapshotInfo, SnapshotMeta};
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::{Error, Incoming, Options, Outgoing, Pace, Store};
@@ -240,7 +240,7 @@ fn no_changed_shortened_or_lengthened_file_is_loaded() {
     refused(&|bytes| bytes.push(0), "longer");
     // A crafted header with a valid checksum is also rejected.
     fixture.disk.tamper(&info.path, |bytes| bytes.clone_from(&good));
-    let mut header = ImageReader::open(&fixture.dir, &info.path).unwrap().header().unwrap();
+    let mut header = Decoder::open(&fixture.dir, &info.path).unwrap().header().unwrap();
     header.sections.last_mut().unwrap().bytes = u64::MAX;
     fixture.disk.tamper(&info.path, |bytes| *bytes = header.encode());
     assert!(matches!(fixture.dir.verify(&info.path), Err(Error::Corrupt { .. })));

@@ -8,9 +8,9 @@ use super::{Client, OPTIONS, OWNER, Random, apply, open, open_as, write};
 use crate::disk::OsDisk;
 use crate::proto::command::{Command, Level, Op, Outcome, Principal, SessionId};
 use crate::raft::{Index, Term};
-use crate::store::image::files::NewFile;
+use crate::store::image::files::TemporaryFile;
 use crate::store::image::format::sections::{Section, Tag};
-use crate::store::image::format::{ImageReader, ImageWriter};
+use crate::store::image::format::{Decoder, Encoder};
 use crate::store::image::snapshot::{Dir, SnapshotInfo, SnapshotMeta, name};
 use crate::store::{Error, Options, Pace, Range, Store};
 
@@ -255,12 +255,12 @@ fn news(is_required: bool, version: u32) -> Section {
 
 /// Copies a snapshot and adds one section, as a later release might.
 fn with_section(dir: &Dir, path: &Path, section: Section) -> std::path::PathBuf {
-    let mut input = ImageReader::open(dir, path).unwrap();
+    let mut input = Decoder::open(dir, path).unwrap();
     let mut header = input.header().unwrap();
     let known = header.sections.clone();
     header.sections.push(section);
-    let file = NewFile::create(dir, "newer", Pace::default()).unwrap();
-    let mut output = ImageWriter::create(file, &header).unwrap();
+    let file = TemporaryFile::create(dir, "newer", Pace::default()).unwrap();
+    let mut output = Encoder::create(file, &header).unwrap();
     for section in known {
         input.for_each_block(section.bytes, |block| output.block(block)).unwrap();
     }

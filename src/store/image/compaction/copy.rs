@@ -185,7 +185,7 @@ impl ShardBuilder {
     /// Adds a batch of keys to the new shards, and their readable changes to `copied`.
     fn add(
         &mut self,
-        walkers: &[VersionCollector<'_>],
+        walkers: &[KeyWalker<'_>],
         sharing: &[Sharing],
         readable: &RangeInclusive<u64>,
         copied: &mut Vec<CopiedChange>,
@@ -231,15 +231,14 @@ fn walk(
     arena: &Arena,
     readable: &RangeInclusive<u64>,
     pace: &Pace,
-    mut each: impl FnMut(&[VersionCollector<'_>]) -> Result<(), Error>,
+    mut each: impl FnMut(&[KeyWalker<'_>]) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mut nodes = {
         let mut ahead = Prefetch::new();
         let nodes = std::iter::successors(skiplist::first(arena), |node| node.next());
         nodes.inspect(move |&node| ahead.visit(node))
     };
-    let mut walkers: [VersionCollector<'_>; WALKERS] =
-        std::array::from_fn(|_| VersionCollector::default());
+    let mut walkers: [KeyWalker<'_>; WALKERS] = std::array::from_fn(|_| KeyWalker::default());
     let mut steps = 0_usize;
     loop {
         let mut used = 0;
@@ -288,7 +287,7 @@ fn find_change_ids(arena: &Arena, copied: &mut [CopiedChange], new: &[NewShard])
 
 /// The progress of collecting one key's readable versions.
 #[derive(Default)]
-struct VersionCollector<'a> {
+struct KeyWalker<'a> {
     key: &'a [u8],
     next: Next<'a>,
     /// The key's readable versions found so far, newest first.
@@ -306,7 +305,7 @@ enum Next<'a> {
     Nothing,
 }
 
-impl<'a> VersionCollector<'a> {
+impl<'a> KeyWalker<'a> {
     fn start(&mut self, node: Node<'a>) {
         node.arena.prefetch(node.newest_offset(), 0);
         self.key = node.key();

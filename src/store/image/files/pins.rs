@@ -19,7 +19,7 @@ struct Files {
 
 /// A guard that keeps files pinned until it is dropped.
 pub(crate) struct PinGuard {
-    in_use: PinnedFiles,
+    pins: PinnedFiles,
     names: Vec<String>,
 }
 
@@ -28,7 +28,7 @@ impl PinnedFiles {
         let _removal = self.0.removal.lock();
         let mut counts = self.0.counts.lock();
         names.iter().for_each(|name| *counts.entry(name.clone()).or_default() += 1);
-        PinGuard { in_use: self.clone(), names }
+        PinGuard { pins: self.clone(), names }
     }
 
     /// Returns the pinned files, and a guard that blocks new pins until it is dropped.
@@ -41,7 +41,7 @@ impl PinnedFiles {
 
 impl Drop for PinGuard {
     fn drop(&mut self) {
-        let mut counts = self.in_use.0.counts.lock();
+        let mut counts = self.pins.0.counts.lock();
         for name in &self.names {
             match counts.get_mut(name) {
                 Some(count) if *count > 1 => *count -= 1,

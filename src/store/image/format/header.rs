@@ -16,8 +16,8 @@ pub(crate) struct Header {
     /// The oldest revision that has not been compacted.
     pub(crate) oldest: Revision,
     pub(crate) sections: Vec<Section>,
-    /// Whether the snapshot has content-addressed data files, embedded in it or stored next to it.
-    pub(crate) has_files: bool,
+    /// Whether the snapshot has content-addressed shared files, embedded in it or stored next to it.
+    pub(crate) has_shared_files: bool,
 }
 
 impl Header {
@@ -29,7 +29,7 @@ impl Header {
             meta.membership.len()
         );
         let mut bytes = MAGIC.to_vec();
-        let version = if self.has_files { FILES_VERSION } else { FORMAT_VERSION };
+        let version = if self.has_shared_files { FILES_VERSION } else { FORMAT_VERSION };
         bytes.extend(version.to_le_bytes());
         bytes.extend((meta.membership.len() as u32).to_le_bytes());
         bytes.extend(meta.cluster);
@@ -54,18 +54,18 @@ impl Header {
 
     /// The header's length, including its crc, as far as it can be determined from `prefix`.
     pub(crate) fn bytes_of(prefix: &[u8]) -> usize {
-        if prefix.len() < HEADER_BYTES {
-            return HEADER_BYTES;
+        if prefix.len() < PREFIX_BYTES {
+            return PREFIX_BYTES;
         }
         let membership = number(prefix, 12, 4).min(MEMBERSHIP_BYTES_MAX as u64);
         let table = number(prefix, SECTIONS_AT, 8).min(SECTIONS_MAX) * SECTION_BYTES as u64;
-        HEADER_BYTES + (membership + table) as usize + 4
+        PREFIX_BYTES + (membership + table) as usize + 4
     }
 
     /// Verifies and decodes a complete header. Returns `None` if it is corrupt.
     pub(crate) fn of(bytes: &[u8]) -> Option<Header> {
         let (content, crc) = bytes.split_last_chunk()?;
-        let table_at = HEADER_BYTES + number(content.get(..HEADER_BYTES)?, 12, 4) as usize;
+        let table_at = PREFIX_BYTES + number(content.get(..PREFIX_BYTES)?, 12, 4) as usize;
         let is_intact = crc32fast::hash(content).to_le_bytes() == *crc && table_at <= content.len();
         is_intact.then(|| Header::decode(content, table_at))
     }
@@ -79,7 +79,7 @@ impl Header {
                 cluster,
                 index: Index(number(content, 32, 8)),
                 term: Term(number(content, 40, 8)),
-                membership: content[HEADER_BYTES..table_at].to_vec(),
+                membership: content[PREFIX_BYTES..table_at].to_vec(),
             },
             revision: Revision(number(content, 48, 8)),
             oldest: Revision(number(content, 56, 8)),
@@ -93,7 +93,7 @@ impl Header {
                 .chunks_exact(SECTION_BYTES)
                 .map(Section::decode)
                 .collect(),
-            has_files: number(content, 8, 4) == u64::from(FILES_VERSION),
+            has_shared_files: number(content, 8, 4) == u64::from(FILES_VERSION),
         }
     }
 
@@ -109,19 +109,19 @@ impl Header {
     /// The total size of the snapshot's shared files.
     pub(crate) fn shared_bytes(&self) -> u64 {
         let values = self.sections.iter().find(|section| section.tag == Tag::VALUES);
-        values.filter(|_| self.has_files).map_or(0, |values| values.bytes)
+        values.filter(|_| self.has_shared_files).map_or(0, |values| values.bytes)
     }
 
     /// The snapshot's length with all shared files inlined; `None` if the section lengths overflow.
     pub(crate) fn file_bytes(&self) -> Option<u64> {
         let table = self.sections.len() * SECTION_BYTES;
-        let mut sum = (HEADER_BYTES + self.meta.membership.len() + table + 4) as u64;
+        let mut sum = (PREFIX_BYTES + self.meta.membership.len() + table + 4) as u64;
         for section in &self.sections {
-            let has_blocks = !self.has_files || section.tag != Tag::VALUES;
+            let has_blocks = !self.has_shared_files || section.tag != Tag::VALUES;
             let blocks = if has_blocks { section.bytes.div_ceil(BLOCK_BYTES as u64) } else { 0 };
             sum = sum.checked_add(section.bytes)?.checked_add(blocks * 4)?;
         }
-        sum.checked_add(END_BYTES)
+        sum.checked_add(FOOTER_BYTES)
     }
 }
 
@@ -160,11 +160,11 @@ impl Digest {
 pub(crate) const MAGIC: &[u8; 8] = b"QUICSNAP";
 pub(crate) const END_MAGIC: &[u8; 8] = b"QUICSEND";
 /// The length of the header's fixed-size prefix, which precedes the membership.
-pub(crate) const HEADER_BYTES: usize = 104;
+pub(crate) const PREFIX_BYTES: usize = 104;
 /// The offset of the section count in the header.
 pub(crate) const SECTIONS_AT: usize = 96;
 pub(crate) const SECTIONS_MAX: u64 = 64;
 /// The length of the footer, which starts with the digest.
-pub(crate) const END_BYTES: u64 = (DIGEST_BYTES + END_MAGIC.len()) as u64;
+pub(crate) const FOOTER_BYTES: u64 = (DIGEST_BYTES + END_MAGIC.len()) as u64;
 pub(crate) const DIGEST_BYTES: usize = 16;
 const DIGEST_SEEDS: [u64; 2] = [0x5155_4943_534e_4150, 0xc2b2_ae3d_27d4_eb4f];

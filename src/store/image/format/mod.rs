@@ -1,6 +1,6 @@
 //! The snapshot file format: a header, sections in checksummed blocks, and a footer.
 //!
-//! [`ImageWriter`] writes it, and [`ImageReader`] reads and verifies it. Every byte of the file is
+//! [`Encoder`] writes it, and [`Decoder`] reads and verifies it. Every byte of the file is
 //! covered by the checksums and the digest. The sections themselves are described in `sections`.
 //!
 //! Integers are little-endian, and `crc` is CRC-32 (IEEE).
@@ -40,11 +40,11 @@ pub(crate) mod state;
 use std::path::Path;
 
 use self::header::{
-    DIGEST_BYTES, Digest, END_MAGIC, HEADER_BYTES, Header, MAGIC, SECTIONS_AT, SECTIONS_MAX, number,
+    DIGEST_BYTES, Digest, END_MAGIC, Header, MAGIC, PREFIX_BYTES, SECTIONS_AT, SECTIONS_MAX, number,
 };
 use self::label::{LABEL_BYTES_MAX, Label};
 use self::sections::{BLOCK_BYTES, SECTION_BYTES, Section, Tag};
-use super::files::{Dir, NewFile, SequentialReader, in_parallel};
+use super::files::{Dir, SequentialReader, TemporaryFile, in_parallel};
 use crate::proto::command::Level;
 use crate::raft::INDEX_MAX;
 use crate::store::Error;
@@ -52,16 +52,16 @@ use crate::store::keys::arena::UNIT_BYTES;
 use crate::store::meta::{FILES_VERSION, FORMAT_VERSION, MEMBERSHIP_BYTES_MAX};
 
 /// A writer for a snapshot file.
-pub(crate) struct ImageWriter {
-    pub(crate) file: NewFile,
+pub(crate) struct Encoder {
+    pub(crate) file: TemporaryFile,
     digest: Digest,
     block: u64,
     pub(crate) bytes: u64,
 }
 
-impl ImageWriter {
-    pub(crate) fn create(file: NewFile, header: &Header) -> Result<ImageWriter, Error> {
-        let mut output = ImageWriter { file, digest: Digest::default(), block: 0, bytes: 0 };
+impl Encoder {
+    pub(crate) fn create(file: TemporaryFile, header: &Header) -> Result<Encoder, Error> {
+        let mut output = Encoder { file, digest: Digest::default(), block: 0, bytes: 0 };
         output.put(&header.encode())?;
         Ok(output)
     }
@@ -89,7 +89,7 @@ impl ImageWriter {
 }
 
 /// A sequential reader that verifies a snapshot file as it reads.
-pub(crate) struct ImageReader {
+pub(crate) struct Decoder {
     pub(crate) source: SequentialReader,
     digest: Digest,
     block: u64,
@@ -99,16 +99,16 @@ pub(crate) struct ImageReader {
     pub(crate) label: Option<Label>,
 }
 
-impl From<SequentialReader> for ImageReader {
-    fn from(source: SequentialReader) -> ImageReader {
+impl From<SequentialReader> for Decoder {
+    fn from(source: SequentialReader) -> Decoder {
         let digest = Digest::default();
-        ImageReader { source, digest, block: 0, has_inline_files: true, label: None }
+        Decoder { source, digest, block: 0, has_inline_files: true, label: None }
     }
 }
 
-impl ImageReader {
-    pub(crate) fn open(dir: &Dir, path: &Path) -> Result<ImageReader, Error> {
-        Ok(ImageReader::from(SequentialReader::open(dir, path)?))
+impl Decoder {
+    pub(crate) fn open(dir: &Dir, path: &Path) -> Result<Decoder, Error> {
+        Ok(Decoder::from(SequentialReader::open(dir, path)?))
     }
 
     /// Reads and validates the header and the label. This must be the first read.
@@ -141,7 +141,7 @@ impl ImageReader {
                 return Err(Error::Section { path, tag, level });
             }
             let is_aligned = section.bytes.is_multiple_of(UNIT_BYTES as u64);
-            if section.tag == Tag::IMAGE && !is_aligned {
+            if section.tag == Tag::ARENA && !is_aligned {
                 return Err(self.source.corrupt(table_at as u64, "invalid arena section length"));
             }
         }
@@ -170,12 +170,12 @@ impl ImageReader {
             // In older formats, the header ends with the membership.
             1..FORMAT_VERSION => self
                 .membership_bytes(&prefix)
-                .and_then(|bytes| self.rest_of_header(prefix, HEADER_BYTES + bytes))
+                .and_then(|bytes| self.rest_of_header(prefix, PREFIX_BYTES + bytes))
                 .is_ok(),
             FORMAT_VERSION..=VERSION_MAX => SUPPORTED_VERSIONS.iter().all(|own| {
                 let mut prefix = prefix.clone();
                 prefix[8..12].copy_from_slice(&own.to_le_bytes());
-                ImageReader::from(self.source.clone()).read_header(prefix).is_err()
+                Decoder::from(self.source.clone()).read_header(prefix).is_err()
             }),
             _ => false,
         };
@@ -188,7 +188,7 @@ impl ImageReader {
 
     /// Reads the fixed-size prefix of the header, and returns it with the format version.
     pub(crate) fn read_prefix(&mut self) -> Result<(Vec<u8>, u32), Error> {
-        let mut bytes = vec![0; HEADER_BYTES];
+        let mut bytes = vec![0; PREFIX_BYTES];
         self.source.read(&mut bytes)?;
         if !bytes.starts_with(MAGIC) {
             return Err(self.source.corrupt(0, "not a snapshot file"));
@@ -199,7 +199,7 @@ impl ImageReader {
 
     /// Reads the header after `prefix`. Returns the full header and its section table's offset.
     fn read_header(&mut self, prefix: Vec<u8>) -> Result<(Vec<u8>, usize), Error> {
-        let table_at = HEADER_BYTES + self.membership_bytes(&prefix)?;
+        let table_at = PREFIX_BYTES + self.membership_bytes(&prefix)?;
         let count = number(&prefix, SECTIONS_AT, 8);
         if count > SECTIONS_MAX {
             return Err(self.source.corrupt(SECTIONS_AT as u64, "too many sections"));
@@ -226,7 +226,7 @@ impl ImageReader {
     ) -> Result<Vec<u8>, Error> {
         let mut header = prefix;
         header.resize(bytes + 4, 0);
-        self.source.read(&mut header[HEADER_BYTES..])?;
+        self.source.read(&mut header[PREFIX_BYTES..])?;
         self.digest.add(&header);
         let crc = number(&header, bytes, 4);
         header.truncate(bytes);
@@ -264,12 +264,12 @@ impl ImageReader {
     pub(crate) fn read_section(&mut self, bytes: u64) -> Result<Vec<u8>, Error> {
         // The length is safe to allocate, because it was checked against the file length.
         let mut section = vec![0; bytes as usize];
-        self.section(&mut section)?;
+        self.read_section_into(&mut section)?;
         Ok(section)
     }
 
     /// Reads the next section into `section`. A long section is read in parallel on all CPUs.
-    pub(crate) fn section(&mut self, section: &mut [u8]) -> Result<(), Error> {
+    pub(crate) fn read_section_into(&mut self, section: &mut [u8]) -> Result<(), Error> {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let blocks = section.len().div_ceil(BLOCK_BYTES);
         let per_thread = blocks.div_ceil(threads).max(BLOCKS_PER_THREAD_MIN);
@@ -288,10 +288,10 @@ impl ImageReader {
 
     /// Skips the blocks of the next `bytes` bytes, and returns a reader for them. The digest does
     /// not include them.
-    pub(crate) fn split_off(&mut self, bytes: u64) -> Result<ImageReader, Error> {
+    pub(crate) fn split_off(&mut self, bytes: u64) -> Result<Decoder, Error> {
         let (block, blocks) = (self.block, bytes.div_ceil(BLOCK_BYTES as u64));
         self.block += blocks;
-        Ok(ImageReader { block, ..self.source.split_off(bytes + 4 * blocks)?.into() })
+        Ok(Decoder { block, ..self.source.split_off(bytes + 4 * blocks)?.into() })
     }
 
     /// Reads and verifies a section, and passes its blocks to `each`.

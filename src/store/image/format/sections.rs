@@ -110,7 +110,7 @@ impl Tag {
         CHUNKS = b"PIEC",
         REFERENCES = b"XREF",
         RETAINED = b"HELD",
-        IMAGE = b"KEYS",
+        ARENA = b"KEYS",
         VALUES = b"VALS",
     }
 

@@ -19,7 +19,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::file::{FileId, FileSource};
-use super::writer::Writer;
+use super::writer::SharedWriter;
 use crate::store::Error;
 use crate::store::image::files::in_parallel;
 use crate::store::keys::arena::UNIT_BYTES;
@@ -59,7 +59,7 @@ pub(crate) fn bases(shard: &FrozenShard, chunk_bytes: u32) -> Vec<FileId> {
 pub(crate) fn write(
     shard: &FrozenShard,
     chunk_bytes: u32,
-    writer: &mut Writer,
+    writer: &mut SharedWriter,
     files: &mut Vec<FileId>,
     on_progress: &mut dyn FnMut(),
 ) -> Result<ChunkedArena, Error> {
@@ -126,7 +126,7 @@ fn read_patch(shard: &FrozenShard, units: &Range<u32>, lines: &[u32], patch: &mu
     }
 }
 
-fn add(writer: &mut Writer, bytes: &[u8]) -> Result<FileId, Error> {
+fn add(writer: &mut SharedWriter, bytes: &[u8]) -> Result<FileId, Error> {
     let file_id = FileId { bytes: bytes.len() as u32, hash: blake3::hash(bytes).into() };
     writer.add(file_id, bytes).map(|()| file_id)
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::file::{FileId, FileSource, Location};
 use super::value_file::ValueFile;
-use super::writer::Writer;
+use super::writer::SharedWriter;
 use crate::store::keys::extents::Extent;
 use crate::store::keys::frozen::FrozenKeys;
 use crate::store::{Error, Scratch};
@@ -55,7 +55,7 @@ pub(crate) fn plan(
 
 impl PlannedExtent {
     /// Ensures that the snapshot has the extent's file, and evicts the extent as planned.
-    pub(crate) fn write(&self, writer: &mut Writer) -> Result<FileId, Error> {
+    pub(crate) fn write(&self, writer: &mut SharedWriter) -> Result<FileId, Error> {
         let PlannedExtent { extent, len, .. } = self;
         let file_id = FileId { bytes: *len as u32, hash: extent.hash(*len)? };
         if !extent.is_evicted() || !writer.reuse(&file_id)? {

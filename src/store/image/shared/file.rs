@@ -12,9 +12,9 @@ use crate::store::Error;
 use crate::store::image::files::{Dir, SequentialReader};
 use crate::store::image::format::sections::BLOCK_BYTES;
 
-/// One of two independent sets of snapshot data files. Each holds one copy of the data.
+/// One of two independent sets of snapshot shared files. Each holds one copy of the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Set {
+pub(crate) enum FileSet {
     A,
     B,
 }
@@ -36,25 +36,25 @@ pub(super) enum Location {
     /// The file's bytes are stored inside the main snapshot file.
     Inline(SequentialReader),
     /// A separate file in the given directory and file set, for the snapshot at the given path.
-    External(Dir, Set, PathBuf),
+    External(Dir, FileSet, PathBuf),
 }
 
-impl Set {
-    pub(super) fn other(self) -> Set {
+impl FileSet {
+    pub(super) fn other(self) -> FileSet {
         match self {
-            Set::A => Set::B,
-            Set::B => Set::A,
+            FileSet::A => FileSet::B,
+            FileSet::B => FileSet::A,
         }
     }
 }
 
 impl FileId {
-    pub(super) fn name(&self, set: Set) -> String {
+    pub(super) fn name(&self, set: FileSet) -> String {
         let hash = blake3::Hash::from_bytes(self.hash).to_hex();
-        format!("{hash}{}", if set == Set::A { SUFFIXES[0] } else { SUFFIXES[1] })
+        format!("{hash}{}", if set == FileSet::A { SUFFIXES[0] } else { SUFFIXES[1] })
     }
 
-    pub(super) fn path(&self, dir: &Dir, set: Set) -> PathBuf {
+    pub(super) fn path(&self, dir: &Dir, set: FileSet) -> PathBuf {
         dir.path.join(self.name(set))
     }
 
@@ -112,7 +112,7 @@ impl FileId {
     }
 
     /// Reads this file from the device, and verifies its contents and its trailer, if it has one.
-    pub(super) fn verify(&self, dir: &Dir, set: Set) -> Result<(), Error> {
+    pub(super) fn verify(&self, dir: &Dir, set: FileSet) -> Result<(), Error> {
         let mut source = self.open(dir, set)?.uncached()?;
         let mut parity = Parity::new(self.bytes as usize, self.hash);
         self.for_each_block(&mut source, |_, block| {
@@ -126,7 +126,7 @@ impl FileId {
     }
 
     /// Recovers the contents of a corrupt file from its parity, and corrects the file in place.
-    pub(super) fn correct(&self, dir: &Dir, set: Set) -> Result<Vec<u8>, Error> {
+    pub(super) fn correct(&self, dir: &Dir, set: FileSet) -> Result<Vec<u8>, Error> {
         let path = self.path(dir, set);
         let file = dir.disk.open(&path)?;
         let reason = "shared file hash mismatch";
@@ -163,13 +163,13 @@ impl FileId {
     }
 
     /// Whether this file is missing in the given set, or corrupt beyond correction.
-    pub(super) fn is_lost(&self, dir: &Dir, set: Set) -> bool {
+    pub(super) fn is_lost(&self, dir: &Dir, set: FileSet) -> bool {
         let checked = self.open(dir, set).and_then(|mut source| self.check(&mut source));
         checked.is_err_and(|error| error.is_lost())
             && self.correct(dir, set).is_err_and(|error| error.is_lost())
     }
 
-    pub(super) fn open(&self, dir: &Dir, set: Set) -> Result<SequentialReader, Error> {
+    pub(super) fn open(&self, dir: &Dir, set: FileSet) -> Result<SequentialReader, Error> {
         SequentialReader::open(dir, &self.path(dir, set))
     }
 }

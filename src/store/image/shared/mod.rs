@@ -1,8 +1,8 @@
 //! Shared files: content-addressed files of keys and long values that successive snapshots reuse.
 //!
 //! A snapshot writes only the data that has no file yet: a full extent never changes, and `chunks`
-//! divides the arenas into files. A [`Writer`](writer::Writer) creates the missing files, a
-//! [`FileList`] records them, and [`ImageReader::files`] locates them again. [`Dir::remove_unused`]
+//! divides the arenas into files. A [`SharedWriter`](writer::SharedWriter) creates the missing files, a
+//! [`FileList`] records them, and [`Decoder::files`] locates them again. [`Dir::remove_unused`]
 //! removes unreferenced files. A snapshot that leaves its directory has its shared files inlined.
 //!
 //! # Invariants
@@ -26,10 +26,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use self::file::{FileId, FileSource, Location, SUFFIXES, Set};
+use self::file::{FileId, FileSet, FileSource, Location, SUFFIXES};
 use super::files::pins::PinGuard;
 use super::files::{CORRUPT_EXTENSION, Dir};
-use super::format::ImageReader;
+use super::format::Decoder;
 use super::format::header::Header;
 use super::format::sections::Tag;
 use crate::raft::Index;
@@ -45,7 +45,7 @@ pub enum Copies {
 /// The list of a snapshot's shared files: the contents of the `EXTE` section in format version 6.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FileList {
-    pub(super) set: Set,
+    pub(super) set: FileSet,
     /// The bytes of obsolete values in extents (value regions) too full to be worth compacting.
     pub(super) fragmented_bytes: u64,
     /// The chunk files of all shards, followed by the extent files of all shards.
@@ -64,7 +64,7 @@ impl FileList {
     }
 }
 
-impl ImageReader {
+impl Decoder {
     /// Decodes and validates the file list in the `EXTE` section.
     pub(super) fn file_list(&self, header: &Header, section: &[u8]) -> Result<FileList, Error> {
         let bytes = header.shared_bytes();
@@ -73,7 +73,7 @@ impl ImageReader {
             .ok_or_else(|| self.source.corrupt(0, "invalid list of shared files"))
     }
 
-    /// Locates the data files listed in `EXTE`. The reader must be at the start of section `VALS`.
+    /// Locates the shared files listed in `EXTE`. The reader must be at the start of section `VALS`.
     pub(super) fn files(
         &mut self,
         header: &Header,
@@ -109,17 +109,17 @@ impl ImageReader {
 
 impl Dir {
     fn file_list(&self, path: &Path) -> Result<Option<FileList>, Error> {
-        ImageReader::open(self, path)?.external_files()
+        Decoder::open(self, path)?.external_files()
     }
 
     /// Protects both copies of the given files from removal until the returned guard is dropped.
     fn pin(&self, files: &[FileId]) -> PinGuard {
-        let names = files.iter().flat_map(|it| [Set::A, Set::B].map(|set| it.name(set)));
-        self.in_use.clone().unwrap_or_default().pin(names.collect())
+        let names = files.iter().flat_map(|it| [FileSet::A, FileSet::B].map(|set| it.name(set)));
+        self.pins.clone().unwrap_or_default().pin(names.collect())
     }
 
     /// The shared files of each snapshot, newest first. An unreadable snapshot has none.
-    pub(super) fn referenced_files(&self) -> Vec<Vec<(FileId, Set)>> {
+    pub(super) fn referenced_files(&self) -> Vec<Vec<(FileId, FileSet)>> {
         let files = |(_, path): (Index, PathBuf)| match self.file_list(&path) {
             Ok(Some(FileList { set, files, .. })) => files.iter().map(|it| (*it, set)).collect(),
             Ok(None) | Err(_) => Vec::new(),
@@ -136,28 +136,28 @@ impl Dir {
 
     /// Chooses the file set of a new snapshot at `index`, from the set of the newest intact
     /// snapshot. A snapshot that is being rewritten keeps its set.
-    pub(super) fn next_set(&self, index: Index, copies: Copies) -> Result<Set, Error> {
+    pub(super) fn next_set(&self, index: Index, copies: Copies) -> Result<FileSet, Error> {
         let mut all = self.list()?;
         all.sort_by_key(|(other, _)| *other != index);
         for (other, path) in all {
             match self.file_list(&path) {
                 Err(error) if error.is_lost() => {}
                 list if other == index || copies == Copies::One => {
-                    return Ok(list?.map_or(Set::A, |list| list.set));
+                    return Ok(list?.map_or(FileSet::A, |list| list.set));
                 }
-                list => return Ok(list?.map_or(Set::A, |list| list.set.other())),
+                list => return Ok(list?.map_or(FileSet::A, |list| list.set.other())),
             }
         }
-        Ok(Set::A)
+        Ok(FileSet::A)
     }
 
     /// Returns a snapshot's file list, if it has one, and a guard that pins the files.
-    pub(super) fn used_files(&self, path: &Path) -> Result<Option<(FileList, PinGuard)>, Error> {
+    pub(super) fn pin_files(&self, path: &Path) -> Result<Option<(FileList, PinGuard)>, Error> {
         let Some(list) = self.file_list(path)? else { return Ok(None) };
-        let used = self.pin(&list.files);
-        // A snapshot is removed before its data files, so if it exists, they were pinned in time.
+        let pins = self.pin(&list.files);
+        // A snapshot is removed before its shared files, so if it exists, they were pinned in time.
         self.disk.open(path)?;
-        Ok(Some((list, used)))
+        Ok(Some((list, pins)))
     }
 
     /// Durably removes a snapshot's corrupt shared files, which a later snapshot would otherwise
@@ -174,8 +174,8 @@ impl Dir {
     /// # Errors
     /// [`Error::Disk`].
     pub fn remove_unused(&self) -> Result<(), Error> {
-        let Some(in_use) = &self.in_use else { return Ok(()) };
-        let (_removal, in_use) = in_use.lock();
+        let Some(pins) = &self.pins else { return Ok(()) };
+        let (_removal, pins) = pins.lock();
         let all = self.names()?;
         let mut files: BTreeSet<&String> =
             all.iter().filter(|name| SUFFIXES.iter().any(|it| name.ends_with(it))).collect();
@@ -201,7 +201,7 @@ impl Dir {
                 needed.insert(if exists { name } else { file_id.name(set.other()) });
             }
         }
-        files.retain(|name| !needed.contains(*name) && !in_use.contains_key(*name));
+        files.retain(|name| !needed.contains(*name) && !pins.contains_key(*name));
         files.iter().try_for_each(|name| self.unlink(name))?;
         if files.is_empty() { Ok(()) } else { self.sync() }
     }

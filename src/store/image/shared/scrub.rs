@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use super::file::{FileId, Set};
+use super::file::{FileId, FileSet};
 use crate::store::Error;
 use crate::store::image::files::Dir;
 
 /// One pass over the shared files of all snapshots. The caller sets the pace.
 pub struct Scrub {
     dir: Dir,
-    left: Vec<(FileId, Set)>,
+    left: Vec<(FileId, FileSet)>,
 }
 
 /// The result of verifying one file.
@@ -65,7 +65,7 @@ impl Iterator for Scrub {
 
 impl Scrub {
     /// Verifies a file, and corrects it if necessary. Returns true if it remains corrupt.
-    fn is_lost(&self, file_id: &FileId, set: Set) -> bool {
+    fn is_lost(&self, file_id: &FileId, set: FileSet) -> bool {
         let is_corrupt = || file_id.verify(&self.dir, set).is_err_and(|error| error.is_lost());
         if !is_corrupt() {
             return false;
@@ -80,7 +80,7 @@ impl Scrub {
     }
 
     /// Whether the store may depend on the intact values in this corrupt file.
-    fn is_last_copy(&self, file_id: &FileId, set: Set) -> bool {
+    fn is_last_copy(&self, file_id: &FileId, set: FileSet) -> bool {
         let newest = self.dir.referenced_files().into_iter().next().unwrap_or_default();
         newest.iter().any(|(it, _)| it == file_id) && file_id.is_lost(&self.dir, set.other())
     }

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::file::{FileId, Set};
+use super::file::{FileId, FileSet};
 use super::parity::{self, BLOCK_BYTES, CRC_BYTES, Parity};
 use crate::disk::File;
 use crate::lock::Mutex;
@@ -18,12 +18,12 @@ pub(super) struct ValueFile {
     file: Arc<dyn File>,
     id: FileId,
     dir: Dir,
-    set: Set,
+    set: FileSet,
 }
 
 impl ValueFile {
     /// Opens a file that has a parity trailer, without reading it.
-    pub(super) fn open(dir: &Dir, id: FileId, set: Set) -> Result<Arc<ValueFile>, Error> {
+    pub(super) fn open(dir: &Dir, id: FileId, set: FileSet) -> Result<Arc<ValueFile>, Error> {
         let file = dir.disk.open(&id.path(dir, set))?;
         file.disable_readahead();
         let is_complete = file.bytes()? == id.bytes_with_parity();

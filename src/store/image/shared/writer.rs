@@ -6,74 +6,74 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use super::file::{FileId, Set};
+use super::file::{FileId, FileSet};
 use super::parity::Parity;
 use crate::proto::command::Level;
 use crate::proto::level;
 use crate::store::Error;
 use crate::store::image::files::pins::PinGuard;
-use crate::store::image::files::{FileGroup, NewFile, SequentialReader};
+use crate::store::image::files::{FileGroup, SequentialReader, TemporaryFile};
 
 /// Writes the shared files of one snapshot, and pins them until it is dropped.
-pub(crate) struct Writer {
+pub(crate) struct SharedWriter {
     pub(super) group: FileGroup,
-    pub(crate) set: Set,
+    pub(crate) set: FileSet,
     /// The temporary name of the file being written. A checkpoint and a transfer may write the same
     /// file concurrently, so they use different temporary names.
-    unfinished: &'static str,
+    temporary: &'static str,
     has_parity: bool,
     /// Whether reused files are read, and rewritten if they are corrupt.
     pub(crate) verify_all: bool,
     /// The names of the files in the directory.
     existing: BTreeSet<String>,
-    used: Vec<PinGuard>,
+    pins: Vec<PinGuard>,
     /// The total size of the files that this writer has created.
     pub(crate) new_bytes: u64,
 }
 
-impl Writer {
+impl SharedWriter {
     /// Creates a writer for the snapshot in `main`, and pins the `known` files for reuse.
     pub(crate) fn new(
-        main: &NewFile,
-        set: Set,
-        unfinished: &'static str,
+        main: &TemporaryFile,
+        set: FileSet,
+        temporary: &'static str,
         level: Level,
         known: &[FileId],
-    ) -> Result<Writer, Error> {
+    ) -> Result<SharedWriter, Error> {
         let group = main.group.clone();
-        let used = vec![group.dir.pin(known)];
+        let pins = vec![group.dir.pin(known)];
         let existing = group.dir.names()?.into_iter().collect();
         let has_parity = level >= level::PARITY;
-        Ok(Writer {
+        Ok(SharedWriter {
             group,
             set,
-            unfinished,
+            temporary,
             has_parity,
             verify_all: false,
             existing,
-            used,
+            pins,
             new_bytes: 0,
         })
     }
 
     /// Whether the directory has either of the file's two copies. The contents are not verified.
     pub(crate) fn has(&self, file_id: &FileId) -> bool {
-        [Set::A, Set::B].iter().any(|&set| self.existing.contains(&file_id.name(set)))
+        [FileSet::A, FileSet::B].iter().any(|&set| self.existing.contains(&file_id.name(set)))
     }
 
     /// Whether a restart could open either copy of the file in order to read values from it.
     pub(super) fn can_open(&self, file_id: &FileId) -> bool {
-        let copies = [Set::A, Set::B].map(|set| file_id.open(&self.group.dir, set));
+        let copies = [FileSet::A, FileSet::B].map(|set| file_id.open(&self.group.dir, set));
         copies.into_iter().flatten().any(|file| file.len == file_id.bytes_with_parity())
     }
 
-    /// Writes `bytes` as a data file of this snapshot, unless an intact file with that hash exists.
+    /// Writes `bytes` as a shared file of this snapshot, unless an intact file with that hash exists.
     pub(crate) fn add(&mut self, file_id: FileId, bytes: &[u8]) -> Result<(), Error> {
-        self.used.push(self.group.dir.pin(&[file_id]));
+        self.pins.push(self.group.dir.pin(&[file_id]));
         if self.is_intact(&file_id)? { Ok(()) } else { self.write(&file_id, bytes) }
     }
 
-    /// Reuses an existing data file for this snapshot, copying it from the other of the two file
+    /// Reuses an existing shared file for this snapshot, copying it from the other of the two file
     /// sets if necessary. Returns false if neither set has an intact copy.
     pub(crate) fn reuse(&mut self, file_id: &FileId) -> Result<bool, Error> {
         if self.is_intact(file_id)? {
@@ -89,14 +89,14 @@ impl Writer {
     }
 
     /// Creates the writer's temporary file. Only one may exist at a time.
-    pub(crate) fn create(&self) -> Result<NewFile, Error> {
-        self.group.create(self.unfinished)
+    pub(crate) fn create(&self) -> Result<TemporaryFile, Error> {
+        self.group.create(self.temporary)
     }
 
     /// Appends the parity trailer if the feature level allows it, and fsyncs the file.
     pub(crate) fn complete(
         &self,
-        file: &mut NewFile,
+        file: &mut TemporaryFile,
         parity: Parity,
     ) -> Result<SequentialReader, Error> {
         if self.has_parity {
@@ -106,7 +106,7 @@ impl Writer {
     }
 
     /// Renames a completely written and fsynced file to its content-addressed name.
-    pub(crate) fn publish(&mut self, file: NewFile, file_id: &FileId) -> Result<(), Error> {
+    pub(crate) fn publish(&mut self, file: TemporaryFile, file_id: &FileId) -> Result<(), Error> {
         let name = file_id.name(self.set);
         file.rename_to(&name)?;
         self.existing.insert(name);

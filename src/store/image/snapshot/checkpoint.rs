@@ -13,15 +13,15 @@ use crate::proto::command::Revision;
 use crate::proto::level;
 use crate::raft::Index;
 use crate::store::image::compaction::DEAD_BYTES_MIN;
-use crate::store::image::files::{Dir, NewFile, Pace};
-use crate::store::image::format::ImageWriter;
+use crate::store::image::files::{Dir, Pace, TemporaryFile};
+use crate::store::image::format::Encoder;
 use crate::store::image::format::header::Header;
 use crate::store::image::format::sections::{
     BLOCK_BYTES, Section, Sections, ShardStats, Tag, encode,
 };
 use crate::store::image::format::state::FrozenState;
 use crate::store::image::shared::file::FileId;
-use crate::store::image::shared::writer::Writer;
+use crate::store::image::shared::writer::SharedWriter;
 use crate::store::image::shared::{Copies, FileList, chunks, extents};
 use crate::store::keys::count::SizeCounts;
 use crate::store::keys::extents::EXTENT_BYTES;
@@ -131,7 +131,7 @@ impl Checkpoint {
         let level = state.level;
         let has_values = frozen.extents().next().is_some();
         let keys_bytes: u64 = frozen.shards.iter().map(FrozenShard::bytes).sum();
-        let can_share = dir.in_use.is_some();
+        let can_share = dir.pins.is_some();
         let is_chunked =
             can_share && level >= level::CHUNKS && (has_values || keys_bytes > chunk_bytes.into());
         let header = Header {
@@ -141,7 +141,7 @@ impl Checkpoint {
             revision: self.revision,
             oldest,
             sections: Vec::new(),
-            has_files: is_chunked || can_share && level >= level::VALUE_FILES && has_values,
+            has_shared_files: is_chunked || can_share && level >= level::VALUE_FILES && has_values,
         };
         let mut sections = state.encode();
         let savings: Vec<u64> = frozen.shards.iter().map(|it| it.saved_bytes).collect();
@@ -153,14 +153,14 @@ impl Checkpoint {
             sections.add(Tag::SHARDS, &Vec::from_iter(frozen.shards.iter().map(shard_stats)));
         }
 
-        let file = NewFile::create(dir, &super::name(meta.index), pace.clone())?;
+        let file = TemporaryFile::create(dir, &super::name(meta.index), pace.clone())?;
         let mut main = MainFile { header, sections, arenas: &frozen.shards, on_progress };
-        if !main.header.has_files {
+        if !main.header.has_shared_files {
             return main.write_alone(file, &frozen);
         }
         let reusable = reusable_files(&frozen, chunk_bytes);
         let set = file.group.dir.next_set(meta.index, self.copies)?;
-        let mut writer = Writer::new(&file, set, "checkpoint.values", level, &reusable)?;
+        let mut writer = SharedWriter::new(&file, set, "checkpoint.values", level, &reusable)?;
         writer.verify_all = self.verify_all;
         let mut files = Vec::new();
         // Write the keys first: until then, each write to the store must save the old bytes.
@@ -190,7 +190,11 @@ struct MainFile<'a> {
 
 impl MainFile<'_> {
     /// Writes a snapshot without shared files (format version 5).
-    fn write_alone(mut self, file: NewFile, frozen: &FrozenKeys) -> Result<SnapshotInfo, Error> {
+    fn write_alone(
+        mut self,
+        file: TemporaryFile,
+        frozen: &FrozenKeys,
+    ) -> Result<SnapshotInfo, Error> {
         let lengths: Vec<u64> = frozen.extents().map(|(_, len)| len as u64).collect();
         let has_values = !lengths.is_empty();
         self.sections.add_if(has_values, Tag::EXTENTS, &(&lengths, frozen.fragmented_bytes()));
@@ -206,8 +210,8 @@ impl MainFile<'_> {
     /// Writes the main file and the extent files (format version 6). `list` has the chunk files.
     fn write_with_extents(
         mut self,
-        file: NewFile,
-        writer: &mut Writer,
+        file: TemporaryFile,
+        writer: &mut SharedWriter,
         mut list: FileList,
         extents: &[extents::PlannedExtent],
     ) -> Result<SnapshotInfo, Error> {
@@ -231,11 +235,11 @@ impl MainFile<'_> {
     }
 
     /// Writes the header, the metadata and the arenas. The caller writes the sections in `rest`.
-    fn start(&mut self, file: NewFile, rest: &[Section]) -> Result<ImageWriter, Error> {
-        let arenas = self.arenas.iter().map(|shard| Section::of(Tag::IMAGE, shard.bytes()));
+    fn start(&mut self, file: TemporaryFile, rest: &[Section]) -> Result<Encoder, Error> {
+        let arenas = self.arenas.iter().map(|shard| Section::of(Tag::ARENA, shard.bytes()));
         self.header.sections = self.sections.table().chain(arenas).collect();
         self.header.sections.extend(rest);
-        let mut output = ImageWriter::create(file, &self.header)?;
+        let mut output = Encoder::create(file, &self.header)?;
         let mut add = |block: &[u8]| {
             (self.on_progress)();
             output.block(block)

@@ -25,8 +25,8 @@ use serde::Deserialize;
 use crate::proto::command::{Outcome, Principal, Revision, SessionId};
 use crate::raft::{INDEX_MAX, Index, Term};
 use crate::store::image::files::Dir;
-use crate::store::image::format::ImageReader;
-use crate::store::image::format::header::{END_BYTES, HEADER_BYTES, number};
+use crate::store::image::format::Decoder;
+use crate::store::image::format::header::{FOOTER_BYTES, PREFIX_BYTES, number};
 use crate::store::image::format::sections::BLOCK_BYTES;
 use crate::store::keys::arena::UNIT_BYTES;
 use crate::store::meta::{FORMAT_VERSION, RESTORE_VERSION_MIN};
@@ -49,12 +49,12 @@ impl LegacySnapshot {
     /// # Errors
     /// [`Error::Corrupt`], [`Error::Disk`], [`Error::Reserve`].
     pub fn load(dir: &Dir, path: &Path) -> Result<Option<LegacySnapshot>, Error> {
-        let mut input = ImageReader::open(dir, path)?;
+        let mut input = Decoder::open(dir, path)?;
         let (prefix, version) = input.read_prefix()?;
         if !(RESTORE_VERSION_MIN..FORMAT_VERSION).contains(&version) {
             return Ok(None);
         }
-        let header_bytes = HEADER_BYTES + input.membership_bytes(&prefix)?;
+        let header_bytes = PREFIX_BYTES + input.membership_bytes(&prefix)?;
         let header = input.rest_of_header(prefix, header_bytes)?;
         let cluster = *header[16..].first_chunk().expect("the header contains the cluster ID");
         let [index, term, nodes, state_bytes, image_bytes] =
@@ -63,7 +63,7 @@ impl LegacySnapshot {
         let sections = [state_bytes, image_bytes].into_iter().try_fold(0_u64, |sum, bytes| {
             sum.checked_add(bytes)?.checked_add(bytes.div_ceil(BLOCK_BYTES as u64) * 4)
         });
-        let others = header_bytes as u64 + 4 + END_BYTES;
+        let others = header_bytes as u64 + 4 + FOOTER_BYTES;
         let length = sections.and_then(|sections| sections.checked_add(others));
         if length != Some(input.source.len) || index >= INDEX_MAX {
             return Err(input.source.corrupt(88, "the file length does not match the header"));

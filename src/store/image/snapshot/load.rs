@@ -15,7 +15,7 @@ use crate::store::image::compaction::shard_address_bytes;
 use crate::store::image::files::{Dir, in_parallel};
 use crate::store::image::format::header::Header;
 use crate::store::image::format::sections::{Section, Sections, ShardStats, Tag};
-use crate::store::image::format::{self, ImageReader};
+use crate::store::image::format::{self, Decoder};
 use crate::store::image::shared::chunks::{self, ChunkLayout};
 use crate::store::image::shared::extents::References;
 use crate::store::image::shared::file::FileSource;
@@ -37,7 +37,7 @@ impl Store {
 
 /// The contents of a snapshot that has been read into memory.
 pub(crate) struct LoadedSnapshot {
-    input: ImageReader,
+    input: Decoder,
     pub(crate) header: Header,
     options: Options,
     sections: Sections,
@@ -80,7 +80,7 @@ struct Values {
 
 impl LoadedSnapshot {
     fn open(dir: &Dir, path: &Path, options: Options) -> Result<LoadedSnapshot, Error> {
-        let mut input = ImageReader::open(dir, path)?;
+        let mut input = Decoder::open(dir, path)?;
         let header = input.header()?;
         let (sections, retained_from) = (Sections::default(), header.oldest);
         Ok(LoadedSnapshot { input, header, options, sections, shards: Vec::new(), retained_from })
@@ -108,10 +108,7 @@ impl LoadedSnapshot {
 
     /// Reads the sections that precede the keys. Returns a store without keys, the header, and a
     /// reader for the remaining sections.
-    pub(super) fn read_state(
-        dir: &Dir,
-        path: &Path,
-    ) -> Result<(Store, Header, ImageReader), Error> {
+    pub(super) fn read_state(dir: &Dir, path: &Path) -> Result<(Store, Header, Decoder), Error> {
         let mut loaded = LoadedSnapshot::open(dir, path, Options::new(SPARE_BYTES, 0))?;
         for section in loaded.header.split_sections().0 {
             loaded.sections.0.push((section.tag, loaded.input.read_section(section.bytes)?));
@@ -136,9 +133,9 @@ impl LoadedSnapshot {
     fn read_sections(&mut self, on_corruption: OnCorruption) -> Result<(), Error> {
         let sections = self.header.sections.clone();
         let count = |tag| sections.iter().filter(|section| section.tag == tag).count();
-        let shards = count(Tag::IMAGE);
+        let shards = count(Tag::ARENA);
         let is_chunked = count(Tag::CHUNKS) > 0;
-        let is_inconsistent = is_chunked && (shards > 0 || !self.header.has_files);
+        let is_inconsistent = is_chunked && (shards > 0 || !self.header.has_shared_files);
         if count(Tag::EXTENTS) != count(Tag::VALUES) || is_inconsistent {
             return Err(self.invalid());
         }
@@ -148,9 +145,9 @@ impl LoadedSnapshot {
             let &Section { tag, bytes, .. } = section;
             match tag {
                 _ if !section.is_known() => self.input.for_each_block(bytes, |_| Ok(()))?,
-                Tag::IMAGE => {
+                Tag::ARENA => {
                     let mut writer = self.reserve(bytes, shards)?;
-                    self.input.section(writer.restore(bytes)?)?;
+                    self.input.read_section_into(writer.restore(bytes)?)?;
                     arenas.push(writer);
                 }
                 Tag::VALUES => {
@@ -270,7 +267,7 @@ impl LoadedSnapshot {
 
     /// Reads the long values, which total `bytes` bytes.
     fn read_unchunked_values(&mut self, bytes: u64) -> Result<Values, Error> {
-        if self.header.has_files {
+        if self.header.has_shared_files {
             let list = self.require(self.sections.get(Tag::EXTENTS))?;
             let fragmented_bytes = self.input.file_list(&self.header, list)?.fragmented_bytes;
             let files = self.input.files(&self.header, list)?;

@@ -26,10 +26,10 @@ use std::sync::Arc;
 pub use super::files::Dir;
 use super::files::{CORRUPT_EXTENSION, in_parallel};
 pub(crate) use super::format::header::Header;
-use super::format::header::{DIGEST_BYTES, END_BYTES};
+use super::format::header::{DIGEST_BYTES, FOOTER_BYTES};
 pub use super::format::label::Label;
 use super::format::sections::Tag;
-use super::format::{self, ImageReader, ImageWriter};
+use super::format::{self, Decoder, Encoder};
 pub use super::shared::Copies;
 use super::shared::file::FileSource;
 pub use super::shared::scrub::{Scrub, ScrubStep};
@@ -148,7 +148,7 @@ impl Dir {
     /// # Errors
     /// As [`Dir::verify`].
     pub fn describe(&self, path: &Path) -> Result<Description, Error> {
-        describe(ImageReader::open(self, path)?, true)
+        describe(Decoder::open(self, path)?, true)
     }
 
     /// The feature level that a snapshot requires. Reads only the start of the file.
@@ -156,24 +156,24 @@ impl Dir {
     /// # Errors
     /// As [`Dir::verify`].
     pub fn level(&self, path: &Path) -> Result<Level, Error> {
-        let mut input = ImageReader::open(self, path)?;
+        let mut input = Decoder::open(self, path)?;
         let header = input.header()?;
         Ok(input.read_level(&header)?.unwrap_or(Level::FIRST))
     }
 
     /// Whether a snapshot contains a backup schedule. Reads only the header.
     pub(crate) fn has_backup_schedule(&self, path: &Path) -> Result<bool, Error> {
-        Ok(ImageReader::open(self, path)?.header()?.has(Tag::BACKUP_SCHEDULE))
+        Ok(Decoder::open(self, path)?.header()?.has(Tag::BACKUP_SCHEDULE))
     }
 
     /// The metadata of an already verified snapshot. Reads only the header.
     pub(crate) fn meta(&self, path: &Path) -> Result<SnapshotMeta, Error> {
-        Ok(ImageReader::open(self, path)?.header()?.meta)
+        Ok(Decoder::open(self, path)?.header()?.meta)
     }
 
     /// A snapshot's size including all its shared files, according to its header.
     pub(crate) fn total_bytes(&self, path: &Path) -> Result<u64, Error> {
-        let header = ImageReader::open(self, path)?.header()?;
+        let header = Decoder::open(self, path)?.header()?;
         Ok(header.file_bytes().expect("the header was validated"))
     }
 
@@ -182,12 +182,12 @@ impl Dir {
     /// # Errors
     /// [`Error::Disk`], [`Error::Corrupt`] for a file that is too short.
     pub fn digest(&self, path: &Path) -> Result<[u8; DIGEST_BYTES], Error> {
-        let mut input = ImageReader::open(self, path)?;
+        let mut input = Decoder::open(self, path)?;
         // Reading the header excludes a label from the length. A corrupt file has no valid label.
         let _ = input.header();
         let mut source = input.source;
         let mut digest = [0; DIGEST_BYTES];
-        source.offset = source.len.saturating_sub(END_BYTES);
+        source.offset = source.len.saturating_sub(FOOTER_BYTES);
         source.read(&mut digest)?;
         Ok(digest)
     }
@@ -241,7 +241,7 @@ pub fn name(index: Index) -> String {
 }
 
 /// Writes the footer, verifies the file by reading it back, and gives it its final name.
-fn finish(mut output: ImageWriter, header: &Header) -> Result<SnapshotInfo, Error> {
+fn finish(mut output: Encoder, header: &Header) -> Result<SnapshotInfo, Error> {
     output.end()?;
     if output.file.group.pace.is_loaded_next {
         output.file.sync_cached()?;
@@ -259,7 +259,7 @@ fn finish(mut output: ImageWriter, header: &Header) -> Result<SnapshotInfo, Erro
 
 /// Verifies a snapshot and summarizes its contents. Shared files that are stored separately are
 /// verified only if `with_files` is set.
-fn describe(mut input: ImageReader, with_files: bool) -> Result<Description, Error> {
+fn describe(mut input: Decoder, with_files: bool) -> Result<Description, Error> {
     let header = input.header()?;
     let mut level = Some(Level::FIRST);
     let mut extents = Vec::new();
@@ -267,7 +267,7 @@ fn describe(mut input: ImageReader, with_files: bool) -> Result<Description, Err
         match section.tag {
             Tag::LEVEL => level = format::decode_level(&input.read_section(section.bytes)?),
             Tag::EXTENTS => extents = input.read_section(section.bytes)?,
-            Tag::VALUES if header.has_files => {
+            Tag::VALUES if header.has_shared_files => {
                 let sources = input.files(&header, &extents)?;
                 let read = sources.iter().filter(|_| with_files || input.has_inline_files);
                 in_parallel(read.collect(), section.bytes, FileSource::check)?;

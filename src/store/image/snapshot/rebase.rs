@@ -13,14 +13,14 @@ use crate::proto::etcd_ids::EtcdIds;
 use crate::proto::level;
 use crate::proto::users::{ALL_NODES, Revocations};
 use crate::raft::Term;
-use crate::store::image::files::{Dir, NewFile, Pace, in_parallel};
+use crate::store::image::files::{Dir, Pace, TemporaryFile, in_parallel};
 use crate::store::image::format::header::Header;
 use crate::store::image::format::sections::{Sections, Tag, encode};
 use crate::store::image::format::state::FrozenState;
-use crate::store::image::format::{ImageReader, ImageWriter};
+use crate::store::image::format::{Decoder, Encoder};
 use crate::store::image::shared::chunks::ChunkLayout;
 use crate::store::image::shared::file::FileSource;
-use crate::store::image::shared::writer::Writer;
+use crate::store::image::shared::writer::SharedWriter;
 use crate::store::keys::extents::EXTENT_BYTES;
 use crate::store::keys::records;
 use crate::store::{ClusterMetadata, Dictionaries, Error, Recovery, Store};
@@ -192,12 +192,12 @@ impl Dir {
         let (mut input, mut header, state) = read_rebased(from, path, rebase)?;
         header.meta = meta(header.meta);
         let pace = Pace { is_loaded_next: true, ..Pace::default() };
-        let file = NewFile::create(self, &super::name(header.meta.index), pace)?;
-        let mut output = ImageWriter::create(file, &header)?;
+        let file = TemporaryFile::create(self, &super::name(header.meta.index), pace)?;
+        let mut output = Encoder::create(file, &header)?;
         state.blocks().try_for_each(|block| output.block(block))?;
         // A node would have to load all values that are embedded in the snapshot file.
-        let has_separate_files = self.in_use.is_some()
-            && header.has_files
+        let has_separate_files = self.pins.is_some()
+            && header.has_shared_files
             && header.shared_bytes() > EMBEDDED_BYTES_MAX
             && from.level(path)? >= level::PARITY;
         let mut extents = Vec::new();
@@ -205,15 +205,20 @@ impl Dir {
             match section.tag {
                 Tag::VALUES if has_separate_files => {
                     let set = input.file_list(&header, &extents)?.set;
-                    let mut writer =
-                        Writer::new(&output.file, set, "restored.values", level::PARITY, &[])?;
+                    let mut writer = SharedWriter::new(
+                        &output.file,
+                        set,
+                        "restored.values",
+                        level::PARITY,
+                        &[],
+                    )?;
                     for source in input.files(&header, &extents)? {
                         writer.add(source.file_id, &source.bytes()?)?;
                     }
                     self.sync()?;
                     output.bytes += section.bytes;
                 }
-                Tag::VALUES if header.has_files => {
+                Tag::VALUES if header.has_shared_files => {
                     inline_files(&input.files(&header, &extents)?, &mut output)?;
                 }
                 tag => input.for_each_block(section.bytes, |block| {
@@ -230,9 +235,9 @@ impl Dir {
 }
 
 /// The size of a snapshot's shared files, less its arenas. `input` must have read the state.
-fn value_file_bytes(header: &Header, input: &mut ImageReader) -> Result<u64, Error> {
+fn value_file_bytes(header: &Header, input: &mut Decoder) -> Result<u64, Error> {
     let rest = header.split_sections().1.iter();
-    for section in rest.take_while(|section| ![Tag::IMAGE, Tag::VALUES].contains(&section.tag)) {
+    for section in rest.take_while(|section| ![Tag::ARENA, Tag::VALUES].contains(&section.tag)) {
         let bytes = input.read_section(section.bytes)?;
         if section.tag == Tag::CHUNKS
             && let Ok(ChunkLayout { arenas, .. }) = postcard::from_bytes(&bytes)
@@ -250,9 +255,9 @@ fn read_rebased(
     from: &Dir,
     path: &Path,
     rebase: Option<&Rebase>,
-) -> Result<(ImageReader, Header, Sections), Error> {
+) -> Result<(Decoder, Header, Sections), Error> {
     let Some(rebase) = rebase else {
-        let mut input = ImageReader::open(from, path)?;
+        let mut input = Decoder::open(from, path)?;
         return input.header().map(|header| (input, header, Sections::default()));
     };
     let (mut store, mut header, input) = LoadedSnapshot::read_state(from, path)?;
@@ -266,7 +271,7 @@ fn read_rebased(
 }
 
 /// Embeds the shared files in the snapshot file, using all CPUs to verify them.
-fn inline_files(sources: &[FileSource], output: &mut ImageWriter) -> Result<(), Error> {
+fn inline_files(sources: &[FileSource], output: &mut Encoder) -> Result<(), Error> {
     let bytes = |source: &FileSource| u64::from(source.file_id.bytes);
     let total = sources.iter().map(bytes).sum();
     let work: Vec<_> = sources.iter().map(|it| (it, output.file.skip(bytes(it)))).collect();

@@ -13,20 +13,20 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use crate::proto::command::Level;
-use crate::store::image::files::{Dir, NewFile, Pace};
-use crate::store::image::format::ImageReader;
-use crate::store::image::format::header::{END_BYTES, Header};
+use crate::store::image::files::{Dir, Pace, TemporaryFile};
+use crate::store::image::format::Decoder;
+use crate::store::image::format::header::{FOOTER_BYTES, Header};
 use crate::store::image::format::sections::Tag;
 use crate::store::image::shared::file::FileId;
 use crate::store::image::shared::parity::Parity;
-use crate::store::image::shared::writer::Writer;
+use crate::store::image::shared::writer::SharedWriter;
 use crate::store::image::snapshot::{self, SnapshotMeta};
 use crate::store::{Error, Options, Store};
 
 /// A snapshot being received. Dropping it before [`Incoming::finish`] leaves only complete shared
 /// files, which [`Dir::remove_unused`] removes.
 pub struct Incoming {
-    main: NewFile,
+    main: TemporaryFile,
     /// The stream offset of the next byte.
     offset: u64,
     stage: Stage,
@@ -44,12 +44,12 @@ enum Stage {
 }
 
 struct IncomingFiles {
-    writer: Writer,
+    writer: SharedWriter,
     /// All shared files in stream order, of which the first `done` have arrived or been skipped.
     all: Vec<StreamedFile>,
     done: usize,
     /// The partially received shared file. `hasher` covers its contents so far.
-    current: Option<(NewFile, Parity)>,
+    current: Option<(TemporaryFile, Parity)>,
     hasher: blake3::Hasher,
     /// The stream byte ranges of the files that the directory already had.
     skippable: Vec<Range<u64>>,
@@ -72,9 +72,8 @@ impl Incoming {
     /// [`Error::Disk`] if the file cannot be created.
     pub fn create(dir: &Dir) -> Result<Incoming, Error> {
         dir.create()?;
-        let main = NewFile::create(dir, "incoming", Pace::default())?;
-        let stage =
-            if dir.in_use.is_some() { Stage::Header(Vec::new()) } else { Stage::SingleFile };
+        let main = TemporaryFile::create(dir, "incoming", Pace::default())?;
+        let stage = if dir.pins.is_some() { Stage::Header(Vec::new()) } else { Stage::SingleFile };
         Ok(Incoming { main, offset: 0, stage })
     }
 
@@ -221,17 +220,18 @@ impl Incoming {
 
     /// Parses the file list, which has just arrived, and returns the next stage.
     fn start_files(&mut self) -> Result<Stage, Error> {
-        let source = self.main.open_prefix(self.offset + END_BYTES)?;
-        let list = match ImageReader::from(source.clone()).external_files() {
+        let source = self.main.open_prefix(self.offset + FOOTER_BYTES)?;
+        let list = match Decoder::from(source.clone()).external_files() {
             Ok(Some(list)) => list,
             Err(error @ Error::Disk(_)) => return Err(error),
             Ok(None) | Err(_) => return Ok(Stage::SingleFile),
         };
-        let mut input = ImageReader::from(source);
+        let mut input = Decoder::from(source);
         // An invalid level is reported when the complete snapshot is verified.
         let level = input.header().and_then(|header| input.read_level(&header));
         let level = level.ok().flatten().unwrap_or(Level::FIRST);
-        let writer = Writer::new(&self.main, list.set, "incoming.values", level, &list.files)?;
+        let writer =
+            SharedWriter::new(&self.main, list.set, "incoming.values", level, &list.files)?;
         // Remove the files left by earlier transfers that this transfer does not need.
         self.main.group.dir.remove_unused()?;
         Ok(Stage::Files(Box::new(IncomingFiles::new(writer, list.files, self.offset))))
@@ -240,7 +240,7 @@ impl Incoming {
 
 impl IncomingFiles {
     /// Prepares to receive the files in `ids`, the first of which starts at stream offset `offset`.
-    fn new(writer: Writer, ids: Vec<FileId>, mut offset: u64) -> IncomingFiles {
+    fn new(writer: SharedWriter, ids: Vec<FileId>, mut offset: u64) -> IncomingFiles {
         let mut all = Vec::new();
         let mut skippable: Vec<Range<u64>> = Vec::new();
         for id in ids {
@@ -272,7 +272,7 @@ impl IncomingFiles {
         file.write(bytes)
     }
 
-    fn take_current(&mut self, file_id: &FileId) -> Result<(NewFile, Parity), Error> {
+    fn take_current(&mut self, file_id: &FileId) -> Result<(TemporaryFile, Parity), Error> {
         let create =
             || Ok((self.writer.create()?, Parity::new(file_id.bytes as usize, file_id.hash)));
         self.current.take().map_or_else(create, Ok)
@@ -324,8 +324,8 @@ impl IncomingFiles {
 /// files. That snapshot is stored as one file, because its sender may be too old to skip files.
 fn files_offset(header: &[u8]) -> Option<u64> {
     let header = Header::of(header)?;
-    let is_chunked = header.has_files && header.has(Tag::CHUNKS);
+    let is_chunked = header.has_shared_files && header.has(Tag::CHUNKS);
     let are_last = header.sections.last().is_some_and(|section| section.tag == Tag::VALUES);
     let end = header.file_bytes().filter(|_| is_chunked && are_last)?;
-    Some(end - END_BYTES - header.shared_bytes())
+    Some(end - FOOTER_BYTES - header.shared_bytes())
 }

@@ -8,7 +8,7 @@ use crate::raft::Index;
 use crate::store::Error;
 use crate::store::image::files::Dir;
 use crate::store::image::files::pins::PinGuard;
-use crate::store::image::format::header::{DIGEST_BYTES, END_BYTES};
+use crate::store::image::format::header::{DIGEST_BYTES, FOOTER_BYTES};
 use crate::store::image::shared::file::FileSource;
 
 /// A snapshot being sent. It stays readable even if the snapshot is removed in the meantime.
@@ -42,7 +42,7 @@ impl Outgoing {
         };
         let file = dir.disk.open(&path)?;
         let digest = dir.digest(&path)?;
-        let Some((list, used)) = dir.used_files(&path)? else {
+        let Some((list, pins)) = dir.pin_files(&path)? else {
             return Ok(Some(Outgoing { bytes: file.bytes()?, digest, file, index, shared: None }));
         };
         let files = list.external_sources(&dir.with_low_priority(), &path);
@@ -52,7 +52,7 @@ impl Outgoing {
         });
         let ends: Vec<u64> = ends.collect();
         let bytes = file.bytes()? + ends.last().copied().unwrap_or(0);
-        let shared = Some(OutgoingFiles { files, ends, last: Mutex::default(), _pin: used });
+        let shared = Some(OutgoingFiles { files, ends, last: Mutex::default(), _pin: pins });
         Ok(Some(Outgoing { file, index, bytes, digest, shared }))
     }
 
@@ -80,7 +80,7 @@ impl Outgoing {
             return self.read_file(offset, self.bytes.saturating_sub(offset), bytes_max);
         };
         let shared_bytes = shared.ends.last().copied().unwrap_or(0);
-        let shared_end = self.bytes - END_BYTES;
+        let shared_end = self.bytes - FOOTER_BYTES;
         let shared_start = shared_end - shared_bytes;
         if offset < shared_start {
             self.read_file(offset, shared_start - offset, bytes_max)
