@@ -141,6 +141,19 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
 pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
     ("store", &["meta.rs", "error.rs", "keys", "state", "image"]),
     (
+        "store/image",
+        &[
+            "files.rs",
+            "format",
+            "shared",
+            "cache.rs",
+            "compaction",
+            "snapshot",
+            "transfer",
+            "repair",
+        ],
+    ),
+    (
         "server",
         &[
             "error.rs",

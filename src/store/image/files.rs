@@ -45,7 +45,7 @@ pub struct Dir {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) path: PathBuf,
     pub(super) reserve: Option<Arc<Reserve>>,
-    /// The shared files protected from removal; `None` if new snapshots are written as single files.
+    /// The shared files protected from removal; `None` if new snapshots are single files.
     pub(crate) pins: Option<PinnedFiles>,
     /// Whether files are read and written in small steps, to avoid delaying WAL fsyncs.
     low_priority: bool,
@@ -233,7 +233,7 @@ impl TemporaryFile {
         Ok(())
     }
 
-    /// Leaves the next `bytes` bytes to be written by [`TemporaryFile::fill`], and returns their offset.
+    /// Leaves the next `bytes` bytes for [`TemporaryFile::fill`], and returns their offset.
     pub(crate) fn skip(&mut self, bytes: u64) -> u64 {
         self.offset += bytes;
         self.written_back = self.offset;

@@ -16,7 +16,7 @@ pub(crate) struct Header {
     /// The oldest revision that has not been compacted.
     pub(crate) oldest: Revision,
     pub(crate) sections: Vec<Section>,
-    /// Whether the snapshot has content-addressed shared files, embedded in it or stored next to it.
+    /// Whether the snapshot has shared files, embedded in it or stored next to it.
     pub(crate) has_shared_files: bool,
 }
 

@@ -7,7 +7,7 @@
 //! response on the peer, and [`SnapshotRepair::supply`] consumes it. A peer that is itself under
 //! repair may supply only the start of the range, and the rest is then requested separately.
 //! [`SnapshotRepair::write`] rewrites the snapshot. Meanwhile, the intact shards are available to
-//! other nodes as a [`PartialStore`].
+//! other nodes as a [`PartialStore`]. A running node fetches single values instead (`lost_values`).
 //!
 //! A shard is accepted only if its key count and size match those recorded in the snapshot. If the
 //! peer's history starts later than the snapshot's, the repaired store rejects reads at the earlier

@@ -1,9 +1,10 @@
 //! Shared files: content-addressed files of keys and long values that successive snapshots reuse.
 //!
 //! A snapshot writes only the data that has no file yet: a full extent never changes, and `chunks`
-//! divides the arenas into files. A [`SharedWriter`](writer::SharedWriter) creates the missing files, a
-//! [`FileList`] records them, and [`Decoder::files`] locates them again. [`Dir::remove_unused`]
-//! removes unreferenced files. A snapshot that leaves its directory has its shared files inlined.
+//! divides the arenas into files. A [`SharedWriter`](writer::SharedWriter) creates the missing
+//! files, a [`FileList`] records them, and [`Decoder::files`] locates them again.
+//! [`Dir::remove_unused`] removes unreferenced files. A snapshot that leaves its directory has its
+//! shared files inlined.
 //!
 //! # Invariants
 //!
@@ -73,7 +74,7 @@ impl Decoder {
             .ok_or_else(|| self.source.corrupt(0, "invalid list of shared files"))
     }
 
-    /// Locates the shared files listed in `EXTE`. The reader must be at the start of section `VALS`.
+    /// Locates the shared files listed in `EXTE`. The reader must be at the start of `VALS`.
     pub(super) fn files(
         &mut self,
         header: &Header,

@@ -67,7 +67,7 @@ impl SharedWriter {
         copies.into_iter().flatten().any(|file| file.len == file_id.bytes_with_parity())
     }
 
-    /// Writes `bytes` as a shared file of this snapshot, unless an intact file with that hash exists.
+    /// Writes `bytes` as a shared file, unless an intact file with that hash exists.
     pub(crate) fn add(&mut self, file_id: FileId, bytes: &[u8]) -> Result<(), Error> {
         self.pins.push(self.group.dir.pin(&[file_id]));
         if self.is_intact(&file_id)? { Ok(()) } else { self.write(&file_id, bytes) }

@@ -35,7 +35,7 @@ impl Outgoing {
     /// Opens the snapshot at `index`, if it exists.
     ///
     /// # Errors
-    /// As [`Dir::verify`](crate::store::image::snapshot::Dir::verify), for the portions that are read.
+    /// As [`Dir::verify`], for the portions that are read.
     pub fn open(dir: &Dir, index: Index) -> Result<Option<Outgoing>, Error> {
         let Some((_, path)) = dir.list()?.into_iter().find(|found| found.0 == index) else {
             return Ok(None);
