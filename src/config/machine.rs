@@ -103,6 +103,7 @@ impl Machine {
             Some(bytes) => {
                 (bytes / 4 * 5).clamp(VALUE_CACHE_BYTES, super::keys::STORE_BYTES_CEILING)
             }
+            // Larger members assume this share (`CACHE_DIVISOR`).
             None => VALUE_CACHE_BYTES.min(self.store_bytes() / 4),
         }
     }

@@ -644,10 +644,10 @@ impl Node {
         let stored = u128::from(self.store.bytes());
         let plain = stored + u128::from(self.store.saved_bytes());
         let converted = |quota: u64| (u128::from(quota) * stored / plain) as u64;
-        let memory = match self.store.uncached_bytes() {
+        let memory = match self.exempt_bytes() {
             0 => self.arena_memory_max(),
-            _ => {
-                let ratio = self.store.bytes() as f64 / self.store.memory_bytes() as f64;
+            exempt => {
+                let ratio = self.store.bytes() as f64 / (self.store.bytes() - exempt) as f64;
                 (self.arena_memory_max() as f64 * ratio) as u64
             }
         };
@@ -662,7 +662,7 @@ impl Node {
     /// The limit for the arenas if they save this much, and further values are not compressed.
     fn arena_bytes_max_at(&self, saved_bytes: u64) -> u64 {
         let quota = self.arena_quota().map_or(u64::MAX, |quota| quota.saturating_sub(saved_bytes));
-        self.arena_memory_max().saturating_add(self.store.uncached_bytes()).min(quota)
+        self.arena_memory_max().saturating_add(self.exempt_bytes()).min(quota)
     }
 
     fn arena_memory_max(&self) -> u64 {

@@ -8,6 +8,12 @@
 //! A member that reports nothing, because it runs an older version or has been down since this node
 //! started, imposes no limit.
 //!
+//! # Value caches
+//!
+//! A member with less memory caches fewer values, so the same data counts less against its
+//! `store_max`. Reports do not include the cache size. A smaller member is assumed to have the
+//! default cache, and if it caches more, the store is full once that member reports so.
+//!
 //! # Members that are too small
 //!
 //! The leader pauses replication to a member that would exceed its `store_max` by catching up, and
@@ -30,10 +36,12 @@ pub(super) struct ClusterLimits {
     reports: BTreeMap<NodeId, (Resources, u32)>,
     /// The disk headroom that this node last reported, and the ticks until its next report.
     sent: (u64, u32),
+    /// Whether this node last reported a store above its `store_max`.
+    was_full: bool,
     /// The term, role and membership version for which the limits were computed.
     computed_for: Option<(Term, RoleKind, u64)>,
-    /// The smallest `store_max` and its member, if it is below this node's.
-    store: Option<(u64, NodeId)>,
+    /// The member with the least space in its store, if it has less than this node.
+    store: Option<StoreLimit>,
     /// The last entry that may have been accepted under a higher store limit.
     limited_after: Index,
     /// The disk headroom that a quorum has, and the member of that quorum with the least.
@@ -41,10 +49,21 @@ pub(super) struct ClusterLimits {
     /// Like `disk`, but less what the members need to catch up. Set only on the leader.
     disk_after_lag: Option<u64>,
     peaks: StorePeaks,
+    /// Like `peaks`, but without the values that can be read from files.
+    key_peaks: StorePeaks,
     /// The store size that each paused member would need.
     too_small: BTreeMap<NodeId, u64>,
     /// Whether a paused member is waiting for a snapshot of the current, smaller store.
     pub(super) needs_snapshot: bool,
+}
+
+/// The limit that a member imposes on the store.
+#[derive(Clone, Copy, Debug)]
+struct StoreLimit {
+    member: NodeId,
+    bytes_max: u64,
+    /// Long values beyond this size do not count against the limit.
+    cache_bytes: u64,
 }
 
 /// The largest size that the store has had since any given log index.
@@ -109,6 +128,7 @@ impl Node {
         self.limits.reports.extend(input.resources.drain(..).map(|(id, it)| (id, (it, 0))));
         self.update_disk_space();
         self.limits.peaks.record(self.store.applied_index(), self.store.counted_bytes());
+        self.limits.key_peaks.record(self.store.applied_index(), self.store.counted_bytes_with(0));
         self.update_store_limit();
         self.limits.disk = self.quorum_headroom(|id| self.is_running(id), |id| self.headroom(id));
         let followers = self.raft.followers();
@@ -116,11 +136,16 @@ impl Node {
         self.restrict(&followers, output);
     }
 
-    /// Reports this node's resources to its peers, periodically and when its disk space changes.
+    /// Reports this node's resources to its peers: periodically, when its disk space changes, and
+    /// when its store fills up, which peers that assume a smaller cache cannot predict.
     pub(super) fn report_resources(&mut self, output: &mut Output) {
         let headroom_bytes = self.disk_usage.headroom_bytes;
         let (sent_bytes, due_ticks) = self.limits.sent;
-        if due_ticks > 0 && headroom_bytes.abs_diff(sent_bytes) <= headroom_bytes / 16 {
+        let max = self.settings.store_bytes_max;
+        let is_full = max >= AUTO_STORE_BYTES_MIN && self.store.counted_bytes() > max;
+        let is_due =
+            std::mem::replace(&mut self.limits.was_full, is_full) != is_full || due_ticks == 0;
+        if !is_due && headroom_bytes.abs_diff(sent_bytes) <= headroom_bytes / 16 {
             return;
         }
         self.limits.sent = (headroom_bytes, REPORT_TICKS);
@@ -149,12 +174,17 @@ impl Node {
 
     /// The store size limit of the cluster.
     pub(super) fn store_bytes_max(&self) -> u64 {
-        self.limits.store.map_or(self.settings.store_bytes_max, |(bytes, _)| bytes)
+        self.limits.store.map_or(self.settings.store_bytes_max, |limit| limit.bytes_max)
+    }
+
+    /// The size of the values that do not count against that limit, because they are in files.
+    pub(super) fn exempt_bytes(&self) -> u64 {
+        self.store.uncached_bytes_with(self.limits.store.map_or(u64::MAX, |it| it.cache_bytes))
     }
 
     /// The other member whose `store_max` is the limit of the cluster.
     pub(super) fn store_limited_by(&self) -> Option<NodeId> {
-        self.limits.store.map(|(_, id)| id)
+        self.limits.store.map(|limit| limit.member)
     }
 
     /// A member whose full disk leaves no quorum with space for new data.
@@ -222,31 +252,54 @@ impl Node {
         self.report_of(id).map_or(u64::MAX, |report| report.disk_headroom_bytes)
     }
 
-    /// The smallest `store_max` below this node's. A learner that is about to be promoted counts if
-    /// the data would fit without its history, so that the store is compacted to admit it.
-    fn smallest_store(&self) -> Option<(u64, NodeId)> {
+    /// The tightest limit below this node's. A learner that is about to be promoted counts if the
+    /// data would fit without its history, so that the store is compacted to admit it.
+    fn smallest_store(&self) -> Option<StoreLimit> {
         let membership = self.raft.membership();
-        let reclaimable =
-            || self.store.reclaimable_bytes().saturating_sub(self.store.uncached_bytes());
-        let is_joining = |id: NodeId, bytes_max: u64| {
+        let exempt = |limit: &StoreLimit| self.store.uncached_bytes_with(limit.cache_bytes);
+        let is_joining = |id: NodeId, limit: &StoreLimit| {
+            let bytes = self.store.counted_bytes_with(limit.cache_bytes);
+            let reclaimable = || self.store.reclaimable_bytes().saturating_sub(exempt(limit));
             membership.learners.get(&id).is_some_and(|learner| !learner.manual)
                 && self.is_running(id)
-                && self.store.counted_bytes().saturating_sub(reclaimable()) <= bytes_max
+                && bytes.saturating_sub(reclaimable()) <= limit.bytes_max
         };
-        let all = self.limits.reports.iter().map(|(&id, (it, _))| (self.store_limit_of(it), id));
-        let smaller = all.filter(|&(bytes_max, _)| bytes_max < self.settings.store_bytes_max);
-        smaller.filter(|&(bytes, id)| membership.is_voter(id) || is_joining(id, bytes)).min()
+        let applies = |id, limit: &StoreLimit| membership.is_voter(id) || is_joining(id, limit);
+        let capacity = |limit: &StoreLimit| limit.bytes_max.saturating_add(exempt(limit));
+        let own = self.settings.store_bytes_max.saturating_add(self.store.uncached_bytes());
+        let all = self.limits.reports.iter().map(|(&id, (it, _))| self.store_limit_of(id, it));
+        all.filter(|it| capacity(it) < own && applies(it.member, it)).min_by_key(capacity)
     }
 
-    /// A member's `store_max`. A member with a larger cache is full earlier than this node, and its
+    /// A member's `store_max`. A member with a larger cache than assumed is full earlier, and its
     /// limit is then converted at the ratio of the two sizes.
-    fn store_limit_of(&self, report: &Resources) -> u64 {
-        let &Resources { store_bytes, store_bytes_max, .. } = report;
-        if store_bytes <= store_bytes_max || self.store.uncached_bytes() == 0 {
-            return store_bytes_max;
+    fn store_limit_of(&self, member: NodeId, report: &Resources) -> StoreLimit {
+        let &Resources { store_bytes, store_bytes_max: mut bytes_max, .. } = report;
+        let cache_bytes = self.cache_bytes_of(report);
+        if store_bytes > bytes_max && self.store.uncached_bytes_with(cache_bytes) > 0 {
+            let assumed = u128::from(self.store.counted_bytes_with(cache_bytes).min(store_bytes));
+            bytes_max = (u128::from(bytes_max) * assumed / u128::from(store_bytes)) as u64;
         }
-        let own = u128::from(self.store.counted_bytes().min(store_bytes));
-        (u128::from(store_bytes_max) * own / u128::from(store_bytes)) as u64
+        StoreLimit { member, bytes_max, cache_bytes }
+    }
+
+    /// The assumed upper bound on a member's value cache. There is none if its `store_max` appears
+    /// to be configured, because the cache then holds all values by default.
+    fn cache_bytes_of(&self, report: &Resources) -> u64 {
+        let (max, own_max) = (report.store_bytes_max, self.settings.store_bytes_max);
+        let default = max / CACHE_DIVISOR;
+        // Members are usually configured alike.
+        let is_auto = self.store.cache_bytes() < own_max && max >= AUTO_STORE_BYTES_MIN;
+        let expected = max.max(self.limits.key_peaks.after(Index(0)) + default);
+        let is_plausible = report.store_bytes <= expected.saturating_add(max / 8);
+        if max < own_max && is_auto && is_plausible { default } else { u64::MAX }
+    }
+
+    /// The largest size that a member's store would have after `index`.
+    fn peak_of(&self, id: NodeId, index: Index) -> u64 {
+        let cache_bytes = self.report_of(id).map_or(u64::MAX, |it| self.cache_bytes_of(it));
+        let with_full_cache = self.limits.key_peaks.after(index).saturating_add(cache_bytes);
+        self.limits.peaks.after(index).min(with_full_cache)
     }
 
     /// The headroom that a quorum of the live voters has, or of all voters if too few are live.
@@ -329,7 +382,7 @@ impl Node {
             let is_in_log =
                 position > self.snapshots.newest_index() || self.raft.term_at(position).is_some();
             let start = if is_in_log { position } else { self.snapshots.newest_index() };
-            let bytes = self.limits.peaks.after(start);
+            let bytes = self.peak_of(follower.id, start);
             (!self.fits(follower.id, bytes)).then_some((follower.id, bytes))
         };
         let mut too_small: BTreeMap<NodeId, u64> = followers.iter().filter_map(needs).collect();
@@ -366,15 +419,20 @@ impl Node {
     /// and purges the log before it.
     fn skip_peaks(&mut self, output: &mut Output) {
         let newest = self.snapshots.newest_index();
-        let any_fits = |bytes| self.limits.too_small.keys().any(|&id| self.fits(id, bytes));
-        let has_snapshot = !self.snapshots.is_corrupt && any_fits(self.limits.peaks.after(newest));
-        self.limits.needs_snapshot = !has_snapshot && any_fits(self.limits.peaks.current());
+        let any_fits =
+            |after| self.limits.too_small.keys().any(|&id| self.fits(id, self.peak_of(id, after)));
+        let has_snapshot = !self.snapshots.is_corrupt && any_fits(newest);
+        self.limits.needs_snapshot = !has_snapshot && any_fits(self.store.applied_index());
         if has_snapshot {
             self.purge_log(newest, output);
         }
     }
 }
 
+/// The default `store_max` of the smallest memory budget.
+const AUTO_STORE_BYTES_MIN: u64 = 8 << 20;
+/// With the default `store_max`, the default value cache is at most 25% of it.
+const CACHE_DIVISOR: u64 = 4;
 /// The maximum interval between a node's reports: 0.5 seconds.
 const REPORT_TICKS: u32 = 50;
 /// The disk space that a byte of new data may take: one in the WAL, and one in the next snapshot.

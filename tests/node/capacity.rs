@@ -12,6 +12,8 @@ use crate::cluster::Cluster;
 use crate::responses::Response;
 
 const SMALL: u64 = 1 << 20;
+/// The default `store_max` of a node with the least memory.
+const AUTO: u64 = 8 << 20;
 const VALUE: &[u8] = &[7; 16 << 10];
 
 /// A cluster of three nodes that exchange their resource reports.
@@ -28,6 +30,28 @@ impl Members {
         let mut cluster = Cluster::with_snapshots_every(3, 64 << 10);
         let leader = cluster.elect();
         Members { cluster, leader, followers: [1, 2].map(|n| (leader + n) % 3), writes: 0, keys: 0 }
+    }
+
+    /// A cluster whose value caches alone exceed [`AUTO`].
+    fn with_large_caches() -> Members {
+        let mut cluster = Cluster::with_limits(3, 4 << 20, 8 * AUTO);
+        cluster.store.cache_bytes = 2 * AUTO;
+        for node in 0..3 {
+            cluster.crash(node);
+            cluster.start(node);
+        }
+        let leader = cluster.elect();
+        cluster.raise_level(leader);
+        Members { cluster, leader, followers: [1, 2].map(|n| (leader + n) % 3), writes: 0, keys: 0 }
+    }
+
+    /// Restarts a node with a `store_max` of [`AUTO`].
+    fn shrink_memory(&mut self, node: usize, cache_bytes: u64) {
+        self.cluster.crash(node);
+        self.cluster.smaller_stores.insert(node, AUTO);
+        self.cluster.store.cache_bytes = cache_bytes;
+        self.cluster.start(node);
+        self.connect();
     }
 
     /// Announces the running nodes to each other, as their connections would.
@@ -161,6 +185,40 @@ fn a_voter_that_returns_too_small_catches_up_only_after_the_data_has_shrunk() {
     members.cluster.expect_equal_states();
     members.assert_within_limit(small);
     assert_eq!(members.stats(small).store_bytes_needed, None);
+}
+
+#[test]
+fn a_small_voter_is_limited_by_its_keys_and_not_by_the_cache_of_the_leader() {
+    let mut members = Members::with_large_caches();
+    let small = members.followers[0];
+    members.cluster.crash(small);
+    assert!(!members.fill(640));
+    members.shrink_memory(small, AUTO / 4);
+    assert_eq!(members.stats(small).store_bytes_needed, None);
+    assert!(!members.fill(672));
+    members.cluster.expect_equal_states();
+
+    // The member is down, so only the leader's estimate protects it.
+    members.cluster.crash(small);
+    let key_bytes = (0..AUTO).step_by(32 * 4000).find(|burst| {
+        let put = |n| {
+            let key = format!("{:<4000}", burst + n);
+            members.send(Op::Put { key: key.as_bytes(), value: b"" })
+        };
+        let last = (0..32).map(put).max().unwrap();
+        members.cluster.wait(members.leader, last) == Response::Refused(Refusal::NoSpace)
+    });
+    assert!((AUTO / 2..AUTO / 5 * 4).contains(&key_bytes.unwrap()), "{key_bytes:?}");
+}
+
+#[test]
+fn a_small_voter_that_caches_all_values_limits_them() {
+    let mut members = Members::with_large_caches();
+    let small = members.followers[0];
+    members.shrink_memory(small, u64::MAX);
+    assert!(members.fill(640));
+    assert!(members.cluster.status(small).store_bytes <= AUTO + AUTO / 8);
+    members.empty();
 }
 
 #[test]

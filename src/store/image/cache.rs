@@ -10,10 +10,25 @@ use crate::store::{Error, Scratch, Store};
 
 impl Store {
     pub fn uncached_bytes(&self) -> u64 {
+        self.uncached_bytes_with(u64::MAX)
+    }
+
+    /// The uncached bytes of this store if its cache were limited to `cache_bytes_max`.
+    pub fn uncached_bytes_with(&self, cache_bytes_max: u64) -> u64 {
         // Reads from files need the checksums in the parity trailer.
-        let cache_bytes =
-            if self.level >= level::PARITY { self.options.cache_bytes } else { u64::MAX };
-        self.space.extent_bytes.saturating_sub(cache_bytes)
+        if self.level < level::PARITY {
+            return 0;
+        }
+        self.space.extent_bytes.saturating_sub(self.cache_bytes().min(cache_bytes_max))
+    }
+
+    /// [`Store::counted_bytes`] if the cache were limited to `cache_bytes_max`.
+    pub fn counted_bytes_with(&self, cache_bytes_max: u64) -> u64 {
+        self.bytes() - self.uncached_bytes_with(cache_bytes_max) + self.overhead_bytes()
+    }
+
+    pub fn cache_bytes(&self) -> u64 {
+        self.options.cache_bytes
     }
 
     pub fn unsaved_bytes(&self) -> u64 {
