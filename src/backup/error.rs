@@ -116,6 +116,19 @@ impl Error {
         matches!(self, Error::Location(_) | Error::Future { .. })
     }
 
+    /// Whether the location, the recovery point or a cluster name matches no single backup history.
+    pub fn is_mismatch(&self) -> bool {
+        matches!(
+            self,
+            Error::NoDirectory(_)
+                | Error::NoBackups { .. }
+                | Error::SeveralClusters { .. }
+                | Error::BeforeFirstBackup { .. }
+                | Error::AfterArchive { .. }
+                | Error::UnrelatedTimeline(_)
+        )
+    }
+
     /// Whether the error proves that an object is lost. After any other error it may be intact.
     pub fn is_lost(&self) -> bool {
         matches!(self, Error::Missing { .. } | Error::Corrupt { .. })

@@ -1,6 +1,7 @@
 //! The markers that keep `--restore` and `--force-new-cluster` from taking effect again when they
 //! are left in the command line of a service.
 
+use std::fs;
 use std::path::Path;
 
 use super::files::{self, TEXT_BYTES_MAX};
@@ -10,7 +11,8 @@ use crate::disk::{self, Disk, OsDisk, ReadDisk};
 /// The record of a restore into a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestoreRecord {
-    /// The command-line arguments that selected the backup.
+    /// The command-line arguments that selected the backup. They are empty while the restore has
+    /// no files in the directory, because it is still reading the backup or has failed.
     pub arguments: String,
     pub is_complete: bool,
 }
@@ -49,10 +51,19 @@ pub fn finish_restore(dir: &Path) -> disk::Result<()> {
     if started.exists() { files::rename(&started, &dir.join(RESTORED)) } else { Ok(()) }
 }
 
-/// Removes the record of a restore that has failed.
-pub fn abandon_restore(dir: &Path) {
+/// Records that a restore is about to read its backup, so that no node starts empty in `dir`.
+///
+/// # Errors
+/// I/O errors.
+pub fn reserve_for_restore(dir: &Path) -> disk::Result<()> {
+    start_restore(dir, "")
+}
+
+/// Removes the record of an unfinished restore, and up to `levels` directories that only held it.
+pub fn abandon_restore(dir: &Path, levels: usize) {
     // After an error, the restore counts as interrupted, and can be repeated.
     let _ = files::remove(&dir.join(RESTORING));
+    let _ = dir.ancestors().take(levels).try_for_each(fs::remove_dir);
 }
 
 /// Records that `--force-new-cluster` has taken effect.

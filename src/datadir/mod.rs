@@ -28,8 +28,8 @@ pub use self::etcd::separate_wal::move_wal;
 pub use self::files::lock;
 pub use self::joined::Joined;
 pub use self::markers::{
-    RestoreRecord, abandon_restore, allow_forcing, finish_restore, mark_forced, restore_record,
-    start_restore,
+    RestoreRecord, abandon_restore, allow_forcing, finish_restore, mark_forced,
+    reserve_for_restore, restore_record, start_restore,
 };
 pub use self::member_file::MemberFile;
 pub use self::node_state::{NodeState, Operation};

@@ -161,8 +161,9 @@ fn check_solo_bootstrap(settings: &Settings) -> Result {
 /// Checks that a local cluster of `members`, each with a subdirectory of `root`, would not run next
 /// to or on top of another cluster's data. Returns whether an earlier start has created a member.
 pub fn check_local_cluster(root: &Path, members: &[Member]) -> Result<bool> {
-    // The record of a restore is the only file of a node that `root` itself may have.
-    if datadir::restore_record(root)?.is_none() || datadir::snapshots_dir(root).exists() {
+    // The record of a complete restore is the only file of a node that `root` itself may have.
+    let is_restored = datadir::restore_record(root)?.is_some_and(|record| record.is_complete);
+    if !is_restored || datadir::snapshots_dir(root).exists() {
         preview(root, &Intent::Init)?;
     }
     let names: BTreeSet<&str> = members.iter().map(|member| member.name.as_str()).collect();

@@ -49,6 +49,7 @@ pub use self::notify::SystemdNotifier;
 pub use self::plan::{Action, Completion, Intent, Obstacle, plan};
 #[cfg(feature = "etcd")]
 pub use self::restore::etcd_member::init_etcd_from_backup;
+pub use self::restore::reservation::Reservation;
 pub use self::restore::{Backup, NodeRestore, Restored, init_from_backup, restore_local_cluster};
 pub use self::run::{Launch, Prepare, RunStandby, run};
 #[cfg(feature = "etcd")]

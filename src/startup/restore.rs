@@ -7,6 +7,7 @@
 mod certificates;
 #[cfg(feature = "etcd")]
 pub(super) mod etcd_member;
+pub(super) mod reservation;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -153,7 +154,7 @@ pub fn restore_local_cluster(
     for Settings { data, .. } in nodes {
         preview(data, &Intent::Init)?;
         // A failed restore removes the directory, so it must not contain other files either.
-        if fs::read_dir(data).is_ok_and(|mut entries| entries.next().is_some()) {
+        if reservation::has_entries(data) {
             return Err(node::Error::NotEmpty(data.clone()).into());
         }
     }
@@ -162,14 +163,23 @@ pub fn restore_local_cluster(
     })
 }
 
+/// Whether an unfinished restore may have left files.
 fn is_interrupted(dir: &Path) -> Result<bool> {
-    Ok(datadir::restore_record(dir)?.is_some_and(|record| !record.is_complete))
+    Ok(datadir::restore_record(dir)?.is_some_and(|it| !it.is_complete && !it.arguments.is_empty()))
 }
 
 /// Runs `restore`, and records its start and its completion in `dir`.
 fn recorded<T>(dir: &Path, arguments: &str, restore: impl FnOnce() -> Result<T>) -> Result<T> {
+    let was_reserved = datadir::restore_record(dir)?.is_some();
     datadir::start_restore(dir, arguments)?;
-    let restored = restore().inspect_err(|_| datadir::abandon_restore(dir))?;
+    let restored = restore().inspect_err(|_| {
+        if was_reserved {
+            // Ignore an error: the current record also keeps nodes from starting.
+            let _ = datadir::reserve_for_restore(dir);
+        } else {
+            datadir::abandon_restore(dir, 0);
+        }
+    })?;
     datadir::finish_restore(dir)?;
     Ok(restored)
 }

@@ -153,6 +153,7 @@ async fn corrupt_backups_and_backups_of_the_same_cluster_are_not_restored() {
         assert!(String::from_utf8_lossy(&refused.stderr).contains("corrupt at offset"));
     }
     assert!(!Path::new(&other.path("data/new/wal")).exists());
+    assert!(other.path("data/new/restoring").exists() && !cluster.path("data/new").exists());
     let unreachable = cluster.cli(&[
         "snapshot",
         "save",

@@ -9,7 +9,7 @@ mod target;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Seek};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -21,6 +21,7 @@ pub(crate) use self::sources::PointFlags;
 use self::sources::dir_of;
 use super::health;
 use crate::backup::Location;
+use crate::cli::console::source::is_stdin;
 use crate::cli::console::{
     ClientFlags, Failure, Format, NodeFlags, Result, Target, Writer, counted, eprint_line,
     human_bytes, print_line, terminal_text, with_progress,
@@ -32,7 +33,7 @@ use crate::node;
 use crate::pki::{self, CA_CERT_FILE};
 use crate::proto::level;
 use crate::server::{self, Settings};
-use crate::startup::{self, Backup};
+use crate::startup::{self, Backup, Reservation};
 use crate::store::Scratch;
 use crate::store::snapshot::{Description, Dir, Label, Preview};
 use crate::unix_time::unix_time;
@@ -251,12 +252,14 @@ fn restore(args: RestoreArgs) -> Result {
         return Err(Failure::usage("--data-dir requires a binary with the etcd feature"));
     }
     let settings = node.config_args().load()?.settings;
-    let backup = open(&file, &point, &settings, &settings.data)?;
+    let reservation = Reservation::of_node(&settings.data);
+    let backup = open(&file, &point, &settings, &reservation)?;
     let note = suspension_note(&backup.about);
     let status = || format!("restoring {}", settings.data.display());
     let restore = || startup::init_from_backup(&settings, backup.state, &file, skip_revisions);
-    let revision =
-        with_progress(status, restore).map_err(|error| restore_failure(error, &file, &settings))?;
+    let revision = with_progress(status, restore)
+        .inspect_err(|error| reservation.on_error(error))
+        .map_err(|error| restore_failure(error, &file, &settings))?;
     let text = format!(
         "initialized {} from {} at revision {revision}; start the node with `quicraft node`",
         settings.data.display(),
@@ -300,19 +303,25 @@ fn restore_failure(error: startup::Error, file: &Path, settings: &Settings) -> F
 }
 
 /// Opens a backup of any kind for a node with these settings, and reports what is not imported.
-/// Long values wait on the file system of the new data directory `data`.
+/// Long values wait on the file system of the new data directory.
 pub(crate) fn open(
     source: &Path,
     flags: &PointFlags,
     limits: &Settings,
-    data: &Path,
+    reservation: &Reservation,
 ) -> Result<Backup> {
-    let scratch = Scratch::Files(data.to_owned());
+    let scratch = Scratch::Files(reservation.dir().to_owned());
     if let Some(source) = source.to_str().filter(|text| Location::is_target(text)) {
-        return target::recover(source, flags, limits, scratch);
+        return target::recover(source, flags, limits, scratch, reservation);
     }
     let status = || format!("reading {}", source.display());
-    let backup = with_progress(status, || Backup::open_local(source, flags, &scratch))?;
+    let backup = with_progress(status, || Backup::open_local(source, flags, &scratch));
+    // A failure to buffer a pipe has the exit code of an invalid argument, but is not one.
+    let is_pipe = is_stdin(source) || source.metadata().is_ok_and(|it| it.file_type().is_fifo());
+    if !is_pipe && matches!(backup, Err(Failure::Other { code: 2, .. })) {
+        reservation.cancel();
+    }
+    let backup = backup?;
     if let Some(parts) = backup.etcd.as_ref().and_then(etcd::not_imported) {
         eprint_line(format!("{}: {parts}", source.display()));
     }

@@ -11,7 +11,7 @@ use crate::cli::console::{Failure, HistoryPoint, Result, eprint_line, print_line
 use crate::datadir::{EtcdDir, MemberFile};
 use crate::pki::generate_token;
 use crate::server::{EtcdMemberSettings, Settings};
-use crate::startup::{self, Intent};
+use crate::startup::{self, Intent, Reservation};
 
 pub(in crate::cli) fn run(args: &RestoreArgs, data_dir: &Path) -> Result {
     let RestoreArgs { file, skip_revisions, point, node, etcd } = args;
@@ -33,12 +33,14 @@ pub(in crate::cli) fn run(args: &RestoreArgs, data_dir: &Path) -> Result {
         etcd_member: Some(EtcdMemberSettings { dir: dir.node_dir(), ..Default::default() }),
         ..config.load_without_file()?.settings
     };
-    let backup = snapshot::open(file, point, &settings, data_dir)?;
+    let reservation = Reservation::of_etcd_member(&dir);
+    let backup = snapshot::open(file, point, &settings, &reservation)?;
     let (note, restored) = (snapshot::suspension_note(&backup.about), backup.about.revision);
     let state = backup.state;
     let restore =
         || startup::init_etcd_from_backup(&dir, member, &settings, state, file, *skip_revisions);
-    let first = with_progress(|| format!("restoring {}", data_dir.display()), restore)?;
+    let first = with_progress(|| format!("restoring {}", data_dir.display()), restore)
+        .inspect_err(|error| reservation.on_error(error))?;
     if let Some(note) = note {
         eprint_line(note);
     }

@@ -12,7 +12,7 @@ use crate::cli::console::{Failure, Result, eprint_line, human_bytes, keys, with_
 use crate::config::ConfigArgs;
 use crate::datadir;
 use crate::server::Settings;
-use crate::startup::{self, Backup, NodeRestore, Restored};
+use crate::startup::{self, Backup, NodeRestore, Reservation, Restored};
 use crate::store::snapshot::Preview;
 
 /// The flags that bootstrap a new cluster from a backup.
@@ -54,20 +54,20 @@ impl RestoreFlags {
 
 impl Request<'_> {
     /// Opens the backup, and checks that it fits in the memory of a node with these settings.
-    pub(super) fn open(&self, limits: &Settings, data: &Path) -> Result<Backup> {
-        let backup = snapshot::open(self.source, self.point, limits, data)?;
+    pub(super) fn open(&self, limits: &Settings, reservation: &Reservation) -> Result<Backup> {
+        let backup = snapshot::open(self.source, self.point, limits, reservation)?;
         let needed = backup.about.memory_bytes(limits.value_cache_bytes);
         let available = limits.memory.deleting_store_bytes(limits.store_bytes_max);
         if needed > available {
             return Err(Failure::usage(format!(
                 "the backup needs {} of memory, but this node has {} for its store: raise \
-                 memory_max, or use a machine with more memory. Nothing was changed",
+                 memory_max, or use a machine with more memory. Nothing was restored",
                 human_bytes(needed),
                 human_bytes(available)
             )));
         }
         let total = limits.check_total_size(backup.about.memory_bytes(u64::MAX));
-        total.map_err(|why| Failure::usage(format!("the backup {why}. Nothing was changed")))?;
+        total.map_err(|why| Failure::usage(format!("the backup {why}. Nothing was restored")))?;
         Ok(backup)
     }
 
@@ -105,8 +105,11 @@ pub(super) async fn restore_node(
     let (_, has_config) = flags.file();
     let planned = NodeRestore::plan(flags, host, ca_from, request.arguments()).await?;
     let Some(restore) = planned else { return Ok(!has_config) };
-    let backup = request.open(&restore.limits, &restore.settings.data)?;
-    reported(std::slice::from_ref(&restore.settings), backup, |backup| restore.run(backup))?;
+    let reservation = Reservation::of_node(&restore.settings.data);
+    let backup = request.open(&restore.limits, &reservation)?;
+    reported(std::slice::from_ref(&restore.settings), backup, |backup| {
+        restore.run(backup).inspect_err(|error| reservation.on_error(error))
+    })?;
     Ok(true)
 }
 

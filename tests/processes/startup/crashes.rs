@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use quicraft::datadir;
+use rustix::fs::{Mode, OFlags};
 
 use super::machine::Outcome::{self, Backup, Current, Empty, Joining, Killed, Refused};
 use super::machine::{Machine, Process, READY};
@@ -128,6 +129,45 @@ async fn an_interrupted_restore_never_starts_empty() {
     interrupt(&Machine::new(), RESTORE, Backup).await;
     interrupt(&machine_with(CERTIFICATES), SNAPSHOT_RESTORE, Backup).await;
     interrupt(&Machine::new(), &format!("{CLUSTER} --restore $BACKUP"), Backup).await;
+}
+
+#[tokio::test]
+async fn a_restore_that_stops_while_reading_never_starts_empty_and_a_typo_changes_nothing() {
+    let cluster = &format!("{CLUSTER} --restore $BACKUP");
+    for (restore, start) in
+        [(RESTORE, NEW), (SNAPSHOT_RESTORE, INIT_OR_JOIN), (ETCD_RESTORE, ETCD), (cluster, CLUSTER)]
+    {
+        let machine = machine_with("head -c 5000 ../etcd/member/snap/db >short && mkfifo slow");
+        if restore == SNAPSHOT_RESTORE {
+            machine.shell(CERTIFICATES);
+        }
+        let from = |source| restore.replace("$BACKUP", source);
+        for typo in ["missing", "short --revision 1", "s3://"] {
+            assert_eq!(machine.start(&from(typo)).await, Refused);
+            assert!(!machine.path("data").exists(), "{}", machine.log());
+        }
+        let assert_reserved = async || {
+            assert_eq!(machine.start(start).await, Refused, "{restore}");
+            assert!(machine.log().contains("interrupted"), "{}", machine.log());
+        };
+        let reading = machine.spawn(&from("slow"), "../log");
+        // Opening the FIFO fails until it has a reader.
+        let open = || {
+            rustix::fs::open(machine.path("slow"), OFlags::WRONLY | OFlags::NONBLOCK, Mode::empty())
+        };
+        let _writer = crate::harness::until("the reader", async || open().ok()).await;
+        drop(reading);
+        assert_reserved().await;
+
+        machine.shell("rm -r data");
+        for source in ["short", "missing"] {
+            assert_eq!(machine.start(&from(source)).await, Refused);
+            assert_reserved().await;
+        }
+        assert_eq!(machine.start(restore).await, Backup, "{}", machine.log());
+        assert_eq!(machine.start(&from("short")).await, Refused);
+        assert_eq!(machine.start(start).await, Backup, "{}", machine.log());
+    }
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use crate::cli::console::{
 use crate::lock::Mutex;
 use crate::proto::command::Revision;
 use crate::server::Settings;
-use crate::startup::Backup;
+use crate::startup::{Backup, Reservation};
 use crate::store::{self, Scratch, snapshot::Label};
 use crate::unix_time::unix_ms;
 
@@ -25,7 +25,14 @@ pub(super) fn recover(
     flags: &PointFlags,
     limits: &Settings,
     scratch: Scratch,
+    reservation: &Reservation,
 ) -> Result<Backup> {
+    let failure = |error: backup::Error| {
+        if error.is_usage() || error.is_mismatch() {
+            reservation.cancel();
+        }
+        failure(error)
+    };
     let location = Location::parse(source).map_err(failure)?;
     let latest = Arc::new(Mutex::new(None));
     let reported = Arc::clone(&latest);

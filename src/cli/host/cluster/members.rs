@@ -1,6 +1,6 @@
 //! Determines the members of a local cluster, from existing configuration files or from the flags.
 //!
-//! This module writes no files. It reserves the ports of a new cluster by binding them.
+//! This module reserves the ports of a new cluster by binding them, and a restore's directory.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -14,7 +14,7 @@ use crate::cli::console::{Failure, Result};
 use crate::cli::host::restore;
 use crate::config::Config;
 use crate::server::Member;
-use crate::startup::{self, Backup};
+use crate::startup::{self, Backup, Reservation};
 
 const NODES_DEFAULT: u16 = 3;
 
@@ -33,13 +33,10 @@ pub(super) struct NewCluster {
 /// Chooses the members of a new cluster and binds their ports.
 pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
     let n = args.n.unwrap_or(NODES_DEFAULT);
-    let backup = match args.restore.request()? {
-        Some(request) if !request.is_complete(&args.data) => {
-            Some(request.open(&Config::load(None, |_| None, &[], None)?.settings, &args.data)?)
-        }
-        Some(_) => None,
-        None => check_not_restoring(&args.data).map(|()| None)?,
-    };
+    let request = args.restore.request()?;
+    if request.is_none() {
+        check_not_restoring(&args.data)?;
+    }
     let names = (1..=u64::from(n)).map(|id| (id, format!("n{id}")));
     let (members, reserved, note) = if let Some(path) = &args.members_from {
         let members = from_file(path)?;
@@ -66,6 +63,14 @@ pub(super) fn choose(args: &ClusterArgs) -> Result<NewCluster> {
             base + n - 1
         );
         (on_ports(names, base), reserved, (base != BASE_PORT_DEFAULT).then_some(moved))
+    };
+    let backup = match request {
+        Some(request) if !request.is_complete(&args.data) => {
+            let limits = Config::load(None, |_| None, &[], None)?.settings;
+            let reservation = Reservation::of_local_cluster(&args.data, &members);
+            Some(request.open(&limits, &reservation)?)
+        }
+        Some(_) | None => None,
     };
     let has_data = backup.is_none() && startup::check_local_cluster(&args.data, &members)?;
     Ok(NewCluster { members, reserved, note, backup, has_data })
