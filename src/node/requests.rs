@@ -441,7 +441,8 @@ impl Node {
             self.check_deletion(need.deleted_keys)?;
         }
         if need.adds {
-            self.check_memory(growth.store_bytes - need.deleted_keys * DELETION_BYTES)?;
+            let own_bytes = growth.store_bytes - need.deleted_keys * DELETION_BYTES;
+            self.check_memory(own_bytes, growth.saved_bytes)?;
         }
         self.restrictions.record(&command, self.store.users());
         Ok(Some((growth, grants)))

@@ -5,7 +5,9 @@
 use quicraft::node::{RequestBody, Stats};
 use quicraft::proto::client::{Manage, Refusal};
 use quicraft::proto::command::{Command, Op};
+use quicraft::proto::compression::{CompressedValue, Compression};
 use quicraft::proto::level::Levels;
+use quicraft::proto::txn::{NewLease, NewValue, Step, Txn};
 use quicraft::raft::NodeId;
 
 use crate::cluster::Cluster;
@@ -339,4 +341,29 @@ fn a_new_leader_stays_within_its_limit_when_its_backlog_copies_values() {
     members.pass(5);
     let peak = members.cluster.store_bytes_peak;
     assert!((SMALL / 2..SMALL + SMALL / 8).contains(&peak), "{peak} bytes");
+}
+
+#[test]
+fn the_quota_counts_the_plain_size_of_a_transaction() {
+    let mut members = Members::new();
+    members.cluster.quota_bytes = Some(SMALL);
+    (0..3).for_each(|node| members.shrink_store(node));
+    members.leader = members.cluster.elect();
+    members.cluster.raise_level(members.leader);
+    members.send(Op::AddDictionary { number: 0, content: VALUE });
+    members.pass(5);
+    let plain = &[7; 32 << 10];
+    let frame = &zstd::bulk::compress(plain, 1).unwrap();
+    let compression = Compression { dictionary: 0, plain_bytes: plain.len() as u32 };
+    let compressed = NewValue::Compressed(CompressedValue { compression, frame });
+    let keys: Vec<u8> = (0..100).collect();
+    let mut transact = |keys: &[u8], value| {
+        let put = |key| Step::Put { key, value, lease: NewLease::None, previous: false };
+        let request = members.send(Op::Transact(Txn { steps: keys.chunks(1).map(put).collect() }));
+        members.cluster.wait(members.leader, request)
+    };
+    for value in [NewValue::Set(plain), compressed] {
+        assert_eq!(transact(&keys, value), Response::Refused(Refusal::NoSpace));
+    }
+    assert!(matches!(transact(&keys[..20], compressed), Response::Outcome(_)));
 }

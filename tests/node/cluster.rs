@@ -46,6 +46,7 @@ pub(crate) struct Cluster {
     pub(crate) replay_bytes: Option<u64>,
     pub(crate) snapshot_copies: Option<store::snapshot::Copies>,
     pub(crate) store_bytes_max: u64,
+    pub(crate) quota_bytes: Option<u64>,
     pub(crate) memory: node::MemoryLimits,
     pub(crate) retention: node::Retention,
     /// The largest store that any node has had at the end of a turn.
@@ -119,6 +120,7 @@ impl Cluster {
             replay_bytes: None,
             snapshot_copies: None,
             store_bytes_max,
+            quota_bytes: None,
             memory: node::MemoryLimits::default(),
             retention: node::Retention { revisions: 1000, age_ms: 3_600_000, interval_ms: 0 },
             store_bytes_peak: 0,
@@ -177,7 +179,7 @@ impl Cluster {
                 has_leases: false,
             },
             settings: Settings {
-                quota_bytes: None,
+                quota_bytes: self.quota_bytes,
                 name: format!("n{}", node + 1),
                 cluster: "test".to_owned(),
                 configured: std::collections::BTreeMap::new(),

@@ -39,13 +39,21 @@ struct Pin {
 }
 
 impl Node {
-    /// Checks that a write that adds `own_bytes` fits in memory, after all pending proposals.
-    pub(in crate::node) fn check_memory(&self, own_bytes: u64) -> Result<(), Refusal> {
-        let max = self.arena_bytes_max_at(self.store.saved_bytes() + self.growth.saved_bytes);
+    /// Checks that a write fits in memory and in the quota, after all pending proposals. It adds
+    /// `own_bytes`, and would add `saved_bytes` more without compression.
+    pub(in crate::node) fn check_memory(
+        &self,
+        own_bytes: u64,
+        saved_bytes: u64,
+    ) -> Result<(), Refusal> {
+        let saved_before = self.store.saved_bytes() + self.growth.saved_bytes;
+        let max = self.arena_bytes_max_at(saved_before);
         let bytes = self.store.bytes() + self.growth.store_bytes;
         // The write that fills the store may exceed the limit by one value.
         let excess_max = self.settings.value_bytes_max as u64 + EXCESS_BYTES;
-        let is_too_large = bytes + own_bytes > max.saturating_add(excess_max);
+        let plain_bytes = bytes + saved_before + own_bytes + saved_bytes;
+        let is_too_large = bytes + own_bytes > max.saturating_add(excess_max)
+            || self.arena_quota().is_some_and(|it| plain_bytes > it.saturating_add(excess_max));
         if is_too_large && self.growth.is_none() && !self.will_free_space() {
             return Err(Refusal::NoSpace);
         }
