@@ -86,9 +86,13 @@ pub fn human_bytes(bytes: u64) -> String {
     format!("{amount:.1} {}", UNITS[unit])
 }
 
-/// Formats a count with a singular or plural noun: "1 lease", "2 leases".
+/// Formats a count with a singular or plural noun: "1 lease", "2 leases", "2 entries".
 pub fn counted(count: u64, name: &str) -> String {
-    format!("{count} {name}{}", if count == 1 { "" } else { "s" })
+    match name.strip_suffix('y') {
+        _ if count == 1 => format!("1 {name}"),
+        Some(stem) if !stem.ends_with(['a', 'e', 'o', 'u']) => format!("{count} {stem}ies"),
+        Some(_) | None => format!("{count} {name}s"),
+    }
 }
 
 #[cfg(test)]
@@ -113,6 +117,15 @@ mod tests {
         ] {
             assert_eq!(sanitize_line(text), safe);
         }
+    }
+
+    #[test]
+    fn a_noun_agrees_with_its_count() {
+        assert_eq!([0, 1, 2].map(|it| counted(it, "entry")), ["0 entries", "1 entry", "2 entries"]);
+        assert_eq!(
+            ["key", "day", "file"].map(|it| counted(2, it)),
+            ["2 keys", "2 days", "2 files"]
+        );
     }
 
     #[test]

@@ -24,7 +24,10 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
     ("tls", &["pki"]),
     ("quic", &["text.rs", "proto", "pki", "tls"]),
     ("enrollment", &["text.rs", "proto", "pki", "tls"]),
-    ("node", &["metrics", "raft", "disk", "proto", "auth", "pki", "wal", "datadir", "store"]),
+    (
+        "node",
+        &["text.rs", "metrics", "raft", "disk", "proto", "auth", "pki", "wal", "datadir", "store"],
+    ),
     ("compression", &["proto", "store"]),
     ("watch", &["proto", "store"]),
     ("client", &["text.rs", "proto", "pki", "tls", "quic"]),

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use crate::cli::console::{Result, eprint_line, terminal_text};
 use crate::client::{Client, Status};
+use crate::text::counted;
 
 /// Waits briefly for the node to apply its Raft log, and warns about entries that stay unapplied.
 pub(crate) async fn catch_up(client: &Client) -> Result {
@@ -35,7 +36,7 @@ fn is_applying(status: &Status, wanted: u64) -> bool {
 fn missing(status: &Status, wanted: u64) -> Option<String> {
     let count = wanted.checked_sub(status.applied_index).filter(|&count| count > 0)?;
     let name = terminal_text(status.name.as_bytes());
-    let entries = if count == 1 { "1 entry".to_owned() } else { format!("{count} entries") };
+    let entries = counted(count, "entry");
     Some(if is_applying(status, wanted) {
         format!(
             "{name} is lagging: the result omits {entries} not yet applied; run the command again"

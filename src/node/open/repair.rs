@@ -24,6 +24,7 @@ use crate::proto::peer::{
 };
 use crate::raft::{Bootstrap, Contact, EntryKind, Index, Membership, NodeId};
 use crate::store::{Export, IntactKeys, PartialStore, SnapshotRepair};
+use crate::text::counted;
 use crate::wal::{self, Batch, CorruptLog};
 
 /// A repair in progress. Until it finishes, it changes nothing on disk.
@@ -475,7 +476,7 @@ impl Repair {
                 written => written.map_err(Error::from).map_err(needs_space)?,
             }
             let note = format!(
-                "the snapshot at index {index} was repaired: {} of its {all} shards were fetched \
+                "the snapshot at index {index} was repaired: {} of its {all} shards fetched \
                  from other nodes",
                 self.fetched
             );
@@ -484,9 +485,9 @@ impl Repair {
         let log = self.log.expect("either the snapshot or the WAL is being repaired");
         let mut notes: Vec<String> = log.corruptions().iter().map(ToString::to_string).collect();
         notes.push(format!(
-            "the WAL was repaired: {} entries were fetched from other nodes; the corrupt files \
+            "the WAL was repaired: {} fetched from other nodes; the corrupt files \
              are kept next to it as *.damaged",
-            self.fetched
+            counted(self.fetched, "entry")
         ));
         rewrite_log(log, self.options, notes)
     }

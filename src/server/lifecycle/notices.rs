@@ -14,6 +14,7 @@ use crate::node::Node;
 use crate::proto::command::Revision;
 use crate::raft::Index;
 use crate::server::{Action, Auditor, Member, Settings};
+use crate::text::counted;
 
 /// Tracks which operator messages are still to be logged.
 pub(crate) struct Notices {
@@ -104,8 +105,8 @@ impl Notices {
         if lost == reported || tried.elapsed() < LOST_LINES_INTERVAL {
             return;
         }
-        let count = lost - reported;
-        tracing::warn!("dropped {count} log lines: standard error did not accept them");
+        let lines = counted(lost - reported, "log line");
+        tracing::warn!("dropped {lines} that standard error did not accept");
         let is_reported = LOG_LINES_LOST.get() == lost;
         self.lost_lines = (if is_reported { lost } else { reported }, Instant::now());
     }

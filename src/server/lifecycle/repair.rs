@@ -26,6 +26,7 @@ use crate::server::peers::links::Links;
 use crate::server::{Activity, Error, Inbox, JoinFn, Phase, RunOutcome, Service, Settings};
 use crate::store::snapshot;
 use crate::task;
+use crate::text::counted;
 use crate::wal::Batch;
 
 /// Data received from a peer during a repair.
@@ -268,19 +269,19 @@ async fn next_received(
 fn report(repair: &Repair, outcome: &RepairStatus) {
     if *outcome == RepairStatus::Incomplete && repair.is_snapshot_repair() {
         tracing::warn!(
-            "repair in progress: {} snapshot shards must still be fetched from other nodes before \
+            "repair in progress: {} must still be fetched from other nodes before \
              this node can participate. If those nodes are permanently lost, or are all under \
              repair and this number stops decreasing, restore a backup (see \
              `quicraft manual restore.md`), or use `quicraft log salvage DATA --keys FILE` on each \
              node to export the intact keys (see `quicraft manual recover.md`)",
-            repair.missing_shards()
+            counted(repair.missing_shards() as u64, "snapshot shard")
         );
     } else if *outcome == RepairStatus::Incomplete {
         tracing::warn!(
-            "repair in progress: {} entries must still be fetched from other nodes before this \
+            "repair in progress: {} must still be fetched from other nodes before this \
              node can participate. If those nodes are permanently lost, restart it with \
-             --force-new-cluster to continue without these entries",
-            repair.missing_entries()
+             --force-new-cluster to continue without the missing entries",
+            counted(repair.missing_entries(), "entry")
         );
     }
 }
