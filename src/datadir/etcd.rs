@@ -142,6 +142,12 @@ impl EtcdDir {
         Ok(self.staged_node())
     }
 
+    /// Undoes [`EtcdDir::stage_takeover`], before [`EtcdDir::install_takeover`] has started.
+    pub fn abandon_takeover(&self) {
+        // Ignore an error: the next takeover removes the directory too.
+        let _ = remove(&self.staged_node());
+    }
+
     /// Replaces etcd's data with the complete data from [`EtcdDir::stage_takeover`].
     pub fn install_takeover(&self) -> disk::Result<()> {
         self.install_placeholders()?;

@@ -75,7 +75,7 @@ impl Takeover {
     pub(super) fn run(self, settings: &Settings) -> Result {
         assert!(!self.needs_agreement, "only a standby takes over a member with peers");
         info!("taking over etcd's data in {}", self.dir.member().display());
-        let imported = self.check(settings)?;
+        let imported = self.check(settings).inspect_err(|_| self.dir.abandon_takeover())?;
         let mut origin = self.files.content_digest().map_err(unreadable(self.dir.root()))?;
         // Earlier releases import all data at the first level, so their state would differ.
         origin[15] ^= u8::from(imported.store.level() != Level::FIRST);

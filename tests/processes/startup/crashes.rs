@@ -9,6 +9,7 @@ use rustix::fs::{Mode, OFlags};
 use super::machine::Outcome::{self, Backup, Current, Empty, Joining, Killed, Refused};
 use super::machine::{Machine, Process, READY};
 use super::*;
+use crate::harness::etcd_dir::EtcdDir;
 
 struct Operation<'a> {
     line: &'a str,
@@ -182,6 +183,16 @@ async fn an_interrupted_forced_recovery_keeps_all_writes() {
 #[tokio::test]
 async fn an_interrupted_takeover_keeps_all_writes() {
     interrupt(&machine_with(ETCD_DATA), ETCD, Backup).await;
+}
+
+#[tokio::test]
+async fn a_refused_takeover_leaves_no_files() {
+    let machine = Machine::new();
+    EtcdDir { has_corrupt_alarm: true, ..EtcdDir::stopped() }.write(&machine.path("data/n1"));
+    let before = machine.shell("find . | sort");
+    assert_eq!(machine.start(ETCD).await, Refused);
+    assert!(machine.log().contains("CORRUPT alarm"), "{}", machine.log());
+    assert_eq!(machine.shell("find . | sort"), before);
 }
 
 #[tokio::test]
