@@ -19,7 +19,7 @@ use crate::proto::limits::LEASE_TTL_S_MIN;
 use crate::proto::range::{End, KeyRange};
 use crate::proto::users::Permission;
 use crate::store::snapshot::Label;
-use crate::store::{ClusterMetadata, Range, Reader, Versioned};
+use crate::store::{ClusterMetadata, Range, Reader, Value, Versioned};
 
 /// A store at one revision, with its readable history, ready to be exported as an etcd snapshot.
 pub struct Snapshot {
@@ -35,7 +35,7 @@ pub(super) type Rows = BTreeMap<(&'static str, Vec<u8>), Vec<u8>>;
 
 impl Snapshot {
     /// Prepares an export at revision `at`. `leases` and `users` must be from that revision or
-    /// later. This reads all data once to compute the file size, so it blocks for a while. The
+    /// later. This visits all keys once to compute the file size, so it blocks for a while. The
     /// store can keep serving writes meanwhile.
     ///
     /// A lease that a key refers to but that is not in `leases` has expired or been revoked since.
@@ -108,7 +108,8 @@ impl Snapshot {
             rows.extend(OLDEST.map(|key| ((META, key.into()), oldest.encode())));
         }
         let mut snapshot = Snapshot { history, leases, users, rows, layout: Layout::default() };
-        snapshot.layout = snapshot.database(io::sink()).expect("writing to io::sink never fails");
+        let layout = snapshot.database(io::sink(), |value| Ok(vec![0; value.len()]));
+        snapshot.layout = layout.expect("the layout is computed without I/O");
         snapshot
     }
 
@@ -126,7 +127,7 @@ impl Snapshot {
     /// Streams the snapshot file to `out`.
     ///
     /// # Errors
-    /// Errors of `out`.
+    /// Errors of `out`, or an unreadable value.
     pub fn write(&self, mut out: impl Write) -> io::Result<()> {
         self.chunks(|chunk| out.write_all(&chunk))?;
         out.flush()
@@ -136,10 +137,10 @@ impl Snapshot {
     /// checksum. The next chunk is produced only after `each` returns.
     ///
     /// # Errors
-    /// The first error from `each`, which aborts the export.
+    /// The first error from `each`, or an unreadable value. Both abort the export.
     pub fn chunks(&self, each: impl FnMut(Vec<u8>) -> io::Result<()>) -> io::Result<()> {
         let mut chunks = ChunkWriter { each, chunk: Vec::new(), hash: Context::new(&SHA256) };
-        self.database(&mut chunks)?;
+        self.database(&mut chunks, read_value)?;
         chunks.send()?;
         let ChunkWriter { mut each, hash, .. } = chunks;
         each(hash.finish().as_ref().to_vec())
@@ -148,11 +149,11 @@ impl Snapshot {
     /// Writes the file without the trailing checksum, as etcd stores it in a data directory.
     pub(super) fn write_database(&self, out: impl Write) -> io::Result<()> {
         let mut out = io::BufWriter::with_capacity(CHUNK_BYTES, out);
-        self.database(&mut out)?;
+        self.database(&mut out, read_value)?;
         out.flush()
     }
 
-    fn database(&self, out: impl Write) -> io::Result<Layout> {
+    fn database(&self, out: impl Write, values: ValueSource) -> io::Result<Layout> {
         let mut file = Writer::new(out, self.layout)?;
         let additional = self.rows.keys().map(|(bucket, _)| *bucket);
         for bucket in BUCKETS.into_iter().chain(additional).collect::<BTreeSet<_>>() {
@@ -161,7 +162,7 @@ impl Snapshot {
                 AUTH => self.auth(&mut file)?,
                 ROLES => self.roles(&mut file)?,
                 USERS => self.users(&mut file)?,
-                KEYS => self.keys(&mut file)?,
+                KEYS => self.keys(&mut file, values)?,
                 LEASES => self.leases(&mut file)?,
                 _ => self.rows(bucket, &mut file)?,
             }
@@ -194,7 +195,7 @@ impl Snapshot {
         })
     }
 
-    fn keys<W: Write>(&self, file: &mut Writer<W>) -> io::Result<()> {
+    fn keys<W: Write>(&self, file: &mut Writer<W>, values: ValueSource) -> io::Result<()> {
         let mut last = None;
         let mut sub = 0;
         self.history.each(|revision, key, now| {
@@ -205,7 +206,7 @@ impl Snapshot {
                 record.create_revision = now.create_revision.0.cast_signed();
                 record.mod_revision = revision.0.cast_signed();
                 record.version = now.version.cast_signed();
-                record.value = now.value.read().map_err(io::Error::other)?.into_cow().into_owned();
+                record.value = values(now.value)?;
                 record.lease = now.lease.cast_signed();
             }
             let position = RevisionKey { revision, sub, is_tombstone: now.is_none() };
@@ -229,6 +230,13 @@ impl Snapshot {
         let mut rows = self.rows.iter().filter(|((name, _), _)| *name == bucket);
         rows.try_for_each(|((_, key), value)| file.put(key, value))
     }
+}
+
+/// Supplies the bytes of a value. The layout of the file depends only on their number.
+type ValueSource = fn(Value<'_>) -> io::Result<Vec<u8>>;
+
+fn read_value(value: Value<'_>) -> io::Result<Vec<u8>> {
+    Ok(value.read().map_err(io::Error::other)?.into_cow().into_owned())
 }
 
 /// The users or roles whose names are valid bbolt keys.

@@ -203,7 +203,7 @@ fn snapshot_failed(client: &Client) -> Failure {
     let name = name.as_deref().unwrap_or("the leader");
     Failure::refused(format!(
         "{name} cannot write a snapshot: free space on its disk, or check its logs for another \
-         cause"
+         cause, such as a repair in progress, and retry"
     ))
 }
 

@@ -26,7 +26,7 @@ use crate::proto::command::Revision;
 use crate::proto::lease::LeaseInfo;
 use crate::proto::users::{Alarm, AlarmKind, MetadataOp};
 use crate::server::{Action, Attempt, Reservation, retry_until};
-use crate::store::{ClusterMetadata, Range};
+use crate::store::{ClusterMetadata, Range, Unreadable};
 
 /// Returns the status of this node.
 pub(crate) async fn status(call: Call, _: pb::StatusRequest) -> Result<pb::StatusResponse> {
@@ -289,8 +289,10 @@ async fn send_snapshot(
     while let Some(chunk) = chunks.recv().await {
         responses.send(chunk).await;
     }
-    let gone = |_| Status::from(errors::RESPONSE_INTERRUPTED);
-    sent.await.map_err(|_| errors::STOPPED)?.map_err(gone)
+    sent.await.map_err(|_| errors::STOPPED)?.map_err(|error| match error.downcast::<Unreadable>() {
+        Ok(unreadable) => unreadable.into(),
+        Err(_) => errors::RESPONSE_INTERRUPTED.into(),
+    })
 }
 
 /// The state with all acknowledged writes or, without a quorum, this member's own state.
