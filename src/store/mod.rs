@@ -18,6 +18,7 @@
 //! - Applying a command never fails, provided that [`Store::check_values`] has accepted it.
 //! - Only commands that change a key increment the revision, whereas every entry has a log index.
 
+pub mod corruption;
 mod error;
 mod image;
 mod keys;

@@ -3,10 +3,12 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use quicraft::disk::Disk;
+use quicraft::migration::Snapshot;
 use quicraft::proto::client::Refusal;
 use quicraft::proto::command::{Command, Op, Outcome, SessionId};
 use quicraft::proto::range::KeyRange;
 use quicraft::proto::txn::{Compare, NewLease, NewValue, Operand, Relation, Step, Txn};
+use quicraft::store::{Unreadable, corruption};
 
 use crate::cluster::Cluster;
 use crate::put;
@@ -57,6 +59,22 @@ fn invert_files(cluster: &Cluster, node: usize) {
     for name in disk.list(&dir).unwrap().iter().filter(|name| name.ends_with(".values")) {
         disk.tamper(&dir.join(name), |bytes| bytes.iter_mut().for_each(|byte| *byte = !*byte));
     }
+}
+
+#[test]
+fn an_export_of_corrupt_values_fails_and_the_corruption_is_counted() {
+    let (cluster, leader, _) = evicted();
+    let reader = cluster.cells[leader].running.as_ref().unwrap().0.reader();
+    let export = || Snapshot::new(reader.clone(), reader.latest(), Vec::new(), Default::default());
+    let mut file = Vec::new();
+    export().write(&mut file).unwrap();
+    assert_eq!(export().bytes(), file.len() as u64);
+
+    let before = corruption::count();
+    invert_files(&cluster, leader);
+    let error = export().write(std::io::sink()).unwrap_err();
+    assert!(error.downcast::<Unreadable>().is_ok());
+    assert!(corruption::count() > before);
 }
 
 #[test]

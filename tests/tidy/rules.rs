@@ -142,7 +142,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
 
 /// The submodules of each large module, bottom up. Each may import only from those before it.
 pub(crate) const SUBMODULES: &[(&str, &[&str])] = &[
-    ("store", &["meta.rs", "error.rs", "keys", "state", "image"]),
+    ("store", &["meta.rs", "error.rs", "corruption.rs", "keys", "state", "image"]),
     (
         "store/image",
         &[

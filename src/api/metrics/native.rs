@@ -10,6 +10,7 @@ use crate::node::run::clock_ns;
 use crate::node::{Outcomes, Stats};
 use crate::proto::client::{MemberInfo, MemberKind, RoleName, Status};
 use crate::server::{Activity, ClusterView, PeerTraffic, Phase, Service, process_usage};
+use crate::store::corruption;
 use crate::text;
 
 /// Collects the metrics under Quicraft's names. Only a few are available during recovery.
@@ -53,6 +54,7 @@ fn add_state(families: &mut Families, activity: &Activity, service: Option<&Serv
         states.set([state], state == current);
     }
     families.set("quicraft_repairs_total", activity.repairs.get());
+    families.set("quicraft_corrupt_files_total", corruption::count());
 }
 
 /// Adds the counters of the process's log messages.

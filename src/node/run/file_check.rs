@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::clock_ns;
+use crate::store::corruption;
 use crate::store::snapshot::Dir;
 
 #[derive(Default)]
@@ -37,6 +38,7 @@ impl FileCheck {
         let pause_ns = (clock_ns() - started_ns) * PAUSE_FACTOR;
         self.due_ns = clock_ns() + pause_ns.clamp(PAUSE_NS_MIN, PAUSE_NS_MAX);
         let Some(path) = self.missing.difference(&known).next() else { return false };
+        corruption::record();
         tracing::warn!(?path, "rewriting a snapshot file that was deleted or truncated");
         true
     }

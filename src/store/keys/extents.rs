@@ -23,7 +23,7 @@ use std::sync::{Arc, OnceLock};
 use memmap2::{Advice, MmapOptions, MmapRaw};
 
 use crate::lock::Mutex;
-use crate::store::{Error, Unreadable};
+use crate::store::{Error, Unreadable, corruption};
 use crate::task;
 
 /// The location of a long value: an extent number and an offset in that extent.
@@ -264,6 +264,7 @@ impl Extent {
             if !error.is_lost() {
                 tracing::warn!(%error, "cannot read a value");
             } else if self.replacements.set(Mutex::default()).is_ok() {
+                corruption::record();
                 tracing::error!(
                     %error,
                     "some values are unreadable until another node supplies them or they are \

@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::parity::{self, Parity};
 use crate::disk;
-use crate::store::Error;
 use crate::store::image::files::{Dir, SequentialReader};
 use crate::store::image::format::sections::BLOCK_BYTES;
+use crate::store::{Error, corruption};
 
 /// One of two independent sets of snapshot shared files. Each holds one copy of the data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -149,6 +149,7 @@ impl FileId {
             return Err(Error::Corrupt { path, offset: 0, reason });
         }
         trailer.copy_from_slice(&Parity::of(contents, self.hash).trailer());
+        corruption::record();
         tracing::warn!("corrected {} with its parity: check the disk", path.display());
         // Only corrupt pages are written, so that a power failure cannot make the file worse.
         let written = offsets().zip(stored.chunks(disk::BLOCK_BYTES)).try_for_each(|(at, page)| {
@@ -235,6 +236,7 @@ impl FileSource {
         }
         match file_id.open(dir, set.other()).and_then(|source| file_id.read(source)) {
             Ok(contents) => {
+                corruption::record();
                 tracing::warn!(%error, "using the second copy of a snapshot file: check the disk");
                 // Check again, because the file may have been rewritten in the meantime.
                 if file_id.is_lost(dir, set) {

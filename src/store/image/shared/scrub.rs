@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 
 use super::file::{FileId, FileSet};
-use crate::store::Error;
 use crate::store::image::files::Dir;
+use crate::store::{Error, corruption};
 
 /// One pass over the shared files of all snapshots. The caller sets the pace.
 pub struct Scrub {
@@ -57,6 +57,7 @@ impl Iterator for Scrub {
             && self.dir.referenced_files().first().is_some_and(|it| it.contains(&(file_id, set)));
         if needs_snapshot {
             let path = file_id.path(&self.dir, set);
+            corruption::record();
             tracing::warn!(?path, "rewriting a corrupt snapshot file: check the disk");
         }
         Some(ScrubStep { bytes: file_id.bytes.into(), needs_snapshot })

@@ -10,9 +10,9 @@ use super::file::{FileId, FileSet};
 use super::parity::{self, BLOCK_BYTES, CRC_BYTES, Parity};
 use crate::disk::File;
 use crate::lock::Mutex;
-use crate::store::Error;
 use crate::store::image::files::Dir;
 use crate::store::keys::extents::ExtentFile;
+use crate::store::{Error, corruption};
 
 pub(super) struct ValueFile {
     file: Arc<dyn File>,
@@ -58,6 +58,7 @@ impl ValueFile {
     fn restore_from_copy(&self) -> Result<Vec<u8>, Error> {
         let mut contents = self.id.read(self.id.open(&self.dir, self.set.other())?)?;
         let path = self.id.path(&self.dir, self.set);
+        corruption::record();
         tracing::warn!(?path, "using the second copy of a snapshot file: check the disk");
         contents.extend(Parity::of(&contents, self.id.hash).trailer());
         // Ignore errors: the disk may be read-only.

@@ -10,9 +10,9 @@ use super::file::{FileId, FileSet};
 use super::parity::Parity;
 use crate::proto::command::Level;
 use crate::proto::level;
-use crate::store::Error;
 use crate::store::image::files::pins::PinGuard;
 use crate::store::image::files::{FileGroup, SequentialReader, TemporaryFile};
+use crate::store::{Error, corruption};
 
 /// Writes the shared files of one snapshot, and pins them until it is dropped.
 pub(crate) struct SharedWriter {
@@ -156,6 +156,7 @@ impl SharedWriter {
         self.group.throttle(file_id.bytes as usize)?;
         let checked = file_id.verify(dir, self.set);
         if let Err(error) = &checked {
+            corruption::record();
             tracing::warn!(%error, "rewriting a corrupt snapshot file: check the disk");
         }
         Ok(checked.is_ok())
