@@ -249,7 +249,9 @@ fn restore_bootstraps_a_new_cluster_from_a_backup() {
     let get = ["get", "greeting", "--endpoints", &format!("127.0.0.1:{port}")];
     assert_eq!(first.expect(&get), "hello");
     std::fs::write(&snapshot, "no snapshot").unwrap();
+    let port = base_port().to_string();
     let newer = ["--base-port", &port, "--data", "newer", "--certs", "newer"];
     assert_eq!(refused(&first, &newer, "corrupt"), 4);
-    assert!(!first.dir.path().join("newer").exists());
+    let left = std::fs::read_dir(first.dir.path().join("newer")).unwrap();
+    assert_eq!(left.map(|it| it.unwrap().file_name()).collect::<Vec<_>>(), ["restoring"]);
 }
