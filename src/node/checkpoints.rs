@@ -67,6 +67,8 @@ struct CompactionRound {
     /// Whether only the cost of replay triggered this round. Such rounds are frequent, so they are
     /// always selective, and do not postpone the next regular round.
     is_minor: bool,
+    /// Whether the round's last job was a compaction, so that a snapshot cannot starve the round.
+    has_compacted: bool,
     /// The maximum number of compactions that this round may still start.
     left: usize,
     /// The number of compactions that the store had completed when this round started.
@@ -237,12 +239,33 @@ impl Node {
         if self.snapshots.compactions.is_running || self.snapshots.is_writing() || is_freeing {
             return;
         }
+        if self.should_interrupt_round()
+            && let Some(round) = self.snapshots.round
+            && let Some(job) = self.start_checkpoint(round.is_for_growth)
+        {
+            self.snapshots.round =
+                Some(CompactionRound { needs_file: false, has_compacted: false, ..round });
+            output.checkpoint = Some(job);
+            return;
+        }
         output.compaction = self.next_compaction();
         if output.compaction.is_none()
             && let Some(round) = self.snapshots.round.take().filter(|round| round.needs_file)
         {
             output.checkpoint = self.start_checkpoint(round.is_for_growth);
         }
+    }
+
+    /// Whether a snapshot must evict values before the next compaction. Compactions copy values
+    /// from files into memory, which would block writes for the rest of a long round.
+    fn should_interrupt_round(&self) -> bool {
+        if !self.snapshots.round.is_some_and(|round| round.has_compacted) {
+            return false;
+        }
+        let is_worthwhile = self.store.unsaved_bytes() >= self.replay_bytes_max();
+        !self.snapshots.is_corrupt
+            && self.snapshots.backoff.pause_ticks == 0
+            && (self.should_evict() || is_worthwhile && self.needs_snapshot())
     }
 
     /// Plans a round of shard compactions and an optional snapshot, if either is due.
@@ -269,7 +292,15 @@ impl Node {
         let compactions = self.store.compactions();
         (needs_file || should_compact).then(|| {
             let is_selective = self.may_be_selective() && !self.has_compacted_history();
-            CompactionRound { is_for_growth, needs_file, is_selective, is_minor, left, compactions }
+            CompactionRound {
+                is_for_growth,
+                needs_file,
+                is_selective,
+                is_minor,
+                has_compacted: false,
+                left,
+                compactions,
+            }
         })
     }
 
@@ -293,6 +324,7 @@ impl Node {
         let may_be_selective = self.may_be_selective();
         let round = self.snapshots.round.as_mut()?;
         round.left = round.left.checked_sub(1)?;
+        round.has_compacted = true;
         let CompactionRound { is_for_growth, is_selective, is_minor, compactions, .. } = *round;
         let repair =
             self.snapshots.is_corrupt.then(|| self.store.next_repair_compaction(compactions));

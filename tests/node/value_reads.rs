@@ -161,3 +161,32 @@ fn the_files_of_deleted_values_are_removed_without_much_new_data() {
     cluster.run(30);
     assert!(file_bytes(&cluster) < 1 << 20);
 }
+
+#[test]
+fn a_long_compaction_round_evicts_values_between_its_shards() {
+    let mut cluster = Cluster::with_limits(1, 1 << 30, 16 << 20);
+    cluster.store.cache_bytes = 0;
+    cluster.store.shard_bytes = 1 << 20;
+    cluster.crash(0);
+    cluster.start(0);
+    cluster.elect();
+    cluster.raise_level(0);
+    let session = cluster.open_session(0);
+    let write = |cluster: &mut Cluster, seq: u64| {
+        // Long keys split the store into several shards.
+        let key = format!("{:04}", seq % 400).repeat(1000);
+        cluster.write(0, &put(session, seq, &key, str::from_utf8(OLD).unwrap()));
+    };
+    (1..=800).for_each(|seq| write(&mut cluster, seq));
+    cluster.delayed_compactions = Some((0, Vec::new()));
+    let op = Op::Compact { revision: cluster.status(0).revision };
+    cluster.write(0, &Command::Write { session, seq: 801, acked_below: 801, op });
+    (802..1000).for_each(|seq| write(&mut cluster, seq));
+
+    let before = cluster.status(0).snapshot_index;
+    let (_, first) = cluster.delayed_compactions.replace((0, Vec::new())).unwrap();
+    cluster.cells[0].input.compacted.extend(first);
+    cluster.run(30);
+    assert!(cluster.status(0).snapshot_index > before);
+    assert_eq!(cluster.delayed_compactions.unwrap().1.len(), 1, "the round has ended");
+}
