@@ -165,9 +165,10 @@ impl Node {
     }
 
     fn update_store_limit(&mut self) {
-        let before = self.store_bytes_max();
+        let capacity = |node: &Node| node.store_bytes_max().saturating_add(node.exempt_bytes());
+        let before = capacity(self);
         self.limits.store = self.smallest_store();
-        if self.store_bytes_max() < before {
+        if capacity(self) < before {
             self.limits.limited_after = self.raft.last_index();
         }
     }
