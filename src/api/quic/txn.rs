@@ -184,8 +184,12 @@ impl Applied {
         let reply = match succeeded {
             Ok(succeeded) => {
                 let budget = rows_bytes_max(&stream.service);
-                let results = view.reader.results_within(txn, *done, budget);
-                reply(*done, succeeded, results, stream.is_shared)
+                match view.reader.results_within(txn, *done, budget) {
+                    None if view.reader.has_corrupt_files() && examines_values(txn) => {
+                        unreadable(*done)
+                    }
+                    results => reply(*done, succeeded, results, stream.is_shared),
+                }
             }
             Err(refusal) => Reply::Refused(refusal),
         };
@@ -263,12 +267,23 @@ fn reply<'a>(
     }
     let results = results.filter(|_| bytes <= RESULTS_BYTES_MAX);
     let results = results.map(|results| results.into_iter().map(rows::result).collect());
-    let results = match results.transpose() {
-        Ok(results) => results,
-        Err(_) if done.has_changed => return Reply::Refused(RESULTS_UNAVAILABLE),
-        Err::<_, Unreadable>(error) => return Reply::Refused(error.into()),
-    };
+    let Ok::<_, Unreadable>(results) = results.transpose() else { return unreadable(done) };
     Reply::Transacted { revision: done.revision.0, succeeded, results }
+}
+
+/// Whether the choice of the results depends on values, so that it fails if one is unreadable.
+fn examines_values(txn: &Txn<'_>) -> bool {
+    txn.steps.iter().any(|step| match step {
+        Step::If { compares, .. } => {
+            compares.iter().any(|it| matches!(it.operand, Operand::Value(_)))
+        }
+        Step::Select(select) => select.sort == Sort::Value,
+        Step::Put { .. } | Step::Delete { .. } => false,
+    })
+}
+
+fn unreadable(done: TxnOutcome) -> Reply<'static> {
+    Reply::Refused(if done.has_changed { RESULTS_UNAVAILABLE } else { Unreadable.into() })
 }
 
 /// The approximate encoded size of a step's result.

@@ -29,7 +29,7 @@ use crate::datadir::EtcdDir;
 use crate::disk::{self, Disk, NewFile, OsDisk, PacedWriter, write_new};
 use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::raft::Term;
-use crate::store::Store;
+use crate::store::{Store, Unreadable};
 
 /// A `member` directory that has its database, and whose WAL is being built.
 pub struct MemberWriter {
@@ -72,7 +72,10 @@ impl MemberWriter {
             database.write_database(PacedWriter::new(file.file().try_clone()?))?;
             file.publish()
         });
-        written.map_err(|source| Error::Write { path, source })?;
+        written.map_err(|error| match error.downcast::<Unreadable>() {
+            Ok(unreadable) => unreadable.into(),
+            Err(source) => Error::Write { path, source },
+        })?;
         let segment = Segment::new(cluster, committed);
         Ok(MemberWriter { segment_path, committed, translator, segment })
     }

@@ -14,7 +14,7 @@ use crate::node::State;
 use crate::proto::lease::{LeaseId, LeaseInfo};
 use crate::startup::Backup;
 use crate::store::snapshot::Description;
-use crate::store::{Options, Scratch, Store};
+use crate::store::{Options, Scratch, Store, Unreadable};
 
 /// Converts a Quicraft snapshot to an etcd snapshot.
 pub(super) fn convert(file: &Path, to: &Path, overwrite: bool) -> Result {
@@ -42,7 +42,10 @@ pub(super) fn convert(file: &Path, to: &Path, overwrite: bool) -> Result {
     let snapshot = Snapshot::new(store.reader(), store.revision(), leases.collect(), users);
     let staged = target.staging_file()?;
     let written = snapshot.write(PacedWriter::new(staged.try_clone()?));
-    written.map_err(|error| target.staging_failure(Failure::Output(error)))?;
+    written.map_err(|error| match error.downcast::<Unreadable>() {
+        Ok(unreadable) => Failure::refused(unreadable),
+        Err(error) => target.staging_failure(Failure::Output(error)),
+    })?;
     let text = format!(
         "{}: {} at revision {}, for `etcdutl snapshot restore`",
         to.display(),
