@@ -87,7 +87,9 @@ fn explain(dir: &Path, intent: &Intent, obstacle: &Obstacle) -> String {
             "resume with `quicraft node --join HOST:PORT`, or use an empty directory for a new \
              cluster"
         }
-        (Obstacle::Restoring, _) => "repeat the restore command, or use an empty directory",
+        (Obstacle::Restoring, _) => {
+            "repeat the restore command, or move the directory away to join or to start empty"
+        }
         (Obstacle::EtcdData, _) => &format!(
             "this node would start without it, so nothing was changed. To take the data over, stop \
              etcd and {}. To start empty, use another directory",
