@@ -212,14 +212,18 @@ async fn an_uncommitted_entry_that_etcd_cannot_repeat_is_refused_until_it_is_com
     let id = members[2].ids().await["member_id"].take();
     let urls = [members[2].peer_url.clone(), members[2].peer_url.replace("127.0.0.1", "localhost")];
     let mut steps = Vec::new();
+    // Each step starts at the end of the previous one, so that two members have every committed
+    // entry, including an audit record that is appended between two steps.
+    let mut committed = applied(&members[0]).await;
     for (path, body, cause) in [
         ("kv/compaction", json!({"revision": revision}), "a history compaction"),
         ("auth/role/add", json!({"name": "reader"}), "a change to users"),
         ("cluster/member/update", json!({"ID": id, "peerURLs": urls}), "a membership change"),
     ] {
-        let before = applied(&members[0]).await;
         members[0].call(path, body).await;
-        steps.push((before, applied(&members[0]).await, cause));
+        let last = applied(&members[0]).await;
+        steps.push((committed, last, cause));
+        committed = last;
     }
     kill_all(&mut members).await;
     for (member, (committed, last, cause)) in members.iter().rev().zip(steps) {
