@@ -114,9 +114,11 @@ impl Codec {
     ) -> u32 {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64), "unaligned record offset {offset}");
         let start = out.len();
+        out.reserve(record_bytes(body.len()));
+        out.extend_from_slice(&[0; BLOCK_BYTES]);
+        out.extend_from_slice(body);
         out.resize(start + record_bytes(body.len()), 0);
         let (header, masked) = out[start..].split_at_mut(BLOCK_BYTES);
-        masked[..body.len()].copy_from_slice(body);
         self.mask(masked);
         head.body_bytes = body.len() as u32;
         head.body_crc = crc(self.seed(offset + BLOCK_BYTES as u64), &[masked]);

@@ -13,8 +13,8 @@ pub(crate) fn hash64(seed: u64, bytes: &[u8]) -> u64 {
     let mut state = fold(seed ^ SECRET[0], SECRET[1]);
     let (pairs, rest) = bytes.as_chunks::<16>();
     for pair in pairs {
-        let (low, high) = pair.split_at(8);
-        state = fold(read(low) ^ SECRET[1], read(high) ^ state);
+        let pair = u128::from_le_bytes(*pair);
+        state = fold(pair as u64 ^ SECRET[1], (pair >> 64) as u64 ^ state);
     }
     let (low, high) = rest.split_at(rest.len().min(8));
     // Skip the copy if there is no remainder, the common case: even an empty copy has a cost.
