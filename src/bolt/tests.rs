@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::format::{BRANCH, ENTRY_BYTES, HEADER_BYTES, Header, LEAF, PAGE_BYTES, number};
 use super::{Database, Error, Layout, Writer, is_database};
+use crate::test_size::test_size;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 type Buckets = BTreeMap<Vec<u8>, Rows>;
@@ -80,7 +81,7 @@ fn row() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(64))]
+    #![proptest_config(ProptestConfig::with_cases(test_size(16, 64)))]
 
     #[test]
     fn written_files_read_back_equal(

@@ -12,6 +12,7 @@ use crate::proto::txn::{NewLease, NewValue, Step, Txn};
 use crate::raft::Term;
 use crate::store::snapshot::{Dir, SnapshotMeta};
 use crate::store::{Change, Options, Pace, Store};
+use crate::test_size::test_size;
 
 /// A small generator of test data (xorshift64*).
 struct Random(u64);
@@ -246,7 +247,7 @@ fn each_watcher_sees_each_change_to_its_keys_once_and_in_order() {
     let mut clients: BTreeMap<u64, Client> = BTreeMap::new();
     let (mut compacted, mut notifications, mut quiet) = (0, 0, 0);
     let mut before = Revision(1);
-    for round in 0..4000_u64 {
+    for round in 0..test_size(1200, 4000_u64) {
         for _ in 0..random.below(if round % 100 == 0 { 600 } else { 8 }) {
             world.change_some(&mut random);
         }

@@ -129,6 +129,7 @@ fn fill_small_disks(cluster: &mut Cluster, bytes: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn deleting_keys_frees_a_disk_that_the_wal_has_filled() {
     for size in [1, 3] {
         let mut cluster = Cluster::new(size);
@@ -238,6 +239,7 @@ fn a_snapshot_too_large_for_the_disk_is_rejected_up_front() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn a_disk_full_of_old_values_recovers_automatically() {
     let mut cluster = Cluster::new(3);
     for cell in &cluster.cells {
@@ -301,6 +303,7 @@ fn full_disks_on_all_nodes_change_the_leader_rarely() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn a_leader_with_a_hung_disk_limits_its_unsynced_writes() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();

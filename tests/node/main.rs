@@ -268,6 +268,7 @@ fn an_idle_snapshot_waits_until_reads_stop_too() {
 
 /// Memory is freed only when a compaction finishes, so writes that outpace it are throttled.
 #[test]
+#[ignore = "long tier"]
 fn writes_wait_for_a_checkpoint_that_they_outrun() {
     let mut cluster = Cluster::with_snapshots_every(1, 4 << 20);
     cluster.elect();

@@ -19,7 +19,10 @@ impl Cluster {
     fn seconds_pass(&mut self, seconds: u64) {
         for _ in 0..seconds * 100 {
             self.now_ms += 10;
-            self.run(1);
+            for node in 0..self.cells.len() {
+                self.cells[node].input.ticks += 1;
+                self.turn(node);
+            }
         }
     }
 
@@ -67,6 +70,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn a_full_store_accepts_writes_soon_after_keys_are_deleted() {
     // Delete all, half or a few of the keys, with large and with small values.
     for (size, bytes, removed) in [(1, 20_000, 1), (3, 20_000, 2), (3, 200, 1), (1, 30, 20)] {
@@ -187,6 +191,7 @@ fn a_failed_compaction_of_a_full_store_is_tried_again() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn an_idle_cluster_expires_old_state_and_then_stops_writing() {
     let mut cluster = Cluster::new(3);
     let leader = cluster.elect();

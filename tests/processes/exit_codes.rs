@@ -1,10 +1,16 @@
 //! Exit codes: every command follows the table in `docs/exit-codes.md`.
 
+use std::io::{BufRead, BufReader, Write};
 use std::net::UdpSocket;
+use std::process::Stdio;
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, free_ports, until};
+use crate::harness::{Bootstrap, Cluster, free_ports, test_each_mode, until};
+
+test_each_mode! {
+    a_script_stops_when_the_cluster_is_unreachable,
+}
 
 /// Runs a command line and returns its exit code and standard error.
 fn run(cluster: &Cluster, line: &str) -> (i32, String) {
@@ -119,4 +125,23 @@ async fn status_check_waits_for_an_election() {
     let other = (0..3).find(|i| *i != leader).unwrap();
     cluster.kill9(other);
     assert_eq!(run(&cluster, "status --check --timeout 1h").0, 3);
+}
+
+async fn a_script_stops_when_the_cluster_is_unreachable(bootstrap: Bootstrap) {
+    let mut cluster = Cluster::start_by(bootstrap, 1, "").await;
+    let mut command = cluster.command();
+    command.args(["shell", "--timeout", "8s"]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().unwrap();
+    let mut stdin = child.stdin.take().unwrap();
+    stdin.write_all(b"put a 1\n").unwrap();
+    let mut out = BufReader::new(child.stdout.take().unwrap());
+    out.read_line(&mut String::new()).unwrap();
+    cluster.kill9(0);
+    stdin.write_all(b"get a\nget b\n").unwrap();
+    drop(stdin);
+    let output = child.wait_with_output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(3), "{error}");
+    assert!(error.contains("line 2") && !error.contains("line 3"), "{error}");
 }

@@ -2,8 +2,12 @@
 //! messages, and the types in library signatures, whose former names remain as aliases.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
-const RENAMES: &str = include_str!("renames.txt");
+/// The kind, the former name and the current name of each rename.
+static RENAMES: LazyLock<BTreeSet<Vec<&str>>> = LazyLock::new(|| {
+    include_str!("renames.txt").lines().map(|line| line.split(' ').collect()).collect()
+});
 
 /// Whether `current` contains a released line, apart from such renames.
 pub(crate) fn contains(current: &BTreeSet<String>, released: &str) -> bool {
@@ -17,9 +21,7 @@ pub(crate) fn contains(current: &BTreeSet<String>, released: &str) -> bool {
 
 fn matches(kind: &str, released: &str, current: &str) -> bool {
     let mut current = words(current);
-    let same = |old: &str, new: &str| {
-        old == new || RENAMES.lines().any(|line| line.split(' ').eq([kind, old, new]))
-    };
+    let same = |old: &str, new: &str| old == new || RENAMES.contains(&[kind, old, new][..]);
     words(released).all(|old| current.next().is_some_and(|new| same(old, new)))
         && current.next().is_none()
 }

@@ -76,8 +76,9 @@ fn log_targets() -> impl Iterator<Item = String> {
 
 /// Returns the lines of a release's surface that the current build no longer provides.
 pub(crate) fn missing(released: &str, current: &BTreeSet<String>) -> Vec<String> {
-    let is_provided = |line: &&str| match line.strip_prefix("call ") {
-        Some(call) => definition().try_get_matches_from(call.split(' ')).is_ok(),
+    let mut definition = definition();
+    let mut is_provided = |line: &&str| match line.strip_prefix("call ") {
+        Some(call) => definition.try_get_matches_from_mut(call.split(' ')).is_ok(),
         // The default only selects how identical files are written, so no program depends on it.
         None if line.starts_with("setting log_io = ") => {
             let value = line.split('"').nth(1).unwrap().to_owned();

@@ -60,6 +60,9 @@ mod world;
 
 use std::process::ExitCode;
 
+#[global_allocator]
+static HEAP: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 fn main() -> ExitCode {
     match run::Arguments::parse(std::env::args().skip(1)) {
         Ok(arguments) => run::all(&arguments),

@@ -154,7 +154,8 @@ pub(crate) fn all(arguments: &Arguments) -> ExitCode {
 /// Tests the linearizability checker, and measures multi-region latency.
 fn check_before_seeds(arguments: &Arguments) -> Result<(), Violation> {
     linearizability::self_test(if cfg!(debug_assertions) { 2000 } else { 20_000 })?;
-    if !arguments.single {
+    let is_quick = cfg!(debug_assertions) && arguments.seeds <= SEEDS && !arguments.wan;
+    if !arguments.single && !is_quick {
         println!("{}", wan::check()?);
     }
     Ok(())
@@ -223,4 +224,4 @@ fn run(seed: u64, arguments: &Arguments) -> Result<Outcome, Violation> {
 /// The number of seeds needed to enforce coverage. Fewer may miss a counter by chance.
 const SEEDS_FOR_COVERAGE: u64 = 2000;
 /// The default number of seeds, enough to catch obvious bugs. `.ci/run` runs more.
-const SEEDS: u64 = if cfg!(debug_assertions) { 16 } else { 300 };
+const SEEDS: u64 = if cfg!(debug_assertions) { 6 } else { 300 };

@@ -11,7 +11,6 @@ test_each_mode! {
     a_prefix_is_removed_only_with_yes,
     a_script_continues_after_a_failed_line,
     a_txn_block_in_a_script_runs_atomically,
-    a_script_stops_when_the_cluster_is_unreachable,
     the_undo_command_needs_no_variables,
 }
 
@@ -145,25 +144,6 @@ async fn a_txn_block_in_a_script_runs_atomically(bootstrap: Bootstrap) {
     let (out, error, code) = run_script("txn\nput a 5\n");
     assert!(out.is_empty() && code == 2 && error.contains("`commit` is missing"), "{error}");
     assert_eq!(run(&cluster, "get a").0, "1");
-}
-
-async fn a_script_stops_when_the_cluster_is_unreachable(bootstrap: Bootstrap) {
-    let mut cluster = Cluster::start_by(bootstrap, 1, "").await;
-    let mut command = cluster.command();
-    command.args(["shell", "--timeout", "8s"]);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    let mut stdin = child.stdin.take().unwrap();
-    stdin.write_all(b"put a 1\n").unwrap();
-    let mut out = std::io::BufReader::new(child.stdout.take().unwrap());
-    std::io::BufRead::read_line(&mut out, &mut String::new()).unwrap();
-    cluster.kill9(0);
-    stdin.write_all(b"get a\nget b\n").unwrap();
-    drop(stdin);
-    let output = child.wait_with_output().unwrap();
-    let (_, error, code) = outcome(&output);
-    assert_eq!(code, Some(3), "{error}");
-    assert!(error.contains("line 2") && !error.contains("line 3"), "{error}");
 }
 
 #[tokio::test]

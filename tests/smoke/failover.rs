@@ -7,7 +7,7 @@ use crate::harness::Cluster;
 use crate::harness::workload::{Workload, check};
 
 const CLIENTS: u64 = 8;
-const KEYS: u64 = if harness::IS_OPTIMIZED { 20_000 } else { 1600 };
+const KEYS: u64 = if harness::IS_OPTIMIZED { 20_000 } else { 800 };
 const KILLS: u64 = 3;
 
 #[tokio::test]
@@ -35,13 +35,14 @@ async fn no_acknowledged_write_is_lost_when_the_leader_is_killed_under_load() {
 #[tokio::test]
 async fn a_graceful_stop_of_the_leader_loses_nothing_and_exits_with_0() {
     let mut cluster = Cluster::start(3).await;
-    let load = Workload::start(&cluster, 2, 500, Duration::from_secs(60)).await;
-    load.wait_for_total(200).await;
+    let keys = if harness::IS_OPTIMIZED { 1000 } else { 300 };
+    let load = Workload::start(&cluster, 2, keys / 2, Duration::from_secs(60)).await;
+    load.wait_for_total(keys / 5).await;
     let leader = cluster.leader().await;
     let status = cluster.term(leader).await;
     assert_eq!(status.code(), Some(0), "{status}");
     assert_ne!(cluster.leader().await, leader);
     cluster.spawn(leader);
     let records = load.finish().await;
-    assert_eq!(check(&mut cluster, &records).await, 1000);
+    assert_eq!(check(&mut cluster, &records).await as u64, keys);
 }

@@ -30,6 +30,7 @@ use super::limits::{DEFAULT_WINDOW_BYTES, OUT_BYTES_MAX};
 use super::{Incoming, Quota, serve};
 use crate::lock::Mutex;
 use crate::quic::Meter;
+use crate::test_size::test_size;
 
 const CONNECTIONS: usize = 3;
 const REQUESTS: usize = 60;
@@ -394,10 +395,9 @@ async fn run(seed: u64) -> [usize; 2] {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn every_response_arrives_and_memory_stays_within_the_account() {
-    let is_full = std::env::var_os("FULL_TESTS").is_some() || !cfg!(debug_assertions);
     let seeds = match std::env::var("SEED") {
         Ok(seed) => seed.parse().map(|seed| seed..seed + 1).unwrap(),
-        Err(_) => 0..if is_full { 100 } else { 10 },
+        Err(_) => 0..test_size(10, 100),
     };
     let is_replay = seeds.end - seeds.start == 1;
     let mut totals = [0; 2];

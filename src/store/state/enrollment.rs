@@ -236,9 +236,8 @@ mod tests {
         }
         assert_eq!(all[&owner("b")], Revocation { before_ms: 20, until_ms: 200 });
         let late = Revocation { before_ms: 101, until_ms: 300 };
-        for number in 2..REVOCATIONS_MAX {
-            assert_eq!(add_revocation(&mut all, &owner(&format!("x{number}")), late), Ok(()));
-        }
+        all.extend((3..REVOCATIONS_MAX).map(|number| (owner(&format!("x{number}")), late)));
+        assert_eq!(add_revocation(&mut all, &owner("last"), late), Ok(()));
         assert_eq!(add_revocation(&mut all, &owner("one-more"), late), Err(UsersRefusal::Full));
         assert_eq!(
             add_revocation(&mut all, &owner("c"), late),

@@ -8,6 +8,7 @@ use crate::proto::range::KeyRange;
 use crate::store::keys::changes::Changes;
 use crate::store::keys::versions::VersionHeader;
 use crate::store::{Adoption, Range, Reader, Store};
+use crate::test_size::test_size;
 
 /// An expected change: revision, key, new value and previous value.
 type ExpectedChange = (u64, Vec<u8>, Option<Vec<u8>>, Option<Vec<u8>>);
@@ -106,7 +107,7 @@ fn changes_of_readable_revisions_survive_compactions_and_restarts() {
     let mut log = Vec::new();
     let mut adopted = 0;
     for round in 0..24 {
-        let count = random.below(3000);
+        let count = random.below(test_size(600, 3000));
         (0..count).for_each(|_| step(&mut client, &mut random, &mut log));
         check(&client.store.reader(), &log, &mut random);
         if round % 3 > 0 {
@@ -123,7 +124,7 @@ fn changes_of_readable_revisions_survive_compactions_and_restarts() {
             client.store.replace(Store::load(&dir, &info.path, OPTIONS).unwrap().0);
         } else if let Some(compaction) = compaction {
             let compacted = compacted(compaction);
-            let count = random.below(2000);
+            let count = random.below(test_size(400, 2000));
             (0..count).for_each(|_| step(&mut client, &mut random, &mut log));
             let adoption = match client.store.adopt(compacted) {
                 Adoption::Behind(catch_up) => client.store.adopt(catch_up.run()),

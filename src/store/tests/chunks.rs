@@ -7,6 +7,7 @@ use crate::disk::MemDisk;
 use crate::proto::command::Op;
 use crate::store::image::snapshot::SnapshotInfo;
 use crate::store::{Options, Store};
+use crate::test_size::test_size;
 
 const KEYS: u64 = 40_000;
 
@@ -64,7 +65,7 @@ fn no_change_is_missed_whatever_happens_between_two_snapshots() {
     let mut fixture = short_values();
     let mut random = Random(9);
     let one_file = super::history::dir();
-    for round in 0..60 {
+    for round in 0..test_size(12, 60) {
         for _ in 0..[0, 3, 100, 3000][random.below(4) as usize] {
             match (random.below(4), random.below(2 * KEYS)) {
                 (0, key) => fixture.remove(&key.to_be_bytes()),

@@ -120,6 +120,7 @@ fn a_file_that_cannot_be_written_leaves_the_store_as_it_is() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn dead_byte_estimates_survive_a_restart() {
     let dir = dir();
     let mut random = Random(6);

@@ -100,6 +100,7 @@ fn work(
 }
 
 #[test]
+#[ignore = "long tier"]
 fn readable_revisions_survive_compactions_and_restarts() {
     let dir = dir();
     let mut client = Client::new();
@@ -283,6 +284,7 @@ fn a_copy_in_a_recycled_arena_is_byte_identical() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn repeatedly_overwriting_few_keys_keeps_memory_bounded() {
     let options = Options::new(48 << 20, 1);
     let mut client = Client::of(super::newest(options));
@@ -300,6 +302,7 @@ fn repeatedly_overwriting_few_keys_keeps_memory_bounded() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn a_key_with_a_million_versions_is_read_at_each_of_them_in_few_steps() {
     let options = Options::new(256 << 20, 1);
     let mut client = Client::of(super::newest(options));

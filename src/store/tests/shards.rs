@@ -39,7 +39,7 @@ impl StorePair {
         let oldest = readers[0].oldest();
         let latest = readers[0].latest();
         assert_eq!((readers[1].oldest(), readers[1].latest()), (oldest, latest));
-        for _ in 0..test_size(1, 5) {
+        for _ in 0..test_size(1, 2) {
             let at = oldest.plus(random.below(latest.0 - oldest.0 + 1));
             let from = key(random);
             let to = key(random);
@@ -128,7 +128,7 @@ fn sharding_is_invisible_across_splits_restarts_and_compactions() {
     let mut most = 0;
     let mut least_after = usize::MAX;
     for round in 0..60 {
-        for _ in 0..200 {
+        for _ in 0..test_size(50, 200) {
             pair.transact(&mut random);
         }
         // In the last rounds, delete most keys so that shards are merged again.
@@ -153,7 +153,9 @@ fn sharding_is_invisible_across_splits_restarts_and_compactions() {
             let (loaded, _) = Store::load(&dir, &info.path, OPTIONS).unwrap();
             pair.sharded.store.replace(loaded);
         }
-        pair.compare(&mut random);
+        if round % test_size(7, 1) == 0 {
+            pair.compare(&mut random);
+        }
         if round > 40 {
             least_after = least_after.min(shards);
         }

@@ -138,6 +138,7 @@ fn a_multi_block_snapshot_round_trips() {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn no_changed_shortened_or_lengthened_file_is_loaded() {
     let dir = tempfile::tempdir().unwrap();
     let mut client = Client::new();

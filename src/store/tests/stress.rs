@@ -12,7 +12,6 @@ use crate::raft::Term;
 use crate::store::Value;
 use crate::store::image::snapshot::{Dir, SnapshotMeta};
 use crate::store::{Adoption, Options, Pace, Range, Reader};
-use crate::test_size::test_size;
 
 /// Maps each key to its expected value and revision.
 type Model = BTreeMap<Vec<u8>, (Vec<u8>, u64)>;
@@ -118,9 +117,10 @@ fn compact_store(client: &mut Client, dir: &Dir) {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn random_operations_match_a_sorted_map_with_concurrent_readers() {
-    let operations = test_size(200_000, 1_000_000_u64);
-    let compaction_interval = test_size(50_000, 150_000);
+    let operations = 1_000_000_u64;
+    let compaction_interval = 150_000;
     let options = Options { shard_bytes: 1 << 20, ..Options::new(128 << 20, 4) };
     let mut client = Client::of(super::newest(options));
     let dir = Dir::new(Arc::new(MemDisk::new()), "/snapshots".into());

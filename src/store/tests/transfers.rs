@@ -8,6 +8,7 @@ use super::{Client, OPTIONS, Random};
 use crate::disk::MemDisk;
 use crate::store::image::snapshot::{Dir, SnapshotInfo};
 use crate::store::{Error, Incoming, Outgoing};
+use crate::test_size::test_size;
 
 /// Sends the needed data until about `bytes_max` bytes are sent, and returns the number sent.
 fn send(from: &Outgoing, to: &mut Incoming, bytes_max: u64) -> u64 {
@@ -129,7 +130,7 @@ fn a_snapshot_corrupted_in_transit_is_rejected() {
     let (to, path) = arrives(&good).unwrap();
     let store = fixture.assert_loads(&to, &path);
     assert_eq!(rows(&store.reader(), store.revision()).len(), 1);
-    for at in 0..good.len() {
+    for at in (0..good.len()).step_by(test_size(7, 1)) {
         let mut changed = good.clone();
         changed[at] ^= 1 << (at % 8);
         let error = arrives(&changed).unwrap_err();

@@ -20,6 +20,7 @@ fn reopen_copy(disk: &MemDisk) -> Result<Rig, Error> {
 }
 
 #[test]
+#[ignore = "long tier"]
 fn a_flipped_byte_is_harmless_or_detected() {
     let (disk, rig, before) = fifty();
     let mut refused = 0;

@@ -263,6 +263,7 @@ async fn malformed_unauthorized_and_node_owned_writes_are_rejected() {
 }
 
 #[tokio::test]
+#[ignore = "long tier"]
 async fn unread_responses_are_bounded_and_block_no_other_stream() {
     let leader = Leader::start().await;
     let (mut send, _unread) = leader.stream().await;
