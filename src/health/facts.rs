@@ -198,7 +198,11 @@ impl ClusterState {
 
     /// Whether a member that did not respond to the observer is reachable from another member.
     pub(super) fn is_reached_by_peer(&self, unreachable: &MemberView) -> bool {
-        let is_heard = |other: &MemberView| other.reaches(unreachable.member.id) == Some(true);
+        let id = unreachable.member.id;
+        // A member of another cluster accepts connections, and then rejects them.
+        let is_heard = |other: &MemberView| {
+            other.reaches(id) == Some(true) && !other.peer(id).is_some_and(|it| it.is_unstarted)
+        };
         let is_silent = unreachable.report.is_err() && !self.is_closed(unreachable);
         is_silent && self.members.iter().any(is_heard)
     }

@@ -3,6 +3,8 @@
 //! The node builds an [`Admission`] whenever the membership changes. The server checks every
 //! connection against it, including those that are already open.
 
+use std::collections::BTreeMap;
+
 use crate::node::Node;
 use crate::proto::command::Level;
 use crate::proto::peer::PeerHello;
@@ -55,6 +57,12 @@ pub enum PeerRejection {
         /// This node's bootstrap configuration.
         own: String,
     },
+    /// The same initial members have formed two clusters, because one of them lost its data.
+    #[error(
+        "it belongs to another cluster with the same initial members, because a member was wiped \
+         or restored again: choose which data to keep, and replace the other cluster's members"
+    )]
+    Foreign,
     /// The peer's binary is too old for the cluster's feature level.
     #[error(
         "it supports feature levels up to {supported}, and the cluster has level {level}: start it \
@@ -157,11 +165,11 @@ impl Admission {
         self.roster().membership_of(id)?.data.get(&id).copied()
     }
 
-    /// Whether a committed membership belongs to another cluster with the same initial members. A
+    /// Whether committed bindings belong to another cluster with the same initial members. A
     /// cluster never binds one member ID to two data directories.
-    pub fn is_foreign(&self, theirs: &Membership) -> bool {
+    pub fn is_foreign(&self, theirs: &BTreeMap<NodeId, DataId>) -> bool {
         let mut own = self.committed.membership.data.iter();
-        own.any(|(id, data)| theirs.data.get(id).is_some_and(|bound| bound != data))
+        own.any(|(id, data)| theirs.get(id).is_some_and(|bound| bound != data))
     }
 
     /// Whether this node started an empty cluster alone, and has never added a member. Only such a
@@ -239,6 +247,10 @@ impl Admission {
             PeerState::Unknown if self.is_outgrown_by(hello) => Err(PeerRejection::Outgrown),
             PeerState::Unknown => Err(PeerRejection::Unknown),
             PeerState::DataDirMismatch => Err(PeerRejection::OtherData),
+            // The logs of both clusters may have different entries with the same index and term.
+            PeerState::InitialMember if self.is_foreign(&hello.tail.0.bindings) => {
+                Err(PeerRejection::Foreign)
+            }
             PeerState::Voter
             | PeerState::Learner
             | PeerState::Leaving
@@ -454,9 +466,9 @@ mod tests {
             assert_ne!(admission().authorize(&hello, "n3").unwrap_err(), PeerRejection::Removed);
         }
         let mut theirs = Membership::of([2, 4].map(NodeId));
-        assert!(!admission().is_foreign(&theirs));
+        assert!(!admission().is_foreign(&theirs.data));
         theirs.data.insert(NodeId(2), DataId(7));
-        assert!(admission().is_foreign(&theirs));
+        assert!(admission().is_foreign(&theirs.data));
     }
 
     #[test]

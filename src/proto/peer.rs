@@ -25,14 +25,16 @@
 //!   and receives a [`SnapshotHeader`] and the `SnapshotChunk` frames.
 //! - A node collects data for its status page from its peers: see [`super::report`].
 
-use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::Malformed;
 use super::command::Level;
 use super::compression::Compression;
 use super::handshake::{TailWith, Versions};
 use super::users::Login;
-use crate::raft::{Bootstrap, Contact, DataId, Index, Message, NodeId, Term};
+use crate::raft::{Bootstrap, Contact, DataId, Index, Membership, Message, NodeId, Term};
 
 /// The hello message on a peer connection. The sender's name comes from its certificate. The format
 /// never changes; see [`super::handshake`].
@@ -57,8 +59,8 @@ pub struct PeerHello {
     pub client_address: String,
     /// The highest feature level that the sender supports.
     pub level: Level,
-    /// How long the sender promises not to vote, followed by fields that later versions add.
-    pub tail: TailWith<LeasePromise>,
+    /// Fields that not every version sends.
+    pub tail: TailWith<PeerExtensions>,
 }
 
 impl PeerHello {
@@ -68,18 +70,30 @@ impl PeerHello {
     }
 }
 
-/// A node's promise not to vote for a time after each heartbeat response; see [`crate::raft`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeasePromise {
-    /// How long the node refuses to vote for other nodes; `None` if it makes no promise.
+/// The tail of a [`PeerHello`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerExtensions {
+    /// How long the node refuses to vote for other nodes after each heartbeat response; `None` if
+    /// it makes no promise. See [`crate::raft`].
     pub promise_ms: Option<u64>,
+    /// The members' data directories, according to the sender's committed membership.
+    #[serde(deserialize_with = "or_default")]
+    pub bindings: BTreeMap<NodeId, DataId>,
 }
 
-impl LeasePromise {
-    /// A promise of this many milliseconds; 0 for none.
-    pub fn of(promise_ms: u64) -> LeasePromise {
-        LeasePromise { promise_ms: (promise_ms > 0).then_some(promise_ms) }
+impl PeerExtensions {
+    /// `promise_ms` is 0 if the node makes no promise.
+    pub fn new(promise_ms: u64, committed: &Membership) -> PeerExtensions {
+        let promise_ms = (promise_ms > 0).then_some(promise_ms);
+        PeerExtensions { promise_ms, bindings: committed.data.clone() }
     }
+}
+
+/// Reads a trailing field that older versions omit.
+fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 /// The first message of a snapshot transfer.
@@ -428,4 +442,23 @@ pub fn encode_message(message: &Message, buffer: &mut Vec<u8>) {
 /// [`Malformed`] if the bytes do not start with a message.
 pub fn decode_message(bytes: &[u8]) -> Result<(Message, &[u8]), Malformed> {
     postcard::take_from_bytes(bytes).map_err(|_| Malformed("Raft message"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::{decode, encode};
+
+    #[test]
+    fn the_lease_promise_is_exchanged_with_versions_that_send_no_bindings() {
+        let old = TailWith(Some(300_u64));
+        let new = TailWith(PeerExtensions::new(300, &Membership::of([NodeId(1)])));
+        let (mut old_bytes, mut new_bytes) = (Vec::new(), Vec::new());
+        encode(&old, &mut old_bytes);
+        encode(&new, &mut new_bytes);
+        assert_eq!(decode(&new_bytes, "tail"), Ok(old));
+        assert_eq!(decode(&new_bytes, "tail"), Ok(new));
+        let without_bindings = PeerExtensions::new(300, &Membership::default());
+        assert_eq!(decode(&old_bytes, "tail"), Ok(TailWith(without_bindings)));
+    }
 }

@@ -306,6 +306,28 @@ async fn a_majority_bootstraps_and_the_other_initial_members_start_only_once() {
 }
 
 #[tokio::test]
+async fn two_clusters_with_the_same_initial_members_reject_each_other() {
+    let mut members = ["a", "b", "c"].map(|name| Member::new(name, "http"));
+    let list = initial_cluster(&members);
+    let [wiped, first, second] = &mut members;
+    wiped.start(&[&list]);
+    first.start(&[&list]);
+    first.put("key1").await;
+    kill_process(first.pid(), Signal::TERM).unwrap();
+    first.exit().await;
+    wiped.wipe();
+    wiped.start(&[&list]);
+    second.start(&[&list]);
+    second.put("key2").await;
+    first.start(&[&list]);
+    for member in [&first, &second] {
+        member.logs("another cluster with the same initial members").await;
+    }
+    second.put("key3").await;
+    assert!(!first.log().contains("following leader"));
+}
+
+#[tokio::test]
 async fn a_blocked_port_and_another_cluster_are_reported() {
     let mut members = ["a", "b"].map(|name| Member::new(name, "http"));
     let list = initial_cluster(&members);

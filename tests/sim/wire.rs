@@ -7,7 +7,7 @@ use quicraft::node::{self, Admission, PeerRejection};
 use quicraft::proto;
 use quicraft::proto::command::Level;
 use quicraft::proto::handshake::{TailWith, VERSIONS};
-use quicraft::proto::peer::{LeasePromise, PeerHello};
+use quicraft::proto::peer::{PeerExtensions, PeerHello};
 use quicraft::raft::{Body, Message, NodeId};
 use quicraft::wal::Batch;
 
@@ -51,13 +51,16 @@ impl World {
     fn hello(&self, message: &Message) -> Arc<PeerHello> {
         let host = &self.hosts[host_index(message.from)];
         let is_misconfigured = self.hosts[host_index(message.to)].is_misconfigured;
-        // An older version sends no lease promise.
+        // An older version sends no lease promise and no bindings.
         let is_old = self.options.is_rolling && host.levels.highest == Level::FIRST;
-        let promise_ms = host.process.as_ref().filter(|_| !is_old);
-        let promise_ms = promise_ms.map_or(0, |process| process.node.core().promise_ms());
+        let extensions = host.process.as_ref().filter(|_| !is_old).map(|process| {
+            let core = process.node.core();
+            let committed = core.membership_at(core.hard_state().commit_index);
+            PeerExtensions::new(core.promise_ms(), &committed.membership)
+        });
         Arc::new(PeerHello {
             versions: VERSIONS,
-            tail: TailWith(LeasePromise::of(promise_ms)),
+            tail: TailWith(extensions.unwrap_or_default()),
             from: message.from,
             data: message.data,
             to: message.to,
@@ -118,6 +121,7 @@ impl World {
             PeerRejection::Misdirected => "refused: misdirected",
             PeerRejection::OtherData => "refused: other data directory",
             PeerRejection::BootstrapMismatch { .. } => "refused: different initial members",
+            PeerRejection::Foreign => panic!("the committed bindings of two nodes conflict"),
             PeerRejection::TooOld { .. } => "refused: too old",
         });
         let is_its_own = self.hosts[from].data() == hello.data;

@@ -480,7 +480,9 @@ fn code(rejection: &PeerRejection) -> Closing {
         PeerRejection::Removed => Closing::Removed,
         PeerRejection::Misdirected => Closing::Misdirected,
         PeerRejection::OtherData => Closing::OtherData,
-        PeerRejection::BootstrapMismatch { .. } => Closing::BootstrapMismatch,
+        PeerRejection::BootstrapMismatch { .. } | PeerRejection::Foreign => {
+            Closing::BootstrapMismatch
+        }
         PeerRejection::TooOld { .. } => Closing::TooOld,
     }
 }

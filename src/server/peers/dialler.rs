@@ -29,7 +29,7 @@ use crate::proto::frame::{FrameKind, encode_frame};
 use crate::proto::handshake::{TailWith, VERSIONS};
 use crate::proto::level::Levels;
 use crate::proto::limits::FRAME_BYTES_MAX;
-use crate::proto::peer::{LeasePromise, PeerHello};
+use crate::proto::peer::{PeerExtensions, PeerHello};
 use crate::quic::{self, EtcdPeers, FrameWriter, PortKind};
 use crate::raft::{DataId, NodeId};
 use crate::server::service::pulse::Pulse;
@@ -75,17 +75,18 @@ impl LinkContext {
     pub(crate) fn hello(&self, to: NodeId, to_data: Option<DataId>) -> PeerHello {
         // A member with peer URLs advertises no address.
         let advertised = Some(&self.advertised).filter(|_| self.etcd_peers.is_none());
+        let admission = self.service.membership.admission.borrow();
         PeerHello {
             versions: VERSIONS,
             from: self.own,
             data: self.data,
             to,
             to_data,
-            bootstrap: self.service.membership.admission.borrow().bootstrap().cloned(),
+            bootstrap: admission.bootstrap().cloned(),
             peer_address: advertised.map(|it| it.peer_address.clone()).unwrap_or_default(),
             client_address: advertised.map(|it| it.client_address.clone()).unwrap_or_default(),
             level: Levels::OWN.highest,
-            tail: TailWith(LeasePromise::of(self.promise_ms)),
+            tail: TailWith(PeerExtensions::new(self.promise_ms, &admission.committed().membership)),
         }
     }
 }

@@ -55,7 +55,7 @@ fn apply(service: &Service, name: &str, members: MembershipAt) {
     let own = admission.own();
     let data = admission.data();
     let membership = &members.membership;
-    if admission.is_bound() && admission.is_foreign(membership) {
+    if admission.is_bound() && admission.is_foreign(&membership.data) {
         tracing::debug!("ignoring the members of {name}, which belongs to another cluster");
     } else if membership.is_removed(own) {
         service.membership.shut_down(Error::Removed { by: name.to_owned() });
