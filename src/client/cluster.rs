@@ -21,6 +21,7 @@ use crate::proto::client::{HelloReply, Manage, MemberInfo};
 use crate::proto::frame::FrameKind;
 use crate::proto::handshake::Hello;
 use crate::proto::inspect::{AdminRequest, CheckResult, Pass};
+use crate::quic::is_own_interface;
 use crate::task::Boxed;
 
 #[cfg(feature = "server")]
@@ -260,6 +261,7 @@ impl Client {
     pub async fn ui_token(&self) -> Result<UiToken, Error> {
         let (pass, endpoint) = self.request_token(&AdminRequest::Pass).await?;
         let (host, is_remote) = browser_host(&pass.address, &endpoint);
+        let is_remote = is_remote && !is_own_interface(&endpoint).await;
         let scheme = if pass.is_tls { "https" } else { "http" };
         let url = format!("{scheme}://{host}");
         let ttl = Duration::from_secs(pass.ttl_s.into());

@@ -251,13 +251,8 @@ pub(super) async fn connect(
 pub async fn unreachable(addr: SocketAddr) -> Error {
     // Convert an IPv4-mapped address to IPv4, because the probe is more reliable that way.
     let addr = SocketAddr::new(addr.ip().to_canonical(), addr.port());
-    let unspecified = match addr.ip() {
-        IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
-        IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
-    };
     let probe = async || -> io::Result<()> {
-        let socket = tokio::net::UdpSocket::bind((unspecified, 0)).await?;
-        socket.connect(addr).await?;
+        let socket = connected_socket(addr).await?;
         // Send one byte, which is too short for a QUIC packet, so a listening node ignores it.
         socket.send(&[0]).await?;
         socket.recv(&mut [0; 1]).await.map(|_| ())
@@ -272,6 +267,17 @@ pub async fn unreachable(addr: SocketAddr) -> Error {
         }
         Ok(()) | Err(_) => pending().await,
     }
+}
+
+/// Creates a UDP socket with a route to `addr`, without sending anything.
+pub(super) async fn connected_socket(addr: SocketAddr) -> io::Result<tokio::net::UdpSocket> {
+    let unspecified = match addr.ip() {
+        IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+    };
+    let socket = tokio::net::UdpSocket::bind((unspecified, 0)).await?;
+    socket.connect(addr).await?;
+    Ok(socket)
 }
 
 /// The error for credentials that TLS rejects.

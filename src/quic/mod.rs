@@ -50,6 +50,7 @@ pub use endpoint::{
 pub use explain::{Disconnect, explain};
 /// Re-exports of the connection and stream types of `quinn` 0.11.
 pub use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream};
+pub(crate) use resolve::is_own_interface;
 
 /// Internals shared by the node and the client library. Not part of the public API.
 #[cfg_attr(not(interior), doc(hidden))]

@@ -69,6 +69,18 @@ pub async fn resolve(endpoint: &Endpoint, address: &str) -> Result<Vec<SocketAdd
     Ok(ordered)
 }
 
+/// Whether `host:port` resolves only to this machine's network interfaces, other than loopback.
+pub(crate) async fn is_own_interface(address: &str) -> bool {
+    let found = lookup(address).await.unwrap_or_default();
+    for addr in &found {
+        let source = super::endpoint::connected_socket(*addr).await.and_then(|it| it.local_addr());
+        if addr.ip().is_loopback() || !source.is_ok_and(|source| source.ip() == addr.ip()) {
+            return false;
+        }
+    }
+    !found.is_empty()
+}
+
 /// Starts a staggered attempt for each candidate. Returns the first success, and cancels the other
 /// attempts.
 ///

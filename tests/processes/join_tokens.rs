@@ -271,6 +271,11 @@ fn machines_in_separate_namespaces_join_are_replaced_and_leave() {
     };
     has_voters(3);
     run_until(&admin, &on_first("quicraft put greeting hello"), |_| true);
+    for (host, is_remote) in [("10.0.0.1", false), ("10.0.0.2", true)] {
+        let line = on_first(&format!("quicraft ui --endpoints {host}:7001"));
+        let output = run_until(&admin, &line, |it| it.contains("#token="));
+        assert_eq!(output.contains("ui --serve"), is_remote, "{output}");
+    }
     let (_, line) = run(&admin, &on_first("quicraft token node 2>/dev/null"));
     let mut fourth = machines.start(4, line.trim());
     has_voters(4);
