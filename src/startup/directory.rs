@@ -49,3 +49,14 @@ pub fn check_working_directory(config: &Config) -> Result {
     }
     Ok(())
 }
+
+/// Refuses to use the default data directory next to an interrupted restore. A restore writes its
+/// configuration file last, and names its directory after the host.
+pub fn check_unconfigured_restore(config: &Config) -> Result {
+    let data = &config.settings.data;
+    let parent = data.parent().filter(|_| !config.is_given("data") && !data.exists());
+    let Some(Ok(siblings)) = parent.map(Path::read_dir) else { return Ok(()) };
+    let mut errors = siblings.filter_map(|it| preview(&it.ok()?.path(), &Intent::Restart).err());
+    let found = errors.find(|it| matches!(it, Error::Plan { obstacle: Obstacle::Restoring, .. }));
+    found.map_or(Ok(()), Err)
+}

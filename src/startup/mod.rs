@@ -37,7 +37,7 @@ mod successor;
 mod takeover;
 
 pub use self::bootstrap::{bootstrap, check_local_cluster, init};
-pub use self::directory::{check_working_directory, preview};
+pub use self::directory::{check_unconfigured_restore, check_working_directory, preview};
 pub use self::enroll::{TokenJoin, enroll, parse_token, request_certificate};
 pub use self::error::{Error, Result};
 pub use self::etcd::{EtcdStart, to_etcd};

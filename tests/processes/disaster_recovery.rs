@@ -349,3 +349,13 @@ fn the_data_directory_of_a_stopped_node_is_restored() {
     assert_eq!(ok(&machines.machine(2), &format!("quicraft get key {old_client}")), "value");
     assert!(put(&machines.machine(2), "after") > before);
 }
+
+#[test]
+fn a_restore_that_has_not_written_its_configuration_blocks_the_default_node() {
+    let machines = Machines::new();
+    quicraft::datadir::reserve_for_restore(&machines.machine(1).join("data/host")).unwrap();
+    for line in ["quicraft node", "quicraft node --init"] {
+        let (_, error) = refused(&machines, 1, line);
+        assert!(error.contains("data/host") && error.contains("repeat the restore"), "{error}");
+    }
+}

@@ -169,6 +169,7 @@ fn serve(args: NodeArgs) -> Result {
         return report(&config, &args.intent(), file);
     }
     startup::check_working_directory(&config)?;
+    startup::check_unconfigured_restore(&config)?;
     if args.check {
         return check(&config, &args.intent());
     }
