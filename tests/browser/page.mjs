@@ -211,6 +211,19 @@ test("a large number in JSON keeps all its digits", async () => {
   await page.locator("#value pre").filter({ hasText: ": 12345678901234567890" }).waitFor(TIMEOUT);
 });
 
+test("the revisions of a restored cluster are not truncated", async (context) => {
+  const restored = await open({ viewport: { width: 1280, height: 900 } });
+  context.after(() => restored.close());
+  await restored.route("**/api/v1/keys?*", async (route) => {
+    const json = await (await route.fetch()).json();
+    for (const it of [json, ...json.rows]) it.revision = 1798504635877352;
+    await route.fulfill({ json });
+  });
+  await tab("Keys", restored);
+  const cell = restored.locator("#list td").filter({ hasText: "877,352" }).first();
+  assert.ok(await cell.evaluate((it) => it.scrollWidth <= it.clientWidth));
+});
+
 test("the plots show data, and the page renders in dark mode and at phone width", async () => {
   const isDrawn = (canvas) => {
     const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height);

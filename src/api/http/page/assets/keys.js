@@ -136,6 +136,7 @@ async function load(from, limit = PAGE_ROWS) {
       revision = page.revision;
     }
     table.tBodies[0].append(...fresh);
+    table.style.setProperty("--revision-length", integer(page.revision).length);
     // Keep the keyboard focus on the same key when live updates rebuild the list.
     const again = fresh.find((one) => one.dataset.key === focused);
     again?.querySelector("button").focus({ preventScroll: true });
