@@ -111,6 +111,11 @@ async fn a_sole_node_rewrites_deleted_files_and_reports_truncated_ones() {
     fs::write(&path, "").unwrap();
     let status = || String::from_utf8(cluster.cli(&["status"]).stdout).unwrap();
     until("the finding", async || status().contains("n1 cannot read").then_some(())).await;
+    let (client, lost) = (cluster.client().await, || quicraft::client::key(key(0)));
+    for query in [client.txn().then(lost().get()), client.txn().when(lost().has_value(value(0)))] {
+        let error = query.commit().await.unwrap_err().to_string();
+        assert!(error.contains("a value cannot be read"), "{error}");
+    }
     cluster.kill9(0);
     cluster.spawn(0);
     assert!(!cluster.exit(0).await.success());
