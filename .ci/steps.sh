@@ -35,18 +35,19 @@ step() {
     (
         pid=$BASHPID
         tail -n +1 -f -s 0.1 --pid "$pid" "$log" &
-        "$@" >>"$log" 2>&1
-    ) | cat && return
+        TIMEFORMAT='--- took %0R s; CPU: %0U s user, %0S s system'
+        time "$@" >>"$log" 2>&1
+    ) 2>&1 | cat && return
     { echo "--- FAILED: $*" && failures_in "$log"; } | cut -c1-400 >>"$logs/failures"
 }
 
-# Runs a command at the lowest priority. `finish_jobs` prints its output.
+# start_job NICENESS COMMAND...: runs a command in the background. `finish_jobs` prints its output.
 start_job() {
     set -m
     (
         set +m
-        renice -n 19 -p "$BASHPID" >/dev/null
-        "$@"
+        renice -n "$1" -p "$BASHPID" >/dev/null
+        "${@:2}"
         echo "--- [$(elapsed)] the job has finished"
     ) >"$logs/job.${#job_pids[@]}" 2>&1 </dev/null &
     job_pids+=($!)
