@@ -1,7 +1,8 @@
 //! The source tree's rules as data: allowed imports, restricted APIs, and the line length limit.
 
 /// Files that every module may import from.
-pub(crate) const SHARED: &[&str] = &["lock.rs", "task.rs", "text_input.rs", "unix_time.rs"];
+pub(crate) const SHARED: &[&str] =
+    &["lock.rs", "task.rs", "test_size.rs", "text_input.rs", "unix_time.rs"];
 
 /// The top-level modules of `src`, from the lowest layer to the highest, each with the modules that
 /// it may import from.

@@ -126,7 +126,6 @@ fn sharding_is_invisible_across_splits_restarts_and_compactions() {
     let mut random = Random(5);
     let dir = dir().sharing_files();
     let mut most = 0;
-    let mut least_after = usize::MAX;
     for round in 0..60 {
         for _ in 0..test_size(50, 200) {
             pair.transact(&mut random);
@@ -146,8 +145,7 @@ fn sharding_is_invisible_across_splits_restarts_and_compactions() {
             compact(&mut pair.unsharded.store, below);
         }
         compact_round(&mut pair.sharded.store);
-        let shards = pair.sharded.store.shards();
-        most = most.max(shards);
+        most = most.max(pair.sharded.store.shards());
         if round % 5 == 0 {
             let info = save(&mut pair.sharded.store, &dir);
             let (loaded, _) = Store::load(&dir, &info.path, OPTIONS).unwrap();
@@ -156,11 +154,8 @@ fn sharding_is_invisible_across_splits_restarts_and_compactions() {
         if round % test_size(7, 1) == 0 {
             pair.compare(&mut random);
         }
-        if round > 40 {
-            least_after = least_after.min(shards);
-        }
     }
-    assert!(most > 4 && least_after <= most, "{most} shards, later {least_after}");
+    assert!(most > 4, "{most} shards");
 }
 
 #[test]
