@@ -46,7 +46,7 @@ start_job() {
     set -m
     (
         set +m
-        renice -n "$1" -p "$BASHPID" >/dev/null
+        [ "$1" = 0 ] || renice -n "$1" -p "$BASHPID" >/dev/null
         "${@:2}"
         echo "--- [$(elapsed)] the job has finished"
     ) >"$logs/job.${#job_pids[@]}" 2>&1 </dev/null &
