@@ -139,8 +139,8 @@ fn not_started(facts: &ClusterState, quorum: &Quorum<'_>) -> Option<Finding> {
         |seen: &&MemberView| leader.peer(seen.member.id).is_some_and(|peer| peer.is_unstarted);
     let list = names(facts.members.iter().filter(is_unstarted));
     let text = format!(
-        "initial members that have not started with Quicraft: {}. Start or remove them. If one \
-         is running, first check its logs: it may still run etcd, or hold another cluster's data",
+        "initial members that have not started with Quicraft: {}. Start or remove them. First \
+         check whether they still run etcd, or log that they belong to another cluster",
         list.join(", ")
     );
     (!list.is_empty()).then(|| finding(Name::NotStarted, Severity::Warning, list, text))

@@ -60,7 +60,7 @@ pub enum PeerRejection {
     /// The same initial members have formed two clusters, because one of them lost its data.
     #[error(
         "it belongs to another cluster with the same initial members, because a member was wiped \
-         or restored again: choose which data to keep, and replace the other cluster's members"
+         or restored again: see `quicraft manual drop-in.md#static-bootstrap`"
     )]
     Foreign,
     /// The peer's binary is too old for the cluster's feature level.
@@ -124,6 +124,13 @@ impl Admission {
     /// The committed membership, which is sent to peers that request it.
     pub fn committed(&self) -> &MembershipAt {
         &self.committed
+    }
+
+    /// The data directories whose bindings are known to be committed. A node that is repairing its
+    /// log knows none.
+    pub fn bindings(&self) -> BTreeMap<NodeId, DataId> {
+        let MembershipAt { index, membership } = &self.committed;
+        if *index == Index(0) { BTreeMap::new() } else { membership.data.clone() }
     }
 
     /// The cluster's bootstrap configuration, if this node's log has it.
@@ -248,9 +255,7 @@ impl Admission {
             PeerState::Unknown => Err(PeerRejection::Unknown),
             PeerState::DataDirMismatch => Err(PeerRejection::OtherData),
             // The logs of both clusters may have different entries with the same index and term.
-            PeerState::InitialMember if self.is_foreign(&hello.tail.0.bindings) => {
-                Err(PeerRejection::Foreign)
-            }
+            PeerState::InitialMember if self.has_split_from(hello) => Err(PeerRejection::Foreign),
             PeerState::Voter
             | PeerState::Learner
             | PeerState::Leaving
@@ -267,6 +272,14 @@ impl Admission {
                 }
             }
         }
+    }
+
+    /// Whether an initial member that this cluster has not bound has been bound by another one.
+    /// Within one cluster, its binding would be the later one, and so would follow this node's.
+    fn has_split_from(&self, hello: &PeerHello) -> bool {
+        let theirs = &hello.tail.0.bindings;
+        let lacks_this_node = theirs.contains_key(&hello.from) && !theirs.contains_key(&self.own);
+        self.bindings().contains_key(&self.own) && (lacks_this_node || self.is_foreign(theirs))
     }
 
     /// Whether the sender knows this data directory from a membership that this node does not have,
@@ -469,6 +482,27 @@ mod tests {
         assert!(!admission().is_foreign(&theirs.data));
         theirs.data.insert(NodeId(2), DataId(7));
         assert!(admission().is_foreign(&theirs.data));
+    }
+
+    #[test]
+    fn an_initial_member_that_another_cluster_has_bound_is_rejected() {
+        let mut members = Membership::of([1, 2, 3].map(NodeId));
+        members.bootstrap = bootstrap(&["n1", "n2", "n3"]);
+        members.data.remove(&NodeId(3));
+        let repairing = Admission::of_members(NodeId(1), DataId(1), &members);
+        let mut running = repairing.clone();
+        running.committed.index = Index(9);
+        for (bindings, expected) in [
+            (&[][..], Ok(PeerState::InitialMember)),
+            (&[(1, 1), (2, 2), (3, 3)], Ok(PeerState::InitialMember)),
+            (&[(1, 1), (2, 7)], Err(PeerRejection::Foreign)),
+            (&[(3, 3), (4, 7)], Err(PeerRejection::Foreign)),
+        ] {
+            let mut hello = hello(3, 1);
+            hello.tail.0.bindings.extend(bindings.iter().map(|it| (NodeId(it.0), DataId(it.1))));
+            assert_eq!(running.authorize(&hello, "n3"), expected, "{bindings:?}");
+            assert_eq!(repairing.authorize(&hello, "n3"), Ok(PeerState::InitialMember));
+        }
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub enum Closing {
     Misdirected = 4,
     /// The node's member ID is bound to a different data directory.
     OtherData = 5,
-    /// The two nodes were bootstrapped with different configurations.
+    /// The two nodes were bootstrapped separately, or with different configurations.
     BootstrapMismatch = 6,
     /// A newer connection replaced this one.
     Replaced = 7,

@@ -34,7 +34,7 @@ use super::command::Level;
 use super::compression::Compression;
 use super::handshake::{TailWith, Versions};
 use super::users::Login;
-use crate::raft::{Bootstrap, Contact, DataId, Index, Membership, Message, NodeId, Term};
+use crate::raft::{Bootstrap, Contact, DataId, Index, Message, NodeId, Term};
 
 /// The hello message on a peer connection. The sender's name comes from its certificate. The format
 /// never changes; see [`super::handshake`].
@@ -83,9 +83,9 @@ pub struct PeerExtensions {
 
 impl PeerExtensions {
     /// `promise_ms` is 0 if the node makes no promise.
-    pub fn new(promise_ms: u64, committed: &Membership) -> PeerExtensions {
+    pub fn new(promise_ms: u64, bindings: BTreeMap<NodeId, DataId>) -> PeerExtensions {
         let promise_ms = (promise_ms > 0).then_some(promise_ms);
-        PeerExtensions { promise_ms, bindings: committed.data.clone() }
+        PeerExtensions { promise_ms, bindings }
     }
 }
 
@@ -452,13 +452,13 @@ mod tests {
     #[test]
     fn the_lease_promise_is_exchanged_with_versions_that_send_no_bindings() {
         let old = TailWith(Some(300_u64));
-        let new = TailWith(PeerExtensions::new(300, &Membership::of([NodeId(1)])));
+        let new = TailWith(PeerExtensions::new(300, [(NodeId(1), DataId(2))].into()));
         let (mut old_bytes, mut new_bytes) = (Vec::new(), Vec::new());
         encode(&old, &mut old_bytes);
         encode(&new, &mut new_bytes);
         assert_eq!(decode(&new_bytes, "tail"), Ok(old));
         assert_eq!(decode(&new_bytes, "tail"), Ok(new));
-        let without_bindings = PeerExtensions::new(300, &Membership::default());
+        let without_bindings = PeerExtensions::new(300, BTreeMap::new());
         assert_eq!(decode(&old_bytes, "tail"), Ok(TailWith(without_bindings)));
     }
 }

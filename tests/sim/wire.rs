@@ -56,7 +56,7 @@ impl World {
         let extensions = host.process.as_ref().filter(|_| !is_old).map(|process| {
             let core = process.node.core();
             let committed = core.membership_at(core.hard_state().commit_index);
-            PeerExtensions::new(core.promise_ms(), &committed.membership)
+            PeerExtensions::new(core.promise_ms(), committed.membership.data.clone())
         });
         Arc::new(PeerHello {
             versions: VERSIONS,
@@ -121,7 +121,12 @@ impl World {
             PeerRejection::Misdirected => "refused: misdirected",
             PeerRejection::OtherData => "refused: other data directory",
             PeerRejection::BootstrapMismatch { .. } => "refused: different initial members",
-            PeerRejection::Foreign => panic!("the committed bindings of two nodes conflict"),
+            PeerRejection::Foreign => {
+                let mut running = self.hosts.iter().filter_map(|host| host.process.as_ref());
+                let is_removed = running.any(|it| it.node.core().membership().is_removed(hello.to));
+                assert!(is_removed, "the committed bindings of two members conflict");
+                "refused: removed"
+            }
             PeerRejection::TooOld { .. } => "refused: too old",
         });
         let is_its_own = self.hosts[from].data() == hello.data;

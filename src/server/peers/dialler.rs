@@ -86,7 +86,7 @@ impl LinkContext {
             peer_address: advertised.map(|it| it.peer_address.clone()).unwrap_or_default(),
             client_address: advertised.map(|it| it.client_address.clone()).unwrap_or_default(),
             level: Levels::OWN.highest,
-            tail: TailWith(PeerExtensions::new(self.promise_ms, &admission.committed().membership)),
+            tail: TailWith(PeerExtensions::new(self.promise_ms, admission.bindings())),
         }
     }
 }
