@@ -1,16 +1,29 @@
 //! Exhaustive single-fault test: injects each kind of fault at each offset of a 200-record WAL, and
-//! prints a table of outcomes (`cargo test --release --lib proof -- --nocapture`).
+//! prints a table of outcomes (`cargo test --release --test wal -- --nocapture`).
 //!
 //! No acknowledged record may be lost silently, and a WAL whose acknowledged records are untouched
 //! must always open.
 
-#[path = "proof_table.rs"]
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+#[expect(dead_code, reason = "shared with the unit tests")]
+#[path = "../../src/wal/tests/rig.rs"]
+mod rig;
 mod table;
 
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use quicraft::disk::{Disk, MemDisk, SectorFate};
+use quicraft::raft::{DataId, EntryKind, HardState, Index, NodeId, Term};
+use quicraft::wal::*;
+
+use self::rig::{OWNER, Rig, hard, options};
 use self::table::{Row, Table};
-use super::*;
-use crate::disk::SectorFate;
-use crate::test_size::test_size;
+
+/// The distance between the offsets that each of the two threads tests. An unoptimized build tests
+/// only a sample.
+const STRIDE: usize = if cfg!(debug_assertions) { 46 } else { 2 };
 
 /// Whether a fault may have affected acknowledged records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,7 +143,7 @@ fn flips(half: usize) -> Table {
     let subject = subject(LogIo::Write, 42);
     let mut table = Table::default();
     for index in 0..subject.files.len() {
-        for at in (half..subject.bytes(index).len()).step_by(test_size(46, 2)) {
+        for at in (half..subject.bytes(index).len()).step_by(STRIDE) {
             let flip = if at % 3 == 0 { 0xff } else { 1 << (at % 8) };
             let touched = subject.touches(index, at..at + 1);
             let path = &subject.files[index].0;
@@ -147,7 +160,7 @@ fn prefixes(half: usize) -> Table {
     let subject = subject(LogIo::Write, 42);
     let mut table = Table::default();
     for (index, (path, written)) in subject.files.iter().enumerate() {
-        for length in (half..subject.bytes(index).len()).step_by(test_size(46, 2)) {
+        for length in (half..subject.bytes(index).len()).step_by(STRIDE) {
             let is_mark = path.ends_with("wal.mark");
             let touched =
                 if is_mark || length >= *written { Touched::Nothing } else { Touched::Perhaps };
@@ -213,7 +226,9 @@ fn segments() -> Table {
         .filter(|path| !path.ends_with("wal.mark"))
         .collect();
     let foreign = foreigner.dump(segments[0]).unwrap();
-    let next = segment::segment_path(&subject.dir, segments.len() as u32 + 1);
+    let segment_path = |number: usize| subject.dir.join(format!("{number:016x}.wal"));
+    assert_eq!(segments.last(), Some(&&segment_path(segments.len())));
+    let next = segment_path(segments.len() + 1);
     let put = |disk: &MemDisk, path: &Path, bytes: &[u8]| {
         if disk.dump(path).is_none() {
             disk.create(path).unwrap();
@@ -244,7 +259,7 @@ fn segments() -> Table {
     subject.check(row, Touched::Nothing, |disk| put(disk, &next, &foreign));
     let row = table.row("the mark deleted");
     subject
-        .check(row, Touched::Nothing, |disk| disk.remove(&mark::mark_path(&subject.dir)).unwrap());
+        .check(row, Touched::Nothing, |disk| disk.remove(&subject.dir.join("wal.mark")).unwrap());
     table
 }
 
