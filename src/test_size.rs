@@ -1,6 +1,6 @@
-//! The size of randomized and exhaustive unit tests.
+//! The size of randomized and exhaustive tests.
 //!
-//! `.ci/run` repeats the tests that use this module with `FULL_TESTS=1`.
+//! `.ci/run` repeats the tests that use this module at their full size.
 
 /// Returns `full` in an optimized build or if `FULL_TESTS` is set, and `quick` otherwise.
 pub(crate) fn test_size<T>(quick: T, full: T) -> T {

@@ -10,6 +10,8 @@
 #[path = "../../src/wal/tests/rig.rs"]
 mod rig;
 mod table;
+#[path = "../../src/test_size.rs"]
+mod test_size;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,10 +22,7 @@ use quicraft::wal::*;
 
 use self::rig::{OWNER, Rig, hard, options};
 use self::table::{Row, Table};
-
-/// The distance between the offsets that each of the two threads tests. An unoptimized build tests
-/// only a sample.
-const STRIDE: usize = if cfg!(debug_assertions) { 46 } else { 2 };
+use self::test_size::test_size;
 
 /// Whether a fault may have affected acknowledged records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +142,7 @@ fn flips(half: usize) -> Table {
     let subject = subject(LogIo::Write, 42);
     let mut table = Table::default();
     for index in 0..subject.files.len() {
-        for at in (half..subject.bytes(index).len()).step_by(STRIDE) {
+        for at in (half..subject.bytes(index).len()).step_by(test_size(46, 2)) {
             let flip = if at % 3 == 0 { 0xff } else { 1 << (at % 8) };
             let touched = subject.touches(index, at..at + 1);
             let path = &subject.files[index].0;
@@ -160,7 +159,7 @@ fn prefixes(half: usize) -> Table {
     let subject = subject(LogIo::Write, 42);
     let mut table = Table::default();
     for (index, (path, written)) in subject.files.iter().enumerate() {
-        for length in (half..subject.bytes(index).len()).step_by(STRIDE) {
+        for length in (half..subject.bytes(index).len()).step_by(test_size(46, 2)) {
             let is_mark = path.ends_with("wal.mark");
             let touched =
                 if is_mark || length >= *written { Touched::Nothing } else { Touched::Perhaps };

@@ -1,4 +1,4 @@
-//! The fixture of the WAL tests. `tests/wal` includes this file too.
+//! The WAL test fixture. `tests/wal` includes this file too.
 
 use super::*;
 
