@@ -47,7 +47,7 @@ use tempfile::TempDir;
 
 use self::poll::Poll;
 
-/// The binary under test. `TEST_BINARY`, an absolute path, lets unoptimized tests run an optimized
+/// The binary under test. `TEST_BINARY`, an absolute path, lets unoptimized tests run the release
 /// binary; its file name must be `quicraft`.
 pub const QUICRAFT: &str = match option_env!("TEST_BINARY") {
     Some(path) => path,
