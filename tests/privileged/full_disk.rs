@@ -97,6 +97,8 @@ pub(crate) async fn filled_by_others(fs_type: &FileSystem, log_io: &str) {
         assert!(node.cluster.is_running(0), "{}: {error}", fs_type.name);
         node.expect_all_keys().await;
         fs::remove_file(node.other_file()).unwrap();
+        // btrfs frees the space only at its next commit, which can be 30 seconds away.
+        run(Command::new("sync").arg("--file-system").arg(&node.disk.path));
         until("a successful put", async || node.put().await.ok()).await;
         node.restart().await;
         node.expect_all_keys().await;
