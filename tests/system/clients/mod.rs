@@ -1,0 +1,95 @@
+//! The clients, which run throughout the steps and check every response against the model.
+//!
+//! A request may fail at any time, and returns its error. A wrong response is a violation, which
+//! ends the run.
+
+pub(crate) mod confined;
+pub(crate) mod grpc;
+pub(crate) mod history;
+pub(crate) mod keys;
+pub(crate) mod leases;
+pub(crate) mod messages;
+pub(crate) mod watch;
+
+use std::cell::RefCell;
+use std::fmt::Display;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use self::grpc::{Connection, Identity};
+use self::history::History;
+use self::leases::Leases;
+use crate::Result;
+use crate::plan::access::Access;
+use crate::plan::machine_set::MachineId;
+
+/// The certificate names of the administrator and of the confined client.
+pub(crate) const ADMIN: &str = "client";
+pub(crate) const CONFINED: &str = "app";
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+
+/// What the clients of a run share.
+pub(crate) struct Clients {
+    pub(crate) admin: Identity,
+    pub(crate) confined: Identity,
+    pub(crate) history: RefCell<History>,
+    pub(crate) leases: RefCell<Leases>,
+    /// Each bound on the confined client's access so far. The last one applies now.
+    pub(crate) access: RefCell<Vec<Access>>,
+    violations: mpsc::Sender<String>,
+}
+
+impl Clients {
+    pub(crate) fn new(
+        pki: &Path,
+        leases: usize,
+        violations: mpsc::Sender<String>,
+    ) -> Result<Rc<Clients>> {
+        Ok(Rc::new(Clients {
+            admin: Identity::load(pki, ADMIN)?,
+            confined: Identity::load(pki, CONFINED)?,
+            history: RefCell::new(History::new()),
+            leases: RefCell::new(Leases::new(leases)),
+            access: RefCell::new(vec![Access::default()]),
+            violations,
+        }))
+    }
+
+    pub(crate) fn latest(&self) -> history::Revision {
+        self.history.borrow().latest()
+    }
+
+    /// Reports a violation if the model has rejected a response.
+    fn report(&self, source: impl Display, verdict: Result) {
+        if let Err(violation) = verdict {
+            // Only the first violation matters.
+            let _ = self.violations.try_send(format!("wrong response of {source}: {violation}"));
+        }
+    }
+
+    /// Starts a client at the machine `first`. When its session ends, it tries the next machine.
+    pub(crate) fn spawn(
+        self: &Rc<Self>,
+        tasks: &mut JoinSet<()>,
+        identity: &Identity,
+        first: MachineId,
+        mut session: impl AsyncFnMut(&Clients, &Connection) -> Result + 'static,
+    ) {
+        let (clients, identity) = (self.clone(), identity.clone());
+        tasks.spawn_local(async move {
+            let mut machine = first;
+            loop {
+                if let Ok(connection) = identity.connect(machine).await {
+                    let _ = session(&clients, &connection).await;
+                }
+                machine = machine.next();
+                sleep(RECONNECT_PAUSE).await;
+            }
+        });
+    }
+}

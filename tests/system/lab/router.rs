@@ -1,0 +1,165 @@
+//! A thread that carries IP packets between TUN devices, and applies the network conditions.
+//!
+//! Unlike netem and nftables, this needs no optional kernel module.
+
+use std::collections::{HashSet, VecDeque};
+use std::fs::File;
+use std::io::{Read, Write};
+use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, poll};
+
+use crate::plan::machine_set::{MACHINES, MachineId, MachineSet};
+use crate::plan::script::Condition;
+
+/// The host of the clients and the operator, which follows the machines.
+pub(super) const CLIENT_HOST: MachineId = MachineId(MACHINES);
+pub(super) const MTU: usize = 1500;
+pub(super) const SMALL_MTU: usize = 1200;
+const ONE_WAY_DELAY: Duration = Duration::from_millis(15);
+/// Further delayed packets are dropped.
+const DELAYED_MAX: usize = 10_000;
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) struct Router {
+    rules: Arc<Mutex<Rules>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Router {
+    /// Takes the non-blocking device of each host, in the order of their IDs.
+    pub(super) fn start(devices: Vec<File>) -> Router {
+        let rules = Arc::<Mutex<Rules>>::default();
+        let shared = rules.clone();
+        Router { rules, thread: Some(std::thread::spawn(move || forward(&devices, &shared))) }
+    }
+
+    pub(super) fn set(&self, condition: Condition, machines: MachineSet) {
+        self.rules.lock().unwrap().conditions[condition as usize] = machines;
+    }
+}
+
+impl Drop for Router {
+    fn drop(&mut self) {
+        self.rules.lock().unwrap().is_stopped = true;
+        self.thread.take().unwrap().join().unwrap();
+    }
+}
+
+fn forward(devices: &[File], rules: &Mutex<Rules>) {
+    // A device drops the packet if its queue is full.
+    let deliver = |to: MachineId, bytes: &[u8]| drop((&devices[to.0]).write(bytes));
+    let mut polled: Vec<_> = devices.iter().map(|it| PollFd::new(it, PollFlags::IN)).collect();
+    let mut delayed = VecDeque::<(Instant, MachineId, Vec<u8>)>::new();
+    let mut buffer = [0; MTU];
+    loop {
+        let timeout = delayed.front().map_or(STOP_POLL_INTERVAL, |(due, ..)| *due - Instant::now());
+        let _ = poll(&mut polled, Some(&timeout.try_into().unwrap()));
+        let mut rules = rules.lock().unwrap();
+        if rules.is_stopped {
+            return;
+        }
+        for (mut device, polled) in devices.iter().zip(&polled) {
+            while !polled.revents().is_empty()
+                && let Ok(length) = device.read(&mut buffer)
+            {
+                let bytes = &buffer[..length];
+                let Some(packet) = Packet::parse(bytes) else { continue };
+                match rules.verdict(&packet) {
+                    Verdict::Pass => deliver(packet.to, bytes),
+                    Verdict::Delay if delayed.len() < DELAYED_MAX => {
+                        let due = Instant::now() + ONE_WAY_DELAY;
+                        delayed.push_back((due, packet.to, bytes.to_vec()));
+                    }
+                    Verdict::Delay | Verdict::Drop => {}
+                }
+            }
+        }
+        while let Some((_, to, bytes)) = delayed.pop_front_if(|(due, ..)| *due <= Instant::now()) {
+            deliver(to, &bytes);
+        }
+    }
+}
+
+#[derive(Default)]
+struct Rules {
+    conditions: [MachineSet; Condition::ALL.len()],
+    /// The source and destination of what undialable machines have sent.
+    outbound: HashSet<[(usize, u16); 2]>,
+    is_stopped: bool,
+}
+
+enum Verdict {
+    Pass,
+    Delay,
+    Drop,
+}
+
+impl Rules {
+    fn verdict(&mut self, packet: &Packet) -> Verdict {
+        let (ends, conditions) = (MachineSet::from(packet.from) | packet.to, self.conditions);
+        let applies = |condition: Condition| conditions[condition as usize].intersects(ends);
+        if packet.is_udp()
+            && (applies(Condition::NoUdp)
+                || applies(Condition::NoQuic) && packet.is_quic_handshake()
+                || applies(Condition::SmallMtu) && packet.bytes.len() > SMALL_MTU)
+        {
+            Verdict::Drop
+        } else if ends.contains(CLIENT_HOST) {
+            Verdict::Pass
+        } else if applies(Condition::Isolated)
+            || applies(Condition::Undialable) && !self.track_connection(packet)
+        {
+            Verdict::Drop
+        } else if applies(Condition::Delay) {
+            Verdict::Delay
+        } else {
+            Verdict::Pass
+        }
+    }
+
+    /// Returns whether the stateful firewall of an undialable machine passes the packet.
+    fn track_connection(&mut self, packet: &Packet) -> bool {
+        let source = (packet.from.0, packet.port(0));
+        let destination = (packet.to.0, packet.port(1));
+        if self.conditions[Condition::Undialable as usize].contains(packet.from) {
+            self.outbound.insert([source, destination]);
+            return true;
+        }
+        self.outbound.contains(&[destination, source])
+    }
+}
+
+/// An IPv4 packet without options (RFC 791 3.1).
+struct Packet<'a> {
+    from: MachineId,
+    to: MachineId,
+    bytes: &'a [u8],
+}
+
+impl Packet<'_> {
+    fn parse(bytes: &[u8]) -> Option<Packet<'_>> {
+        if bytes.len() < 28 || bytes[0] != 0x45 {
+            return None;
+        }
+        let host = |last_octet: u8| MachineId(last_octet.wrapping_sub(1).into());
+        let (from, to) = (host(bytes[15]), host(bytes[19]));
+        (from.0 <= CLIENT_HOST.0 && to.0 <= CLIENT_HOST.0).then_some(Packet { from, to, bytes })
+    }
+
+    fn is_udp(&self) -> bool {
+        i32::from(self.bytes[9]) == libc::IPPROTO_UDP
+    }
+
+    /// The source port has index 0, and the destination port index 1.
+    fn port(&self, index: usize) -> u16 {
+        u16::from_be_bytes([self.bytes[20 + 2 * index], self.bytes[21 + 2 * index]])
+    }
+
+    /// Whether the datagram has a long header of QUIC version 1 (RFC 9000 17.2).
+    fn is_quic_handshake(&self) -> bool {
+        matches!(self.bytes[28..], [0x80..=0xff, 0, 0, 0, 1, ..])
+    }
+}

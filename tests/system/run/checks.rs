@@ -1,0 +1,155 @@
+//! What the cluster must do under the current conditions. The clients check each response.
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use tokio::time::sleep;
+
+use super::{Replicated, Run};
+use crate::clients::keys::{HOT, all_prefixes};
+use crate::plan::machine_set::{MachineId, MachineSet};
+use crate::plan::script::Condition;
+use crate::{Result, ensure, eventually};
+
+/// How long machines without a member's data are observed, unless they exit. This exceeds the time
+/// that a bootstrap takes.
+const OBSERVATION: Duration = Duration::from_secs(6);
+const SUPERVISION_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Run {
+    /// Fails if a member has exited without a reason. Restarts the members that had one, as a
+    /// service manager would.
+    pub(super) fn supervise(&mut self) -> Result {
+        for id in (self.state.running - self.state.under(Condition::HungDisk)).iter() {
+            let machine = &mut self.deployment.lab[id];
+            if let Some(status) = machine.exit_status() {
+                let line = machine.last_log_line();
+                ensure!(self.state.corrupt.contains(id), "{id} has exited ({status}): {line}");
+                self.deployment.start(id, "");
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a connected majority commits, keeps its leases and serves its watches, and that
+    /// the health of every member agrees with a put.
+    pub(super) async fn check(&mut self, serving: MachineSet) -> Result {
+        let floor = self.clients.latest();
+        for id in serving.iter() {
+            self.wait_for_commit(id).await?;
+        }
+        let impaired = self.state.running - self.state.on_etcd - serving;
+        tokio::try_join!(
+            try_join_all(serving.iter().map(|id| self.check_service(id))),
+            try_join_all(impaired.iter().map(|id| self.check_health_agrees_with_put(id))),
+        )?;
+        if let Some(id) = serving.iter().next() {
+            self.check_watches(id).await?;
+            self.check_native_client().await?;
+        }
+        for id in serving.iter() {
+            let durable = self.replicated[id.0].applied;
+            self.replicated[id.0] = Replicated { applied: floor, durable };
+        }
+        self.start_workload();
+        Ok(())
+    }
+
+    async fn wait_for_commit(&mut self, id: MachineId) -> Result {
+        let (clients, what) = (self.clients.clone(), format!("{id} commits a write"));
+        let commit =
+            eventually(&what, async || clients.probe(&clients.admin.connect(id).await?).await);
+        tokio::pin!(commit);
+        loop {
+            tokio::select! {
+                result = &mut commit => return result.map(drop),
+                () = sleep(SUPERVISION_INTERVAL) => self.supervise()?,
+            }
+        }
+    }
+
+    async fn check_service(&self, id: MachineId) -> Result {
+        let clients = &self.clients;
+        self.at(id, "serves a read", async |it| clients.read(it, HOT).await).await?;
+        self.at(id, "renews the leases", async |it| clients.renew_leases(it).await).await?;
+        if self.state.on_etcd.contains(id) {
+            return Ok(());
+        }
+        self.at(id, "reports that it is healthy", async |connection| {
+            connection.probe("/health").await?;
+            connection.probe("/readyz").await
+        })
+        .await?;
+        eventually(&format!("{id} responds to the confined client"), async || {
+            clients.try_all_prefixes(&clients.confined.connect(id).await?).await
+        })
+        .await
+    }
+
+    async fn check_health_agrees_with_put(&self, id: MachineId) -> Result {
+        // As in etcd, a member that lacks space stays ready, so that clients can delete keys.
+        let has_space = self.state.under(Condition::FullDisk).is_empty();
+        let paths: &[_] = if has_space { &["/health", "/readyz"] } else { &["/health"] };
+        eventually(&format!("the health of {id} agrees with a put"), async || {
+            let Ok(connection) = self.clients.admin.connect(id).await else { return Ok(()) };
+            for path in paths {
+                if connection.probe(path).await.is_ok() {
+                    let put = self.clients.probe(&connection).await;
+                    put.map_err(|error| format!("{path} passes, and a put fails: {error}"))?;
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn check_watches(&self, via: MachineId) -> Result {
+        let target =
+            self.at(via, "commits a write", async |it| self.clients.probe(it).await).await?;
+        eventually("every watch sees a change or an error", async || {
+            self.watches.iter().try_for_each(|watch| watch.check_progress(&self.clients, target))
+        })
+        .await
+    }
+
+    async fn check_native_client(&mut self) -> Result {
+        // The client may have to resolve the name of a new leader.
+        if self.state.has_etcd_flags() || !self.state.resolves_names() {
+            return Ok(());
+        }
+        eventually("the native client commits a write", async || {
+            if self.native.is_none() {
+                self.native = Some(self.connect_natively().await?);
+            }
+            self.clients.probe_natively(self.native.as_ref().unwrap()).await
+        })
+        .await
+    }
+
+    pub(super) async fn verify(&mut self) -> Result {
+        let members = self.state.members;
+        self.check(members).await?;
+        for id in members.iter() {
+            for prefix in all_prefixes(self.state.loads) {
+                let what = format!("reads {prefix}");
+                self.at(id, &what, async |it| self.clients.read(it, &prefix).await).await?;
+            }
+        }
+        self.deployment.retry(members, "status --check").await.map(drop)
+    }
+
+    /// Sends requests to machines that lack a member's data, until they exit.
+    pub(super) async fn observe_without_data(&mut self, machines: MachineSet) {
+        let started = Instant::now();
+        while started.elapsed() < OBSERVATION
+            && machines.iter().any(|id| self.deployment.lab[id].is_running())
+        {
+            for id in machines.iter() {
+                if let Ok(connection) = self.clients.admin.connect(id).await {
+                    let _ = self.clients.read(&connection, HOT).await;
+                }
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Runs a script against real processes.
+
+mod checks;
+mod fill;
+mod steps;
+
+use std::fs::File;
+use std::io::Write;
+use std::rc::Rc;
+use std::time::SystemTime;
+
+use quicraft::client::Client;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use crate::clients::grpc::{Connection, REQUEST_TIMEOUT};
+use crate::clients::history::{RecoveryPoint, Revision};
+use crate::clients::watch::Watch;
+use crate::clients::{ADMIN, Clients};
+use crate::deployment::{Deployment, native_address};
+use crate::harness::rng::Rng;
+use crate::lab::Lab;
+use crate::plan::machine_set::{MACHINES, MachineId, MachineSet};
+use crate::plan::script::{Script, Step};
+use crate::plan::state::State;
+use crate::{Programs, Result, ensure, eventually};
+
+/// The file in a run's directory that lists the steps so far, as a script.
+pub(crate) const TRANSCRIPT: &str = "script.txt";
+
+/// Returns the number of changes that were checked, or the first violation.
+pub(crate) async fn run(lab: Lab, programs: Programs, script: &Script) -> Result<usize> {
+    let mut transcript = File::create(lab.dir.join(TRANSCRIPT))?;
+    write!(transcript, "{}", Script { setup: script.setup, steps: Vec::new() })?;
+    let deployment = Deployment::create(lab, programs, script.setup).await?;
+    let (sender, mut violations) = mpsc::channel(1);
+    let clients = Clients::new(&deployment.pki, script.setup.leases, sender)?;
+    let mut watch_tasks = JoinSet::new();
+    let watches = MachineSet::first(script.setup.members).iter().map(|id| {
+        let watch = Rc::<Watch>::default();
+        let follower = watch.clone();
+        clients.spawn(&mut watch_tasks, &clients.admin, id, async move |clients, connection| {
+            follower.follow(clients, connection).await
+        });
+        watch
+    });
+    let mut run = Run {
+        state: State::new(script.setup),
+        deployment,
+        watches: watches.collect(),
+        clients: clients.clone(),
+        native: None,
+        workload: JoinSet::new(),
+        idle_clients: JoinSet::new(),
+        backups: Vec::new(),
+        replicated: Default::default(),
+        transcript,
+    };
+    tokio::select! {
+        Some(violation) = violations.recv() => return Err(violation.into()),
+        Some(panicked) = watch_tasks.join_next() => panicked?,
+        result = run.perform_all(&script.steps) => result?,
+    }
+    match violations.try_recv() {
+        Ok(violation) => Err(violation.into()),
+        Err(_) => Ok(clients.history.borrow().changes()),
+    }
+}
+
+struct Run {
+    /// The state before the current step.
+    state: State,
+    deployment: Deployment,
+    clients: Rc<Clients>,
+    watches: Vec<Rc<Watch>>,
+    /// A client of the native port, which only a cluster with join tokens has.
+    native: Option<Client>,
+    /// The writers, the lease client and the confined client.
+    workload: JoinSet<()>,
+    idle_clients: JoinSet<()>,
+    /// The restore arguments and the contents of each backup.
+    backups: Vec<(String, RecoveryPoint)>,
+    replicated: [Replicated; MACHINES],
+    transcript: File,
+}
+
+/// Lower bounds on what a member has received. A follower may apply an entry before its own fsync,
+/// so a revision is taken as durable only one check later.
+#[derive(Clone, Copy, Default)]
+struct Replicated {
+    applied: Revision,
+    durable: Revision,
+}
+
+impl Run {
+    async fn perform_all(&mut self, steps: &[Step]) -> Result {
+        self.perform(Step::Check).await?;
+        for &step in steps {
+            let now = humantime::format_rfc3339_millis(SystemTime::now());
+            writeln!(self.transcript, "{:32}# {now}", step.to_string())?;
+            ensure!(self.state.allows(step), "the model does not allow `{step}` in this state");
+            let result = self.perform(step).await;
+            self.state = self.state.after(step);
+            result.and_then(|()| self.supervise())?;
+            self.workload.try_join_next().transpose()?;
+        }
+        Ok(())
+    }
+
+    /// Starts the clients, unless they are running.
+    fn start_workload(&mut self) {
+        if !self.workload.is_empty() {
+            return;
+        }
+        let (clients, tasks) = (&self.clients, &mut self.workload);
+        for index in 0..2 {
+            let mut rng = Rng::new(index as u64);
+            clients.spawn(
+                tasks,
+                &clients.admin,
+                MachineId(index),
+                async move |clients, connection| clients.write_and_read(connection, &mut rng).await,
+            );
+        }
+        clients.spawn(tasks, &clients.admin, MachineId(1), Clients::keep_leases);
+        clients.spawn(tasks, &clients.confined, MachineId(2), Clients::try_access_and_pause);
+        if let Some(native) = self.native.clone() {
+            let clients = clients.clone();
+            tasks.spawn_local(async move {
+                clients.write_and_read_natively(&native, Rng::new(2)).await
+            });
+        }
+    }
+
+    async fn connect_natively(&self) -> Result<Client> {
+        let builder = Client::builder().endpoints(MachineSet::ALL.iter().map(native_address));
+        Ok(builder.certs(&self.deployment.pki, ADMIN).timeout(REQUEST_TIMEOUT).connect().await?)
+    }
+
+    /// Repeats requests to one member until they succeed.
+    async fn at<T>(
+        &self,
+        id: MachineId,
+        what: &str,
+        requests: impl AsyncFn(&Connection) -> Result<T>,
+    ) -> Result<T> {
+        let attempt = async || requests(&self.clients.admin.connect(id).await?).await;
+        eventually(&format!("{id} {what}"), attempt).await
+    }
+}

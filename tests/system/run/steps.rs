@@ -1,0 +1,273 @@
+//! Performs each kind of step as the manual describes it.
+
+use std::io::Write;
+use std::time::Duration;
+use std::{fs, future};
+
+use tokio::time::sleep;
+
+use super::Run;
+use crate::clients::CONFINED;
+use crate::clients::history::{RecoveryPoint, Revision};
+use crate::clients::keys::{HOT, all_prefixes, batches};
+use crate::clients::messages::{CompactionRequest, CompactionResponse};
+use crate::lab::machine::{DATA, FEW_DESCRIPTORS};
+use crate::plan::machine_set::{MachineId, MachineSet};
+use crate::plan::script::{BackupTool, Condition, Prefix, Shutdown, Step};
+use crate::plan::state::State;
+use crate::{Result, ensure, eventually};
+
+impl Run {
+    pub(super) async fn perform(&mut self, step: Step) -> Result {
+        let (next, serving) = (self.state.after(step), self.state.serving());
+        self.clients.access.borrow_mut().push(self.state.access.union(&next.access));
+        match step {
+            Step::Start(set) => self.start(set).await,
+            Step::ShutDown(how, set) => self.shut_down(how, set).await?,
+            Step::Wipe(set) => set.iter().for_each(|id| self.deployment.lab[id].wipe()),
+            Step::Add(id) => self.add(id, &next).await?,
+            Step::Remove(id) => self.remove(id).await?,
+            Step::Transfer(id) => {
+                drop(self.deployment.retry(serving, &format!("transfer {id}")).await?)
+            }
+            Step::Grant(prefix) => self.change_access(prefix, true).await?,
+            Step::Deny(prefix) => self.change_access(prefix, false).await?,
+            Step::Load => self.load().await?,
+            Step::Fill => self.fill().await?,
+            Step::Compact => self.compact().await?,
+            Step::BackUp(tool) => self.back_up(tool).await?,
+            Step::Restore(index) => self.restore(index).await?,
+            Step::Force(id) => self.force(id).await?,
+            Step::TakeOver(set) => self.take_over(set, &next).await?,
+            Step::GoBack => self.go_back().await?,
+            Step::Impose(condition, set) => self.set(condition, set, true),
+            Step::Heal(condition) => self.set(condition, self.state.under(condition), false),
+            Step::Corrupt(fault, set) => {
+                for path in set.iter().filter_map(|id| self.deployment.lab[id].corrupt(fault)) {
+                    let path = path.strip_prefix(&self.deployment.lab.dir)?;
+                    writeln!(self.transcript, "# {}", path.display())?;
+                }
+            }
+            Step::Quiet => self.workload.shutdown().await,
+            Step::Pause { ms } => sleep(Duration::from_millis(ms)).await,
+            Step::Check => self.check(serving).await?,
+            Step::Verify => self.verify().await?,
+        }
+        self.state.restarted_by(step).iter().for_each(|id| self.deployment.start(id, ""));
+        self.clients.access.borrow_mut().push(next.access);
+        Ok(())
+    }
+
+    /// A member that must serve, and has no corrupt file.
+    pub(super) fn endpoint(&self) -> MachineId {
+        (self.state.serving() - self.state.corrupt).iter().next().unwrap()
+    }
+
+    async fn start(&mut self, machines: MachineSet) {
+        machines.iter().for_each(|id| self.deployment.start(id, ""));
+        if !self.state.survivors().contains(machines) {
+            self.observe_without_data(machines).await;
+            machines.iter().for_each(|id| self.deployment.lab[id].kill());
+        }
+    }
+
+    async fn shut_down(&mut self, how: Shutdown, machines: MachineSet) -> Result {
+        let lab = &mut self.deployment.lab;
+        for id in machines.iter() {
+            match how {
+                Shutdown::Stop => lab[id].terminate(),
+                Shutdown::Kill => lab[id].kill(),
+                Shutdown::PowerCut => lab[id].cut_power(),
+            }
+        }
+        eventually("the members exit", async || {
+            let running: MachineSet = machines.iter().filter(|&id| lab[id].is_running()).collect();
+            ensure!(running.is_empty(), "still running: {running}");
+            Ok(())
+        })
+        .await
+    }
+
+    async fn add(&mut self, id: MachineId, next: &State) -> Result {
+        self.replicated[id.0] = Default::default();
+        self.deployment.add(id, next.members, self.state.serving()).await?;
+        self.at(id, "serves after joining", async |it| self.clients.read(it, HOT).await)
+            .await
+            .map(drop)
+    }
+
+    async fn remove(&mut self, id: MachineId) -> Result {
+        let (words, serving) = (format!("member remove {id}"), self.state.serving());
+        if self.state.rejects_removal(id) {
+            let result = self.deployment.quicraft(serving, &words).await;
+            ensure!(result.is_err(), "the cluster accepted a removal that leaves no quorum");
+            return Ok(());
+        }
+        eventually(&format!("{id} is removed"), async || {
+            match self.deployment.quicraft(serving, &words).await {
+                // An earlier attempt may have succeeded without a response.
+                Err(error) if self.deployment.member(serving - id, id).await?.is_some() => {
+                    Err(error)
+                }
+                _ => Ok(()),
+            }
+        })
+        .await?;
+        self.deployment.lab[id].kill();
+        Ok(())
+    }
+
+    async fn change_access(&self, prefix: Prefix, is_granted: bool) -> Result {
+        let verb = if is_granted { "grant" } else { "deny" };
+        let words = format!("client {verb} {CONFINED} --prefix {prefix}");
+        // A forced cluster may lack an earlier grant, and `client deny` then fails.
+        eventually(&format!("`quicraft {words}` takes effect"), async || {
+            let result = self.deployment.quicraft(self.state.serving(), &words).await;
+            let connection = self.clients.confined.connect(self.endpoint()).await?;
+            let has_access = self.clients.has_access(&connection, prefix).await?;
+            ensure!(has_access == is_granted, "the access is unchanged after {result:?}");
+            if is_granted { result.map(drop) } else { Ok(()) }
+        })
+        .await
+    }
+
+    async fn load(&self) -> Result {
+        for prefix in batches(self.state.loads) {
+            let what = format!("writes {prefix}");
+            self.at(self.endpoint(), &what, async |it| self.clients.write_batch(it, &prefix).await)
+                .await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn compact(&self) -> Result {
+        self.at(self.endpoint(), "compacts the history", async |connection| {
+            let revision = self.clients.probe(connection).await?;
+            let request = CompactionRequest { revision, physical: false };
+            connection.call::<CompactionResponse>("KV/Compact", request).await.map(drop)
+        })
+        .await
+    }
+
+    async fn back_up(&mut self, tool: BackupTool) -> Result {
+        let (id, serving, deployment) = (self.endpoint(), self.state.serving(), &self.deployment);
+        let commit =
+            async || self.at(id, "commits a write", async |it| self.clients.probe(it).await).await;
+        let path = format!("{}/backup{}", crate::lab::SCRATCH, self.backups.len());
+        let (save, before) = (format!("snapshot save {path}"), commit().await?);
+        let (source, revisions) = match tool {
+            BackupTool::Quicraft => {
+                deployment.retry(serving, &save).await?;
+                (path, before..=commit().await?)
+            }
+            BackupTool::Etcdctl => {
+                let attempt = async || deployment.etcdctl(id.into(), &save).await;
+                eventually("etcdctl saves a snapshot", attempt).await?;
+                (path, before..=commit().await?)
+            }
+            BackupTool::Archive => {
+                let target = deployment.lab.dir.join(&path);
+                fs::create_dir(&target)?;
+                deployment.retry(serving, &format!("backup enable {}", target.display())).await?;
+                deployment.retry(serving, "backup now").await?;
+                let revision = commit().await?;
+                deployment.retry(serving, "backup disable").await?;
+                (format!("{path} --revision {revision}"), revision..=revision)
+            }
+        };
+        self.backups.push((source, RecoveryPoint { epoch: self.state.epoch, revisions }));
+        Ok(())
+    }
+
+    async fn restore(&mut self, index: usize) -> Result {
+        let ((source, point), members) = (self.backups[index].clone(), self.state.members);
+        self.abandon_cluster(MachineSet::NONE).await;
+        self.deployment.restore(members, &source).await?;
+        self.check_recovery(members, &point).await?;
+        if self.state.backups[index].tool == BackupTool::Archive {
+            self.deployment.retry(members, "backup disable").await?;
+        }
+        Ok(())
+    }
+
+    async fn force(&mut self, id: MachineId) -> Result {
+        let revisions = self.replicated[id.0].durable..=Revision::MAX;
+        self.abandon_cluster(id.into()).await;
+        self.deployment.start(id, "--force-new-cluster");
+        self.check_recovery(id.into(), &RecoveryPoint { epoch: self.state.epoch, revisions })
+            .await?;
+        // The flag takes effect again only after a start without it.
+        self.deployment.start(id, "");
+        self.at(id, "restarts", async |it| self.clients.read(it, HOT).await).await.map(drop)
+    }
+
+    /// Kills all members, and empties all machines but `kept`. Only the watches keep running.
+    async fn abandon_cluster(&mut self, kept: MachineSet) {
+        self.workload.shutdown().await;
+        if let Some(native) = self.native.take() {
+            native.close().await;
+        }
+        kept.iter().for_each(|id| self.deployment.lab[id].kill());
+        (MachineSet::ALL - kept).iter().for_each(|id| self.deployment.lab[id].reinstall());
+        self.clients.history.borrow_mut().start_epoch();
+        self.clients.leases.borrow_mut().clear();
+        self.replicated = Default::default();
+    }
+
+    async fn check_recovery(&self, members: MachineSet, point: &RecoveryPoint) -> Result {
+        // Each member reads some of the prefixes, and at least one.
+        let prefixes = all_prefixes(self.state.loads).chain(members.iter().map(|_| HOT.to_owned()));
+        for (prefix, id) in prefixes.zip(members.iter().collect::<Vec<_>>().into_iter().cycle()) {
+            let read = async |it: &_| self.clients.read_recovered(it, &prefix, point).await;
+            self.at(id, "serves the recovered data", read).await?;
+        }
+        Ok(())
+    }
+
+    async fn take_over(&mut self, machines: MachineSet, next: &State) -> Result {
+        self.shut_down(Shutdown::Stop, machines).await?;
+        self.deployment.on_etcd = next.on_etcd;
+        self.start(machines).await;
+        // An unfinished takeover needs particular members, so the next step waits for its end.
+        for id in (next.serving() - next.on_etcd).iter() {
+            self.at(id, "serves after the takeover", async |it| self.clients.probe(it).await)
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn go_back(&mut self) -> Result {
+        let members = self.state.members;
+        self.check(members).await?;
+        self.shut_down(Shutdown::Stop, members).await?;
+        for id in members.iter() {
+            self.deployment.offline(id, &format!("migrate to-etcd {DATA}")).await?;
+        }
+        self.deployment.on_etcd = members;
+        self.start(members).await;
+        for id in members.iter() {
+            self.at(id, "serves with etcd", async |it| self.clients.probe(it).await).await?;
+        }
+        Ok(())
+    }
+
+    fn set(&mut self, condition: Condition, machines: MachineSet, is_imposed: bool) {
+        self.deployment.lab.set(condition, machines, is_imposed);
+        if condition != Condition::IdleClients {
+            return;
+        }
+        self.idle_clients.abort_all();
+        for id in machines.iter().filter(|_| is_imposed) {
+            let identity = self.clients.admin.clone();
+            self.idle_clients.spawn_local(async move {
+                let mut connections = Vec::new();
+                for _ in 0..FEW_DESCRIPTORS {
+                    connections.push(
+                        eventually("a connection", async || identity.connect(id).await).await,
+                    );
+                }
+                future::pending().await
+            });
+        }
+    }
+}
